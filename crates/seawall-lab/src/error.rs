@@ -18,20 +18,12 @@ pub enum LabError {
     Process(#[from] ProcessError),
     /// A child process exited with an error.
     #[error("{name} failed ({status}):\n{output}")]
-    ProcessFailed {
-        /// The process name.
-        name: String,
-        /// Its exit status.
-        status: ExitStatus,
-        /// Its output.
-        output: String,
-    },
+    ProcessFailed { name: String, status: ExitStatus, output: String },
     /// An I/O operation failed.
     #[error("cannot {operation}")]
     Io {
         /// The operation, as a verb phrase.
         operation: String,
-        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -45,30 +37,20 @@ pub enum LabError {
     },
     /// Output from a program or the kernel could not be parsed.
     #[error("cannot parse {subject}: {actual:?}")]
-    Parse {
-        /// What was being parsed.
-        subject: &'static str,
-        /// The actual content.
-        actual: String,
-    },
+    Parse { subject: &'static str, actual: String },
     /// A side returned an incorrect response, so its speed is meaningless.
     #[error("wrong response from {side} to {request}: got {actual}, expected {expected}")]
     WrongResponse {
-        /// The side's name.
         side: String,
         /// The request path or command.
         request: String,
-        /// The actual response.
         actual: String,
-        /// The expected response.
         expected: String,
     },
     /// Requests failed during a round. Counting the round would favour the side that failed them.
     #[error("{errors} requests to {side} failed in one round: {detail}")]
     RequestsFailed {
-        /// The side's name.
         side: String,
-        /// The number of failed requests.
         errors: u64,
         /// The failures by kind.
         detail: String,
@@ -77,7 +59,20 @@ pub enum LabError {
 
 impl LabError {
     /// Returns a `map_err` adapter for an I/O operation.
-    pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> LabError {
-        move |source| LabError::Io { operation: operation.into(), source }
+    pub(crate) fn io<E: Into<io::Error>>(operation: impl Into<String>) -> impl FnOnce(E) -> LabError {
+        move |source| LabError::Io { operation: operation.into(), source: source.into() }
+    }
+
+    pub(crate) fn parse(subject: &'static str, actual: impl Into<String>) -> LabError {
+        LabError::Parse { subject, actual: actual.into() }
+    }
+
+    pub(crate) fn wrong_response(side: &str, request: &str, actual: String, expected: &str) -> LabError {
+        let [side, request, expected] = [side, request, expected].map(str::to_owned);
+        LabError::WrongResponse { side, request, actual, expected }
+    }
+
+    pub(crate) fn requests_failed(side: &str, errors: u64, detail: impl Into<String>) -> LabError {
+        LabError::RequestsFailed { side: side.to_owned(), errors, detail: detail.into() }
     }
 }

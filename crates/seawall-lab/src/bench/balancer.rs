@@ -19,13 +19,8 @@ pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Compariso
     let ours = if options.injects(InjectedFault::Itself) {
         Side::new("second nginx proxy", nginx::start(proxy, cores.server).await?)
     } else {
-        let setup = Setup {
-            binary: options.seawall.clone(),
-            systems: vec![System::Balancer],
-            routes: vec![Route { host: HOST.to_owned(), backends: vec![origin.address()] }],
-            core: cores.server,
-            ..Setup::default()
-        };
+        let routes = vec![Route { host: HOST.to_owned(), backends: vec![origin.address()] }];
+        let setup = Setup { routes, ..options.setup(&[System::Balancer], &[], cores) };
         Side::new("seawall balancer", Seawall::start(&setup).await?.into_server())
     };
     let baseline = Side::new("nginx proxy", nginx::start(proxy, cores.server).await?);

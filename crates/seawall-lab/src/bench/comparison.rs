@@ -39,8 +39,6 @@ pub struct Side {
 }
 
 impl Side {
-    /// Creates a side with a single server.
-    #[must_use]
     pub fn new(name: &'static str, server: Server) -> Side {
         Side { name, address: server.address(), servers: vec![server] }
     }
@@ -56,24 +54,13 @@ impl Side {
     fn cpu_time(&self) -> Result<CpuTime, LabError> {
         self.servers.iter().map(|server| cpu::process_time(server.pid())).sum()
     }
-
-    /// Resident memory of the side's processes, in bytes.
-    ///
-    /// # Errors
-    /// If one of them has exited.
-    pub fn resident_bytes(&self) -> Result<u64, LabError> {
-        self.servers.iter().map(|server| cpu::resident_bytes(server.pid())).sum()
-    }
 }
 
 /// A path and the response both sides must return for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpectedResponse {
-    /// The request path.
     pub path: String,
-    /// The expected status.
     pub status: u16,
-    /// The expected `Location`.
     pub location: Option<String>,
     /// The expected body, if it is checked.
     pub body: Option<&'static str>,
@@ -82,15 +69,12 @@ pub struct ExpectedResponse {
 /// One side's measurements for one round.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Round {
-    /// The load generator's summary.
     pub load: Summary,
     /// CPU time the side's processes used during the round.
     pub cpu: CpuTime,
 }
 
 impl Round {
-    /// The input to the evaluation.
-    #[must_use]
     pub fn cost(&self) -> Cost {
         Cost { operations: self.load.requests, cpu: self.cpu.total() }
     }
@@ -99,15 +83,12 @@ impl Round {
 /// A benchmark that is ready to run.
 #[derive(Debug)]
 pub struct Comparison {
-    /// The benchmark's name.
     pub name: &'static str,
     /// Describes one operation in the report.
     pub operation: String,
     /// Caveats printed with the results.
     pub notes: Vec<&'static str>,
-    /// Our side.
     pub ours: Side,
-    /// The baseline's side.
     pub baseline: Side,
     /// The load, the same for both.
     pub load: Wrk,
@@ -136,13 +117,8 @@ impl Comparison {
                 };
                 if tokio::time::timeout(VERIFY_TIMEOUT, poll).await.is_err() {
                     let actual = fetch_summary(&mut client, self.host, sample).await;
-                    let (side, path) = (side.name.to_owned(), sample.path.clone());
-                    return Err(LabError::WrongResponse {
-                        side,
-                        request: path,
-                        actual,
-                        expected: sample.expected_summary(),
-                    });
+                    let expected = sample.expected_summary();
+                    return Err(LabError::wrong_response(side.name, &sample.path, actual, &expected));
                 }
             }
         }
@@ -172,7 +148,7 @@ async fn run_round(load: &mut Wrk, side: &Side, seconds: u32) -> Result<Round, L
     let errors = summary.errors;
     if errors.total() > 0 || summary.requests == 0 {
         let detail = format!("{errors:?} of {} responses", summary.requests);
-        return Err(LabError::RequestsFailed { side: side.name.to_owned(), errors: errors.total(), detail });
+        return Err(LabError::requests_failed(side.name, errors.total(), detail));
     }
     Ok(Round { load: summary, cpu })
 }

@@ -5,6 +5,8 @@ use std::iter::Sum;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+use seawall_testkit::servers::Server;
+
 use crate::LabError;
 
 /// The unit of times in `/proc/PID/stat`. USER_HZ is 100 on every supported Linux.
@@ -13,15 +15,11 @@ const TICK: Duration = Duration::from_millis(10);
 /// CPU time, with a resolution of 10 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CpuTime {
-    /// Time in user mode.
     pub user: Duration,
-    /// Time in kernel mode.
     pub system: Duration,
 }
 
 impl CpuTime {
-    /// User plus system time.
-    #[must_use]
     pub fn total(self) -> Duration {
         self.user + self.system
     }
@@ -52,9 +50,6 @@ impl Sum for CpuTime {
 }
 
 /// Total CPU time of a process's threads, including those that have exited.
-///
-/// # Errors
-/// If the process does not exist.
 pub fn process_time(pid: u32) -> Result<CpuTime, LabError> {
     let text = read(&pid.to_string(), "stat")?;
     parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })
@@ -62,9 +57,6 @@ pub fn process_time(pid: u32) -> Result<CpuTime, LabError> {
 
 /// CPU time of a process plus its running and reaped children, for databases with a process per connection. A
 /// child that exits between two samples is counted once in each.
-///
-/// # Errors
-/// If the process does not exist.
 pub fn process_tree_time(pid: u32) -> Result<CpuTime, LabError> {
     let text = read(&pid.to_string(), "stat")?;
     let own =
@@ -79,9 +71,6 @@ pub fn process_tree_time(pid: u32) -> Result<CpuTime, LabError> {
 }
 
 /// CPU time of this process's children that have exited and been reaped.
-///
-/// # Errors
-/// If `/proc` cannot be read or parsed.
 pub fn reaped_children_time() -> Result<CpuTime, LabError> {
     let text = read("self", "stat")?;
     let both = parse_with_children(&text).zip(parse_stat(&text));
@@ -90,16 +79,12 @@ pub fn reaped_children_time() -> Result<CpuTime, LabError> {
 }
 
 /// Total CPU time of the calling thread.
-///
-/// # Errors
-/// If `/proc` cannot be read or parsed.
 pub fn current_thread_time() -> Result<CpuTime, LabError> {
     let text = read("thread-self", "stat")?;
     parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/thread-self/stat", actual: text })
 }
 
 /// The calling thread's kernel thread id, or `None` if `/proc` does not provide it.
-#[must_use]
 pub fn current_thread_id() -> Option<u32> {
     let link = fs::read_link("/proc/thread-self").ok()?;
     // The link points to PID/task/TID.
@@ -107,21 +92,20 @@ pub fn current_thread_id() -> Option<u32> {
 }
 
 /// Total CPU time of one thread of this process.
-///
-/// # Errors
-/// If the thread does not exist.
 pub fn thread_time(thread_id: u32) -> Result<CpuTime, LabError> {
     let text = read("self/task", &format!("{thread_id}/stat"))?;
     parse_stat(&text).ok_or(LabError::Parse { subject: "/proc/self/task/TID/stat", actual: text })
 }
 
 /// Resident set size of a process, in bytes.
-///
-/// # Errors
-/// If the process does not exist.
 pub fn resident_bytes(pid: u32) -> Result<u64, LabError> {
     let text = read(&pid.to_string(), "status")?;
     parse_resident(&text).ok_or(LabError::Parse { subject: "/proc/PID/status", actual: text })
+}
+
+/// Resident set size of all `servers`, in bytes.
+pub fn total_resident_bytes(servers: &[Server]) -> Result<u64, LabError> {
+    servers.iter().map(|server| resident_bytes(server.pid())).sum()
 }
 
 fn read(process: &str, file: &str) -> Result<String, LabError> {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::targets::Target;
+use super::targets::{Measure, Target};
 
 /// The largest spread of the rounds' ratios, (max − min) / median, that is still conclusive.
 pub const SPREAD_MAX: f64 = 0.10;
@@ -34,13 +34,10 @@ pub struct Cost {
 
 impl Cost {
     /// CPU microseconds per operation.
-    #[must_use]
     pub fn micros_per_operation(self) -> f64 {
         self.cpu.as_secs_f64() * 1e6 / self.operations as f64
     }
 
-    /// Operations per second of CPU time.
-    #[must_use]
     pub fn per_cpu_second(self) -> f64 {
         self.operations as f64 / self.cpu.as_secs_f64()
     }
@@ -49,23 +46,34 @@ impl Cost {
 /// One round of each side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoundPair {
-    /// Our round.
     pub ours: Cost,
-    /// The baseline's round.
     pub baseline: Cost,
+}
+
+/// Collects the (ours, baseline) costs of each round.
+pub(super) fn pair_up(costs: impl Iterator<Item = (Cost, Cost)>) -> Vec<RoundPair> {
+    costs.map(|(ours, baseline)| RoundPair { ours, baseline }).collect()
 }
 
 /// The result of a benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The target was met.
     Met,
-    /// The target was missed.
     Missed,
     /// The measurements do not support a verdict.
     Inconclusive(InconclusiveReason),
     /// No verdict was requested: a smoke run only checks that the benchmark works.
     NotEvaluated,
+}
+
+impl Verdict {
+    /// Combines several verdicts: a miss if there is one, otherwise the first that is not met.
+    pub(super) fn overall(verdicts: &[Verdict]) -> Verdict {
+        if verdicts.contains(&Verdict::Missed) {
+            return Verdict::Missed;
+        }
+        verdicts.iter().copied().find(|verdict| *verdict != Verdict::Met).unwrap_or(Verdict::Met)
+    }
 }
 
 /// Why a benchmark is inconclusive.
@@ -90,12 +98,17 @@ pub struct Evaluation {
     pub ratio: f64,
     /// (max − min) / median.
     pub spread: f64,
-    /// The verdict.
     pub verdict: Verdict,
 }
 
+impl Evaluation {
+    /// The ratios as a report lists them.
+    pub(super) fn by_round(&self) -> String {
+        self.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect::<Vec<_>>().join(" ")
+    }
+}
+
 /// Evaluates `rounds` against `target`. If `enforce` is false, only computes the statistics.
-#[must_use]
 pub fn evaluate(target: &Target, rounds: &[RoundPair], enforce: bool) -> Evaluation {
     let ratios = rounds.iter().map(|pair| ratio(target, *pair)).collect();
     let too_little_cpu = rounds.iter().any(|pair| !is_measurable(pair.ours) || !is_measurable(pair.baseline));
@@ -159,8 +172,8 @@ pub(super) fn evaluate_by_median(
 
 fn ratio(target: &Target, RoundPair { ours, baseline }: RoundPair) -> f64 {
     match target.measure {
-        super::targets::Measure::OperationsPerCpuSecond => ours.per_cpu_second() / baseline.per_cpu_second(),
-        super::targets::Measure::PerCpuSecond => ours.per_cpu_second(),
+        Measure::OperationsPerCpuSecond => ours.per_cpu_second() / baseline.per_cpu_second(),
+        Measure::PerCpuSecond => ours.per_cpu_second(),
         // For all per-operation measures, lower is better.
         _ => ours.micros_per_operation() / baseline.micros_per_operation(),
     }
@@ -181,7 +194,6 @@ pub(super) fn median(sorted: &[f64]) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::targets::Measure;
     use super::*;
 
     fn target(measure: Measure, limit: f64) -> Target {
@@ -199,6 +211,7 @@ mod tests {
 
     #[test]
     fn verdicts() {
+        use InconclusiveReason::{Spread, TooFewRounds, TooLittleCpu};
         use Measure::{CpuPerOperation, OperationsPerCpuSecond};
         use Verdict::{Inconclusive, Met, Missed};
         // (measure, limit, our operations relative to the baseline's in each round, verdict)
@@ -217,27 +230,17 @@ mod tests {
             (CpuPerOperation, 1.00, &[0.99, 0.99, 0.99], Missed),
             (CpuPerOperation, 1.00, &[0.50, 0.50, 0.50], Missed),
             // A spread above 10 % is inconclusive, however good or bad the ratios are.
-            (OperationsPerCpuSecond, 0.85, &[0.90, 0.95, 1.00], Inconclusive(InconclusiveReason::Spread)),
-            (OperationsPerCpuSecond, 0.85, &[0.20, 0.21, 0.25], Inconclusive(InconclusiveReason::Spread)),
+            (OperationsPerCpuSecond, 0.85, &[0.90, 0.95, 1.00], Inconclusive(Spread)),
+            (OperationsPerCpuSecond, 0.85, &[0.20, 0.21, 0.25], Inconclusive(Spread)),
             (OperationsPerCpuSecond, 0.85, &[0.91, 0.95, 1.00], Met),
             // Unless there are enough rounds and they are unanimous.
             (OperationsPerCpuSecond, 0.85, &[0.86, 1.90, 1.20, 0.90, 3.00, 1.00], Met),
             (OperationsPerCpuSecond, 0.85, &[0.84, 0.20, 0.40, 0.60, 0.80, 0.10], Missed),
-            (
-                OperationsPerCpuSecond,
-                0.85,
-                &[0.84, 1.90, 1.20, 0.90, 3.00, 1.00],
-                Inconclusive(InconclusiveReason::Spread),
-            ),
-            (
-                OperationsPerCpuSecond,
-                0.85,
-                &[0.86, 1.90, 1.20, 0.90, 3.00],
-                Inconclusive(InconclusiveReason::Spread),
-            ),
-            (OperationsPerCpuSecond, 0.85, &[2.0, 2.0], Inconclusive(InconclusiveReason::TooFewRounds)),
-            (OperationsPerCpuSecond, 0.85, &[], Inconclusive(InconclusiveReason::TooFewRounds)),
-            (OperationsPerCpuSecond, 0.85, &[0.9, 0.0, 0.9], Inconclusive(InconclusiveReason::TooLittleCpu)),
+            (OperationsPerCpuSecond, 0.85, &[0.84, 1.90, 1.20, 0.90, 3.00, 1.00], Inconclusive(Spread)),
+            (OperationsPerCpuSecond, 0.85, &[0.86, 1.90, 1.20, 0.90, 3.00], Inconclusive(Spread)),
+            (OperationsPerCpuSecond, 0.85, &[2.0, 2.0], Inconclusive(TooFewRounds)),
+            (OperationsPerCpuSecond, 0.85, &[], Inconclusive(TooFewRounds)),
+            (OperationsPerCpuSecond, 0.85, &[0.9, 0.0, 0.9], Inconclusive(TooLittleCpu)),
         ];
         for (measure, limit, shares, verdict) in table {
             let rounds: Vec<_> = shares.iter().map(|share| pair(*share)).collect();

@@ -11,7 +11,7 @@ use super::{InjectedFault, Options};
 use crate::LabError;
 use seawall_testkit::servers::nginx::{self, Role};
 use seawall_testkit::servers::program::Cores;
-use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::seawall::{Seawall, System};
 
 /// Links in a full run: far more than fit in a CPU cache, but few enough to create in seconds.
 const LINKS: usize = 20_000;
@@ -30,13 +30,7 @@ pub(super) async fn prepare(options: &Options, cores: Cores) -> Result<Compariso
             urls.iter().enumerate().map(|(i, url)| (format!("/c{i:06}"), url.clone())).collect();
         (Side::new("second nginx map", nginx::start(Role::Map { links: &links }, cores.server).await?), links)
     } else {
-        let setup = Setup {
-            binary: options.seawall.clone(),
-            systems: vec![System::Links],
-            core: cores.server,
-            ..Setup::default()
-        };
-        let seawall = Seawall::start(&setup).await?;
+        let seawall = Seawall::start(&options.setup(&[System::Links], &[], cores)).await?;
         let links = distinct(seawall.import(&urls).await?);
         (Side::new("seawall links", seawall.into_server()), links)
     };

@@ -38,13 +38,20 @@ mod transport;
 pub mod wrk;
 
 use std::path::PathBuf;
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::channel;
 
 use evaluation::Verdict;
 use targets::Targets;
 
 use crate::LabError;
 use seawall_testkit::servers::program::{Cores, pin_current_thread};
+use seawall_testkit::servers::seawall::{Setup, System};
+
+/// Receives each line of a report as soon as it is ready.
+pub type Print<'a> = &'a mut dyn FnMut(&str);
+
+/// Printed before the summary if a target was missed.
+const MISS_HINT: &str = "  see crates/seawall-lab/targets.toml for the targets' rationale and docs/benchmarks.md for known misses";
 
 /// The available benchmarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -68,7 +75,6 @@ pub enum Bench {
 }
 
 impl Bench {
-    /// Every benchmark.
     pub const ALL: &[Bench] = &[
         Bench::Links,
         Bench::Balancer,
@@ -93,7 +99,6 @@ pub enum InjectedFault {
     SlowBreaker,
 }
 
-/// Benchmark options.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Path to the `seawall` binary.
@@ -115,13 +120,36 @@ impl Options {
     fn injects(&self, fault: InjectedFault) -> bool {
         self.faults.contains(&fault)
     }
+
+    /// Our side's setup, pinned to the server core.
+    fn setup(&self, systems: &[System], settings: &[(&'static str, &'static str)], cores: Cores) -> Setup {
+        let (binary, systems, settings) = (self.seawall.clone(), systems.to_vec(), settings.to_vec());
+        Setup { binary, systems, settings, core: cores.server, ..Setup::default() }
+    }
+
+    /// Prints each injected fault, given what the two server faults do in this benchmark.
+    fn print_faults(&self, itself: &str, slow_server: &str, print: Print<'_>) {
+        for fault in &self.faults {
+            let effect = match fault {
+                InjectedFault::Itself => itself,
+                InjectedFault::SlowServer => slow_server,
+                InjectedFault::SlowBreaker => "nothing; slow-breaker applies only to the policy benchmark",
+            };
+            print(&format!("  injected: {effect}"));
+        }
+    }
+
+    #[cfg(test)]
+    fn for_test(full: bool) -> Options {
+        Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, faults: Vec::new() }
+    }
 }
 
 /// Runs one benchmark, passing each report line to `print` as soon as it is ready. The summary comes last.
 ///
 /// # Errors
 /// If a program is missing, a server does not start or responds incorrectly, or requests fail.
-pub async fn run(bench: Bench, options: &Options, print: &mut dyn FnMut(&str)) -> Result<Verdict, LabError> {
+pub async fn run(bench: Bench, options: &Options, print: Print<'_>) -> Result<Verdict, LabError> {
     let targets = Targets::read()?;
     let cores = Cores::separate();
     let (mut comparison, target) = match bench {
@@ -129,10 +157,25 @@ pub async fn run(bench: Bench, options: &Options, print: &mut dyn FnMut(&str)) -
         Bench::Balancer => (balancer::prepare(options, cores).await?, &targets.balancer),
         Bench::Policy => return policy::run(&targets.policy, options, cores, print),
         Bench::Chat => return chat::run(&targets.chat, options, cores, print).await,
-        Bench::Graph => return graph::run(&targets.graph, options, cores, print),
-        Bench::Feed => return feed::run(&targets.feed, options, cores, print),
-        Bench::Registry => return registry::run(&targets.registry, options, cores, print),
-        Bench::Store => return store::run(&targets.store, options, cores, print),
+        Bench::Graph => {
+            return run_on_load_core(cores, print, async |print| {
+                graph::run(&targets.graph, options, cores, print).await
+            });
+        }
+        Bench::Feed => {
+            return run_on_load_core(cores, print, async |print| {
+                feed::run(&targets.feed, options, cores, print).await
+            });
+        }
+        Bench::Registry => {
+            return run_on_load_core(cores, print, async |print| {
+                registry::run(&targets.registry, options, cores, print).await
+            });
+        }
+        // The store drives connections that must not run inside a runtime.
+        Bench::Store => {
+            return run_on_thread(print, |print| store::run(&targets.store, options, cores, print));
+        }
     };
     if options.injects(InjectedFault::SlowServer) {
         comparison.ours.add_proxy_hop(cores).await?;
@@ -140,32 +183,37 @@ pub async fn run(bench: Bench, options: &Options, print: &mut dyn FnMut(&str)) -
     report::header(&comparison, options, cores, print);
     comparison.verify_responses().await?;
     let rounds = comparison.run_rounds(options).await?;
-    let pairs: Vec<_> = rounds
-        .iter()
-        .map(|(ours, baseline)| evaluation::RoundPair { ours: ours.cost(), baseline: baseline.cost() })
-        .collect();
+    let pairs = evaluation::pair_up(rounds.iter().map(|(ours, baseline)| (ours.cost(), baseline.cost())));
     let evaluation = evaluation::evaluate(target, &pairs, options.full);
     report::sides(&comparison, &rounds, print)?;
     report::verdict(&comparison, target, &evaluation, print);
     Ok(evaluation.verdict)
 }
 
-/// Runs `workload` and all its clients on a dedicated thread pinned to the load core, and prints the lines it
-/// sends.
-fn run_on_load_core<P: Future<Output = Result<Verdict, LabError>>>(
+/// Runs `workload` and all its clients on a dedicated thread pinned to the load core.
+fn run_on_load_core(
     cores: Cores,
-    print: &mut dyn FnMut(&str),
-    workload: impl FnOnce(Sender<String>) -> P + Send,
+    print: Print<'_>,
+    workload: impl AsyncFnOnce(Print<'_>) -> Result<Verdict, LabError> + Send,
 ) -> Result<Verdict, LabError> {
+    run_on_thread(print, |print| {
+        pin_current_thread(cores.load);
+        runtime()?.block_on(workload(print))
+    })
+}
+
+/// Runs `work` on a dedicated thread, and prints its lines on this one.
+fn run_on_thread<T: Send>(print: Print<'_>, work: impl FnOnce(Print<'_>) -> T + Send) -> T {
     std::thread::scope(|scope| {
         let (sender, receiver) = channel();
-        let worker = scope.spawn(move || {
-            pin_current_thread(cores.load);
-            let mut runtime = tokio::runtime::Builder::new_current_thread();
-            let runtime = runtime.enable_all().build().map_err(LabError::io("start a runtime"))?;
-            runtime.block_on(workload(sender))
-        });
+        // A send fails only if the printing thread is gone, in which case the worker ends too.
+        let worker = scope.spawn(move || work(&mut |line| drop(sender.send(line.to_owned()))));
         receiver.iter().for_each(|line: String| print(&line));
         worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, LabError> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().map_err(LabError::io("start a runtime"))
 }

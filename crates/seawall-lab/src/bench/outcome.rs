@@ -6,7 +6,7 @@ use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 
 use super::cpu::{self, CpuTime};
-use super::evaluation::{Cost, InconclusiveReason, Verdict, median};
+use super::evaluation::{Cost, InconclusiveReason, RoundPair, Verdict, median, pair_up};
 use crate::LabError;
 
 /// Measurements of one round.
@@ -53,6 +53,18 @@ impl Outcome {
         let index = (last as f64 * quantile).round() as usize;
         self.latencies.get(index).map_or(f64::NAN, |nanos| f64::from(*nanos) / 1e6)
     }
+
+    /// A round of one second on a full core.
+    #[cfg(test)]
+    pub(super) fn for_test(operations: u64) -> Outcome {
+        let second = Duration::from_secs(1);
+        let cpu = CpuTime { user: second, system: Duration::ZERO };
+        Outcome { operations, elapsed: second, cpu, latencies: vec![1_000_000], ..Outcome::default() }
+    }
+}
+
+pub(super) fn pairs(ours: &[Outcome], baseline: &[Outcome]) -> Vec<RoundPair> {
+    pair_up(ours.iter().map(Outcome::cost).zip(baseline.iter().map(Outcome::cost)))
 }
 
 /// Clock and CPU readings at the start or end of a round.
@@ -77,8 +89,7 @@ impl UsageSnapshot {
     ) -> Result<Outcome, LabError> {
         latencies.sort_unstable();
         if latencies.is_empty() {
-            let detail = "no request completed in the round".to_owned();
-            return Err(LabError::RequestsFailed { side: side.to_owned(), errors: 0, detail });
+            return Err(LabError::requests_failed(side, 0, "no request completed in the round"));
         }
         Ok(Outcome {
             operations: latencies.len() as u64,

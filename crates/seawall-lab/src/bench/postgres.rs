@@ -27,7 +27,6 @@ pub(super) struct Connection {
     transport: Transport,
 }
 
-/// A result row.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ResultRow {
     /// Zero-based index of the pipelined statement that returned it.
@@ -181,12 +180,8 @@ fn parse_rows(mut bytes: &[u8]) -> Result<Vec<ResultRow>, LabError> {
                 let fields = || message[5..].split(|byte| *byte == 0).filter(|field| !field.is_empty());
                 let field = |name: u8| fields().find(|field| field[0] == name).map(|field| &field[1..]);
                 let text = |name| String::from_utf8_lossy(field(name).unwrap_or_default()).into_owned();
-                return Err(LabError::WrongResponse {
-                    side: SIDE.to_owned(),
-                    request: "a statement".to_owned(),
-                    actual: format!("{} {}", text(b'C'), text(b'M')),
-                    expected: "no error".to_owned(),
-                });
+                let actual = format!("{} {}", text(b'C'), text(b'M'));
+                return Err(LabError::wrong_response(SIDE, "a statement", actual, "no error"));
             }
             _ => (),
         }

@@ -2,15 +2,17 @@
 //! summary.
 
 use super::comparison::{Comparison, Round, Side};
-use super::evaluation::{CPU_MIN, Evaluation, InconclusiveReason, ROUNDS_MIN, SPREAD_MAX, Verdict, median};
+use super::cpu;
+use super::evaluation::{CPU_MIN, Evaluation, InconclusiveReason, ROUNDS_MIN, SPREAD_MAX, Verdict};
+use super::outcome::median_of;
 use super::targets::Target;
 use super::wrk::CONNECTIONS;
-use super::{InjectedFault, Options};
+use super::{Options, Print};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 
 /// Prints the setup before the run, which takes a while.
-pub(super) fn header(comparison: &Comparison, options: &Options, cores: Cores, print: &mut dyn FnMut(&str)) {
+pub(super) fn header(comparison: &Comparison, options: &Options, cores: Cores, print: Print<'_>) {
     let Comparison { name, operation, ours, baseline, notes, .. } = comparison;
     let Options { rounds, seconds, .. } = options;
     print(&format!("{name}: {} against {}; one operation is {operation}", ours.name, baseline.name));
@@ -24,15 +26,8 @@ pub(super) fn header(comparison: &Comparison, options: &Options, cores: Cores, p
                 .to_owned(),
         }
     ));
-    for fault in &options.faults {
-        print(match fault {
-            InjectedFault::Itself => "  injected: our side is replaced by a second copy of the baseline",
-            InjectedFault::SlowServer => "  injected: an extra proxy hop, counted as ours",
-            InjectedFault::SlowBreaker => {
-                "  injected: nothing; slow-breaker applies only to the policy benchmark"
-            }
-        });
-    }
+    let itself = "our side is replaced by a second copy of the baseline";
+    options.print_faults(itself, "an extra proxy hop, counted as ours", print);
     for note in notes {
         print(&format!("  note: {note}"));
     }
@@ -42,7 +37,7 @@ pub(super) fn header(comparison: &Comparison, options: &Options, cores: Cores, p
 pub(super) fn sides(
     comparison: &Comparison,
     rounds: &[(Round, Round)],
-    print: &mut dyn FnMut(&str),
+    print: Print<'_>,
 ) -> Result<(), LabError> {
     print(&format!(
         "  {:<18}{:>12}{:>10}{:>9}{:>11}{:>8}{:>8}{:>9}{:>9}{:>9}",
@@ -57,11 +52,6 @@ pub(super) fn sides(
 /// Formats a row with totals for additive values and per-round medians for the rest.
 fn row(side: &Side, rounds: &[Round]) -> Result<String, LabError> {
     let sum = |field: &dyn Fn(&Round) -> f64| rounds.iter().map(field).sum::<f64>();
-    let median_of = |field: &dyn Fn(&Round) -> f64| {
-        let mut values: Vec<f64> = rounds.iter().map(field).collect();
-        values.sort_by(f64::total_cmp);
-        median(&values)
-    };
     let operations = sum(&|round| round.load.requests as f64);
     let per_operation = |micros: f64| micros / operations;
     Ok(format!(
@@ -72,21 +62,15 @@ fn row(side: &Side, rounds: &[Round]) -> Result<String, LabError> {
         per_operation(sum(&|round| round.cpu.total().as_secs_f64() * 1e6)),
         per_operation(sum(&|round| round.cpu.user.as_secs_f64() * 1e6)),
         per_operation(sum(&|round| round.cpu.system.as_secs_f64() * 1e6)),
-        median_of(&|round| round.load.p50.as_secs_f64() * 1e3),
-        median_of(&|round| round.load.p99.as_secs_f64() * 1e3),
-        side.resident_bytes()? as f64 / f64::from(1 << 20),
+        median_of(rounds.iter().map(|round| round.load.p50.as_secs_f64() * 1e3)),
+        median_of(rounds.iter().map(|round| round.load.p99.as_secs_f64() * 1e3)),
+        cpu::total_resident_bytes(&side.servers)? as f64 / f64::from(1 << 20),
     ))
 }
 
 /// Prints the per-round ratios and the summary line.
-pub(super) fn verdict(
-    comparison: &Comparison,
-    target: &Target,
-    evaluation: &Evaluation,
-    print: &mut dyn FnMut(&str),
-) {
-    let ratios: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-    print(&format!("  {}, ours / theirs, by round: {}", target.measure.label(), ratios.join(" ")));
+pub(super) fn verdict(comparison: &Comparison, target: &Target, evaluation: &Evaluation, print: Print<'_>) {
+    print(&format!("  {}, ours / theirs, by round: {}", target.measure.label(), evaluation.by_round()));
     if evaluation.verdict == Verdict::Missed {
         print(
             "  see crates/seawall-lab/targets.toml for the target's rationale and docs/benchmarks.md for known misses",

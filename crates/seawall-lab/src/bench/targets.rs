@@ -6,7 +6,6 @@ use crate::LabError;
 
 const FILE: &str = include_str!("../../targets.toml");
 
-/// All benchmark targets.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Targets {
@@ -28,7 +27,6 @@ pub struct Targets {
     pub store: StoreTargets,
 }
 
-/// Targets of the store benchmark.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct StoreTargets {
@@ -42,7 +40,6 @@ pub struct StoreTargets {
     pub migration_pause: Target,
 }
 
-/// Targets of the registry benchmark.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct RegistryTargets {
@@ -56,7 +53,6 @@ pub struct RegistryTargets {
     pub stale_reads: Target,
 }
 
-/// Targets of the feed benchmark.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FeedTargets {
@@ -66,7 +62,6 @@ pub struct FeedTargets {
     pub miss: Target,
 }
 
-/// Targets of the graph benchmark.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct GraphTargets {
@@ -88,9 +83,7 @@ pub struct GraphTargets {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CountTarget {
-    /// What is counted.
     pub description: String,
-    /// The highest count allowed.
     pub at_most: u64,
     /// Why the limit has this value.
     pub rationale: String,
@@ -110,9 +103,7 @@ pub struct ChatTargets {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RatioGoal {
-    /// What is compared.
     pub description: String,
-    /// The measured quantity and which direction is better.
     pub measure: Measure,
     /// The ratio to reach.
     pub goal: f64,
@@ -124,7 +115,6 @@ pub struct RatioGoal {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UpperBoundGoal {
-    /// What is measured.
     pub description: String,
     /// The value to get down to.
     pub goal: f64,
@@ -158,9 +148,7 @@ pub struct PolicyTargets {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(try_from = "RawTarget")]
 pub struct Target {
-    /// What is compared.
     pub description: String,
-    /// The measured quantity and which direction is better.
     pub measure: Measure,
     /// The ratio that must be reached.
     pub limit: f64,
@@ -196,7 +184,6 @@ pub enum Measure {
 
 impl Measure {
     /// Whether `ratio` is at least as good as `limit`.
-    #[must_use]
     pub fn meets(self, ratio: f64, limit: f64) -> bool {
         if self.higher_is_better() { ratio >= limit } else { ratio <= limit }
     }
@@ -207,7 +194,6 @@ impl Measure {
     }
 
     /// The measure's name in reports.
-    #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Measure::OperationsPerCpuSecond | Measure::PerCpuSecond => "operations per CPU-second",
@@ -222,7 +208,6 @@ impl Measure {
     }
 
     /// The sign printed before a limit.
-    #[must_use]
     pub fn comparison_sign(self) -> &'static str {
         if self.higher_is_better() { "≥" } else { "≤" }
     }
@@ -263,17 +248,13 @@ impl TryFrom<RawTarget> for Target {
 
 impl Targets {
     /// Parses the embedded targets file.
-    ///
-    /// # Errors
-    /// If the file is invalid.
     pub fn read() -> Result<Targets, LabError> {
         parse(FILE)
     }
 }
 
 fn parse(text: &str) -> Result<Targets, LabError> {
-    toml::from_str(text)
-        .map_err(|error| LabError::Parse { subject: "targets.toml", actual: error.message().to_owned() })
+    toml::from_str(text).map_err(|error| LabError::parse("targets.toml", error.message()))
 }
 
 #[cfg(test)]
@@ -285,36 +266,27 @@ mod tests {
         let Targets { links, balancer, policy, chat, graph, feed, registry, store } =
             Targets::read().unwrap();
         let StoreTargets { group_commit, synced, postgres, migration_pause } = store;
+        let RegistryTargets { puts, puts_256_clients, reads, stale_reads } = registry;
+        let GraphTargets { get, range, range_data, multi_get, add, stale } = graph;
         for (target, measure, threshold) in [
             (group_commit, Measure::PerSync, 16.0),
             (synced, Measure::OperationsPerSecond, 0.5),
             (postgres, Measure::OperationsPerCpuSecond, 1.0),
+            (puts, Measure::OperationsPerCpuSecond, 1.5),
+            (puts_256_clients, Measure::OperationsPerCpuSecond, 2.0),
+            (reads, Measure::OperationsPerCpuSecond, 1.0),
+            (stale_reads, Measure::OperationsPerCpuSecond, 5.0),
+            (get, Measure::OperationsPerCpuSecond, 1.0),
+            (range, Measure::OperationsPerCpuSecond, 1.0),
+            (range_data, Measure::OperationsPerCpuSecond, 3.0),
+            (multi_get, Measure::OperationsPerCpuSecond, 1.0),
+            (add, Measure::OperationsPerCpuSecond, 1.0),
+            (feed.hit, Measure::PerCpuSecond, 10_000.0),
+            (feed.miss, Measure::PerCpuSecond, 1_000.0),
         ] {
             assert!(target.measure == measure && target.limit >= threshold, "{target:?}");
         }
-        assert!(
-            migration_pause.measure == Measure::Seconds && migration_pause.limit <= 0.5,
-            "{migration_pause:?}"
-        );
-        let RegistryTargets { puts, puts_256_clients, reads, stale_reads } = registry;
-        for (target, threshold) in [(puts, 1.5), (puts_256_clients, 2.0), (reads, 1.0), (stale_reads, 5.0)] {
-            assert!(
-                target.measure == Measure::OperationsPerCpuSecond && target.limit >= threshold,
-                "{target:?}"
-            );
-        }
-        let GraphTargets { get, range, range_data, multi_get, add, stale } = graph;
-        for (target, threshold) in [(get, 1.0), (range, 1.0), (range_data, 3.0), (multi_get, 1.0), (add, 1.0)]
-        {
-            assert!(
-                target.measure == Measure::OperationsPerCpuSecond && target.limit >= threshold,
-                "{target:?}"
-            );
-        }
         assert_eq!(stale.at_most, 0);
-        for (target, threshold) in [(feed.hit, 10_000.0), (feed.miss, 1_000.0)] {
-            assert!(target.measure == Measure::PerCpuSecond && target.limit >= threshold, "{target:?}");
-        }
         let ChatTargets { fan_out, idle_kib } = chat;
         assert!(fan_out.measure == Measure::OperationsPerCpuSecond && fan_out.goal >= 1.3, "{fan_out:?}");
         assert!(idle_kib.goal <= 1.5, "{idle_kib:?}");
@@ -332,6 +304,7 @@ mod tests {
             baselines,
         } = policy;
         for (target, measure, threshold) in [
+            (migration_pause, Measure::Seconds, 0.5),
             (breaker, Measure::RelativeToFetchAdd, 2.0),
             (breaker_second_thread, Measure::TwoThreadSlowdown, 1.1),
             (open_reject, Measure::RelativeToFetchAdd, 0.5),

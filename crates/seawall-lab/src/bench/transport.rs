@@ -179,12 +179,7 @@ pub(super) fn check_resp<'a>(side: &str, request: &str, response: &'a [u8]) -> R
 /// Builds the error for an unexpected response.
 pub(super) fn wrong_response(side: &str, request: &str, response: &[u8], expected: &str) -> LabError {
     let actual = String::from_utf8_lossy(&response[..response.len().min(200)]).trim_end().to_owned();
-    LabError::WrongResponse {
-        side: side.to_owned(),
-        request: request.to_owned(),
-        actual,
-        expected: expected.to_owned(),
-    }
+    LabError::wrong_response(side, request, actual, expected)
 }
 
 #[cfg(test)]

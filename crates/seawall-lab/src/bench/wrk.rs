@@ -67,13 +67,9 @@ pub struct Summary {
     pub requests: u64,
     /// Bytes received, including headers.
     pub bytes: u64,
-    /// Duration of the run.
     pub elapsed: Duration,
-    /// Median latency.
     pub p50: Duration,
-    /// 99th percentile of latency.
     pub p99: Duration,
-    /// Failed requests.
     pub errors: Errors,
 }
 
@@ -93,8 +89,6 @@ pub struct Errors {
 }
 
 impl Errors {
-    /// The total number of failures.
-    #[must_use]
     pub fn total(self) -> u64 {
         let Errors { connect, read, write, status, timeout } = self;
         connect + read + write + status + timeout

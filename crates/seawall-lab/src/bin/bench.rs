@@ -58,10 +58,7 @@ fn main() -> ExitCode {
             Err(error) => report_error(&error),
         };
     }
-    let benches = match args.name {
-        Some(name) => vec![name],
-        None => Bench::ALL.to_vec(),
-    };
+    let benches = args.name.map_or_else(|| Bench::ALL.to_vec(), |name| vec![name]);
     // wrk accepts only whole seconds.
     let (rounds, seconds) = match () {
         () if args.smoke => (1, 1),
@@ -93,12 +90,6 @@ fn main() -> ExitCode {
 
 /// Prints the error and its chain of causes on one line.
 fn report_error(error: &dyn Error) -> ExitCode {
-    let mut text = format!("bench: {error}");
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(&format!(": {error}"));
-        cause = error.source();
-    }
-    eprintln!("{text}");
+    eprintln!("bench: {}", seawall_net::host::chain(error));
     ExitCode::FAILURE
 }

@@ -18,15 +18,22 @@ async fn run_smoke(bench: Bench, faults: &[InjectedFault]) -> (Verdict, Vec<Stri
     (verdict, lines)
 }
 
-#[tokio::test]
-async fn links_smoke_run_reports_both_sides() {
-    let (verdict, lines) = run_smoke(Bench::Links, &[InjectedFault::Itself]).await;
+/// Checks that a smoke run prints all of `parts`, ends with its summary and gives no verdict. Returns the report.
+async fn assert_smoke_report(bench: Bench, fault: InjectedFault, name: &str, parts: &[&str]) -> String {
+    let (verdict, lines) = run_smoke(bench, &[fault]).await;
     assert_eq!(verdict, Verdict::NotEvaluated);
     let text = lines.join("\n");
-    for part in ["second nginx map", "CPU µs/op", "RAM MiB", "one of 500 links"] {
+    for part in parts {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
-    assert!(lines.last().unwrap().starts_with("links: not evaluated (smoke): "), "{text}");
+    assert!(lines.last().unwrap().starts_with(&format!("{name}: not evaluated (smoke): ")), "{text}");
+    text
+}
+
+#[tokio::test]
+async fn links_smoke_run_reports_both_sides() {
+    let parts = ["second nginx map", "CPU µs/op", "RAM MiB", "one of 500 links"];
+    assert_smoke_report(Bench::Links, InjectedFault::Itself, "links", &parts).await;
 }
 
 #[tokio::test]
@@ -45,10 +52,7 @@ async fn injected_hop_is_reported_and_counted_as_ours() {
 /// Also checks every subject's admission decisions, since a wrong one fails the run.
 #[tokio::test]
 async fn policy_smoke_run_reports_every_subject() {
-    let (verdict, lines) = run_smoke(Bench::Policy, &[InjectedFault::SlowBreaker]).await;
-    assert_eq!(verdict, Verdict::NotEvaluated);
-    let text = lines.join("\n");
-    for part in [
+    let parts = [
         "injected: a lock in front of our breaker",
         "breaker, closed",
         "one read of the coarse clock",
@@ -61,20 +65,15 @@ async fn policy_smoke_run_reports_every_subject() {
         "governor",
         "tokio Semaphore",
         "tower TpsBudget",
-    ] {
-        assert!(text.contains(part), "{part} is missing:\n{text}");
-    }
+    ];
+    let text = assert_smoke_report(Bench::Policy, InjectedFault::SlowBreaker, "policy", &parts).await;
     assert!(!text.contains("MISSED") && !text.contains("met"), "{text}");
-    assert!(lines.last().unwrap().starts_with("policy: not evaluated (smoke): "), "{text}");
 }
 
 /// Covers all baselines, from starting the servers to counting stale reads.
 #[tokio::test]
 async fn graph_smoke_run_reports_microbenches_and_mixes() {
-    let (verdict, lines) = run_smoke(Bench::Graph, &[InjectedFault::Itself]).await;
-    assert_eq!(verdict, Verdict::NotEvaluated);
-    let text = lines.join("\n");
-    for part in [
+    let parts = [
         "injected: our side is replaced by a second Redis",
         "ASSOC.RANGE 0 10 WITHDATA",
         "Redis 16 GET, pipelined",
@@ -82,24 +81,17 @@ async fn graph_smoke_run_reports_microbenches_and_mixes() {
         "TAOBench A, as named",
         "LinkBench",
         "stale reads a second after an acknowledged write",
-    ] {
-        assert!(text.contains(part), "{part} is missing:\n{text}");
-    }
-    assert!(lines.last().unwrap().starts_with("graph: not evaluated (smoke): "), "{text}");
+    ];
+    assert_smoke_report(Bench::Graph, InjectedFault::Itself, "graph", &parts).await;
 }
 
 /// PostgreSQL on both sides.
 #[tokio::test]
 async fn feed_smoke_run_reports_hits_and_misses() {
-    let (verdict, lines) = run_smoke(Bench::Feed, &[InjectedFault::Itself]).await;
-    assert_eq!(verdict, Verdict::NotEvaluated);
-    let text = lines.join("\n");
-    for part in [
+    let parts = [
         "injected: our side is replaced by a second PostgreSQL",
         "second PostgreSQL, hit",
         "second PostgreSQL, miss",
-    ] {
-        assert!(text.contains(part), "{part} is missing:\n{text}");
-    }
-    assert!(lines.last().unwrap().starts_with("feed: not evaluated (smoke): "), "{text}");
+    ];
+    assert_smoke_report(Bench::Feed, InjectedFault::Itself, "feed", &parts).await;
 }

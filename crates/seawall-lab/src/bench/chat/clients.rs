@@ -12,7 +12,7 @@ use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 
 use super::handshake::{SubscribeProtocol, Subscribed, encode_frame};
-use super::publisher::{PublishEndpoint, Publisher, io_error, parse_error};
+use super::publisher::{PublishEndpoint, Publisher};
 use super::scanner::{Scanned, Scanner};
 use crate::LabError;
 
@@ -75,15 +75,14 @@ impl ClientPool {
         scanner: &Scanner,
         endpoint: PublishEndpoint,
     ) -> Result<ClientPool, LabError> {
-        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)
-            .map_err(|e| io_error("create an epoll instance")(e.into()))?;
-        let publisher = Publisher::new(endpoint);
+        let epoll =
+            epoll::create(epoll::CreateFlags::CLOEXEC).map_err(LabError::io("create an epoll instance"))?;
         let clock = SystemClock::new();
         let mut pool = ClientPool {
             epoll,
             subscribers: Vec::with_capacity(count),
             sampled: 0,
-            publisher,
+            publisher: Publisher::new(endpoint),
             buffer: vec![0; BUFFER].into(),
             needs_heartbeats: matches!(protocol, SubscribeProtocol::Session { .. }),
             last_heartbeat: clock.now().0,
@@ -103,7 +102,6 @@ impl ClientPool {
         Ok(pool)
     }
 
-    /// The number of subscribers.
     pub(super) fn len(&self) -> usize {
         self.subscribers.len()
     }
@@ -161,7 +159,7 @@ impl ClientPool {
         let mut events = Vec::<epoll::Event>::with_capacity(EVENTS);
         match epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(io_error("wait for sockets")(error.into())),
+            Err(error) => return Err(LabError::io("wait for sockets")(error)),
         }
         for event in events {
             let token = event.data.u64();
@@ -176,12 +174,12 @@ impl ClientPool {
 
     fn read(&mut self, i: usize) -> Result<(), LabError> {
         let count = match self.subscribers[i].stream.read(&mut self.buffer) {
-            Ok(0) => return Err(parse_error("a subscriber's stream", "unexpected end of stream")),
+            Ok(0) => return Err(stream_error("unexpected end of stream")),
             Ok(count) => count,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                 return Ok(());
             }
-            Err(error) => return Err(io_error("read from a subscriber's socket")(error)),
+            Err(error) => return Err(LabError::io("read from a subscriber's socket")(error)),
         };
         // Move the buffer out so that `process` can borrow `self` mutably.
         let buffer = std::mem::take(&mut self.buffer);
@@ -195,15 +193,14 @@ impl ClientPool {
         let subscriber_count = self.subscribers.len() as u32;
         let Subscriber { stream, scanner, received, seq } = &mut self.subscribers[i];
         let mut scanned = Scanned::default();
-        scanner.scan(bytes, &mut scanned).map_err(|error| parse_error("a subscriber's stream", &error.0))?;
+        scanner.scan(bytes, &mut scanned).map_err(|error| stream_error(&error.0))?;
         let stats = &mut self.stats;
         stats.bytes += bytes.len() as u64;
         stats.deliveries += u64::from(scanned.messages);
         *seq += u64::from(scanned.messages);
         for _ in 0..scanned.messages {
             let receipts = stats.receipts.get_mut(*received as usize);
-            *receipts
-                .ok_or_else(|| parse_error("a subscriber's stream", "more messages than were sent"))? += 1;
+            *receipts.ok_or_else(|| stream_error("more messages than were sent"))? += 1;
             *received += 1;
         }
         while stats.receipts.get(stats.fully_delivered as usize) == Some(&subscriber_count) {
@@ -212,10 +209,10 @@ impl ClientPool {
         for stamp in scanned.stamps {
             stats.latencies.push(now.saturating_sub(stamp.nanos));
             let count = stats.sampled_receipts.get_mut(stamp.number as usize);
-            *count.ok_or_else(|| parse_error("a stamp of the current round", &format!("{stamp:?}")))? += 1;
+            *count.ok_or_else(|| LabError::parse("a stamp of the current round", format!("{stamp:?}")))? += 1;
         }
         for _ in 0..scanned.pings {
-            stream.write_all(&encode_frame(2, b"PONG\r\n")).map_err(io_error("reply to a PING"))?;
+            stream.write_all(&encode_frame(2, b"PONG\r\n")).map_err(LabError::io("reply to a PING"))?;
         }
         Ok(())
     }
@@ -243,7 +240,7 @@ impl ClientPool {
         for i in 0..self.subscribers.len() {
             let Subscriber { stream, seq, .. } = &mut self.subscribers[i];
             let heartbeat = encode_frame(1, format!("{{\"op\":1,\"d\":{seq}}}").as_bytes());
-            stream.write_all(&heartbeat).map_err(io_error("send a heartbeat"))?;
+            stream.write_all(&heartbeat).map_err(LabError::io("send a heartbeat"))?;
             // Consume the acknowledgements as they come, so that they neither pile up nor spill into the next
             // round.
             self.poll(Duration::ZERO)?;
@@ -252,7 +249,11 @@ impl ClientPool {
     }
 }
 
+fn stream_error(actual: &str) -> LabError {
+    LabError::parse("a subscriber's stream", actual)
+}
+
 fn register(epoll: &OwnedFd, stream: &TcpStream, token: u64) -> Result<(), LabError> {
     epoll::add(epoll, stream, epoll::EventData::new_u64(token), epoll::EventFlags::IN)
-        .map_err(|error| io_error("register a socket with epoll")(error.into()))
+        .map_err(LabError::io("register a socket with epoll"))
 }

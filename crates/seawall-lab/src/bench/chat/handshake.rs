@@ -5,7 +5,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::publisher::{io_error, parse_error};
 use crate::LabError;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,9 +42,9 @@ impl SubscribeProtocol {
             SubscribeProtocol::Subject { address } => (*address, "/"),
             SubscribeProtocol::Path { address, path } => (*address, *path),
         };
-        let stream = TcpStream::connect(address).map_err(io_error("connect a subscriber"))?;
-        stream.set_nodelay(true).map_err(io_error("set TCP_NODELAY"))?;
-        stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).map_err(io_error("set a timeout"))?;
+        let stream = TcpStream::connect(address).map_err(LabError::io("connect a subscriber"))?;
+        stream.set_nodelay(true).map_err(LabError::io("set TCP_NODELAY"))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).map_err(LabError::io("set a timeout"))?;
         let mut handshake = Handshake { stream, unread: Vec::new() };
         handshake.upgrade(path)?;
         let seq = match self {
@@ -58,7 +57,7 @@ impl SubscribeProtocol {
             }
             SubscribeProtocol::Path { .. } => 0,
         };
-        handshake.stream.set_nonblocking(true).map_err(io_error("make a socket non-blocking"))?;
+        handshake.stream.set_nonblocking(true).map_err(LabError::io("make a socket non-blocking"))?;
         Ok(Subscribed { stream: handshake.stream, unread: handshake.unread, seq })
     }
 }
@@ -74,17 +73,17 @@ impl Handshake {
             "GET {path} HTTP/1.1\r\nHost: bench\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
              Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
         );
-        self.stream.write_all(request.as_bytes()).map_err(io_error("send the WebSocket upgrade request"))?;
+        self.stream
+            .write_all(request.as_bytes())
+            .map_err(LabError::io("send the WebSocket upgrade request"))?;
         loop {
             if let Some(end) = self.unread.windows(4).position(|part| part == b"\r\n\r\n") {
                 let head: Vec<u8> = self.unread.drain(..end + 4).collect();
                 if head.starts_with(b"HTTP/1.1 101") {
                     return Ok(());
                 }
-                return Err(parse_error(
-                    "the WebSocket upgrade response (expected 101)",
-                    &String::from_utf8_lossy(&head),
-                ));
+                let head = String::from_utf8_lossy(&head);
+                return Err(LabError::parse("the WebSocket upgrade response (expected 101)", head));
             }
             self.read()?;
         }
@@ -93,7 +92,7 @@ impl Handshake {
     fn identify(&mut self, token: &str) -> Result<u64, LabError> {
         let hello = self.read_frame()?;
         if !hello.windows(7).any(|part| part == b"\"op\":10") {
-            return Err(parse_error("a HELLO", &String::from_utf8_lossy(&hello)));
+            return Err(LabError::parse("a HELLO", String::from_utf8_lossy(&hello)));
         }
         let identify = format!(
             "{{\"op\":2,\"d\":{{\"token\":\"Bot {token}\",\"intents\":{INTENTS},\"properties\":\
@@ -106,13 +105,13 @@ impl Handshake {
             match (event["op"].as_u64(), event["t"].as_str()) {
                 (Some(0), Some("GUILD_CREATE")) => return Ok(event["s"].as_u64().unwrap_or_default()),
                 (Some(0), _) => {}
-                _ => return Err(parse_error("READY and GUILD_CREATE", &String::from_utf8_lossy(&frame))),
+                _ => return Err(LabError::parse("READY and GUILD_CREATE", String::from_utf8_lossy(&frame))),
             }
         }
     }
 
     fn send(&mut self, opcode: u8, payload: &[u8]) -> Result<(), LabError> {
-        self.stream.write_all(&encode_frame(opcode, payload)).map_err(io_error("send a handshake frame"))
+        self.stream.write_all(&encode_frame(opcode, payload)).map_err(LabError::io("send a handshake frame"))
     }
 
     /// Returns the next frame's payload.
@@ -120,7 +119,7 @@ impl Handshake {
         loop {
             if let Some((start, end)) = payload_range(&self.unread) {
                 if end - start > FRAME_MAX || self.unread[0] & 0x0f == 8 {
-                    return Err(parse_error("a handshake frame", &String::from_utf8_lossy(&self.unread)));
+                    return Err(LabError::parse("a handshake frame", String::from_utf8_lossy(&self.unread)));
                 }
                 let payload = self.unread[start..end].to_vec();
                 self.unread.drain(..end);
@@ -132,8 +131,8 @@ impl Handshake {
 
     fn read(&mut self) -> Result<(), LabError> {
         let mut buffer = [0; 4096];
-        match self.stream.read(&mut buffer).map_err(io_error("read a handshake response"))? {
-            0 => Err(parse_error("a handshake response", "unexpected end of stream")),
+        match self.stream.read(&mut buffer).map_err(LabError::io("read a handshake response"))? {
+            0 => Err(LabError::parse("a handshake response", "unexpected end of stream")),
             count => {
                 self.unread.extend_from_slice(&buffer[..count]);
                 Ok(())

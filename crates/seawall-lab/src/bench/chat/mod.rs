@@ -40,13 +40,13 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::Options;
 use super::evaluation::Verdict;
 use super::targets::ChatTargets;
+use super::{Options, Print};
 use crate::LabError;
 use clients::ClientPool;
 use publisher::CONTENT_LEN;
-use rounds::{Outcome, WINDOW};
+use rounds::{Outcome, run_fixed_rate, run_saturated};
 use seawall_testkit::servers::program::{Cores, pin_current_thread};
 use side::{Side, SideKind};
 
@@ -76,7 +76,6 @@ const EXTRA_ROUNDS: u32 = 2;
 /// In the order in which they run.
 const SIDES: [SideKind; 4] = [SideKind::Ours, SideKind::Nats, SideKind::Nchan, SideKind::Ring];
 
-/// All measurements.
 #[derive(Debug, Default)]
 struct Results {
     names: Vec<&'static str>,
@@ -94,15 +93,11 @@ struct Results {
     fixed_rate: Vec<(u32, Vec<Outcome>)>,
 }
 
-/// Runs the benchmark. The last line printed is the summary.
-///
-/// # Errors
-/// If a program is missing or does not start, or a subscriber misses a message.
 pub(super) async fn run(
     targets: &ChatTargets,
     options: &Options,
     cores: Cores,
-    print: &mut dyn FnMut(&str),
+    print: Print<'_>,
 ) -> Result<Verdict, LabError> {
     let subscribers = if options.full { SUBSCRIBERS } else { SUBSCRIBERS_SMOKE };
     report::header(options, subscribers, cores, print);
@@ -170,52 +165,29 @@ fn measure(
     results.saturated = vec![Vec::new(); sides.len()];
     for _ in 0..options.rounds {
         for (i, side) in sides.iter().enumerate() {
-            let params = (WINDOW, lengths[i]);
             send_heartbeats(&mut pools)?;
-            results.saturated[i].push(rounds::run_saturated(
-                &mut pools[i],
-                &|| side.cpu_time(),
-                params,
-                duration,
-            )?);
+            results.saturated[i].push(run_saturated(&mut pools[i], side, lengths[i], duration)?);
         }
     }
     results.unpadded = vec![Vec::new(); sides.len()];
     for (i, side) in sides.iter().enumerate().skip(1) {
         for _ in 0..options.rounds.min(EXTRA_ROUNDS) {
-            let params = (WINDOW, CONTENT_LEN);
             send_heartbeats(&mut pools)?;
-            results.unpadded[i].push(rounds::run_saturated(
-                &mut pools[i],
-                &|| side.cpu_time(),
-                params,
-                duration,
-            )?);
+            results.unpadded[i].push(run_saturated(&mut pools[i], side, CONTENT_LEN, duration)?);
         }
     }
     if let Some(no_subscribers) = sides[0].publisher_only() {
         let mut pool = no_subscribers?;
         for _ in 0..options.rounds.min(EXTRA_ROUNDS) {
-            let params = (WINDOW, CONTENT_LEN);
             send_heartbeats(&mut pools)?;
-            results.no_subscribers.push(rounds::run_saturated(
-                &mut pool,
-                &|| sides[0].cpu_time(),
-                params,
-                duration,
-            )?);
+            results.no_subscribers.push(run_saturated(&mut pool, &sides[0], CONTENT_LEN, duration)?);
         }
     }
     for rate in if options.full { RATES } else { RATES_SMOKE } {
         let mut outcomes = Vec::new();
         for (i, side) in sides.iter().enumerate() {
             send_heartbeats(&mut pools)?;
-            outcomes.push(rounds::run_fixed_rate(
-                &mut pools[i],
-                &|| side.cpu_time(),
-                (*rate, lengths[i]),
-                duration,
-            )?);
+            outcomes.push(run_fixed_rate(&mut pools[i], side, *rate, lengths[i], duration)?);
         }
         results.fixed_rate.push((*rate, outcomes));
     }
@@ -243,10 +215,8 @@ fn calibrate_padding(
             while pool.stats.fully_delivered < sent || !pool.publisher.is_idle() {
                 if pool.now() > deadline {
                     let actual = format!("{} deliveries of {sent} messages", pool.stats.deliveries);
-                    return Err(publisher::parse_error(
-                        "a probe message, which every subscriber must receive",
-                        &format!("{}: {actual}", side.name),
-                    ));
+                    let subject = "a probe message, which every subscriber must receive";
+                    return Err(LabError::parse(subject, format!("{}: {actual}", side.name)));
                 }
                 pool.poll(Duration::from_millis(20))?;
             }
@@ -255,10 +225,8 @@ fn calibrate_padding(
     }
     let is_ours = sides[0].is_durable();
     results.wire_bytes = if is_ours { wire_sizes[0] } else { WIRE_BYTES };
-    Ok(wire_sizes
-        .iter()
-        .map(|bytes| CONTENT_LEN + results.wire_bytes.saturating_sub(*bytes) as usize)
-        .collect())
+    let padded = |bytes: &u64| CONTENT_LEN + results.wire_bytes.saturating_sub(*bytes) as usize;
+    Ok(wire_sizes.iter().map(padded).collect())
 }
 
 #[cfg(test)]
@@ -267,15 +235,7 @@ mod tests {
 
     #[test]
     fn idle_subscriber_count_stays_within_limits() {
-        let options = |full| Options {
-            seawall: "none".into(),
-            rounds: 1,
-            seconds: 1,
-            full,
-            quick: false,
-            faults: Vec::new(),
-        };
-        assert_eq!(idle_subscriber_count(&options(false)), IDLE_SMOKE);
-        assert!(idle_subscriber_count(&options(true)) <= IDLE);
+        assert_eq!(idle_subscriber_count(&Options::for_test(false)), IDLE_SMOKE);
+        assert!(idle_subscriber_count(&Options::for_test(true)) <= IDLE);
     }
 }

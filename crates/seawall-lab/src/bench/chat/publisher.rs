@@ -54,7 +54,7 @@ struct Connection {
 }
 
 impl Publisher {
-    /// Creates an unconnected publisher.
+    /// Does not connect yet.
     pub(super) fn new(endpoint: PublishEndpoint) -> Publisher {
         let count = match &endpoint {
             PublishEndpoint::Chat { connections, .. } | PublishEndpoint::Nchan { connections, .. } => {
@@ -82,9 +82,9 @@ impl Publisher {
             if self.connections[index].stream.is_some() {
                 continue;
             }
-            let stream = TcpStream::connect(address).map_err(io_error("connect a publisher"))?;
-            stream.set_nodelay(true).map_err(io_error("set TCP_NODELAY"))?;
-            stream.set_nonblocking(true).map_err(io_error("make a socket non-blocking"))?;
+            let stream = TcpStream::connect(address).map_err(LabError::io("connect a publisher"))?;
+            stream.set_nodelay(true).map_err(LabError::io("set TCP_NODELAY"))?;
+            stream.set_nonblocking(true).map_err(LabError::io("make a socket non-blocking"))?;
             register(index, &stream)?;
             self.connections[index].stream = Some(stream);
             self.free.push(index);
@@ -169,10 +169,7 @@ impl Publisher {
 
     /// Retries the writes that hit a full socket.
     pub(super) fn flush_all(&mut self) -> Result<(), LabError> {
-        for index in 0..self.connections.len() {
-            self.flush(index)?;
-        }
-        Ok(())
+        (0..self.connections.len()).try_for_each(|index| self.flush(index))
     }
 
     fn flush(&mut self, index: usize) -> Result<(), LabError> {
@@ -183,7 +180,7 @@ impl Publisher {
             match stream.write(out) {
                 Ok(written) => drop(out.drain(..written)),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) => return Err(io_error("send a message")(error)),
+                Err(error) => return Err(LabError::io("send a message")(error)),
             }
         }
         Ok(())
@@ -201,19 +198,17 @@ impl Publisher {
                 return Ok(());
             }
             Ok(0) => {
-                return Err(io_error("keep the publisher connection open")(
-                    ErrorKind::ConnectionAborted.into(),
-                ));
+                return Err(LabError::io("keep the publisher connection open")(ErrorKind::ConnectionAborted));
             }
             Ok(count) => count,
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-            Err(error) => return Err(io_error("read a publish response")(error)),
+            Err(error) => return Err(LabError::io("read a publish response")(error)),
         };
         response.extend_from_slice(&buffer[..count]);
         if !is_http {
             let text = String::from_utf8_lossy(response);
             if text.contains("-ERR") {
-                return Err(parse_error("the NATS reply to a publish", &text));
+                return Err(LabError::parse("the NATS reply to a publish", text));
             }
             if text.contains("PING\r\n") {
                 out.extend_from_slice(b"PONG\r\n");
@@ -229,7 +224,7 @@ impl Publisher {
                 self.free.push(index);
                 self.dispatch_queued()
             }
-            Some(_) => Err(parse_error("a publish response", "more than one response")),
+            Some(_) => Err(LabError::parse("a publish response", "more than one response")),
         }
     }
 }
@@ -244,20 +239,12 @@ fn response_end(response: &[u8]) -> Result<Option<usize>, LabError> {
         .and_then(|length| length.trim().parse::<usize>().ok());
     let status = text.split(' ').nth(1).unwrap_or_default();
     let Some(end) = length.map(|length| head_len + 4 + length).filter(|end| *end <= RESPONSE_MAX) else {
-        return Err(parse_error("the length of a publish response", &text));
+        return Err(LabError::parse("the length of a publish response", text));
     };
     if !status.starts_with('2') {
-        return Err(parse_error("a publish response (expected 2xx)", &String::from_utf8_lossy(response)));
+        return Err(LabError::parse("a publish response (expected 2xx)", String::from_utf8_lossy(response)));
     }
     Ok((response.len() >= end).then_some(end))
-}
-
-pub(super) fn io_error(operation: &'static str) -> impl FnOnce(std::io::Error) -> LabError {
-    LabError::io(operation)
-}
-
-pub(super) fn parse_error(subject: &'static str, actual: &str) -> LabError {
-    LabError::Parse { subject, actual: actual.to_owned() }
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@ use super::publisher::CONTENT_LEN;
 use super::rounds::{Outcome, WINDOW};
 use super::side::{SETTINGS, Side};
 use super::{RATES, Results, SUBSCRIBERS};
-use crate::bench::evaluation::{self, Evaluation, InconclusiveReason, RoundPair, Verdict, median};
+use crate::bench::evaluation::{self, Evaluation, Verdict};
+use crate::bench::outcome::{median_of, verdict_label};
 use crate::bench::targets::{ChatTargets, RatioGoal, Target};
-use crate::bench::{InjectedFault, Options};
+use crate::bench::{Options, Print};
 use seawall_testkit::servers::program::Cores;
 
 /// Prints the setup before the run, which takes a while.
-pub(super) fn header(options: &Options, subscribers: usize, cores: Cores, print: &mut dyn FnMut(&str)) {
+pub(super) fn header(options: &Options, subscribers: usize, cores: Cores, print: Print<'_>) {
     print(&format!(
         "chat: one message to {subscribers} subscribers (authenticated sessions, journal on), against \
              nats-server and nchan"
@@ -23,31 +24,19 @@ pub(super) fn header(options: &Options, subscribers: usize, cores: Cores, print:
     ));
     let settings: Vec<String> = SETTINGS.iter().map(|(key, value)| format!("{key}={value}")).collect();
     print(&format!("  ours is configured with --set {}", settings.join(" --set ")));
-    for fault in &options.faults {
-        print(match fault {
-            InjectedFault::Itself => "  injected: our side is replaced by a second nats-server",
-            InjectedFault::SlowServer => "  injected: an extra proxy hop, counted as ours",
-            InjectedFault::SlowBreaker => {
-                "  injected: nothing; slow-breaker applies only to the policy benchmark"
-            }
-        });
-    }
+    let itself = "our side is replaced by a second nats-server";
+    options.print_faults(itself, "an extra proxy hop, counted as ours", print);
 }
 
 /// Prints each side's process id.
-pub(super) fn servers(sides: &[Side], print: &mut dyn FnMut(&str)) {
+pub(super) fn servers(sides: &[Side], print: Print<'_>) {
     let list: Vec<String> =
         sides.iter().filter_map(|side| Some(format!("{} {}", side.name, side.pid()?))).collect();
     print(&format!("  processes: {}", list.join(", ")));
 }
 
 /// Prints all results and returns the verdict.
-pub(super) fn all(
-    targets: &ChatTargets,
-    results: &Results,
-    options: &Options,
-    print: &mut dyn FnMut(&str),
-) -> Verdict {
+pub(super) fn all(targets: &ChatTargets, results: &Results, options: &Options, print: Print<'_>) -> Verdict {
     saturation(results, print);
     send_cost(results, print);
     latencies(results, print);
@@ -55,13 +44,8 @@ pub(super) fn all(
     let compare_with = |baseline: usize| compare(&targets.fan_out, results, baseline, options.full);
     let (nats, nchan) = (compare_with(1), compare_with(2));
     for (evaluation, baseline) in [(&nats, 1), (&nchan, 2), (&compare_with(3), 3)] {
-        let ratios: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-        print(&format!(
-            "  {}, ours / {}, by round: {}",
-            targets.fan_out.measure.label(),
-            results.names[baseline],
-            ratios.join(" ")
-        ));
+        let (measure, baseline) = (targets.fan_out.measure.label(), results.names[baseline]);
+        print(&format!("  {measure}, ours / {baseline}, by round: {}", evaluation.by_round()));
     }
     print(&summary(targets, results, &nats, &nchan));
     // Chat has only an unenforced goal, which cannot be missed.
@@ -75,15 +59,12 @@ pub(super) fn all(
 fn compare(ratio_goal: &RatioGoal, results: &Results, baseline: usize, enforce: bool) -> Evaluation {
     let RatioGoal { description, measure, goal, rationale } = ratio_goal.clone();
     let target = Target { description, measure, limit: goal, goal: None, rationale };
-    let pairs: Vec<RoundPair> = results.saturated[0]
-        .iter()
-        .zip(&results.saturated[baseline])
-        .map(|(ours, baseline)| RoundPair { ours: ours.cost(), baseline: baseline.cost() })
-        .collect();
+    let costs = |side: usize| results.saturated[side].iter().map(Outcome::cost);
+    let pairs = evaluation::pair_up(costs(0).zip(costs(baseline)));
     evaluation::evaluate(&target, &pairs, enforce)
 }
 
-fn saturation(results: &Results, print: &mut dyn FnMut(&str)) {
+fn saturation(results: &Results, print: Print<'_>) {
     print(&format!(
         "  at saturation, {WINDOW} messages in flight; {} bytes per message on the wire, all padded to match our {CONTENT_LEN}-character message:",
         results.wire_bytes
@@ -136,7 +117,7 @@ fn row(name: &str, outcomes: &[Outcome]) -> String {
 }
 
 /// Prints the share of our CPU time spent on durable sends.
-fn send_cost(results: &Results, print: &mut dyn FnMut(&str)) {
+fn send_cost(results: &Results, print: Print<'_>) {
     let per_message = |outcomes: &[Outcome]| {
         let messages: u64 = outcomes.iter().map(|outcome| outcome.messages).sum();
         let cpu: f64 = outcomes.iter().map(|outcome| outcome.cpu.total().as_secs_f64()).sum();
@@ -155,7 +136,7 @@ fn send_cost(results: &Results, print: &mut dyn FnMut(&str)) {
     ));
 }
 
-fn latencies(results: &Results, print: &mut dyn FnMut(&str)) {
+fn latencies(results: &Results, print: Print<'_>) {
     print(&format!(
         "  latency in ms from the scheduled send time, at fixed rates; {SUBSCRIBERS} subscribers are offered {} messages per second",
         RATES.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
@@ -178,13 +159,9 @@ fn latencies(results: &Results, print: &mut dyn FnMut(&str)) {
     }
 }
 
-fn idle_memory(targets: &ChatTargets, results: &Results, print: &mut dyn FnMut(&str)) {
-    let cells: Vec<String> = results
-        .names
-        .iter()
-        .zip(&results.idle)
-        .map(|(name, (bytes, _))| format!("{name} {:.2} KiB", bytes / 1024.0))
-        .collect();
+fn idle_memory(targets: &ChatTargets, results: &Results, print: Print<'_>) {
+    let sides = results.names.iter().zip(&results.idle);
+    let cells: Vec<_> = sides.map(|(name, (bytes, _))| format!("{name} {:.2} KiB", bytes / 1024.0)).collect();
     let count = results.idle.first().map_or(0, |(_, count)| *count);
     print(&format!(
         "  memory per idle subscriber, of {count}: {}; goal ≤ {:.2} KiB",
@@ -198,12 +175,7 @@ fn summary(targets: &ChatTargets, results: &Results, nats: &Evaluation, nchan: &
     let label = match nats.verdict {
         Verdict::Met => "goal met".to_owned(),
         Verdict::Missed => format!("below goal, {:.2} × to go", goal / nats.ratio),
-        Verdict::Inconclusive(InconclusiveReason::Spread) => {
-            "INCONCLUSIVE (the rounds differ by more than 10 %)".to_owned()
-        }
-        Verdict::Inconclusive(InconclusiveReason::TooFewRounds) => "INCONCLUSIVE (too few rounds)".to_owned(),
-        Verdict::Inconclusive(_) => "INCONCLUSIVE (too little CPU time in a round)".to_owned(),
-        Verdict::NotEvaluated => "not evaluated (smoke)".to_owned(),
+        other => verdict_label(other).to_owned(),
     };
     let per_second = |side: usize| median_of(results.saturated[side].iter().map(Outcome::per_second));
     format!(
@@ -217,18 +189,13 @@ fn summary(targets: &ChatTargets, results: &Results, nats: &Evaluation, nchan: &
     )
 }
 
-fn median_of(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    median(&values)
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use super::*;
     use crate::bench::cpu::CpuTime;
+    use crate::bench::evaluation::InconclusiveReason;
     use crate::bench::targets::Targets;
 
     /// One-second rounds on a full core, in which ours delivers each of `shares` times as much as
@@ -254,8 +221,7 @@ mod tests {
     }
 
     fn render(results: &Results, full: bool) -> (Verdict, Vec<String>) {
-        let options =
-            Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, faults: Vec::new() };
+        let options = Options::for_test(full);
         let mut lines = Vec::new();
         let verdict =
             all(&Targets::read().unwrap().chat, results, &options, &mut |line| lines.push(line.to_owned()));

@@ -5,7 +5,7 @@
 //! It runs on a thread of this process pinned to the server core; the kernel accounts for that thread's CPU
 //! time separately.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -13,7 +13,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
-use rustix::event::{Timespec, epoll};
+use rustix::event::Timespec;
+use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 use seawall_chat::event::EventKind;
 use seawall_chat::gateway::entry::{Entry, EntryBody, Recipients};
@@ -21,7 +22,6 @@ use seawall_chat::gateway::frame::{Codec, Compression, Slot, write_dispatch};
 use seawall_chat::gateway::ring::{Batch, Ring};
 use seawall_chat::id::Id;
 
-use super::publisher::io_error;
 use crate::LabError;
 use crate::bench::cpu;
 use seawall_testkit::servers::program::pin_current_thread;
@@ -56,7 +56,8 @@ pub(super) struct RingServer {
 impl RingServer {
     pub(super) fn start(core: Option<u32>) -> Result<RingServer, LabError> {
         let mut server = Server::new()?;
-        let address = |socket: &TcpListener| socket.local_addr().map_err(io_error("get the local address"));
+        let address =
+            |socket: &TcpListener| socket.local_addr().map_err(LabError::io("get the local address"));
         let (subscribers, publishers) = (address(&server.subscribers)?, address(&server.publishers)?);
         let (thread_id, stopping) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
         let (id_slot, stop) = (thread_id.clone(), stopping.clone());
@@ -72,7 +73,7 @@ impl RingServer {
                     }
                 }
             })
-            .map_err(io_error("start a thread"))?;
+            .map_err(LabError::io("start a thread"))?;
         Ok(RingServer { subscribers, publishers, thread_id, stopping, handle: Some(handle) })
     }
 
@@ -122,9 +123,9 @@ impl Server {
         };
         let server = Server {
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)
-                .map_err(|e| io_error("create an epoll instance")(e.into()))?,
-            subscribers: bind().map_err(io_error("listen"))?,
-            publishers: bind().map_err(io_error("listen"))?,
+                .map_err(LabError::io("create an epoll instance"))?,
+            subscribers: bind().map_err(LabError::io("listen"))?,
+            publishers: bind().map_err(LabError::io("listen"))?,
             peers: Vec::new(),
             publisher: None,
             incoming: Vec::new(),
@@ -135,14 +136,14 @@ impl Server {
         for (socket, token) in
             [(&server.subscribers, SUBSCRIBER_TOKEN), (&server.publishers, PUBLISHER_TOKEN)]
         {
-            epoll::add(&server.epoll, socket, epoll::EventData::new_u64(token), epoll::EventFlags::IN)
-                .map_err(|e| io_error("register a socket with epoll")(e.into()))?;
+            epoll::add(&server.epoll, socket, EventData::new_u64(token), EventFlags::IN)
+                .map_err(LabError::io("register a socket with epoll"))?;
         }
         Ok(server)
     }
 
     /// Waits for socket events and handles them.
-    fn poll(&mut self) -> std::io::Result<()> {
+    fn poll(&mut self) -> io::Result<()> {
         let timeout = Timespec { tv_sec: 0, tv_nsec: Duration::from_millis(50).as_nanos() as i64 };
         let mut events = Vec::<epoll::Event>::with_capacity(EVENTS);
         epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&timeout))?;
@@ -153,7 +154,7 @@ impl Server {
             match token {
                 SUBSCRIBER_TOKEN => self.accept()?,
                 PUBLISHER_TOKEN => self.read_published()?,
-                peer if flags.contains(epoll::EventFlags::OUT) => self.resume_write(peer as usize)?,
+                peer if flags.contains(EventFlags::OUT) => self.resume_write(peer as usize)?,
                 peer => self.upgrade(peer as usize),
             }
         }
@@ -163,12 +164,12 @@ impl Server {
         Ok(())
     }
 
-    fn accept(&mut self) -> std::io::Result<()> {
+    fn accept(&mut self) -> io::Result<()> {
         while let Some((stream, _)) = unless_would_block(self.subscribers.accept())? {
             stream.set_nonblocking(true)?;
             stream.set_nodelay(true)?;
-            let token = epoll::EventData::new_u64(self.peers.len() as u64);
-            epoll::add(&self.epoll, &stream, token, epoll::EventFlags::IN)?;
+            let token = EventData::new_u64(self.peers.len() as u64);
+            epoll::add(&self.epoll, &stream, token, EventFlags::IN)?;
             let codec = Codec::new(Compression::None);
             self.peers.push(Peer { stream, is_open: false, cursor: 0, unsent: Vec::new(), codec });
         }
@@ -194,26 +195,21 @@ impl Server {
     }
 
     /// Reads published messages and appends each to the ring.
-    fn read_published(&mut self) -> std::io::Result<()> {
+    fn read_published(&mut self) -> io::Result<()> {
         if self.publisher.is_none() {
             let Some((stream, _)) = unless_would_block(self.publishers.accept())? else { return Ok(()) };
             stream.set_nonblocking(true)?;
             // The connection shares its listening socket's token.
-            epoll::add(
-                &self.epoll,
-                &stream,
-                epoll::EventData::new_u64(PUBLISHER_TOKEN),
-                epoll::EventFlags::IN,
-            )?;
+            epoll::add(&self.epoll, &stream, EventData::new_u64(PUBLISHER_TOKEN), EventFlags::IN)?;
             self.publisher = Some(stream);
         }
         let Some(stream) = &mut self.publisher else { return Ok(()) };
-        match unless_would_block(stream.read(&mut self.buffer).map(|count| (count, ())))? {
-            Some((0, ())) => {
+        match unless_would_block(stream.read(&mut self.buffer))? {
+            Some(0) => {
                 epoll::delete(&self.epoll, &*stream)?;
                 self.publisher = None;
             }
-            Some((count, ())) => self.incoming.extend_from_slice(&self.buffer[..count]),
+            Some(count) => self.incoming.extend_from_slice(&self.buffer[..count]),
             None => {}
         }
         while let Some((length, rest)) = self.incoming.split_first_chunk() {
@@ -231,15 +227,12 @@ impl Server {
     }
 
     /// Sends new entries to every subscriber.
-    fn flush(&mut self, before: u64) -> std::io::Result<()> {
+    fn flush(&mut self, before: u64) -> io::Result<()> {
         let newest = self.ring.after(before, BATCH_ENTRIES_MAX).ok();
-        for peer in 0..self.peers.len() {
-            self.flush_one(peer, newest.as_ref())?;
-        }
-        Ok(())
+        (0..self.peers.len()).try_for_each(|peer| self.flush_one(peer, newest.as_ref()))
     }
 
-    fn flush_one(&mut self, token: usize, newest: Option<&Batch>) -> std::io::Result<()> {
+    fn flush_one(&mut self, token: usize, newest: Option<&Batch>) -> io::Result<()> {
         let Server { peers, ring, scratch, epoll, .. } = self;
         let peer = &mut peers[token];
         while peer.is_open && peer.unsent.is_empty() && peer.cursor < ring.head() {
@@ -251,7 +244,7 @@ impl Server {
                     None => {
                         fetched = ring
                             .after(peer.cursor, BATCH_ENTRIES_MAX)
-                            .map_err(|_| std::io::Error::other("subscriber fell behind the ring"))?;
+                            .map_err(|_| io::Error::other("subscriber fell behind the ring"))?;
                         fetched.after(peer.cursor).unwrap_or_default()
                     }
                 };
@@ -262,38 +255,36 @@ impl Server {
                     break;
                 }
             }
-            let count = unless_would_block(peer.stream.write(scratch).map(|count| (count, ())))?
-                .map_or(0, |(count, ())| count);
+            let count = unless_would_block(peer.stream.write(scratch))?.unwrap_or(0);
             if count < scratch.len() {
                 peer.unsent = scratch[count..].to_vec();
-                set_interest(epoll, peer, token, epoll::EventFlags::IN | epoll::EventFlags::OUT)?;
+                set_interest(epoll, peer, token, EventFlags::IN | EventFlags::OUT)?;
             }
         }
         Ok(())
     }
 
     /// Continues writing to a socket that has become writable.
-    fn resume_write(&mut self, token: usize) -> std::io::Result<()> {
+    fn resume_write(&mut self, token: usize) -> io::Result<()> {
         let Some(peer) = self.peers.get_mut(token) else { return Ok(()) };
-        let count = unless_would_block(peer.stream.write(&peer.unsent).map(|count| (count, ())))?
-            .map_or(0, |(count, ())| count);
+        let count = unless_would_block(peer.stream.write(&peer.unsent))?.unwrap_or(0);
         peer.unsent.drain(..count);
         if peer.unsent.is_empty() {
             peer.unsent = Vec::new();
-            set_interest(&self.epoll, peer, token, epoll::EventFlags::IN)?;
+            set_interest(&self.epoll, peer, token, EventFlags::IN)?;
             self.flush_one(token, None)?;
         }
         Ok(())
     }
 }
 
-fn set_interest(epoll: &OwnedFd, peer: &Peer, token: usize, flags: epoll::EventFlags) -> std::io::Result<()> {
-    epoll::modify(epoll, &peer.stream, epoll::EventData::new_u64(token as u64), flags)?;
+fn set_interest(epoll: &OwnedFd, peer: &Peer, token: usize, flags: EventFlags) -> io::Result<()> {
+    epoll::modify(epoll, &peer.stream, EventData::new_u64(token as u64), flags)?;
     Ok(())
 }
 
 /// Maps `WouldBlock` and `Interrupted` from a non-blocking socket to `None`.
-fn unless_would_block<T, U>(result: std::io::Result<(T, U)>) -> std::io::Result<Option<(T, U)>> {
+fn unless_would_block<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(None),

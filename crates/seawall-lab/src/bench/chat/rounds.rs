@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::clients::{ClientPool, DeliveryStats};
+use super::side::Side;
 use crate::LabError;
 use crate::bench::cpu::{self, CpuTime};
 use crate::bench::evaluation::Cost;
@@ -71,11 +72,11 @@ struct Counters {
 }
 
 impl Counters {
-    fn now(pool: &ClientPool, cpu_time: &CpuTimeFn<'_>, acked_before: u64) -> Result<Counters, LabError> {
+    fn now(pool: &ClientPool, side: &Side, acked_before: u64) -> Result<Counters, LabError> {
         let DeliveryStats { deliveries, bytes, .. } = pool.stats;
         Ok(Counters {
             nanos: pool.now(),
-            cpu: cpu_time()?,
+            cpu: side.cpu_time()?,
             load_cpu: cpu::current_thread_time()?.total(),
             messages: pool.completed(acked_before),
             deliveries,
@@ -84,14 +85,11 @@ impl Counters {
     }
 }
 
-/// Returns the side's CPU time so far.
-pub(super) type CpuTimeFn<'a> = dyn Fn() -> Result<CpuTime, LabError> + 'a;
-
-/// Keeps `window` messages in flight for `duration`, then drains them.
+/// Keeps [`WINDOW`] messages in flight for `duration`, then drains them.
 pub(super) fn run_saturated(
     pool: &mut ClientPool,
-    cpu_time: &CpuTimeFn<'_>,
-    (window, length): (u32, usize),
+    side: &Side,
+    length: usize,
     duration: Duration,
 ) -> Result<Outcome, LabError> {
     pool.start_round()?;
@@ -99,33 +97,34 @@ pub(super) fn run_saturated(
     let (measure_from, deadline) = (pool.deadline_after(WARM_UP), pool.deadline_after(WARM_UP + duration));
     let mut first = None;
     loop {
-        while pool.sent() < pool.completed(acked) + window {
+        while pool.sent() < pool.completed(acked) + WINDOW {
             pool.send(pool.now(), length)?;
         }
         pool.poll(POLL_TIMEOUT)?;
         if pool.now() >= measure_from && first.is_none() {
-            first = Some(Counters::now(pool, cpu_time, acked)?);
+            first = Some(Counters::now(pool, side, acked)?);
         }
         if pool.now() >= deadline {
             break;
         }
     }
-    let last = Counters::now(pool, cpu_time, acked)?;
+    let last = Counters::now(pool, side, acked)?;
     finish_round(pool, first.unwrap_or(Counters { ..last }), last, acked)
 }
 
 /// Sends `rate` messages per second for `duration` in an open loop, then drains them.
 pub(super) fn run_fixed_rate(
     pool: &mut ClientPool,
-    cpu_time: &CpuTimeFn<'_>,
-    (rate, length): (u32, usize),
+    side: &Side,
+    rate: u32,
+    length: usize,
     duration: Duration,
 ) -> Result<Outcome, LabError> {
     pool.start_round()?;
     let acked = pool.publisher.acked();
     let interval = 1_000_000_000 / u64::from(rate.max(1));
     let total = u64::from(rate) * duration.as_millis() as u64 / 1000;
-    let first = Counters::now(pool, cpu_time, acked)?;
+    let first = Counters::now(pool, side, acked)?;
     let start = pool.now();
     for i in 0..total {
         let due = start + i * interval;
@@ -139,7 +138,7 @@ pub(super) fn run_fixed_rate(
         pool.send(due, length)?;
         pool.poll(Duration::ZERO)?;
     }
-    let last = Counters::now(pool, cpu_time, acked)?;
+    let last = Counters::now(pool, side, acked)?;
     finish_round(pool, first, last, acked)
 }
 
@@ -157,10 +156,8 @@ fn finish_round(
     let expected = u64::from(pool.sent()) * pool.len() as u64;
     let delivered = if expected == 0 { 1.0 } else { pool.stats.deliveries as f64 / expected as f64 };
     if delivered >= 1.0 && !pool.is_complete() {
-        return Err(super::publisher::parse_error(
-            "the round's deliveries",
-            "one message was missing and another was duplicated",
-        ));
+        let actual = "one message was missing and another was duplicated";
+        return Err(LabError::parse("the round's deliveries", actual));
     }
     let mut latencies = std::mem::take(&mut pool.stats.latencies);
     latencies.sort_unstable();

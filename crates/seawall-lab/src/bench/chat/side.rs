@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::clients::ClientPool;
 use super::handshake::SubscribeProtocol;
-use super::publisher::{PublishEndpoint, parse_error};
+use super::publisher::PublishEndpoint;
 use super::ring::RingServer;
 use super::rounds::WINDOW;
 use super::scanner::Scanner;
@@ -19,7 +19,7 @@ use crate::LabError;
 use crate::bench::cpu::{self, CpuTime};
 use crate::bench::{InjectedFault, Options};
 use seawall_testkit::servers::program::Cores;
-use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::seawall::{Seawall, System};
 use seawall_testkit::servers::{Server, nats, nchan, nginx};
 
 /// Bot users that the sessions are spread over. Many sessions per token is typical of a sharded bot.
@@ -127,7 +127,7 @@ impl Side {
 
     /// Resident memory of the side's processes, in bytes.
     pub(super) fn resident_bytes(&self) -> Result<u64, LabError> {
-        self.servers.iter().map(|server| cpu::resident_bytes(server.pid())).sum()
+        cpu::total_resident_bytes(&self.servers)
     }
 
     /// The main process id, for attaching a profiler during the run.
@@ -167,13 +167,7 @@ async fn add_proxy_hop(
 }
 
 async fn seawall(options: &Options, is_slowed: bool, cores: Cores) -> Result<Side, LabError> {
-    let setup = Setup {
-        binary: options.seawall.clone(),
-        systems: vec![System::Chat],
-        settings: SETTINGS.to_vec(),
-        core: cores.server,
-        ..Setup::default()
-    };
+    let setup = options.setup(&[System::Chat], SETTINGS, cores);
     let mut servers = vec![Seawall::start(&setup).await?.into_server()];
     let mut address = servers[0].address();
     let fixture = Fixture::create(address).await?;
@@ -235,10 +229,8 @@ impl AdminClient {
             self.call("POST", "/api/admin/guilds", &json!({ "name": name, "owner_id": owner })).await?;
         let channels = created["channels"].as_array().map(Vec::as_slice).unwrap_or_default();
         let channel = channels.iter().find(|channel| channel["type"] == 0);
-        Ok((
-            json_string(&created["id"])?,
-            json_string(&channel.map(|channel| channel["id"].clone()).unwrap_or_default())?,
-        ))
+        let channel_id = channel.map_or(&Value::Null, |channel| &channel["id"]);
+        Ok((json_string(&created["id"])?, json_string(channel_id)?))
     }
 
     async fn call(&mut self, method: &str, path: &str, body: &Value) -> Result<Value, LabError> {
@@ -248,23 +240,20 @@ impl AdminClient {
             .header("host", "localhost")
             .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body.to_string())))
-            .map_err(|error| parse_error("a request", &error.to_string()))?;
+            .map_err(|error| LabError::parse("a request", error.to_string()))?;
         let response = self.0.send(request, CALL_TIMEOUT).await;
-        let response = response.map_err(|error| parse_error("an admin API response", &error.to_string()))?;
+        let response =
+            response.map_err(|error| LabError::parse("an admin API response", error.to_string()))?;
         let text = String::from_utf8_lossy(response.body());
         if !response.status().is_success() {
-            return Err(parse_error(
-                "an admin API response (expected 2xx)",
-                &format!("{path}: {} {text}", response.status()),
-            ));
+            let actual = format!("{path}: {} {text}", response.status());
+            return Err(LabError::parse("an admin API response (expected 2xx)", actual));
         }
         Ok(serde_json::from_str(&text).unwrap_or_default())
     }
 }
 
 fn json_string(value: &Value) -> Result<String, LabError> {
-    value
-        .as_str()
-        .map(str::to_owned)
-        .ok_or_else(|| parse_error("a string in an admin API response", &value.to_string()))
+    let text = value.as_str().map(str::to_owned);
+    text.ok_or_else(|| LabError::parse("a string in an admin API response", value.to_string()))
 }

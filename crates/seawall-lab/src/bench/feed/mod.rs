@@ -24,7 +24,6 @@ mod seawall;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -37,7 +36,7 @@ use super::outcome::{Outcome, UsageSnapshot};
 use super::postgres::Connection;
 use super::targets::FeedTargets;
 use super::transport::Transport;
-use super::{InjectedFault, Options, run_on_load_core};
+use super::{InjectedFault, Options, Print};
 use crate::LabError;
 use dataset::{Dataset, Scale};
 use seawall::{Feed, Order};
@@ -121,27 +120,12 @@ struct Results {
     baseline: Vec<Outcome>,
 }
 
-/// Runs the benchmark. The last line printed is the summary.
-///
-/// # Errors
-/// If a program is missing or does not start, or a side responds incorrectly.
-pub(super) fn run(
+pub(super) async fn run(
     targets: &FeedTargets,
     options: &Options,
     cores: Cores,
-    print: &mut dyn FnMut(&str),
+    print: Print<'_>,
 ) -> Result<Verdict, LabError> {
-    run_on_load_core(cores, print, |lines| run_rounds(targets, options, cores, lines))
-}
-
-async fn run_rounds(
-    targets: &FeedTargets,
-    options: &Options,
-    cores: Cores,
-    lines: Sender<String>,
-) -> Result<Verdict, LabError> {
-    // A send fails only if the printing thread is gone, in which case this thread ends too.
-    let print = &mut |line: String| drop(lines.send(line));
     let (size, clock) = (RunSize::from_options(options), SystemClock::new());
     let dataset = Dataset::generate(size.scale, clock.wall().0 / 1_000);
     report::header(&dataset, options, size, cores, print);
@@ -255,17 +239,12 @@ impl Runner<'_> {
         }
         let after = UsageSnapshot::now(self.clock, side.cpu_time()?)?;
         let outcome = start.outcome(&after, side.name, latencies.into_inner())?;
-        let (actual, expected) = (
-            feeds_built().await? - built_before,
-            if mode == CacheMode::Hit { 0 } else { outcome.operations },
-        );
+        let actual = feeds_built().await? - built_before;
+        let expected = if mode == CacheMode::Hit { 0 } else { outcome.operations };
         if feed.is_some() && actual != expected {
-            return Err(LabError::WrongResponse {
-                side: side.name.to_owned(),
-                request: format!("{} pages", outcome.operations),
-                actual: format!("{actual} feeds built"),
-                expected: expected.to_string(),
-            });
+            let request = format!("{} pages", outcome.operations);
+            let actual = format!("{actual} feeds built");
+            return Err(LabError::wrong_response(side.name, &request, actual, &expected.to_string()));
         }
         Ok(outcome)
     }

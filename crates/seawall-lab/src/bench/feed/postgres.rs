@@ -65,10 +65,6 @@ pub(super) async fn home(database: &mut Connection, user: usize) -> Result<(), L
     if count == PAGE_SIZE {
         return Ok(());
     }
-    Err(LabError::WrongResponse {
-        side: "PostgreSQL".to_owned(),
-        request: "a page".to_owned(),
-        actual: format!("{count} posts"),
-        expected: format!("{PAGE_SIZE} posts"),
-    })
+    let (actual, expected) = (format!("{count} posts"), format!("{PAGE_SIZE} posts"));
+    Err(LabError::wrong_response("PostgreSQL", "a page", actual, &expected))
 }

@@ -4,49 +4,31 @@
 use super::dataset::{Dataset, POSTS_PER_USER};
 use super::seawall::SETTINGS;
 use super::{CLIENTS, Internals, PAGE_SIZE, Results, RunSize};
-use crate::bench::evaluation::{self, Evaluation, RoundPair, Verdict};
-use crate::bench::outcome::{Outcome, header_row, median_of, result_row, verdict_label};
+use crate::bench::evaluation::{self, Evaluation, Verdict};
+use crate::bench::outcome::{Outcome, header_row, median_of, pairs, result_row, verdict_label};
 use crate::bench::targets::{FeedTargets, Target};
-use crate::bench::{InjectedFault, Options};
+use crate::bench::{MISS_HINT, Options, Print};
 use seawall_testkit::servers::program::Cores;
 
 /// Prints the setup before the run, which takes a while.
-pub(super) fn header(
-    dataset: &Dataset,
-    options: &Options,
-    size: RunSize,
-    cores: Cores,
-    print: &mut dyn FnMut(String),
-) {
-    print(format!("feed: home feed pages of {PAGE_SIZE} posts, against PostgreSQL alone"));
-    print(format!(
+pub(super) fn header(dataset: &Dataset, options: &Options, size: RunSize, cores: Cores, print: Print<'_>) {
+    print(&format!("feed: home feed pages of {PAGE_SIZE} posts, against PostgreSQL alone"));
+    print(&format!(
         "  {} alternating rounds of {} s per side; {CLIENTS} clients with one request in flight each; {}",
         options.rounds,
         size.duration.as_secs_f64(),
         cores.describe()
     ));
-    print(format!(
+    print(&format!(
         "  {} users, {} follows; {} readers with a full page; {POSTS_PER_USER} posts per visible author",
         dataset.users,
         dataset.follows.len(),
         dataset.readers.len()
     ));
     let settings: Vec<String> = SETTINGS.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    print(format!("  ours with {}", settings.join(" ")));
-    for fault in &options.faults {
-        print(
-            match fault {
-                InjectedFault::Itself => "  injected: our side is replaced by a second PostgreSQL",
-                InjectedFault::SlowServer => {
-                    "  injected: each of our requests is sent twice and counted once"
-                }
-                InjectedFault::SlowBreaker => {
-                    "  injected: nothing; slow-breaker applies only to the policy benchmark"
-                }
-            }
-            .to_owned(),
-        );
-    }
+    print(&format!("  ours with {}", settings.join(" ")));
+    let itself = "our side is replaced by a second PostgreSQL";
+    options.print_faults(itself, "each of our requests is sent twice and counted once", print);
 }
 
 /// The evaluations of hits and misses, by name.
@@ -58,39 +40,28 @@ pub(super) fn pages(
     Results { hits, misses, baseline }: &Results,
     (ours, baseline_name): (&str, &str),
     options: &Options,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Evaluations {
-    print(header_row(""));
+    print(&header_row(""));
     let evaluations =
         [("hit", &targets.hit, hits), ("miss", &targets.miss, misses)].map(|(name, target, outcomes)| {
-            print(result_row(&format!("{ours}, {name}"), outcomes));
+            print(&result_row(&format!("{ours}, {name}"), outcomes));
             let evaluation = evaluation::evaluate(target, &pairs(outcomes, baseline), options.full);
-            print(format!(
-                "    {}",
-                comparison_line(target, &evaluation, outcomes, (baseline_name, baseline))
-            ));
+            print(&comparison_line(target, &evaluation, outcomes, (baseline_name, baseline)));
             (name, evaluation)
         });
-    print(result_row(baseline_name, baseline));
+    print(&result_row(baseline_name, baseline));
     evaluations
 }
 
 /// Prints the summary line and returns the overall verdict.
-pub(super) fn summary(
-    targets: &FeedTargets,
-    evaluations: &Evaluations,
-    print: &mut dyn FnMut(String),
-) -> Verdict {
-    let verdict = match evaluations.each_ref().map(|(_, evaluation)| evaluation.verdict) {
-        [Verdict::Missed, _] | [_, Verdict::Missed] => Verdict::Missed,
-        [Verdict::Met, other] | [other, _] => other,
-    };
+pub(super) fn summary(targets: &FeedTargets, evaluations: &Evaluations, print: Print<'_>) -> Verdict {
+    let verdict = Verdict::overall(&evaluations.each_ref().map(|(_, evaluation)| evaluation.verdict));
     if verdict == Verdict::Missed {
-        print("  see crates/seawall-lab/targets.toml for the targets' rationale and docs/benchmarks.md for known misses"
-            .to_owned());
+        print(MISS_HINT);
     }
     let cells = evaluations.each_ref().map(|(name, evaluation)| format!("{name} {:.0}", evaluation.ratio));
-    print(format!(
+    print(&format!(
         "feed: {}: {} pages per CPU-second, targets ≥ {} and {}",
         verdict_label(verdict),
         cells.join(", "),
@@ -98,13 +69,6 @@ pub(super) fn summary(
         targets.miss.limit
     ));
     verdict
-}
-
-fn pairs(ours: &[Outcome], baseline: &[Outcome]) -> Vec<RoundPair> {
-    ours.iter()
-        .zip(baseline)
-        .map(|(ours, baseline)| RoundPair { ours: ours.cost(), baseline: baseline.cost() })
-        .collect()
 }
 
 fn comparison_line(
@@ -118,7 +82,7 @@ fn comparison_line(
         .map(|pair| pair.ours.per_cpu_second() / pair.baseline.per_cpu_second());
     let rounds: Vec<String> = evaluation.ratios.iter().map(|rate| format!("{rate:.0}")).collect();
     format!(
-        "{}: {:.0} per CPU-second, target ≥ {}{}, spread {:.1} %; by round: {}; {:.2} × {name}",
+        "    {}: {:.0} per CPU-second, target ≥ {}{}, spread {:.1} %; by round: {}; {:.2} × {name}",
         verdict_label(evaluation.verdict),
         evaluation.ratio,
         target.limit,
@@ -130,63 +94,39 @@ fn comparison_line(
 }
 
 /// Prints the measurements that have no baseline.
-pub(super) fn internals(
-    Internals { feed_bytes, ranking_micros, fan_out }: &Internals,
-    print: &mut dyn FnMut(String),
-) {
+pub(super) fn internals(Internals { feed_bytes, ranking_micros, fan_out }: &Internals, print: Print<'_>) {
     let rates = fan_out.iter().map(|(_, deliveries, cpu)| *deliveries as f64 / cpu.as_secs_f64());
     let (posts, deliveries) =
         fan_out.iter().fold((0, 0), |sum, (posts, deliveries, _)| (sum.0 + posts, sum.1 + deliveries));
-    print(format!(
+    print(&format!(
         "  fan-out: {:.0} deliveries per CPU-second, posting included ({posts} posts, {deliveries} deliveries)",
         median_of(rates)
     ));
-    print(format!(
+    print(&format!(
         "  memory per cached feed: {feed_bytes:.0} bytes; ranking: {ranking_micros:.2} µs of CPU per candidate"
     ));
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::bench::cpu::CpuTime;
     use crate::bench::targets::Targets;
 
     /// Three rounds of one CPU-second and `pages` pages each.
     fn rounds(pages: u64) -> Vec<Outcome> {
-        let second = Duration::from_secs(1);
-        let cpu = CpuTime { user: second, system: Duration::ZERO };
-        vec![
-            Outcome {
-                operations: pages,
-                elapsed: second,
-                cpu,
-                latencies: vec![1_000_000],
-                ..Outcome::default()
-            };
-            3
-        ]
+        vec![Outcome::for_test(pages); 3]
     }
 
     #[test]
     fn missing_either_target_misses_overall() {
-        let options = Options {
-            seawall: "none".into(),
-            rounds: 3,
-            seconds: 1,
-            full: true,
-            quick: false,
-            faults: Vec::new(),
-        };
+        let options = Options::for_test(true);
         for (hits, misses, verdict) in
             [(10_000, 1_000, Verdict::Met), (9_999, 1_000, Verdict::Missed), (10_000, 999, Verdict::Missed)]
         {
             let results = Results { hits: rounds(hits), misses: rounds(misses), baseline: rounds(5_000) };
             let mut lines = Vec::new();
             let targets = Targets::read().unwrap().feed;
-            let print = &mut |line| lines.push(line);
+            let print = &mut |line: &str| lines.push(line.to_owned());
             let evaluations = pages(&targets, &results, ("ours", "theirs"), &options, print);
             let actual = summary(&targets, &evaluations, print);
             assert_eq!(actual, verdict, "{lines:?}");

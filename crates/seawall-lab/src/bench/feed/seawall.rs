@@ -21,7 +21,7 @@ use crate::bench::transport::{
 };
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::program::Cores;
-use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::seawall::{Seawall, System};
 
 const SIDE: &str = "seawall feed";
 /// Overrides for the benchmark: a few authors post at a high rate, and a saturated core must not cause
@@ -68,13 +68,7 @@ pub(super) enum Order {
 impl Feed {
     /// Starts the server and loads the dataset.
     pub(super) async fn start(dataset: &Dataset, options: &Options, cores: Cores) -> Result<Feed, LabError> {
-        let setup = Setup {
-            binary: options.seawall.clone(),
-            systems: vec![System::Registry, System::Graph, System::Feed],
-            settings: SETTINGS.to_vec(),
-            core: cores.server,
-            ..Setup::default()
-        };
+        let setup = options.setup(&[System::Registry, System::Graph, System::Feed], SETTINGS, cores);
         let seawall = Seawall::start(&setup).await?;
         let [graph, address] = [System::Graph, System::Feed].map(|system| seawall.address(system));
         let (Some(graph), Some(address)) = (graph, address) else {
@@ -116,10 +110,8 @@ impl Feed {
         .await?;
         self.write_pipelined(dataset.posts.len(), |out, i| {
             let (id, author) = (post_id(i), id(dataset.posts[i].0));
-            encode_str_command(
-                out,
-                &["OBJ.ADD", "post", "ID", &id, "FIELDS", "text", TEXT, "author", &author],
-            );
+            let args = ["OBJ.ADD", "post", "ID", &id, "FIELDS", "text", TEXT, "author", &author];
+            encode_str_command(out, &args);
         })
         .await?;
         self.write_pipelined(dataset.posts.len(), |out, i| {
@@ -233,24 +225,14 @@ impl Feed {
             request = request.header("content-type", "application/json");
         }
         let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let wrong_response_error = |actual: String| LabError::WrongResponse {
-            side: SIDE.to_owned(),
-            request: path.to_owned(),
-            actual,
-            expected: "2xx".to_owned(),
-        };
-        let request =
-            request.body(Full::from(body)).map_err(|error| wrong_response_error(error.to_string()))?;
+        let failure = |actual: String| LabError::wrong_response(SIDE, path, actual, "2xx");
+        let request = request.body(Full::from(body)).map_err(|error| failure(error.to_string()))?;
         let result = Client::new(self.address, RESPONSE_TIMEOUT).send(request, RESPONSE_TIMEOUT).await;
-        let response = result.map_err(|error| wrong_response_error(error.to_string()))?;
+        let response = result.map_err(|error| failure(error.to_string()))?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }
-        Err(wrong_response_error(format!(
-            "{} {}",
-            response.status(),
-            String::from_utf8_lossy(response.body())
-        )))
+        Err(failure(format!("{} {}", response.status(), String::from_utf8_lossy(response.body()))))
     }
 
     pub(super) async fn connect(&self) -> Result<Transport, LabError> {

@@ -48,7 +48,7 @@ impl CacheAside {
     /// Returns a read's values, in the order of its keys.
     async fn read(&mut self, op: &Op) -> Result<Vec<Vec<u8>>, LabError> {
         let Some(keys) = cache_keys(op) else {
-            self.database.read(op).await?;
+            self.database.execute(op).await?;
             return Ok(Vec::new());
         };
         encode_mget(&mut self.cache.transport.out, &keys);
@@ -62,7 +62,7 @@ impl CacheAside {
         }
         let subset = subset_of(op, &missing);
         let mut fetched = vec![Vec::new(); missing.len()];
-        for row in self.database.read(&subset).await? {
+        for row in self.database.execute(&subset).await? {
             if let Some(index) = key_index(&subset, row.statement, &row.first) {
                 fetched[index].extend_from_slice(&row.last);
             }
@@ -85,11 +85,7 @@ impl CacheAside {
 
     /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
-        let op = match key {
-            Key::Object(id) => Op::Get(id),
-            Key::Edge(Edge { id1, kind, id2 }) => Op::GetEdges { id1, kind, id2s: vec![id2] },
-        };
-        Ok(self.read(&op).await?.first().and_then(|text| stamp(text)))
+        Ok(self.read(&key.read_op()).await?.first().and_then(|text| stamp(text)))
     }
 
     /// Cache hits and misses so far.

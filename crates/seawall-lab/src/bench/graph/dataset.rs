@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use seawall_policy::Rng;
 
 use super::linkbench::LinkBench;
-use super::op::{AssocType, Edge, Op};
+use super::op::{AssocType, Data, Edge, Op};
 use super::taobench::{self, TaoBench};
 
 const SEED: u64 = 0x5EA_B00C;
@@ -56,6 +56,17 @@ pub(super) struct SeedObject {
 pub(super) struct SeedData {
     pub objects: Vec<SeedObject>,
     pub edges: Vec<(Edge, u32, u32)>,
+}
+
+/// The writes that load the data. Initial data has stamp 0.
+impl SeedData {
+    pub(super) fn object_writes(&self) -> impl Iterator<Item = Op> {
+        self.objects.iter().map(|&SeedObject { id, len }| Op::Add { id, data: Data { stamp: 0, len } })
+    }
+
+    pub(super) fn edge_writes(&self) -> impl Iterator<Item = Op> {
+        self.edges.iter().map(|&(edge, time, len)| Op::PutEdge { edge, time, data: Data { stamp: 0, len } })
+    }
 }
 
 /// Allocates unused ids and timestamps.
@@ -163,11 +174,8 @@ pub(super) fn microbench_data(scale: Scale) -> SeedData {
     for list in 0..scale.microbench_lists {
         for i in 1..=LIST_LEN.min(scale.microbench_objects - 1) {
             let id2 = microbench_object((list + i) % scale.microbench_objects);
-            edges.push((
-                Edge { id1: microbench_object(list), kind: AssocType::Entry, id2 },
-                i as u32,
-                EDGE_LEN,
-            ));
+            let edge = Edge { id1: microbench_object(list), kind: AssocType::Entry, id2 };
+            edges.push((edge, i as u32, EDGE_LEN));
         }
     }
     SeedData { objects, edges }
@@ -184,13 +192,8 @@ mod tests {
     #[test]
     fn object_ids_are_unique_and_fit_63_bits() {
         let dataset = Dataset::generate(SMALL);
-        let all: Vec<u64> = dataset
-            .seed_data
-            .objects
-            .iter()
-            .chain(&microbench_data(SMALL).objects)
-            .map(|object| object.id)
-            .collect();
+        let objects = [dataset.seed_data.objects.clone(), microbench_data(SMALL).objects].concat();
+        let all: Vec<u64> = objects.iter().map(|object| object.id).collect();
         let distinct: HashSet<_> = all.iter().copied().collect();
         assert_eq!(distinct.len(), all.len());
         assert!(all.iter().all(|id| *id > 0 && *id <= i64::MAX as u64));

@@ -87,7 +87,7 @@ impl LinkBench {
         let (mut links, mut offsets) = (Vec::with_capacity(count), vec![0]);
         for (node, degree) in (0..nodes).zip(degrees) {
             let len = log_normal(NODE_DATA, OBJECT_LEN_MAX, rng).max(STAMP_LEN as u64) as u32;
-            seed_data.objects.push(SeedObject { id: IdSpace::LinkBench.id(node), len });
+            seed_data.objects.push(SeedObject { id: node_id(node), len });
             // Link to consecutive nodes from a random start, so that all destinations are distinct.
             let first = rng.below(nodes);
             for i in 0..degree {
@@ -95,11 +95,7 @@ impl LinkBench {
                 if to == node {
                     to = (first + degree) % nodes;
                 }
-                let edge = Edge {
-                    id1: IdSpace::LinkBench.id(node),
-                    kind: kind(rng),
-                    id2: IdSpace::LinkBench.id(to),
-                };
+                let edge = Edge { id1: node_id(node), kind: kind(rng), id2: node_id(to) };
                 seed_data.edges.push((edge, links.len() as u32 + 1, link_len(rng)));
                 links.push(edge);
             }
@@ -114,23 +110,20 @@ impl LinkBench {
                 let (id1, kind) = (self.pick_list_owner(LINK_READ, rng), kind(rng));
                 let high =
                     (rng.unit() < HISTORY_SHARE).then(|| rng.below(self.links.len() as u64) as u32 + 1);
-                Op::Range { id1: IdSpace::LinkBench.id(id1), kind, limit: RANGE_LIMIT, high }
+                Op::Range { id1: node_id(id1), kind, limit: RANGE_LIMIT, high }
             }
             1 => Op::Get(self.pick_node(NODE_READ, rng)),
             2 => self.link_op(EXISTS_ON_ADD, ids, rng),
             3 => self.link_op(EXISTS_ON_UPDATE, ids, rng),
             4 => Op::Update { id: self.pick_node(NODE_UPDATE, rng), data: node_data(rng) },
-            5 => Op::Count {
-                id1: IdSpace::LinkBench.id(self.pick_list_owner(LINK_READ, rng)),
-                kind: kind(rng),
-            },
+            5 => Op::Count { id1: node_id(self.pick_list_owner(LINK_READ, rng)), kind: kind(rng) },
             6 => Op::DeleteEdge { edge: self.pick_link(LINK_WRITE, EXISTS_ON_DELETE, rng), stamp: 0 },
             7 => Op::Add { id: ids.id(IdSpace::LinkBench), data: node_data(rng) },
-            8 => Op::Delete { id: IdSpace::LinkBench.id(rng.below(self.nodes)), stamp: 0 },
+            8 => Op::Delete { id: node_id(rng.below(self.nodes)), stamp: 0 },
             _ => {
                 let Edge { id1, kind, id2 } = self.pick_link(LINK_READ, EXISTS_ON_GET, rng);
                 let more = geometric(MULTIGET.0, MULTIGET.1, rng) - 1;
-                let others = (0..more).map(|_| IdSpace::LinkBench.id(rng.below(self.nodes)));
+                let others = (0..more).map(|_| node_id(rng.below(self.nodes)));
                 Op::GetEdges { id1, kind, id2s: std::iter::once(id2).chain(others).collect() }
             }
         }
@@ -138,7 +131,7 @@ impl LinkBench {
 
     /// Picks a node by popularity.
     fn pick_node(&self, shape: f64, rng: &mut Rng) -> u64 {
-        IdSpace::LinkBench.id(scatter(zipf(self.nodes, shape, rng), self.nodes))
+        node_id(scatter(zipf(self.nodes, shape, rng), self.nodes))
     }
 
     /// Picks the node whose list is accessed.
@@ -159,13 +152,17 @@ impl LinkBench {
             return own[rng.below(own.len() as u64) as usize];
         }
         let to = (node + 1 + rng.below(self.nodes.saturating_sub(1))) % self.nodes;
-        Edge { id1: IdSpace::LinkBench.id(node), kind: kind(rng), id2: IdSpace::LinkBench.id(to) }
+        Edge { id1: node_id(node), kind: kind(rng), id2: node_id(to) }
     }
 
     fn link_op(&self, exists: f64, ids: &IdAllocator, rng: &mut Rng) -> Op {
         let edge = self.pick_link(LINK_WRITE, exists, rng);
         Op::PutEdge { edge, time: ids.time(), data: Data { stamp: 0, len: link_len(rng) } }
     }
+}
+
+fn node_id(node: u64) -> u64 {
+    IdSpace::LinkBench.id(node)
 }
 
 fn kind(rng: &mut Rng) -> AssocType {

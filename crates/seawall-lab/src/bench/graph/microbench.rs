@@ -23,14 +23,8 @@ pub(super) enum Microbench {
 }
 
 impl Microbench {
-    pub(super) const ALL: [Microbench; 6] = [
-        Microbench::Get,
-        Microbench::Range,
-        Microbench::RangeData,
-        Microbench::Pipeline,
-        Microbench::MultiGet,
-        Microbench::Add,
-    ];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Get, Self::Range, Self::RangeData, Self::Pipeline, Self::MultiGet, Self::Add];
     /// Objects per operation in the two batch microbenchmarks.
     pub(super) const BATCH_SIZE: usize = 16;
 
@@ -56,22 +50,22 @@ impl Microbench {
             Microbench::Add => "PostgreSQL transaction",
         }
     }
+}
 
-    /// The id of an existing object.
-    pub(super) fn random_object(self, scale: Scale, rng: &mut Rng) -> u64 {
-        microbench_object(rng.below(scale.microbench_objects))
-    }
+/// The id of an existing object.
+pub(super) fn random_object(scale: Scale, rng: &mut Rng) -> u64 {
+    microbench_object(rng.below(scale.microbench_objects))
+}
 
-    /// The id of an object that has a list.
-    pub(super) fn random_list(self, scale: Scale, rng: &mut Rng) -> u64 {
-        microbench_object(rng.below(scale.microbench_lists))
-    }
+/// The id of an object that has a list.
+pub(super) fn random_list(scale: Scale, rng: &mut Rng) -> u64 {
+    microbench_object(rng.below(scale.microbench_lists))
+}
 
-    /// Writes an edge between two existing objects.
-    pub(super) fn random_edge_op(self, scale: Scale, ids: &IdAllocator, rng: &mut Rng) -> Op {
-        let from = rng.below(scale.microbench_objects);
-        let to = (from + 1 + rng.below(scale.microbench_objects - 1)) % scale.microbench_objects;
-        let edge = Edge { id1: microbench_object(from), kind: AssocType::Likes, id2: microbench_object(to) };
-        Op::PutEdge { edge, time: ids.time(), data: Data { stamp: 0, len: 24 } }
-    }
+/// Writes an edge between two existing objects.
+pub(super) fn random_edge_op(scale: Scale, ids: &IdAllocator, rng: &mut Rng) -> Op {
+    let from = rng.below(scale.microbench_objects);
+    let to = (from + 1 + rng.below(scale.microbench_objects - 1)) % scale.microbench_objects;
+    let edge = Edge { id1: microbench_object(from), kind: AssocType::Likes, id2: microbench_object(to) };
+    Op::PutEdge { edge, time: ids.time(), data: Data { stamp: 0, len: 24 } }
 }

@@ -44,7 +44,6 @@ mod side;
 mod staleness;
 mod taobench;
 
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use seawall_net::clock::SystemClock;
@@ -52,7 +51,7 @@ use seawall_net::clock::SystemClock;
 use super::evaluation::Verdict;
 use super::outcome::Outcome;
 use super::targets::GraphTargets;
-use super::{InjectedFault, Options, run_on_load_core, transport};
+use super::{InjectedFault, Options, Print, transport};
 use crate::LabError;
 use dataset::{Dataset, Mix, Scale};
 use microbench::Microbench;
@@ -93,13 +92,8 @@ impl RunSize {
         }
         if options.quick {
             let scale = Scale { edges: 100_000, microbench_objects: 10_000, microbench_lists: 200 };
-            return RunSize {
-                scale,
-                clients: 64,
-                memory: memory("6MiB", "2MiB", 8),
-                duration: seconds,
-                warm_up: 1,
-            };
+            let memory = memory("6MiB", "2MiB", 8);
+            return RunSize { scale, clients: 64, memory, duration: seconds, warm_up: 1 };
         }
         let scale = Scale { edges: 1_000_000, microbench_objects: 100_000, microbench_lists: 2_000 };
         RunSize { scale, clients: 64, memory: memory("48MiB", "16MiB", 64), duration: seconds, warm_up: 2 }
@@ -123,27 +117,12 @@ struct MixResults {
     checks: Vec<(u64, u64)>,
 }
 
-/// Runs the benchmark. The last line printed is the summary.
-///
-/// # Errors
-/// If a program is missing or does not start, or a side responds incorrectly.
-pub(super) fn run(
+pub(super) async fn run(
     targets: &GraphTargets,
     options: &Options,
     cores: Cores,
-    print: &mut dyn FnMut(&str),
+    print: Print<'_>,
 ) -> Result<Verdict, LabError> {
-    run_on_load_core(cores, print, |lines| run_all(targets, options, cores, lines))
-}
-
-async fn run_all(
-    targets: &GraphTargets,
-    options: &Options,
-    cores: Cores,
-    lines: Sender<String>,
-) -> Result<Verdict, LabError> {
-    // A send fails only if the printing thread is gone, in which case this thread ends too.
-    let print = &mut |line: String| drop(lines.send(line));
     let size = RunSize::from_options(options);
     report::header(options, size, cores, print);
     let dataset = Dataset::generate(size.scale);
@@ -210,7 +189,7 @@ async fn run_mixes(
     size: RunSize,
     options: &Options,
     cores: Cores,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Result<Vec<MixResults>, LabError> {
     let limit = size.memory.bytes + NON_CACHE_MEMORY;
     let cgroups = [SideKind::Ours, SideKind::CacheAside]
@@ -258,7 +237,7 @@ async fn run_mixes(
             .zip(before)
             .map(|(tracker, (checked, stale))| (tracker.checked - checked, tracker.stale - stale))
             .collect();
-        report::mix(&results, &sides, print)?;
+        report::mix(&results, &sides, print);
         all_results.push(results);
     }
     // Stop the servers before removing their cgroups.

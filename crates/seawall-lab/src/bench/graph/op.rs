@@ -15,7 +15,6 @@ pub(super) const EDGE_LEN_MAX: u64 = 255;
 /// Size of the pool of random letters that data is sliced from.
 const LETTERS: usize = 1 << 16;
 
-/// An association type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub(super) enum AssocType {
@@ -121,7 +120,6 @@ impl AssocType {
     }
 }
 
-/// One edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Edge {
     pub id1: u64,
@@ -203,6 +201,14 @@ pub(super) enum Key {
 }
 
 impl Key {
+    /// The operation that reads this key.
+    pub(super) fn read_op(self) -> Op {
+        match self {
+            Key::Object(id) => Op::Get(id),
+            Key::Edge(Edge { id1, kind, id2 }) => Op::GetEdges { id1, kind, id2s: vec![id2] },
+        }
+    }
+
     /// Maps an edge and its inverse to the same key, since a write to either changes both.
     pub(super) fn canonical(self) -> Key {
         match self {
@@ -216,7 +222,6 @@ impl Key {
 }
 
 impl Op {
-    /// Whether it only reads.
     pub(super) fn is_read(&self) -> bool {
         use Op::{Count, Get, GetEdges, MultiGet, Range};
         matches!(self, Get(_) | MultiGet { .. } | GetEdges { .. } | Range { .. } | Count { .. })

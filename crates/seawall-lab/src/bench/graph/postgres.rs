@@ -109,24 +109,18 @@ impl Postgres {
     /// Runs one operation of a mix and returns the number of retries.
     pub(super) async fn call(&mut self, op: &Op) -> Result<u64, LabError> {
         for retries in 0..ATTEMPTS_MAX {
-            self.queue(op);
-            self.0.sync();
-            let result = self.0.round_trip().await;
+            let result = self.execute(op).await;
             let is_conflict = |error: &str| CONFLICT_CODES.iter().any(|code| error.starts_with(code));
             if matches!(&result, Err(LabError::WrongResponse { actual: error, .. }) if is_conflict(error)) {
                 continue;
             }
             return result.map(|_| u64::from(retries));
         }
-        Err(LabError::RequestsFailed {
-            side: SIDE.to_owned(),
-            errors: u64::from(ATTEMPTS_MAX),
-            detail: "a transaction conflicted on every attempt".to_owned(),
-        })
+        Err(LabError::requests_failed(SIDE, ATTEMPTS_MAX.into(), "a transaction conflicted on every attempt"))
     }
 
-    /// Runs a read and returns its rows.
-    pub(super) async fn read(&mut self, op: &Op) -> Result<Vec<ResultRow>, LabError> {
+    /// Runs an operation once and returns its rows.
+    pub(super) async fn execute(&mut self, op: &Op) -> Result<Vec<ResultRow>, LabError> {
         self.queue(op);
         self.0.sync();
         self.0.round_trip().await
@@ -134,11 +128,7 @@ impl Postgres {
 
     /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
-        let op = match key {
-            Key::Object(id) => Op::Get(id),
-            Key::Edge(Edge { id1, kind, id2 }) => Op::GetEdges { id1, kind, id2s: vec![id2] },
-        };
-        Ok(self.read(&op).await?.first().and_then(|row| stamp(&row.last)))
+        Ok(self.execute(&key.read_op()).await?.first().and_then(|row| stamp(&row.last)))
     }
 
     /// Queues an operation's statements. Everything before one `Sync` is one transaction.

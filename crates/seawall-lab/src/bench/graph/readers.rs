@@ -135,12 +135,8 @@ impl Reader {
             let response;
             (response, rest) = rest.split_at(length);
             if self.expected.responses == 0 || !response.starts_with(self.expected.prefix) {
-                return Err(wrong_response(
-                    side,
-                    microbench.name(),
-                    response,
-                    &String::from_utf8_lossy(self.expected.prefix),
-                ));
+                let expected = String::from_utf8_lossy(self.expected.prefix);
+                return Err(wrong_response(side, microbench.name(), response, &expected));
             }
             self.expected.responses -= 1;
             if let Some(list) = self.expected.data_of {

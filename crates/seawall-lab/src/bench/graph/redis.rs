@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use seawall_policy::Rng;
 
 use super::dataset::{Scale, SeedData};
-use super::microbench::Microbench;
-use super::op::{AssocType, Data, Edge, Key, Op, stamp};
+use super::microbench::{Microbench, random_list, random_object};
+use super::op::{AssocType, Edge, Key, Op, stamp};
 use super::readers::ExpectedReplies;
 use super::transport::{RespValues, Transport, check_resp, encode_command, resp_end, wrong_response};
 use crate::LabError;
@@ -39,19 +39,9 @@ impl Redis {
         Ok(Redis { transport: Transport::connect(address).await? })
     }
 
-    /// Loads the dataset.
     pub(super) async fn load(&mut self, seed_data: &SeedData) -> Result<(), LabError> {
-        let objects = seed_data
-            .objects
-            .iter()
-            .map(|object| Op::Add { id: object.id, data: Data { stamp: 0, len: object.len } });
-        let edges = seed_data.edges.iter().map(|(edge, time, len)| Op::PutEdge {
-            edge: *edge,
-            time: *time,
-            data: Data { stamp: 0, len: *len },
-        });
         let (mut pending, mut depth) = (0, 0);
-        for op in objects.chain(edges) {
+        for op in seed_data.object_writes().chain(seed_data.edge_writes()) {
             pending += encode_op(&mut self.transport.out, &op);
             depth += 1;
             if depth == LOAD_DEPTH {
@@ -92,10 +82,8 @@ impl Redis {
         match high {
             None => {
                 let last = (limit.parse::<u32>().unwrap_or(1) - 1).to_string();
-                encode_command(
-                    &mut self.transport.out,
-                    &[b"ZREVRANGE", &key, b"0", last.as_bytes(), b"WITHSCORES"],
-                );
+                let args: [&[u8]; 5] = [b"ZREVRANGE", &key, b"0", last.as_bytes(), b"WITHSCORES"];
+                encode_command(&mut self.transport.out, &args);
             }
             Some(high) => {
                 let (high, limit) = (high.to_string(), limit.as_bytes());
@@ -137,27 +125,20 @@ pub(super) fn encode_request(
     match microbench {
         Microbench::Get | Microbench::Pipeline => {
             let responses = if microbench == Microbench::Get { 1 } else { Microbench::BATCH_SIZE };
-            (0..responses).for_each(|_| {
-                encode_command(out, &[b"GET", &object_key(microbench.random_object(scale, rng))])
-            });
+            (0..responses)
+                .for_each(|_| encode_command(out, &[b"GET", &object_key(random_object(scale, rng))]));
             ExpectedReplies { responses, prefix: b"$150\r\n", data_of: None }
         }
         Microbench::Range | Microbench::RangeData => {
-            let list = microbench.random_list(scale, rng);
-            encode_command(
-                out,
-                &[b"ZREVRANGE", &list_key(list, AssocType::Entry), b"0", b"9", b"WITHSCORES"],
-            );
-            ExpectedReplies {
-                responses: 1,
-                prefix: b"*20\r\n",
-                data_of: (microbench == Microbench::RangeData).then_some(list),
-            }
+            let list = random_list(scale, rng);
+            let key = list_key(list, AssocType::Entry);
+            encode_command(out, &[b"ZREVRANGE", &key, b"0", b"9", b"WITHSCORES"]);
+            let data_of = (microbench == Microbench::RangeData).then_some(list);
+            ExpectedReplies { responses: 1, prefix: b"*20\r\n", data_of }
         }
         Microbench::MultiGet => {
-            let keys: Vec<_> = (0..Microbench::BATCH_SIZE)
-                .map(|_| object_key(microbench.random_object(scale, rng)))
-                .collect();
+            let keys: Vec<_> =
+                (0..Microbench::BATCH_SIZE).map(|_| object_key(random_object(scale, rng))).collect();
             encode_mget(out, &keys);
             ExpectedReplies { responses: 1, prefix: b"*16\r\n$150\r\n", data_of: None }
         }
@@ -197,21 +178,15 @@ pub(super) fn encode_mget(out: &mut Vec<u8>, keys: &[Vec<u8>]) {
 
 /// Encodes an operation and returns the number of replies to expect.
 fn encode_op(out: &mut Vec<u8>, op: &Op) -> usize {
-    match op {
-        Op::WriteBatch(writes) => {
-            encode_command(out, &[b"MULTI"]);
-            let queued: usize = writes.iter().map(|op| encode_commands(out, op)).sum();
-            encode_command(out, &[b"EXEC"]);
-            queued + 2
-        }
-        Op::PutEdge { .. } | Op::DeleteEdge { .. } => {
-            encode_command(out, &[b"MULTI"]);
-            let queued = encode_commands(out, op);
-            encode_command(out, &[b"EXEC"]);
-            queued + 2
-        }
-        _ => encode_commands(out, op),
-    }
+    let writes = match op {
+        Op::WriteBatch(writes) => writes.as_slice(),
+        Op::PutEdge { .. } | Op::DeleteEdge { .. } => std::slice::from_ref(op),
+        _ => return encode_commands(out, op),
+    };
+    encode_command(out, &[b"MULTI"]);
+    let queued: usize = writes.iter().map(|op| encode_commands(out, op)).sum();
+    encode_command(out, &[b"EXEC"]);
+    queued + 2
 }
 
 fn encode_commands(out: &mut Vec<u8>, op: &Op) -> usize {

@@ -6,9 +6,9 @@ use super::side::{CacheSizes, Side};
 use super::{MicrobenchResults, MixResults, RunSize};
 use crate::LabError;
 use crate::bench::evaluation::{self, Evaluation, RoundPair, SPREAD_MAX, Verdict, median};
-use crate::bench::outcome::{Outcome, header_row, result_row, verdict_label};
+use crate::bench::outcome::{Outcome, header_row, pairs, result_row, verdict_label};
 use crate::bench::targets::{GraphTargets, Target};
-use crate::bench::{InjectedFault, Options};
+use crate::bench::{InjectedFault, MISS_HINT, Options, Print};
 use seawall_testkit::servers::memory::Cgroup;
 use seawall_testkit::servers::program::Cores;
 
@@ -16,33 +16,27 @@ use seawall_testkit::servers::program::Cores;
 const HIT_RATE_MAX: f64 = 0.999;
 
 /// Prints the setup before the run, which takes a while.
-pub(super) fn header(options: &Options, size: RunSize, cores: Cores, print: &mut dyn FnMut(String)) {
+pub(super) fn header(options: &Options, size: RunSize, cores: Cores, print: Print<'_>) {
     let RunSize { scale, clients, duration, .. } = size;
-    print(
-        "graph: objects and associations, against Redis, PostgreSQL, and Redis + PostgreSQL (cache-aside)"
-            .to_owned(),
-    );
-    print(format!(
+    print("graph: objects and associations, against Redis, PostgreSQL, and Redis + PostgreSQL (cache-aside)");
+    print(&format!(
         "  {} alternating rounds of {} s per side; {clients} clients with one request in flight each; {}",
         options.rounds,
         duration.as_secs_f64(),
         cores.describe()
     ));
-    print(format!(
+    print(&format!(
         "  microbenchmarks: {} objects of 150 bytes, {} lists of 50 edges ({}); mixes: {} edges, excluding inverses",
         scale.microbench_objects,
         scale.microbench_lists,
         AssocType::Entry.name(),
         scale.edges
     ));
-    for fault in &options.faults {
-        print(match fault {
-            InjectedFault::Itself => "  injected: our side is replaced by a second Redis and a second PostgreSQL (cache-aside in the mixes)",
-            InjectedFault::SlowServer => "  injected: each of our microbenchmark requests is sent twice and counted once",
-            InjectedFault::SlowBreaker => "  injected: nothing; slow-breaker applies only to the policy benchmark",
-        }
-        .to_owned());
-    }
+    options.print_faults(
+        "our side is replaced by a second Redis and a second PostgreSQL (cache-aside in the mixes)",
+        "each of our microbenchmark requests is sent twice and counted once",
+        print,
+    );
 }
 
 /// Prints every microbenchmark and returns their evaluations.
@@ -50,34 +44,25 @@ pub(super) fn microbenches(
     targets: &GraphTargets,
     microbenches: &[MicrobenchResults],
     options: &Options,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Vec<(Microbench, Evaluation)> {
-    print(header_row(""));
-    let evaluate_one = |MicrobenchResults { microbench, ours, baseline }: &MicrobenchResults| {
+    print(&header_row(""));
+    let mut evaluations = Vec::new();
+    for MicrobenchResults { microbench, ours, baseline } in microbenches {
         let target = target_for(targets, *microbench);
-        let pairs: Vec<RoundPair> = ours
-            .iter()
-            .zip(baseline)
-            .map(|(ours, baseline)| RoundPair { ours: ours.cost(), baseline: baseline.cost() })
-            .collect();
-        (*microbench, evaluation::evaluate(target, &pairs, options.full))
-    };
-    let evaluations: Vec<_> = microbenches.iter().map(evaluate_one).collect();
-    for (MicrobenchResults { microbench, ours, baseline }, (_, evaluation)) in
-        microbenches.iter().zip(&evaluations)
-    {
-        print(result_row(microbench.name(), ours));
-        print(result_row(microbench.baseline_name(), baseline));
-        let Target { limit, goal, .. } = target_for(targets, *microbench);
-        let ratios: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-        print(format!(
+        let evaluation = evaluation::evaluate(target, &pairs(ours, baseline), options.full);
+        print(&result_row(microbench.name(), ours));
+        print(&result_row(microbench.baseline_name(), baseline));
+        let Target { limit, goal, .. } = target;
+        print(&format!(
             "    {}: {:.2} × in operations per CPU-second, target ≥ {limit:.2}{}, spread {:.1} %; by round: {}",
             verdict_label(evaluation.verdict),
             evaluation.ratio,
             goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default(),
             evaluation.spread * 100.0,
-            ratios.join(" ")
+            evaluation.by_round()
         ));
+        evaluations.push((*microbench, evaluation));
     }
     evaluations
 }
@@ -97,10 +82,10 @@ pub(super) fn memory(
     sides: &[Side],
     cgroups: &[Option<Cgroup>; 2],
     (memory, limit): (CacheSizes, u64),
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Result<(), LabError> {
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    print(format!(
+    print(&format!(
         "  caches: ours {} follower and {} leader, Redis + PostgreSQL maxmemory {:.0} MiB (allkeys-lru); {}",
         memory.follower,
         memory.leader,
@@ -115,43 +100,32 @@ pub(super) fn memory(
     for side in sides {
         cells.push(format!("{} {:.0} MiB", side.name, mib(side.resident_bytes()?)));
     }
-    print(format!("  resident after loading: {}", cells.join(", ")));
+    print(&format!("  resident after loading: {}", cells.join(", ")));
     Ok(())
 }
 
 /// Prints the results of one mix.
-pub(super) fn mix(
-    results: &MixResults,
-    sides: &[Side],
-    print: &mut dyn FnMut(String),
-) -> Result<(), LabError> {
+pub(super) fn mix(results: &MixResults, sides: &[Side], print: Print<'_>) {
     let MixResults { mix, sides: outcomes, checks } = results;
-    print(format!("{}{:>10}{:>8}{:>16}", header_row(mix.name()), "hit rate", "retries", "stale at +1 s"));
+    print(&format!("{}{:>10}{:>8}{:>16}", header_row(mix.name()), "hit rate", "retries", "stale at +1 s"));
     for ((side, outcomes), (checked, stale)) in sides.iter().zip(outcomes).zip(checks) {
         let rate = hit_rate(outcomes).map_or_else(|| "-".to_owned(), |rate| format!("{:.2} %", rate * 100.0));
         let retries: u64 = outcomes.iter().map(|outcome| outcome.retries).sum();
         let note = hit_rate(outcomes).filter(|rate| *rate >= HIT_RATE_MAX);
         let note = note.map_or("", |_| "  (everything is cached: not comparable)");
         let stale = format!("{stale} of {checked}");
-        print(format!("{}{rate:>10}{retries:>8}{stale:>16}{note}", result_row(side.name, outcomes)));
+        print(&format!("{}{rate:>10}{retries:>8}{stale:>16}{note}", result_row(side.name, outcomes)));
     }
     let compare_with = |other: usize| {
-        let per_second = |outcomes: &[Outcome]| -> Vec<f64> {
-            outcomes.iter().map(|outcome| outcome.cost().per_cpu_second()).collect()
-        };
-        let mut ratios: Vec<f64> = per_second(&outcomes[0])
-            .into_iter()
-            .zip(per_second(&outcomes[other]))
-            .map(|(ours, baseline)| ours / baseline)
-            .collect();
+        let ratio = |pair: RoundPair| pair.ours.per_cpu_second() / pair.baseline.per_cpu_second();
+        let mut ratios: Vec<f64> = pairs(&outcomes[0], &outcomes[other]).into_iter().map(ratio).collect();
         ratios.sort_by(f64::total_cmp);
         let spread = (ratios[ratios.len() - 1] - ratios[0]) / median(&ratios);
         let caveat = if spread > SPREAD_MAX { ", INCONCLUSIVE" } else { "" };
         format!("{:.2} × {} (spread {:.0} %{caveat})", median(&ratios), sides[other].name, spread * 100.0)
     };
     let ratios: Vec<String> = (1..sides.len()).map(compare_with).collect();
-    print(format!("    ours in operations per CPU-second: {}", ratios.join(", ")));
-    Ok(())
+    print(&format!("    ours in operations per CPU-second: {}", ratios.join(", ")));
 }
 
 fn hit_rate(outcomes: &[Outcome]) -> Option<f64> {
@@ -164,7 +138,7 @@ fn hit_rate(outcomes: &[Outcome]) -> Option<f64> {
 }
 
 /// Prints the stale reads of all mixes combined.
-pub(super) fn mixes(mixes: &[MixResults], print: &mut dyn FnMut(String)) {
+pub(super) fn mixes(mixes: &[MixResults], print: Print<'_>) {
     if let Some(first) = mixes.first() {
         let cells: Vec<String> = (0..first.checks.len())
             .map(|side| {
@@ -172,7 +146,7 @@ pub(super) fn mixes(mixes: &[MixResults], print: &mut dyn FnMut(String)) {
                 format!("{stale} of {checked}")
             })
             .collect();
-        print(format!(
+        print(&format!(
             "  stale reads a second after an acknowledged write: ours {}, Redis + PostgreSQL {}, Redis {}, PostgreSQL {}",
             cells[0], cells[1], cells[2], cells[3]
         ));
@@ -189,17 +163,12 @@ pub(super) fn summary(
     microbenches: &[(Microbench, Evaluation)],
     mixes: &[MixResults],
     options: &Options,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Verdict {
-    let count = |predicate: &dyn Fn(Verdict) -> bool| {
-        microbenches.iter().filter(|(_, evaluation)| predicate(evaluation.verdict)).count()
-    };
-    let met = count(&|verdict| verdict == Verdict::Met);
-    let missed = count(&|verdict| verdict == Verdict::Missed);
-    let inconclusive = microbenches
-        .iter()
-        .map(|(_, evaluation)| evaluation.verdict)
-        .find(|v| matches!(v, Verdict::Inconclusive(_)));
+    let verdicts = || microbenches.iter().map(|(_, evaluation)| evaluation.verdict);
+    let met = verdicts().filter(|verdict| *verdict == Verdict::Met).count();
+    let missed = verdicts().filter(|verdict| *verdict == Verdict::Missed).count();
+    let inconclusive = verdicts().find(|verdict| matches!(verdict, Verdict::Inconclusive(_)));
     let (checked, stale) = staleness_totals(mixes, 0);
     let is_stale = stale > targets.stale.at_most && !options.faults.contains(&InjectedFault::Itself);
     let verdict = match inconclusive {
@@ -219,10 +188,9 @@ pub(super) fn summary(
         .map(|(microbench, evaluation)| format!("{} {:.2} ×", microbench.name(), evaluation.ratio))
         .collect();
     if verdict == Verdict::Missed {
-        print("  see crates/seawall-lab/targets.toml for the targets' rationale and docs/benchmarks.md for known misses"
-            .to_owned());
+        print(MISS_HINT);
     }
-    print(format!(
+    print(&format!(
         "graph: {label}: {met} of {} targets met, {missed} missed; {}; stale reads {stale} of \
              {checked}, target ≤ {}",
         microbenches.len(),
@@ -234,31 +202,17 @@ pub(super) fn summary(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::dataset::Mix;
     use super::*;
-    use crate::bench::cpu::CpuTime;
     use crate::bench::evaluation::InconclusiveReason;
     use crate::bench::targets::Targets;
-
-    fn options(full: bool) -> Options {
-        Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, faults: Vec::new() }
-    }
-
-    /// One CPU-second with the given number of operations.
-    fn outcome(operations: u64) -> Outcome {
-        let second = Duration::from_secs(1);
-        let cpu = CpuTime { user: second, system: Duration::ZERO };
-        Outcome { operations, elapsed: second, cpu, latencies: vec![1_000_000], ..Outcome::default() }
-    }
 
     fn render(ours: [u64; 3], stale: u64, full: bool) -> (Verdict, Vec<String>) {
         let targets = Targets::read().unwrap().graph;
         let results = MicrobenchResults {
             microbench: Microbench::Get,
-            ours: ours.map(outcome).to_vec(),
-            baseline: [100_000; 3].map(outcome).to_vec(),
+            ours: ours.map(Outcome::for_test).to_vec(),
+            baseline: [100_000; 3].map(Outcome::for_test).to_vec(),
         };
         let mixes = [MixResults {
             mix: Mix::LinkBench,
@@ -266,10 +220,10 @@ mod tests {
             checks: vec![(100, stale), (100, 7), (100, 0), (100, 0)],
         }];
         let mut lines = Vec::new();
-        let mut print = |line: String| lines.push(line);
-        let evaluations = microbenches(&targets, &[results], &options(full), &mut print);
+        let mut print = |line: &str| lines.push(line.to_owned());
+        let evaluations = microbenches(&targets, &[results], &Options::for_test(full), &mut print);
         super::mixes(&mixes, &mut print);
-        let verdict = summary(&targets, &evaluations, &mixes, &options(full), &mut print);
+        let verdict = summary(&targets, &evaluations, &mixes, &Options::for_test(full), &mut print);
         (verdict, lines)
     }
 
@@ -299,7 +253,7 @@ mod tests {
 
     #[test]
     fn hit_rate_covers_all_rounds() {
-        let with_stats = |hits| Outcome { cache_stats: hits, ..outcome(1) };
+        let with_stats = |hits| Outcome { cache_stats: hits, ..Outcome::for_test(1) };
         assert_eq!(hit_rate(&[with_stats(Some((90, 10))), with_stats(Some((0, 100)))]), Some(0.45));
         assert_eq!(hit_rate(&[with_stats(None)]), None);
     }

@@ -8,7 +8,7 @@ use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Rng};
 
 use super::dataset::{Dataset, Mix, Scale};
-use super::microbench::Microbench;
+use super::microbench::{Microbench, random_edge_op};
 use super::op::{Key, Op};
 use super::readers::Readers;
 use super::side::{Client, Side};
@@ -76,7 +76,7 @@ pub(super) async fn run_microbench(
                     return Ok::<_, LabError>(());
                 }
                 for _ in 0..repeats {
-                    client.add_edge(&microbench.random_edge_op(scale, &dataset.ids, &mut rng)).await?;
+                    client.add_edge(&random_edge_op(scale, &dataset.ids, &mut rng)).await?;
                 }
                 tally.borrow_mut().record(sent_at, context.clock.now().0);
             }

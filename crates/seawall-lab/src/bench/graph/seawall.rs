@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use seawall_net::resp::number::Digits;
 use seawall_policy::Rng;
 
-use super::dataset::{Scale, SeedData};
-use super::microbench::Microbench;
-use super::op::{Data, Edge, Key, Op, stamp};
+use super::dataset::Scale;
+use super::microbench::{Microbench, random_list, random_object};
+use super::op::{Edge, Key, Op, stamp};
 use super::readers::ExpectedReplies;
 use super::transport::{RespValues, Transport, check_resp, encode_command, resp_end, wrong_response};
 use crate::LabError;
@@ -27,48 +27,14 @@ impl GraphClient {
         Ok(GraphClient { transport: Transport::connect(address).await? })
     }
 
-    /// Loads every `step`th object, starting at `first`.
-    pub(super) async fn load_objects(
-        &mut self,
-        seed_data: &SeedData,
-        first: usize,
-        step: usize,
-    ) -> Result<(), LabError> {
-        let objects: Vec<_> = seed_data.objects.iter().skip(first).step_by(step).collect();
-        for batch in objects.chunks(LOAD_DEPTH) {
-            for object in batch {
-                encode_write(
-                    &mut self.transport.out,
-                    &Op::Add { id: object.id, data: initial_data(object.len) },
-                );
+    /// Sends the writes of the initial data in pipelined batches.
+    pub(super) async fn load(&mut self, writes: impl Iterator<Item = Op>) -> Result<(), LabError> {
+        for batch in writes.collect::<Vec<_>>().chunks(LOAD_DEPTH) {
+            batch.iter().for_each(|op| encode_write(&mut self.transport.out, op));
+            self.transport.send().await?;
+            for _ in batch {
+                check_resp(SIDE, "a write", self.transport.read_response(resp_end).await?)?;
             }
-            self.await_replies(batch.len()).await?;
-        }
-        Ok(())
-    }
-
-    /// Loads every `step`th edge, starting at `first`. Load the objects first.
-    pub(super) async fn load_edges(
-        &mut self,
-        seed_data: &SeedData,
-        first: usize,
-        step: usize,
-    ) -> Result<(), LabError> {
-        let edges: Vec<_> = seed_data.edges.iter().skip(first).step_by(step).collect();
-        for batch in edges.chunks(LOAD_DEPTH) {
-            for (edge, time, len) in batch {
-                let op = Op::PutEdge { edge: *edge, time: *time, data: initial_data(*len) };
-                encode_write(&mut self.transport.out, &op);
-            }
-            self.await_replies(batch.len()).await?;
-        }
-        Ok(())
-    }
-
-    async fn await_replies(&mut self, count: usize) -> Result<(), LabError> {
-        self.transport.send().await?;
-        for _ in 0..count {
-            check_resp(SIDE, "a write", self.transport.read_response(resp_end).await?)?;
         }
         Ok(())
     }
@@ -84,7 +50,9 @@ impl GraphClient {
                 if !objects.is_empty() {
                     encode_multi_get(&mut self.transport.out, objects.iter().copied());
                 }
-                edges.iter().for_each(|edge| encode_get_edge(&mut self.transport.out, *edge));
+                for edge in edges {
+                    encode_read(&mut self.transport.out, &Key::Edge(*edge).read_op());
+                }
                 usize::from(!objects.is_empty()) + edges.len()
             }
             Op::Get(_) | Op::GetEdges { .. } | Op::Range { .. } | Op::Count { .. } => {
@@ -109,10 +77,7 @@ impl GraphClient {
 
     /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
-        match key {
-            Key::Object(id) => encode_read(&mut self.transport.out, &Op::Get(id)),
-            Key::Edge(edge) => encode_get_edge(&mut self.transport.out, edge),
-        }
+        encode_read(&mut self.transport.out, &key.read_op());
         self.transport.send().await?;
         let response = check_resp(SIDE, "a read", self.transport.read_response(resp_end).await?)?;
         Ok(parse_stamp(response))
@@ -142,33 +107,27 @@ pub(super) fn encode_request(
 ) -> ExpectedReplies {
     let (responses, prefix): (usize, &[u8]) = match microbench {
         Microbench::Get => {
-            encode_read(out, &Op::Get(microbench.random_object(scale, rng)));
+            encode_read(out, &Op::Get(random_object(scale, rng)));
             (1, b"*6\r\n")
         }
         Microbench::Range | Microbench::RangeData => {
-            let id = Digits::of(microbench.random_list(scale, rng));
+            let id = Digits::of(random_list(scale, rng));
             let args: [&[u8]; 6] = [b"ASSOC.RANGE", id.text(), b"entry", b"0", b"10", b"WITHDATA"];
             let with_data = microbench == Microbench::RangeData;
             encode_command(out, &args[..if with_data { 6 } else { 5 }]);
             (1, if with_data { b"*10\r\n" } else { b"*20\r\n" })
         }
         Microbench::Pipeline => {
-            (0..Microbench::BATCH_SIZE)
-                .for_each(|_| encode_read(out, &Op::Get(microbench.random_object(scale, rng))));
+            (0..Microbench::BATCH_SIZE).for_each(|_| encode_read(out, &Op::Get(random_object(scale, rng))));
             (Microbench::BATCH_SIZE, b"*6\r\n")
         }
         Microbench::MultiGet => {
-            encode_multi_get(out, (0..Microbench::BATCH_SIZE).map(|_| microbench.random_object(scale, rng)));
+            encode_multi_get(out, (0..Microbench::BATCH_SIZE).map(|_| random_object(scale, rng)));
             (1, b"*16\r\n*6\r\n")
         }
         Microbench::Add => unreachable!("not a read microbenchmark"),
     };
     ExpectedReplies { responses, prefix, data_of: None }
-}
-
-/// Initial data has stamp 0.
-fn initial_data(len: u32) -> Data {
-    Data { stamp: 0, len }
 }
 
 /// The stamp in a reply's `value` field.
@@ -183,10 +142,6 @@ fn encode_multi_get(out: &mut Vec<u8>, ids: impl Iterator<Item = u64>) {
     let args: Vec<&[u8]> =
         std::iter::once(&b"OBJ.MGET"[..]).chain(ids.iter().map(String::as_bytes)).collect();
     encode_command(out, &args);
-}
-
-fn encode_get_edge(out: &mut Vec<u8>, Edge { id1, kind, id2 }: Edge) {
-    encode_read(out, &Op::GetEdges { id1, kind, id2s: vec![id2] });
 }
 
 fn encode_read(out: &mut Vec<u8>, op: &Op) {
@@ -224,26 +179,16 @@ fn encode_write(out: &mut Vec<u8>, op: &Op) {
             encode_command(out, &[b"OBJ.ADD", b"item", b"ID", id.as_bytes(), b"FIELDS", b"value", &text]);
         }
         Op::Update { id, data } => {
-            encode_command(
-                out,
-                &[b"OBJ.UPDATE", id.to_string().as_bytes(), b"FIELDS", b"value", &data.text()],
-            );
+            let (id, text) = (id.to_string(), data.text());
+            encode_command(out, &[b"OBJ.UPDATE", id.as_bytes(), b"FIELDS", b"value", &text]);
         }
         Op::Delete { id, .. } => encode_command(out, &[b"OBJ.DELETE", id.to_string().as_bytes()]),
         Op::PutEdge { edge: Edge { id1, kind, id2 }, time, data } => {
             let (id1, id2, time) = (id1.to_string(), id2.to_string(), time.to_string());
-            let args: [&[u8]; 9] = [
-                b"ASSOC.ADD",
-                id1.as_bytes(),
-                kind.name().as_bytes(),
-                id2.as_bytes(),
-                b"TIME",
-                time.as_bytes(),
-                b"FIELDS",
-                b"value",
-                &data.text(),
-            ];
-            encode_command(out, &args);
+            let (id1, name, id2, time) =
+                (id1.as_bytes(), kind.name().as_bytes(), id2.as_bytes(), time.as_bytes());
+            let text = data.text();
+            encode_command(out, &[b"ASSOC.ADD", id1, name, id2, b"TIME", time, b"FIELDS", b"value", &text]);
         }
         Op::DeleteEdge { edge: Edge { id1, kind, id2 }, .. } => {
             let (id1, id2) = (id1.to_string(), id2.to_string());

@@ -191,7 +191,7 @@ impl Side {
 
     /// Resident memory in bytes. For a server with child processes, only the parent is counted.
     pub(super) fn resident_bytes(&self) -> Result<u64, LabError> {
-        self.servers.iter().map(|server| cpu::resident_bytes(server.pid())).sum()
+        cpu::total_resident_bytes(&self.servers)
     }
 }
 
@@ -205,15 +205,8 @@ async fn seawall(
     if let Some(CacheSizes { follower, leader, .. }) = memory {
         settings.extend([("graph.follower_cache", follower), ("graph.leader_cache", leader)]);
     }
-    let setup = Setup {
-        binary: options.seawall.clone(),
-        systems: vec![System::Graph],
-        settings,
-        schema: Some(SCHEMA),
-        group: cgroup.map(Path::to_owned),
-        core: cores.server,
-        ..Setup::default()
-    };
+    let setup = options.setup(&[System::Graph], &settings, cores);
+    let setup = Setup { schema: Some(SCHEMA), group: cgroup.map(Path::to_owned), ..setup };
     Ok(Seawall::start(&setup).await?.into_server())
 }
 
@@ -238,12 +231,11 @@ async fn load(
             // Load through the regular API, concurrently, so that the durable writes share commits.
             let connecting = (0..clients).map(|_| GraphClient::connect(addresses[0]));
             let mut loaders = try_join_all(connecting).await?;
-            let objects =
-                loaders.iter_mut().enumerate().map(|(i, client)| client.load_objects(seed_data, i, clients));
-            try_join_all(objects).await?;
-            let edges =
-                loaders.iter_mut().enumerate().map(|(i, client)| client.load_edges(seed_data, i, clients));
-            try_join_all(edges).await?;
+            let objects = (0..clients).map(|i| seed_data.object_writes().skip(i).step_by(clients));
+            try_join_all(loaders.iter_mut().zip(objects).map(|(client, writes)| client.load(writes))).await?;
+            // Edges only after all their objects.
+            let edges = (0..clients).map(|i| seed_data.edge_writes().skip(i).step_by(clients));
+            try_join_all(loaders.iter_mut().zip(edges).map(|(client, writes)| client.load(writes))).await?;
             Ok(())
         }
         SideKind::Redis => Redis::connect(addresses[0]).await?.load(seed_data).await,

@@ -118,15 +118,11 @@ impl TaoBench {
         for i in 0..count as u64 {
             let (primary, other) = (rng.below(SHARDS as u64) as usize, remote.pick(rng));
             let kind = KINDS[kinds.pick(rng)];
-            let (id1, id2) = (
-                IdSpace::TaoBench(number, primary as u8).id(2 * i),
-                IdSpace::TaoBench(number, other as u8).id(2 * i + 1),
-            );
+            let id1 = IdSpace::TaoBench(number, primary as u8).id(2 * i);
+            let id2 = IdSpace::TaoBench(number, other as u8).id(2 * i + 1);
             let edge = Edge { id1, kind, id2 };
             shards[primary].push(edge);
-            seed_data
-                .objects
-                .extend([SeedObject { id: id1, len: VALUE_LEN }, SeedObject { id: id2, len: VALUE_LEN }]);
+            seed_data.objects.extend([id1, id2].map(|id| SeedObject { id, len: VALUE_LEN }));
             seed_data.edges.push((edge, i as u32 + 1, VALUE_LEN));
         }
         let bench = TaoBench {

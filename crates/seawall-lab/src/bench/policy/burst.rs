@@ -55,10 +55,10 @@ impl Subject {
     /// `burst` makes every call of the given batch and returns how many were admitted.
     pub(super) fn new(
         name: &'static str,
-        let_in: Admit,
+        expected: Admit,
         burst: impl Fn(CallBatch<'_>) -> usize + Send + Sync + 'static,
     ) -> Subject {
-        Subject { name, shared: true, expected: let_in, burst: Box::new(burst) }
+        Subject { name, shared: true, expected, burst: Box::new(burst) }
     }
 
     /// Excludes the subject from the two-thread rounds.
@@ -70,7 +70,6 @@ impl Subject {
 /// Nanoseconds per call over one round's bursts.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Timing {
-    /// The fastest burst.
     pub fastest: f64,
     /// The lower quartile.
     pub quartile: f64,
@@ -177,20 +176,14 @@ impl<'a> Runner<'a> {
     }
 
     /// Checks that every subject made the expected decisions.
-    ///
-    /// # Errors
-    /// [`LabError::WrongResponse`] for the first that did not.
     pub(super) fn verify(&self) -> Result<(), LabError> {
         let Some(state) = self.states.iter().find(|state| state.wrong_decisions > 0) else { return Ok(()) };
         let SubjectState { subject, total_calls, wrong_decisions, .. } = state;
         let admitted =
             if subject.expected == Admit::All { total_calls - wrong_decisions } else { *wrong_decisions };
-        Err(LabError::WrongResponse {
-            side: subject.name.to_owned(),
-            request: "its calls".to_owned(),
-            actual: format!("{admitted} of {total_calls} admitted"),
-            expected: format!("{:?}", subject.expected).to_lowercase(),
-        })
+        let actual = format!("{admitted} of {total_calls} admitted");
+        let expected = format!("{:?}", subject.expected).to_lowercase();
+        Err(LabError::wrong_response(subject.name, "its calls", actual, &expected))
     }
 }
 

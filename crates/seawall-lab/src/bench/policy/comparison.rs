@@ -148,10 +148,7 @@ impl<'a> Comparison<'a> {
         self.subjects.len() - 1
     }
 
-    /// Runs the rounds.
-    ///
-    /// # Errors
-    /// If a subject admits a call it should reject, or the reverse.
+    /// Fails if a subject admits a call it should reject, or the reverse.
     pub(super) fn run_rounds(
         &self,
         cores: Cores,
@@ -167,48 +164,29 @@ impl<'a> Comparison<'a> {
     /// Evaluates every ratio that has a target.
     pub(super) fn evaluate(&self, rounds: &[Round], enforce: bool) -> Vec<Check<'a>> {
         let mut checks = Vec::new();
+        let mut check = |kind, label, target: &'a Target, ours, baseline| {
+            let evaluation = compare(target, rounds, ours, baseline, enforce);
+            checks.push(Check { kind, label, target, evaluation });
+        };
         for row in &self.rows {
-            let name = self.subjects[row.with_now].name;
+            let (id, name) = (row.with_now, self.subjects[row.with_now].name);
             for threads in Threads::BOTH {
                 let floor = if threads == Threads::One { self.floor.shared } else { row.floor };
-                checks.push(Check {
-                    kind: CheckKind::Floor(row.with_now, threads),
-                    label: format!("{name} with {}", threads.label()),
-                    target: row.target,
-                    evaluation: compare(
-                        row.target,
-                        rounds,
-                        (row.with_now, threads),
-                        (floor, threads),
-                        enforce,
-                    ),
-                });
+                let label = format!("{name} with {}", threads.label());
+                check(CheckKind::Floor(id, threads), label, row.target, (id, threads), (floor, threads));
             }
             if let Some(target) = row.second_thread {
-                let [one, two] = Threads::BOTH.map(|threads| (row.with_now, threads));
-                checks.push(Check {
-                    kind: CheckKind::SecondThread(row.with_now),
-                    label: format!("{name}, a second thread"),
-                    target,
-                    evaluation: compare(target, rounds, two, one, enforce),
-                });
+                let label = format!("{name}, a second thread");
+                check(CheckKind::SecondThread(id), label, target, (id, Threads::Two), (id, Threads::One));
             }
-            for baseline_id in &row.baselines {
+            for &other in &row.baselines {
                 for threads in Threads::BOTH {
-                    if threads == Threads::Two && !self.subjects[*baseline_id].shared {
+                    if threads == Threads::Two && !self.subjects[other].shared {
                         continue;
                     }
-                    let (ours, baseline) = ((row.with_coarse_clock, threads), (*baseline_id, threads));
-                    checks.push(Check {
-                        kind: CheckKind::Baseline(*baseline_id, threads),
-                        label: format!(
-                            "{name} / {} with {}",
-                            self.subjects[*baseline_id].name,
-                            threads.label()
-                        ),
-                        target: self.baseline_target,
-                        evaluation: compare(self.baseline_target, rounds, ours, baseline, enforce),
-                    });
+                    let label = format!("{name} / {} with {}", self.subjects[other].name, threads.label());
+                    let (ours, baseline) = ((row.with_coarse_clock, threads), (other, threads));
+                    check(CheckKind::Baseline(other, threads), label, self.baseline_target, ours, baseline);
                 }
             }
         }
@@ -279,14 +257,7 @@ mod tests {
     }
 
     fn options(faults: &[InjectedFault]) -> Options {
-        Options {
-            seawall: "none".into(),
-            rounds: 6,
-            seconds: 2,
-            full: true,
-            quick: false,
-            faults: faults.to_vec(),
-        }
+        Options { faults: faults.to_vec(), ..Options::for_test(true) }
     }
 
     fn set(rounds: &mut [Round], (id, threads): Series, ns: f64) {
@@ -330,12 +301,8 @@ mod tests {
         let targets = Targets::read().unwrap().policy;
         let comparison = Comparison::new(&targets, &options(&[]));
         let named = |name: &str| {
-            comparison
-                .rows
-                .iter()
-                .find(|row| comparison.subjects[row.with_now].name == name)
-                .unwrap()
-                .with_now
+            let mut ids = comparison.rows.iter().map(|row| row.with_now);
+            ids.find(|id| comparison.subjects[*id].name == name).unwrap()
         };
         for (name, max_nanos) in [("rate limit, admitted", 2.3 * 18.0), ("bulkhead", 2.3 * 18.0)] {
             let series = (named(name), Threads::Two);
@@ -371,11 +338,8 @@ mod tests {
             set(&mut rounds, baseline_id, baseline[0]);
             set(&mut rounds[3..], baseline_id, baseline[1]);
             let checks = comparison.evaluate(&rounds, true);
-            assert_eq!(
-                verdict(&checks, CheckKind::Baseline(baseline_id.0, baseline_id.1)),
-                expected,
-                "{baseline:?}"
-            );
+            let kind = CheckKind::Baseline(baseline_id.0, baseline_id.1);
+            assert_eq!(verdict(&checks, kind), expected, "{baseline:?}");
         }
         // Against the floor the usual rule applies: a spread above 10 % is inconclusive.
         let mut rounds = rounds(&comparison);

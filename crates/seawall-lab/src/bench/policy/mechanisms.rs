@@ -74,13 +74,11 @@ fn add(batch: CallBatch<'_>, word: &Word) -> usize {
     batch.count_admitted(|_, _| black_box(word.0.fetch_add(1, Ordering::Relaxed)) < u64::MAX)
 }
 
-/// The precise clock.
 fn precise() -> impl ClockFn {
     let clock = SystemClock::new();
     move || clock.now()
 }
 
-/// The coarse clock.
 fn coarse() -> impl ClockFn {
     let clock = SystemClock::new();
     move || clock.coarse()
@@ -90,12 +88,10 @@ fn coarse() -> impl ClockFn {
 trait ClockFn: Fn() -> Mono + Send + Sync + 'static {}
 impl<F: Fn() -> Mono + Send + Sync + 'static> ClockFn for F {}
 
-/// One read of the precise clock.
 pub(super) fn precise_clock() -> Subject {
     clock_read("one read of the precise clock", precise())
 }
 
-/// One read of the coarse clock.
 pub(super) fn coarse_clock() -> Subject {
     clock_read("one read of the coarse clock", coarse())
 }

@@ -41,24 +41,20 @@ use std::time::Duration;
 
 use comparison::Comparison;
 
-use super::Options;
 use super::evaluation::Verdict;
 use super::targets::PolicyTargets;
+use super::{Options, Print};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 
 /// Duration of a smoke run's round, for one thread and again for two.
 const SMOKE_ROUND: Duration = Duration::from_millis(100);
 
-/// Runs the benchmark. The last line printed is the summary.
-///
-/// # Errors
-/// If a subject admits a call it should reject, or the reverse.
 pub(super) fn run(
     targets: &PolicyTargets,
     options: &Options,
     cores: Cores,
-    print: &mut dyn FnMut(&str),
+    print: Print<'_>,
 ) -> Result<Verdict, LabError> {
     let comparison = Comparison::new(targets, options);
     let duration = if options.full { Duration::from_secs(options.seconds.into()) } else { SMOKE_ROUND };

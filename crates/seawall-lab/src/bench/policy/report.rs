@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use super::burst::Round;
 use super::comparison::{Check, CheckKind, Comparison, Floor, SubjectId, Threads, nanos_per_call};
-use crate::bench::evaluation::{Evaluation, InconclusiveReason, Verdict, median};
-use crate::bench::{InjectedFault, Options};
+use crate::bench::evaluation::{Evaluation, InconclusiveReason, Verdict};
+use crate::bench::outcome::median_of;
+use crate::bench::{InjectedFault, MISS_HINT, Options, Print};
 use seawall_testkit::servers::program::Cores;
 
 /// Prints the setup before the run, which takes a while.
-pub(super) fn header(options: &Options, duration: Duration, cores: Cores, print: &mut dyn FnMut(&str)) {
+pub(super) fn header(options: &Options, duration: Duration, cores: Cores, print: Print<'_>) {
     print("policy: cost of one decision, against one relaxed fetch_add and against popular crates");
     let (rounds, duration) = (options.rounds, duration.as_secs_f64());
     print(&format!(
@@ -30,12 +31,7 @@ pub(super) fn header(options: &Options, duration: Duration, cores: Cores, print:
 }
 
 /// Prints all timings and ratios.
-pub(super) fn tables(
-    comparison: &Comparison<'_>,
-    rounds: &[Round],
-    checks: &[Check<'_>],
-    print: &mut dyn FnMut(&str),
-) {
+pub(super) fn tables(comparison: &Comparison<'_>, rounds: &[Round], checks: &[Check<'_>], print: Print<'_>) {
     let table = Table { comparison, rounds, checks };
     print(
         "  ns per call, median of the rounds: the fastest burst with one thread, the lower quartile with two",
@@ -65,21 +61,17 @@ pub(super) fn tables(
             print(&table.row(precise, |_| None));
         }
         for other in &row.baselines {
-            print(&format!(
-                "  {}",
-                table.row(*other, |threads| table.find(CheckKind::Baseline(*other, threads)))
-            ));
+            let row = table.row(*other, |threads| table.find(CheckKind::Baseline(*other, threads)));
+            print(&format!("  {row}"));
         }
     }
 }
 
 /// Prints the summary line and returns the overall verdict, which is a miss if any check missed.
-pub(super) fn summary(checks: &[Check<'_>], print: &mut dyn FnMut(&str)) -> Verdict {
+pub(super) fn summary(checks: &[Check<'_>], print: Print<'_>) -> Verdict {
     let (verdict, line) = summarize(checks);
     if verdict == Verdict::Missed {
-        print(
-            "  see crates/seawall-lab/targets.toml for the targets' rationale and docs/benchmarks.md for known misses",
-        );
+        print(MISS_HINT);
     }
     print(&line);
     verdict
@@ -94,12 +86,8 @@ fn summarize(checks: &[Check<'_>]) -> (Verdict, String) {
     let met = matching(|verdict| verdict == Verdict::Met).len();
     let describe = |check: &&Check<'_>| {
         let Check { label, target, evaluation, .. } = check;
-        format!(
-            "{label} {:.2}, target {} {:.2}",
-            evaluation.ratio,
-            target.measure.comparison_sign(),
-            target.limit
-        )
+        let sign = target.measure.comparison_sign();
+        format!("{label} {:.2}, target {sign} {:.2}", evaluation.ratio, target.limit)
     };
     let all = checks.len();
     if checks.iter().any(|check| check.evaluation.verdict == Verdict::NotEvaluated) {
@@ -132,11 +120,8 @@ impl Table<'_> {
                 return format!("{:>9}", "–");
             }
             let values = self.rounds.iter().map(|round| nanos_per_call(round, (id, threads)));
-            format!(
-                "{:>9.2}{}",
-                median_of(values),
-                evaluation(threads).map(format_evaluation).unwrap_or_default()
-            )
+            let evaluation = evaluation(threads).map(format_evaluation).unwrap_or_default();
+            format!("{:>9.2}{evaluation}", median_of(values))
         });
         line(&format!("  {}", subject.name), cells)
     }
@@ -148,11 +133,8 @@ impl Table<'_> {
     /// How much slower the lower quartile is than the fastest burst, for the noisiest subject.
     fn noise(&self) -> f64 {
         let noise_of = |id: SubjectId| {
-            median_of(
-                self.rounds
-                    .iter()
-                    .map(|round| round.one_thread[id].quartile / round.one_thread[id].fastest - 1.0),
-            )
+            let timings = self.rounds.iter().map(|round| round.one_thread[id]);
+            median_of(timings.map(|timing| timing.quartile / timing.fastest - 1.0))
         };
         (0..self.comparison.subjects.len()).map(noise_of).fold(0.0, f64::max)
     }
@@ -176,12 +158,6 @@ fn format_evaluation(evaluation: &Evaluation) -> String {
         Verdict::NotEvaluated => "",
     };
     format!("{ratio:>7.2} {:>6.1} %  {label}", spread * 100.0)
-}
-
-fn median_of(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    median(&values)
 }
 
 #[cfg(test)]

@@ -149,11 +149,8 @@ mod tests {
     #[test]
     fn stream_is_deterministic() {
         let fields = |stream: Stream| {
-            stream
-                .calls
-                .iter()
-                .map(|c| (c.offset_ns, c.client_hash, c.priority, c.failed))
-                .collect::<Vec<_>>()
+            let calls = stream.calls.iter();
+            calls.map(|c| (c.offset_ns, c.client_hash, c.priority, c.failed)).collect::<Vec<_>>()
         };
         assert_eq!(fields(Stream::new()), fields(Stream::new()));
     }

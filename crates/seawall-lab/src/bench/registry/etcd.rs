@@ -56,11 +56,8 @@ impl Connection {
         transport.out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         // Setting 4 is SETTINGS_INITIAL_WINDOW_SIZE, the per-stream window.
         encode_frame(&mut transport.out, (SETTINGS, 0, 0), &[&[0, 4], &WINDOW_SIZE.to_be_bytes()]);
-        encode_frame(
-            &mut transport.out,
-            (WINDOW_UPDATE, 0, 0),
-            &[&(WINDOW_SIZE - INITIAL_WINDOW_SIZE).to_be_bytes()],
-        );
+        let increment = (WINDOW_SIZE - INITIAL_WINDOW_SIZE).to_be_bytes();
+        encode_frame(&mut transport.out, (WINDOW_UPDATE, 0, 0), &[&increment]);
         Ok(Connection { transport, slots: vec![Slot::default(); slots], next_stream: 1, window_used: 0 })
     }
 
@@ -82,11 +79,8 @@ impl Connection {
         // HPACK (RFC 7541): POST and http from the static table, then the path, content type and `te` as
         // literals.
         let (before, after) = (b"\x83\x86\x04", b"\x0f\x10\x10application/grpc\x00\x02te\x08trailers");
-        encode_frame(
-            out,
-            (HEADERS, END_HEADERS, stream),
-            &[before, &[method.len() as u8], method.as_bytes(), after],
-        );
+        let block: [&[u8]; 4] = [before, &[method.len() as u8], method.as_bytes(), after];
+        encode_frame(out, (HEADERS, END_HEADERS, stream), &block);
         // gRPC message prefix: uncompressed flag and length.
         let length = (message.len() as u32).to_be_bytes();
         encode_frame(out, (DATA, END_STREAM, stream), &[&[0], &length, &message]);
@@ -107,12 +101,8 @@ impl Connection {
                     self.slots[slot].bytes += payload.len();
                     self.window_used += payload.len() as u32;
                     if self.window_used >= WINDOW_SIZE / 2 {
-                        encode_frame(
-                            &mut self.transport.out,
-                            (WINDOW_UPDATE, 0, 0),
-                            &[&self.window_used.to_be_bytes()],
-                        );
-                        self.window_used = 0;
+                        let increment = std::mem::take(&mut self.window_used).to_be_bytes();
+                        encode_frame(&mut self.transport.out, (WINDOW_UPDATE, 0, 0), &[&increment]);
                     }
                 }
                 (HEADERS, Some(slot)) if flags & END_STREAM != 0 => {

@@ -18,7 +18,6 @@ mod report;
 mod seawall;
 
 use std::cell::{Cell, RefCell};
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -29,10 +28,10 @@ use super::cpu::{self, CpuTime};
 use super::evaluation::Verdict;
 use super::outcome::{Outcome, UsageSnapshot};
 use super::targets::{RegistryTargets, Target};
-use super::{InjectedFault, Options, run_on_load_core};
+use super::{InjectedFault, Options, Print};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
-use seawall_testkit::servers::seawall::{Seawall, Setup, System};
+use seawall_testkit::servers::seawall::{Seawall, System};
 use seawall_testkit::servers::{self, Server};
 
 /// Nodes per side.
@@ -144,27 +143,12 @@ struct Results {
     baseline: Vec<Outcome>,
 }
 
-/// Runs the benchmark. The last line printed is the summary.
-///
-/// # Errors
-/// If a program is missing or does not start, or a side responds incorrectly.
-pub(super) fn run(
+pub(super) async fn run(
     targets: &RegistryTargets,
     options: &Options,
     cores: Cores,
-    print: &mut dyn FnMut(&str),
+    print: Print<'_>,
 ) -> Result<Verdict, LabError> {
-    run_on_load_core(cores, print, |lines| run_rounds(targets, options, cores, lines))
-}
-
-async fn run_rounds(
-    targets: &RegistryTargets,
-    options: &Options,
-    cores: Cores,
-    lines: Sender<String>,
-) -> Result<Verdict, LabError> {
-    // A send fails only if the printing thread is gone, in which case this thread ends too.
-    let print = &mut |line: String| drop(lines.send(line));
     let (size, clock) = (RunSize::from_options(options), SystemClock::new());
     report::header(options, size, cores, print);
     let mut baseline = Side::etcd("etcd", cores).await?;
@@ -203,13 +187,7 @@ async fn run_rounds(
 
 impl Side {
     async fn ours(options: &Options, cores: Cores) -> Result<Side, LabError> {
-        let setup = Setup {
-            binary: options.seawall.clone(),
-            systems: vec![System::Registry],
-            settings: SETTINGS.to_vec(),
-            core: cores.server,
-            ..Setup::default()
-        };
+        let setup = options.setup(&[System::Registry], SETTINGS, cores);
         let nodes = Seawall::cluster(&setup, NODES).await?;
         let nodes: Vec<_> = nodes.into_iter().map(Seawall::into_server).collect();
         let mut connections = Vec::new();
@@ -233,11 +211,12 @@ impl Side {
 
     /// Writes every key and measures the memory they take.
     async fn fill(&mut self, clock: &SystemClock, keys: usize) -> Result<(), LabError> {
-        let (before, next) = (self.resident_bytes()?, Cell::new(0));
+        let (before, next) = (cpu::total_resident_bytes(&self.nodes)?, Cell::new(0));
         let key = || (next.get() < keys).then(|| next.replace(next.get() + 1));
         let case = Case { clients: CLIENTS_MAX, ..CASES[0] };
         self.round(clock, case, &key).await?;
-        self.key_bytes = (self.resident_bytes()? as f64 - before as f64) / (keys * NODES) as f64;
+        let after = cpu::total_resident_bytes(&self.nodes)?;
+        self.key_bytes = (after as f64 - before as f64) / (keys * NODES) as f64;
         Ok(())
     }
 
@@ -284,9 +263,5 @@ impl Side {
 
     fn cpu_time(&self) -> Result<CpuTime, LabError> {
         self.nodes.iter().map(|node| cpu::process_time(node.pid())).sum()
-    }
-
-    fn resident_bytes(&self) -> Result<u64, LabError> {
-        self.nodes.iter().map(|node| cpu::resident_bytes(node.pid())).sum()
     }
 }

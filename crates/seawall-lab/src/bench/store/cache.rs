@@ -14,15 +14,15 @@ use seawall_store::cache::{Cache, LoadAborted, Redis, Settings};
 
 use super::{RunSize, open, store_error, temp_dir};
 use crate::LabError;
+use crate::bench::{Print, runtime};
 
 /// More entries than fit in the CPU's nearest caches.
 const KEYS: usize = 100_000;
 /// Lookups between two clock reads.
 const BURST: u64 = 1000;
 
-pub(super) fn run(size: RunSize, print: &mut dyn FnMut(String)) -> Result<(), LabError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(LabError::io("start a runtime"))?;
+pub(super) fn run(size: RunSize, print: Print<'_>) -> Result<(), LabError> {
+    let runtime = runtime()?;
     let clock = Arc::new(SystemClock::new());
     let host = Host { clock: clock.clone(), ..seawall_testkit::host_on("bench", runtime.handle()) };
     let dir = temp_dir(None)?;
@@ -59,7 +59,7 @@ pub(super) fn run(size: RunSize, print: &mut dyn FnMut(String)) -> Result<(), La
     };
     let ours = per_hit(&|key, now| cache.get(key, now)?.0);
     let plain = per_hit(&|key, _| map.get(key).cloned());
-    print(format!(
+    print(&format!(
         "  cache hit: {ours:.0} ns with {KEYS} entries, against {plain:.0} ns for an unshared HashMap ({:.1} ×)",
         ours / plain
     ));

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::LabError;
 use crate::bench::targets::Target;
+use crate::bench::{Print, runtime};
 use seawall_testkit::servers::postgres::{self, USER};
 
 /// Rows per write while filling.
@@ -30,12 +31,11 @@ pub(super) fn run(
     target: &Target,
     options: &Options,
     size: RunSize,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Result<CheckResult, LabError> {
     let dir = temp_dir(None)?;
     fill(dir.path(), size.rows)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(LabError::io("start a runtime"))?;
+    let runtime = runtime()?;
     let server = runtime.block_on(postgres::start(None, None))?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let (from, to) =
@@ -72,14 +72,10 @@ pub(super) fn run(
             rows("written"),
             stats.rows
         );
-        return Err(LabError::RequestsFailed {
-            side: "PostgreSQL, after the migration".to_owned(),
-            errors: 1,
-            detail,
-        });
+        return Err(LabError::requests_failed("PostgreSQL, after the migration", 1, detail));
     }
     let pause = moved.iter().map(|moved| moved.pause).max().unwrap_or_default();
-    print(format!(
+    print(&format!(
         "  migrated {} rows in {:.1} s while {} were written: none lost, none changed; the lock was held for {:.0} ms",
         size.rows,
         elapsed.as_secs_f64(),
@@ -98,11 +94,8 @@ fn fill(dir: &Path, rows: u64) -> Result<(), LabError> {
         let mut rng = Rng::new(worker + 100);
         for from in (worker * FILL_BATCH_ROWS..rows).step_by((FILL_CONCURRENCY * FILL_BATCH_ROWS) as usize) {
             let op = |id: u64| {
-                let args = vec![
-                    rng.next_u64().cast_signed().into(),
-                    id.cast_signed().into(),
-                    "v".repeat(100).into(),
-                ];
+                let [hk, id] = [rng.next_u64(), id].map(u64::cast_signed);
+                let args = vec![hk.into(), id.into(), "v".repeat(100).into()];
                 Op { sql: &FILL, args, expect: Expect::Any }
             };
             let ops = (from..rows.min(from + FILL_BATCH_ROWS)).map(op).collect();
@@ -114,10 +107,7 @@ fn fill(dir: &Path, rows: u64) -> Result<(), LabError> {
         }
         Ok(())
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let results = runtime.map_err(LabError::io("start a runtime"))?.block_on(join_all(workers));
+    let results = runtime()?.block_on(join_all(workers));
     let first_error = results.into_iter().find_map(Result::err);
-    first_error.map_or(Ok(()), |detail| {
-        Err(LabError::RequestsFailed { side: "SQLite".to_owned(), errors: 1, detail })
-    })
+    first_error.map_or(Ok(()), |detail| Err(LabError::requests_failed("SQLite", 1, detail)))
 }

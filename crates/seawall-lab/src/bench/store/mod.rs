@@ -24,7 +24,7 @@ use tempfile::TempDir;
 use super::evaluation::{Evaluation, Verdict, evaluate_ratios};
 use super::outcome::verdict_label;
 use super::targets::{StoreTargets, Target};
-use super::{InjectedFault, Options};
+use super::{InjectedFault, Options, Print};
 use crate::LabError;
 use seawall_testkit::servers::program::Cores;
 
@@ -72,36 +72,14 @@ struct CheckResult {
     value: f64,
 }
 
-/// Runs the benchmark. The last line printed is the summary.
-///
-/// # Errors
-/// If a program is missing or does not start, or a written row is missing.
 pub(super) fn run(
     targets: &StoreTargets,
     options: &Options,
     cores: Cores,
-    print: &mut dyn FnMut(&str),
-) -> Result<Verdict, LabError> {
-    // Use a dedicated thread, because the store drives connections that must not run inside a runtime.
-    std::thread::scope(|scope| {
-        let (sender, receiver) = std::sync::mpsc::channel();
-        let worker = scope.spawn(move || {
-            // A send fails only if the printing thread is gone, in which case this thread ends too.
-            run_all(targets, options, cores, &mut |line: String| drop(sender.send(line)))
-        });
-        receiver.iter().for_each(|line: String| print(&line));
-        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
-}
-
-fn run_all(
-    targets: &StoreTargets,
-    options: &Options,
-    cores: Cores,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Result<Verdict, LabError> {
     let size = RunSize::from_options(options);
-    print(format!(
+    print(&format!(
         "store: {} writers with one 100-byte row in flight each; {} alternating rounds of {} s per \
              side; {}",
         WRITERS,
@@ -109,20 +87,8 @@ fn run_all(
         size.duration.as_secs_f64(),
         cores.describe()
     ));
-    for fault in &options.faults {
-        print(
-            match fault {
-                InjectedFault::Itself => "  injected: nothing; this benchmark has no baseline to duplicate",
-                InjectedFault::SlowServer => {
-                    "  injected: eight of our rows count as one, and writers stall for the whole migration"
-                }
-                InjectedFault::SlowBreaker => {
-                    "  injected: nothing; slow-breaker applies only to the policy benchmark"
-                }
-            }
-            .to_owned(),
-        );
-    }
+    let slow_server = "eight of our rows count as one, and writers stall for the whole migration";
+    options.print_faults("nothing; this benchmark has no baseline to duplicate", slow_server, print);
     let checks = [
         synced_throughput(targets, options, size, print)?,
         rows_per_sync(targets, options, size, print)?,
@@ -138,25 +104,22 @@ fn synced_throughput(
     targets: &StoreTargets,
     options: &Options,
     size: RunSize,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Result<CheckResult, LabError> {
     let (mut ratios, mut rates) = (Vec::new(), [0.0, 0.0]);
     for _ in 0..options.rounds {
         let (mut disk, mut memory) = (0.0, 0.0);
         for _ in 0..SLICES {
             disk += writers::rate(&temp_dir(None)?, size.duration, options)?;
-            memory += writers::rate(
-                &temp_dir(Some(Path::new(TMPFS_DIR)))?,
-                size.duration,
-                &without_faults(options),
-            )?;
+            let tmpfs = temp_dir(Some(Path::new(TMPFS_DIR)))?;
+            memory += writers::rate(&tmpfs, size.duration, &without_faults(options))?;
         }
         ratios.push(disk / memory);
         rates = [rates[0] + disk, rates[1] + memory];
     }
     let [disk, memory] = rates.map(|sum| sum / f64::from(options.rounds * SLICES));
     let sync = writers::sync_time(&temp_dir(None)?)?.as_secs_f64();
-    print(format!(
+    print(&format!(
         "  SQLite: {disk:.0} rows/s on disk, {memory:.0} on tmpfs, where fsync is free; one fsync takes {:.1} ms here, which limits {WRITERS} writers to {:.0} rows/s",
         sync * 1e3,
         WRITERS as f64 / sync
@@ -170,10 +133,12 @@ fn rows_per_sync(
     targets: &StoreTargets,
     options: &Options,
     size: RunSize,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Result<CheckResult, LabError> {
     let (rows, syncs) = writers::count_syncs(&temp_dir(None)?, size.duration, options)?;
-    print(format!("  under strace: {rows} rows, {syncs} calls of fsync and fdatasync, checkpoints included"));
+    print(&format!(
+        "  under strace: {rows} rows, {syncs} calls of fsync and fdatasync, checkpoints included"
+    ));
     Ok(report_single("rows per sync", &targets.group_commit, rows as f64 / syncs as f64, options, print))
 }
 
@@ -186,10 +151,9 @@ fn report_rounds(
     name: &'static str,
     target: &Target,
     evaluation: &Evaluation,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> CheckResult {
-    let rounds: Vec<String> = evaluation.ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
-    print(format!(
+    print(&format!(
         "    {}: {name} {:.2} × in {}, target {} {:.2}, spread {:.1} %; by round: {}",
         verdict_label(evaluation.verdict),
         evaluation.ratio,
@@ -197,7 +161,7 @@ fn report_rounds(
         target.measure.comparison_sign(),
         target.limit,
         evaluation.spread * 100.0,
-        rounds.join(" ")
+        evaluation.by_round()
     ));
     CheckResult { name, verdict: evaluation.verdict, value: evaluation.ratio }
 }
@@ -208,33 +172,24 @@ fn report_single(
     target: &Target,
     value: f64,
     options: &Options,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> CheckResult {
     let verdict = match options.full {
         false => Verdict::NotEvaluated,
         true if target.measure.meets(value, target.limit) => Verdict::Met,
         true => Verdict::Missed,
     };
-    print(format!(
-        "    {}: {name} {value:.2}, target {} {:.2}",
-        verdict_label(verdict),
-        target.measure.comparison_sign(),
-        target.limit
-    ));
+    let (label, sign) = (verdict_label(verdict), target.measure.comparison_sign());
+    print(&format!("    {label}: {name} {value:.2}, target {sign} {:.2}", target.limit));
     CheckResult { name, verdict, value }
 }
 
-fn summary(checks: &[CheckResult], print: &mut dyn FnMut(String)) -> Verdict {
-    let first = |predicate: &dyn Fn(Verdict) -> bool| {
-        checks.iter().map(|check| check.verdict).find(|verdict| predicate(*verdict))
-    };
-    let verdict = first(&|verdict| verdict == Verdict::Missed)
-        .or_else(|| first(&|verdict| verdict != Verdict::Met))
-        .unwrap_or(Verdict::Met);
+fn summary(checks: &[CheckResult], print: Print<'_>) -> Verdict {
+    let verdict = Verdict::overall(&checks.iter().map(|check| check.verdict).collect::<Vec<_>>());
     let met = checks.iter().filter(|check| check.verdict == Verdict::Met).count();
     let cells: Vec<String> =
         checks.iter().map(|check| format!("{} {:.2}", check.name, check.value)).collect();
-    print(format!(
+    print(&format!(
         "store: {}: {met} of {} targets met; {}",
         verdict_label(verdict),
         checks.len(),

@@ -11,6 +11,7 @@ use crate::LabError;
 use crate::bench::cpu;
 use crate::bench::evaluation::{Cost, RoundPair, evaluate};
 use crate::bench::targets::Target;
+use crate::bench::{Print, runtime};
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::postgres::{self, USER};
 use seawall_testkit::servers::program::{Cores, Program, pinned, postgres_bin_dirs};
@@ -26,10 +27,9 @@ pub(super) fn run(
     options: &Options,
     size: RunSize,
     cores: Cores,
-    print: &mut dyn FnMut(String),
+    print: Print<'_>,
 ) -> Result<CheckResult, LabError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(LabError::io("start a runtime"))?;
+    let runtime = runtime()?;
     let server = runtime.block_on(postgres::start(cores.server, None))?;
     let url = format!("postgres://{USER}@{}/postgres", server.address());
     // Creates the table for both sides.
@@ -76,7 +76,7 @@ pub(super) fn run(
         per_second.iter().map(|(_, baseline)| baseline).sum(),
     ]
     .map(|sum| sum / rounds);
-    print(format!(
+    print(&format!(
         "  PostgreSQL: {ours:.0} rows/s through the store, {baseline:.0} by pgbench with {WRITERS} connections ({:.2} ×); CPU time covers server and clients",
         ours / baseline
     ));

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{InjectedFault, Options, open, store_error};
 use crate::LabError;
+use crate::bench::runtime;
 use seawall_testkit::servers::program::{Program, pinned};
 
 /// Each writer has one row in flight.
@@ -29,7 +30,6 @@ const STRACE: Program = Program { name: "strace", package: "strace" };
 const INSERT: Sql =
     Sql { name: "insert a row", text: "INSERT INTO written (hk, id, body) VALUES ($1, $2, $3)" };
 
-/// The writers' statistics.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct WriterStats {
     /// Rows that were acknowledged.
@@ -65,11 +65,8 @@ pub fn write(location: &str) -> Result<WriterStats, LabError> {
         while !stopped.load(Ordering::Relaxed) {
             // Random positions in the table, like real keys. `hk` is the shard-key hash.
             let [hk, id] = [rng.next_u64(), rng.next_u64()].map(u64::cast_signed);
-            let ops = vec![Op {
-                sql: &INSERT,
-                args: vec![hk.into(), id.into(), "v".repeat(100).into()],
-                expect: Expect::Any,
-            }];
+            let args = vec![hk.into(), id.into(), "v".repeat(100).into()];
+            let ops = vec![Op { sql: &INSERT, args, expect: Expect::Any }];
             let batch = Batch { hk, key: None, owned: None, ops, tell: Vec::new() };
             match set.of(hk).write(batch, clock.now() + WRITE_TIMEOUT).await {
                 WriteOutcome::Committed { .. } => {}
@@ -81,12 +78,10 @@ pub fn write(location: &str) -> Result<WriterStats, LabError> {
         }
         Ok(())
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let results = runtime.map_err(LabError::io("start a runtime"))?.block_on(join_all(tasks));
+    let results = runtime()?.block_on(join_all(tasks));
     let errors: Vec<String> = results.into_iter().filter_map(Result::err).collect();
     if let Some(first) = errors.first() {
-        let (side, detail) = (location.to_owned(), first.clone());
-        return Err(LabError::RequestsFailed { side, errors: errors.len() as u64, detail });
+        return Err(LabError::requests_failed(location, errors.len() as u64, first));
     }
     let seconds = last.get().since(start).as_secs_f64();
     Ok(WriterStats { rows: rows.get(), seconds, pause: pause.get().as_secs_f64() })
@@ -116,12 +111,8 @@ pub(super) fn write_while<T>(
     drop(input);
     let output = writers.wait_with_output().map_err(LabError::io("wait for the writers"))?;
     if !output.status.success() {
-        let output_text = String::from_utf8_lossy(&output.stderr).into_owned();
-        return Err(LabError::ProcessFailed {
-            name: "writers".to_owned(),
-            status: output.status,
-            output: output_text,
-        });
+        let (status, output) = (output.status, String::from_utf8_lossy(&output.stderr).into_owned());
+        return Err(LabError::ProcessFailed { name: "writers".to_owned(), status, output });
     }
     let stats = serde_json::from_slice(&output.stdout).map_err(store_error("parse the writers' output"))?;
     Ok((stats, result?))
