@@ -88,8 +88,8 @@ pub struct AdmissionRequest {
 impl AdmissionRequest {
     /// A request with this priority and no other properties.
     #[must_use]
-    pub fn new(priority: Priority) -> AdmissionRequest {
-        AdmissionRequest { priority, who: None, deadline: None, reconnect: false, waited: false }
+    pub fn new(priority: Priority) -> Self {
+        Self { priority, who: None, deadline: None, reconnect: false, waited: false }
     }
 }
 
@@ -126,19 +126,19 @@ impl Rejection {
     /// The name used in metric labels and logs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        Rejection::NAMES[self.index()]
+        Self::NAMES[self.index()]
     }
 
     /// This variant's index in [`Rejection::NAMES`].
     #[must_use]
     pub fn index(self) -> usize {
         match self {
-            Rejection::Expired => 0,
-            Rejection::Shed => 1,
-            Rejection::Later(_) => 2,
-            Rejection::Limited(_) => 3,
-            Rejection::Full { .. } => 4,
-            Rejection::Open(_) => 5,
+            Self::Expired => 0,
+            Self::Shed => 1,
+            Self::Later(_) => 2,
+            Self::Limited(_) => 3,
+            Self::Full { .. } => 4,
+            Self::Open(_) => 5,
         }
     }
 
@@ -146,8 +146,8 @@ impl Rejection {
     #[must_use]
     pub fn retry_at(self) -> Option<Mono> {
         match self {
-            Rejection::Later(at) | Rejection::Limited(at) | Rejection::Open(at) => Some(at),
-            Rejection::Expired | Rejection::Shed | Rejection::Full { .. } => None,
+            Self::Later(at) | Self::Limited(at) | Self::Open(at) => Some(at),
+            Self::Expired | Self::Shed | Self::Full { .. } => None,
         }
     }
 }
@@ -204,9 +204,6 @@ impl Chain {
     }
 
     /// Like [`Chain::admit`], but the guard holds any handle to the chain, such as an `Arc<Chain>`.
-    ///
-    /// # Errors
-    /// The [`Rejection`] of the first check that fails.
     #[inline]
     pub fn admit_to<C: Deref<Target = Chain>>(
         chain: C,
@@ -275,29 +272,24 @@ impl Chain {
 }
 
 impl ConcurrencyLimit {
+    #[inline]
     fn limit(&self) -> Option<&Limit> {
         match self {
-            ConcurrencyLimit::Unlimited => None,
-            ConcurrencyLimit::Fixed(limit) => Some(limit),
-            ConcurrencyLimit::Adaptive(adaptive) => Some(adaptive.limit()),
+            Self::Unlimited => None,
+            Self::Fixed(limit) => Some(limit),
+            Self::Adaptive(adaptive) => Some(adaptive.limit()),
         }
     }
 
     #[inline]
     fn acquire(&self) -> Result<(), Full> {
-        match self {
-            ConcurrencyLimit::Unlimited => Ok(()),
-            ConcurrencyLimit::Fixed(limit) => limit.acquire_raw(),
-            ConcurrencyLimit::Adaptive(adaptive) => adaptive.limit().acquire_raw(),
-        }
+        self.limit().map_or(Ok(()), Limit::acquire_raw)
     }
 
     #[inline]
     fn release(&self) {
-        match self {
-            ConcurrencyLimit::Unlimited => {}
-            ConcurrencyLimit::Fixed(limit) => limit.release(),
-            ConcurrencyLimit::Adaptive(adaptive) => adaptive.limit().release(),
+        if let Some(limit) = self.limit() {
+            limit.release();
         }
     }
 
@@ -305,11 +297,7 @@ impl ConcurrencyLimit {
     #[must_use]
     #[inline]
     pub fn ratio(&self) -> f64 {
-        match self {
-            ConcurrencyLimit::Unlimited => 0.0,
-            ConcurrencyLimit::Fixed(limit) => limit.ratio(),
-            ConcurrencyLimit::Adaptive(adaptive) => adaptive.limit().ratio(),
-        }
+        self.limit().map_or(0.0, Limit::ratio)
     }
 }
 

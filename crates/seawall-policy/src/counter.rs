@@ -7,7 +7,7 @@
 
 use std::cell::Cell;
 
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicU64, CachePadded, Ordering};
 
 /// Maximum number of shards. Further threads share them.
 pub(crate) const SHARDS_MAX: u8 = 64;
@@ -19,13 +19,8 @@ pub(crate) struct Counter(Shards);
 enum Shards {
     One(AtomicU64),
     /// The length is a power of two, so a thread finds its shard with a mask instead of a division.
-    Many(Box<[Shard]>),
+    Many(Box<[CachePadded<AtomicU64>]>),
 }
-
-/// Padded to two cache lines, because x86 fetches them in pairs.
-#[derive(Debug)]
-#[repr(align(128))]
-struct Shard(AtomicU64);
 
 impl Counter {
     /// `shards` is rounded up to a power of two.
@@ -33,7 +28,7 @@ impl Counter {
         let shards = shards.clamp(1, SHARDS_MAX).next_power_of_two();
         Counter(match shards {
             1 => Shards::One(AtomicU64::new(0)),
-            _ => Shards::Many((0..shards).map(|_| Shard(AtomicU64::new(0))).collect()),
+            _ => Shards::Many((0..shards).map(|_| CachePadded(AtomicU64::new(0))).collect()),
         })
     }
 

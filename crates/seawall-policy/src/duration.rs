@@ -66,10 +66,7 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
         nanos = nanos.saturating_add(part);
         rest = after;
     }
-    match u64::try_from(nanos) {
-        Ok(nanos) => Ok(Duration::from_nanos(nanos)),
-        Err(_) => Err(fail("it is longer than 584 years")),
-    }
+    u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| fail("it is longer than 584 years"))
 }
 
 /// `number` units of `scale` nanoseconds, rounded down to the nanosecond.
@@ -105,9 +102,6 @@ pub fn format(duration: Duration) -> String {
 }
 
 /// For `#[serde(with = "seawall_policy::duration")]`.
-///
-/// # Errors
-/// If the serializer fails.
 pub fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&format(*duration))
 }
@@ -125,9 +119,6 @@ pub mod list {
     use super::{Deserialize, Deserializer, Duration, Serializer, format, parse};
 
     /// Serializes each duration with [`format()`].
-    ///
-    /// # Errors
-    /// If the serializer fails.
     pub fn serialize<S: Serializer>(durations: &[Duration], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(durations.iter().map(|d| format(*d)))
     }

@@ -16,12 +16,12 @@
 //! renewal therefore only updates the map (one hash lookup). The expiry heap keeps the old time, and an entry
 //! that is popped too early is reinserted: one heap operation per lease per TTL, not per renewal.
 
-use std::cmp::Ordering;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::Hash;
 use std::time::Duration;
 
 use crate::Mono;
+use crate::heap::Entry;
 
 /// Heap entries examined per call of [`Table::expired`]: well below a millisecond at about 100 ns each. Call
 /// again immediately if this many keys were returned, or if [`Table::next_deadline`] is already due.
@@ -36,7 +36,7 @@ pub struct Table<K> {
     leases: HashMap<K, Lease>,
     /// Min-heap with at least one entry per lease, at or before its real expiry. The lease's `serial`
     /// identifies the current entry.
-    heap: BinaryHeap<Entry<K>>,
+    heap: BinaryHeap<Entry<Mono, K>>,
     serial: u64,
     pause_max: Duration,
     last_poll: Option<Mono>,
@@ -47,13 +47,6 @@ struct Lease {
     ttl: Duration,
     expires_at: Mono,
     serial: u64,
-}
-
-#[derive(Debug)]
-struct Entry<K> {
-    at: Mono,
-    serial: u64,
-    key: K,
 }
 
 impl<K: Clone + Eq + Hash> Table<K> {
@@ -69,7 +62,7 @@ impl<K: Clone + Eq + Hash> Table<K> {
     pub fn grant(&mut self, key: K, ttl: Duration, now: Mono) {
         self.serial += 1;
         let lease = Lease { ttl, expires_at: now + ttl, serial: self.serial };
-        self.heap.push(Entry { at: lease.expires_at, serial: lease.serial, key: key.clone() });
+        self.heap.push(Entry { at: lease.expires_at, serial: lease.serial, value: key.clone() });
         self.leases.insert(key, lease);
         self.compact();
     }
@@ -80,14 +73,10 @@ impl<K: Clone + Eq + Hash> Table<K> {
     /// An overdue lease that [`Table::expired`] has not yet removed is renewed normally, since the client is
     /// alive.
     pub fn renew(&mut self, key: &K, now: Mono) -> bool {
-        match self.leases.get_mut(key) {
-            Some(lease) => {
-                // A renewal processed out of order must not shorten the lease.
-                lease.expires_at = lease.expires_at.max(now + lease.ttl);
-                true
-            }
-            None => false,
-        }
+        let Some(lease) = self.leases.get_mut(key) else { return false };
+        // A renewal processed out of order must not shorten the lease.
+        lease.expires_at = lease.expires_at.max(now + lease.ttl);
+        true
     }
 
     /// Ends a lease early, for example on deregistration. Returns false if there was none.
@@ -111,14 +100,14 @@ impl<K: Clone + Eq + Hash> Table<K> {
                 _ => break,
             }
             let Some(entry) = self.heap.pop() else { break };
-            match self.leases.get(&entry.key) {
+            match self.leases.get(&entry.value) {
                 Some(lease) if lease.serial != entry.serial => {}
                 Some(lease) if lease.expires_at > now => {
                     self.heap.push(Entry { at: lease.expires_at, ..entry })
                 }
                 Some(_) => {
-                    self.leases.remove(&entry.key);
-                    expired_keys.push(entry.key);
+                    self.leases.remove(&entry.value);
+                    expired_keys.push(entry.value);
                 }
                 None => {}
             }
@@ -173,31 +162,10 @@ impl<K: Clone + Eq + Hash> Table<K> {
         heap.extend(leases.iter().map(|(key, l)| Entry {
             at: l.expires_at,
             serial: l.serial,
-            key: key.clone(),
+            value: key.clone(),
         }));
     }
 }
-
-/// Earliest first, with ties broken by grant order so that results are deterministic.
-impl<K> Ord for Entry<K> {
-    fn cmp(&self, other: &Entry<K>) -> Ordering {
-        (other.at, other.serial).cmp(&(self.at, self.serial))
-    }
-}
-
-impl<K> PartialOrd for Entry<K> {
-    fn partial_cmp(&self, other: &Entry<K>) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<K> PartialEq for Entry<K> {
-    fn eq(&self, other: &Entry<K>) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl<K> Eq for Entry<K> {}
 
 #[cfg(test)]
 mod tests {

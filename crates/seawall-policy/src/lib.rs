@@ -35,6 +35,7 @@ pub mod deadline;
 pub mod degradation;
 pub mod duration;
 pub mod file;
+mod heap;
 pub mod hottest;
 pub mod inflight;
 pub mod lease;

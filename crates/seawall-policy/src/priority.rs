@@ -38,9 +38,6 @@ impl Priority {
     pub const ALL: [Priority; 5] = [Priority::P0, Priority::P1, Priority::P2, Priority::P3, Priority::P4];
 
     /// Parses a header or configuration value, ignoring case.
-    ///
-    /// # Errors
-    /// If the value is not `p0` to `p4`.
     pub fn parse(value: &str) -> Result<Priority, ParseError> {
         let value = value.trim();
         Priority::ALL.into_iter().find(|p| value.eq_ignore_ascii_case(p.as_str())).ok_or(ParseError)

@@ -92,8 +92,8 @@ pub enum CheckResult {
 }
 
 impl From<bool> for CheckResult {
-    fn from(ok: bool) -> CheckResult {
-        if ok { CheckResult::Pass } else { CheckResult::Fail }
+    fn from(ok: bool) -> Self {
+        if ok { Self::Pass } else { Self::Fail }
     }
 }
 

@@ -11,9 +11,6 @@ use serde::{Deserialize, Deserializer, Serializer};
 const UNITS: [(&str, u32); 4] = [("GiB", 30), ("MiB", 20), ("KiB", 10), ("B", 0)];
 
 /// Serializes with the largest unit that divides the size.
-///
-/// # Errors
-/// If the serializer fails.
 pub fn serialize<S: Serializer>(size: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     let divides = |(_, shift): &&(&str, u32)| *size > 0 && size.is_multiple_of(1u64 << shift);
     let (unit, shift) = UNITS.iter().find(divides).unwrap_or(&("B", 0));

@@ -64,11 +64,7 @@ impl Policy {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        let mut require = |ok: bool, message: String| {
-            if !ok {
-                problems.push(message);
-            }
-        };
+        let mut require = |ok: bool, message: String| problems.extend((!ok).then_some(message));
         let Policy { min, max, initial, tolerance, smoothing, samples, .. } = *self;
         require(min >= 1, "min: use 1 or more; a limit of 0 could never detect recovery".to_owned());
         require(max <= PERMITS_MAX, format!("max: use at most {PERMITS_MAX}; got {max}"));

@@ -7,7 +7,7 @@ use super::core::Core;
 use super::policy::Policy;
 use super::stats::{self, Increment, WindowStats};
 use crate::inflight::{BorrowedPermit, Full, Limit, OwnedPermit};
-use crate::sync::{AtomicU64, AtomicUsize, Mutex, Ordering};
+use crate::sync::{AtomicU64, AtomicUsize, CachePadded, Mutex, Ordering};
 use crate::{Mono, Outcome};
 
 /// Adaptive concurrency limit shared by threads. See [`super`] for the algorithm.
@@ -15,7 +15,7 @@ use crate::{Mono, Outcome};
 pub struct Adaptive {
     limit: Limit,
     /// The three fields of the current [`WindowStats`]. The first changes on every call, the others rarely.
-    successes: CachePadded,
+    successes: CachePadded<AtomicU64>,
     overloaded: AtomicU64,
     peak: AtomicUsize,
     /// End of the current window. Earlier reports skip the slow path.
@@ -23,11 +23,6 @@ pub struct Adaptive {
     samples: u64,
     core: Mutex<Core>,
 }
-
-/// Keeps the value away from read-only fields. Two cache lines, because x86 fetches them in pairs.
-#[derive(Debug)]
-#[repr(align(128))]
-struct CachePadded(AtomicU64);
 
 impl Adaptive {
     /// Starts at the initial limit.
@@ -46,18 +41,12 @@ impl Adaptive {
     }
 
     /// Acquires a permit if one is free. Never blocks or allocates.
-    ///
-    /// # Errors
-    /// [`Full`] if all permits are in use.
     #[inline]
     pub fn try_acquire(&self) -> Result<BorrowedPermit<'_>, Full> {
         self.limit.try_acquire()
     }
 
     /// Acquires an owned permit, which can move between tasks.
-    ///
-    /// # Errors
-    /// [`Full`] if all permits are in use.
     #[inline]
     pub fn try_acquire_owned(&self) -> Result<OwnedPermit, Full> {
         self.limit.try_acquire_owned()

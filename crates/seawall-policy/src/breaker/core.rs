@@ -205,14 +205,10 @@ impl Core {
             return;
         }
         match (self.phase, hold_open) {
-            (Phase::Closed { .. } | Phase::Open { .. } | Phase::HalfOpen { .. }, true) => {
-                self.enter(Phase::Held);
-            }
             // Go half-open, not closed: no real call has succeeded yet.
             (Phase::Held, false) => self.enter(Phase::HalfOpen { taken: 0, succeeded: 0, latest: now }),
-            // No change.
-            (Phase::Held, true)
-            | (Phase::Closed { .. } | Phase::Open { .. } | Phase::HalfOpen { .. }, false) => {}
+            (Phase::Held, true) | (_, false) => {}
+            (_, true) => self.enter(Phase::Held),
         }
     }
 
@@ -271,12 +267,10 @@ impl Core {
         matches!(self.phase, Phase::Closed { .. })
     }
 
-    /// Adds successes to the newest bucket.
     pub(super) fn record_successes(&mut self, successes: u64) {
         self.window.record_successes(successes);
     }
 
-    /// Advances the window to `now`.
     pub(super) fn advance(&mut self, now: Mono) {
         self.window.advance(now);
     }

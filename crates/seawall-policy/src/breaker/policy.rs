@@ -33,11 +33,8 @@ pub const PRESETS: &[&str] = &[
 #[must_use]
 pub fn preset(name: &str) -> Option<Policy> {
     let name = alias::resolve("breaker", name);
-    let (base, fixed_open) = match name.strip_suffix("-fixed-open") {
-        Some(base) => (base, true),
-        None => (name, false),
-    };
-    let policy = match base {
+    let fixed_open = name.strip_suffix("-fixed-open");
+    let policy = match fixed_open.unwrap_or(name) {
         "failure-count" => Policy::failure_count(),
         "failure-count-slow-close" => Policy::failure_count_slow_close(),
         "consecutive-failures" => Policy::consecutive_failures(),
@@ -45,7 +42,7 @@ pub fn preset(name: &str) -> Option<Policy> {
         "ratio-or-consecutive" => Policy::ratio_or_consecutive(),
         _ => return None,
     };
-    Some(if fixed_open { policy.fixed_open() } else { policy })
+    Some(if fixed_open.is_some() { policy.fixed_open() } else { policy })
 }
 
 /// A breaker's configuration. The default is [`Policy::failure_count`].
@@ -118,11 +115,7 @@ impl Policy {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        let mut require = |ok: bool, message: String| {
-            if !ok {
-                problems.push(message);
-            }
-        };
+        let mut require = |ok: bool, message: String| problems.extend((!ok).then_some(message));
         require(!self.window.is_zero(), "window: use about 10s; a window of 0 never trips".to_owned());
         self.check_rules(&mut require);
         require(!self.open.for_.is_zero(), "open.for: use about 30s; 0 never rejects a call".to_owned());
@@ -130,17 +123,12 @@ impl Policy {
         require((1.0..=10.0).contains(&growth), format!("open.growth: use 1 (constant) to 10; got {growth}"));
         let for_ = duration::format(self.open.for_);
         require(self.open.max >= self.open.for_, format!("open.max: use at least open.for ({for_})"));
-        require(
-            self.half_open.admit >= 1,
-            "half_open.admit: use 1 or more; with 0 it never closes again".to_owned(),
-        );
         let HalfOpen { admit, close_after } = self.half_open;
+        require(admit >= 1, "half_open.admit: use 1 or more; with 0 it never closes again".to_owned());
         let message = format!("half_open.close_after: use 1 to half_open.admit ({admit}); got {close_after}");
         require(close_after >= 1 && close_after <= admit.max(1), message);
-        require(
-            (1..=SHARDS_MAX).contains(&self.shards),
-            format!("shards: use 1 to {SHARDS_MAX}, typically 1 or 4"),
-        );
+        let message = format!("shards: use 1 to {SHARDS_MAX}, typically 1 or 4");
+        require((1..=SHARDS_MAX).contains(&self.shards), message);
         problems
     }
 

@@ -26,7 +26,7 @@ use super::classifier::{CallClass, Classifier};
 use super::core::{Core, Event, Permit, RetryAt, State, Transition};
 use super::policy::Policy;
 use crate::counter::Counter;
-use crate::sync::{AtomicU64, Mutex, Ordering, lock};
+use crate::sync::{AtomicU64, CachePadded, Mutex, Ordering, lock};
 use crate::{Mono, Outcome};
 
 /// Circuit breaker shared by threads. See [`super`] for its behaviour.
@@ -43,14 +43,9 @@ pub struct Breaker {
     successes: Counter,
     classifier: Classifier,
     policy: Arc<Policy>,
-    inner: CachePadded,
+    /// Written by every failure.
+    inner: CachePadded<Mutex<Inner>>,
 }
-
-/// Keeps the mutex on its own cache lines (two, because x86 fetches them in pairs): failures write it, while
-/// every call reads the neighbouring fields.
-#[derive(Debug)]
-#[repr(align(128))]
-struct CachePadded(Mutex<Inner>);
 
 #[derive(Debug)]
 struct Inner {

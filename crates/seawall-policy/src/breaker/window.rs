@@ -100,9 +100,9 @@ impl Window {
     }
 
     /// Counts the call just recorded as slow, for each slow rule whose threshold it reached.
-    pub(super) fn record_latency(&mut self, policy: &Policy, record_latency: u64) {
+    pub(super) fn record_latency(&mut self, policy: &Policy, latency_ns: u64) {
         for (rule, slow) in policy.slow_thresholds().enumerate() {
-            if record_latency >= nanos(slow) {
+            if latency_ns >= nanos(slow) {
                 self.count(SLOW + rule, 1);
             }
         }

@@ -5,9 +5,8 @@
 //! signal it shares with the entry, the two ranges have a gap. Conjunctions without a shared signal are not
 //! compared: at run time, a level is never left while its enter condition holds.
 
-use super::condition::{Clause, Condition, Op, Signal, Unit, Value};
+use super::condition::{Clause, Condition, NAME_MAX, Op, Signal, Unit, Value};
 use super::policy::{DWELL_MAX, DWELL_MIN, EFFECTS_MAX, LEVELS_MAX, Level, Policy};
-use crate::degradation::condition::NAME_MAX;
 use crate::duration;
 
 impl Policy {
@@ -76,8 +75,7 @@ impl Level {
             (None, None, true) => return problems,
             (_, _, true) => {
                 return vec![
-                    "manual: remove either this key or enter and exit; pinning works without manual"
-                        .to_owned(),
+                    "manual: remove either this key or enter and exit; pinning works without manual".into(),
                 ];
             }
             (Some(enter), Some(exit), false) => (enter, exit),
@@ -94,13 +92,8 @@ impl Level {
             }
         };
         for (key, condition) in [("enter", enter), ("exit", exit)] {
-            problems.extend(
-                condition
-                    .any
-                    .iter()
-                    .filter_map(|conjunction| unsatisfiable(conjunction))
-                    .map(|reason| format!("{key}: {reason}")),
-            );
+            let reasons = condition.any.iter().filter_map(|conjunction| unsatisfiable(conjunction));
+            problems.extend(reasons.map(|reason| format!("{key}: {reason}")));
         }
         if problems.is_empty() {
             problems.extend(missing_hysteresis(enter, exit).map(|reason| format!("exit: {reason}")));
@@ -137,10 +130,9 @@ impl Level {
 
 /// Why a conjunction can never hold, or `None` if it can.
 fn unsatisfiable(conjunction: &[Clause]) -> Option<String> {
-    let signal = conjunction.iter().map(|clause| &clause.signal).find(|signal| {
-        let allowed = Allowed::for_signal(conjunction, signal);
-        matches!(allowed, Allowed::Nothing)
-    })?;
+    let mut signals = conjunction.iter().map(|clause| &clause.signal);
+    let signal =
+        signals.find(|signal| matches!(Allowed::for_signal(conjunction, signal), Allowed::Nothing))?;
     let text = format_clauses(conjunction, signal);
     let is_over_100_percent = |clause: &Clause| {
         clause.unit == Unit::Percent && matches!(clause.value, Value::Number(share) if share >= 1.0)
@@ -160,11 +152,8 @@ fn missing_hysteresis(enter: &Condition, exit: &Condition) -> Option<String> {
         let shared: Vec<&Clause> =
             exit.iter().filter(|clause| enter.iter().any(|other| other.signal == clause.signal)).collect();
         let distances = shared.iter().map(|clause| {
-            (
-                Allowed::for_signal(enter, &clause.signal)
-                    .distance(&Allowed::for_signal(exit, &clause.signal)),
-                *clause,
-            )
+            let [enter, exit] = [enter, exit].map(|all| Allowed::for_signal(all, &clause.signal));
+            (enter.distance(&exit), *clause)
         });
         let (distance, clause) = distances.max_by_key(|(distance, _)| *distance)?;
         let [enter_text, exit_text] =
@@ -225,15 +214,15 @@ enum Allowed<'a> {
 }
 
 impl<'a> Allowed<'a> {
-    fn for_signal(conjunction: &'a [Clause], signal: &Signal) -> Allowed<'a> {
+    fn for_signal(conjunction: &'a [Clause], signal: &Signal) -> Self {
         let clauses = conjunction.iter().filter(|clause| clause.signal == *signal);
-        clauses.map(Allowed::for_clause).fold(Allowed::Anything, Allowed::and)
+        clauses.map(Self::for_clause).fold(Self::Anything, Self::and)
     }
 
-    fn for_clause(clause: &'a Clause) -> Allowed<'a> {
+    fn for_clause(clause: &'a Clause) -> Self {
         match (&clause.value, clause.op) {
-            (Value::Word(word), Op::IsNot) => Allowed::Words { only: None, excluded: vec![word] },
-            (Value::Word(word), _) => Allowed::Words { only: Some(word), excluded: Vec::new() },
+            (Value::Word(word), Op::IsNot) => Self::Words { only: None, excluded: vec![word] },
+            (Value::Word(word), _) => Self::Words { only: Some(word), excluded: Vec::new() },
             (Value::Number(bound), op) => {
                 let max = if clause.unit == Unit::Percent { 1.0 } else { f64::INFINITY };
                 let (low, high, excluded) = match op {
@@ -244,73 +233,69 @@ impl<'a> Allowed<'a> {
                     Op::Is => (*bound, *bound, vec![]),
                     Op::IsNot => (0.0, max, vec![*bound]),
                 };
-                Allowed::Numbers { low, high: high.min(max), excluded }.or_nothing()
+                Self::Numbers { low, high: high.min(max), excluded }.or_nothing()
             }
         }
     }
 
-    fn and(self, other: Allowed<'a>) -> Allowed<'a> {
+    fn and(self, other: Self) -> Self {
         match (self, other) {
-            (Allowed::Anything, other) | (other, Allowed::Anything) => other,
+            (Self::Anything, other) | (other, Self::Anything) => other,
             (
-                Allowed::Numbers { low: a, high: b, excluded },
-                Allowed::Numbers { low: c, high: d, excluded: other_excluded },
-            ) => Allowed::Numbers {
-                low: a.max(c),
-                high: b.min(d),
-                excluded: [excluded, other_excluded].concat(),
-            }
-            .or_nothing(),
-            (Allowed::Words { only: a, excluded }, Allowed::Words { only: b, excluded: other_excluded }) => {
+                Self::Numbers { low: a, high: b, excluded },
+                Self::Numbers { low: c, high: d, excluded: others },
+            ) => Self::Numbers { low: a.max(c), high: b.min(d), excluded: [excluded, others].concat() }
+                .or_nothing(),
+            (Self::Words { only: a, excluded }, Self::Words { only: b, excluded: others }) => {
                 let contradict = a.zip(b).is_some_and(|(a, b)| a != b);
                 let only = a.or(b);
-                let excluded = [excluded, other_excluded].concat();
+                let excluded = [excluded, others].concat();
                 if contradict || only.is_some_and(|only| excluded.contains(&only)) {
-                    Allowed::Nothing
+                    Self::Nothing
                 } else {
-                    Allowed::Words { only, excluded }
+                    Self::Words { only, excluded }
                 }
             }
-            _ => Allowed::Nothing,
+            _ => Self::Nothing,
         }
     }
 
-    fn or_nothing(self) -> Allowed<'a> {
+    fn or_nothing(self) -> Self {
         match self {
-            Allowed::Numbers { low, high, ref excluded }
+            Self::Numbers { low, high, ref excluded }
                 if low > high || low == high && excluded.contains(&low) =>
             {
-                Allowed::Nothing
+                Self::Nothing
             }
             some => some,
         }
     }
 
     /// Neither side is `Nothing` or `Anything`: both conjunctions refer to the signal and are satisfiable.
-    fn distance(&self, other: &Allowed<'_>) -> Distance {
+    fn distance(&self, other: &Self) -> Distance {
         match (self, other) {
             (
-                Allowed::Numbers { low: a, high: b, excluded },
-                Allowed::Numbers { low: c, high: d, excluded: other_excluded },
+                Self::Numbers { low: a, high: b, excluded },
+                Self::Numbers { low: c, high: d, excluded: others },
             ) => {
                 let (low, high) = (a.max(*c), b.min(*d));
-                let is_excluded = |bound: f64| excluded.contains(&bound) || other_excluded.contains(&bound);
+                let is_excluded = |bound: f64| excluded.contains(&bound) || others.contains(&bound);
                 match low.total_cmp(&high) {
                     std::cmp::Ordering::Greater => Distance::Apart,
                     std::cmp::Ordering::Equal if is_excluded(low) => Distance::Touching,
                     _ => Distance::Overlapping,
                 }
             }
-            (Allowed::Words { only: Some(a), .. }, Allowed::Words { only: Some(b), .. }) if a != b => {
+            (Self::Words { only: Some(a), .. }, Self::Words { only: Some(b), .. }) if a != b => {
                 Distance::Apart
             }
-            (Allowed::Words { only: Some(only), .. }, Allowed::Words { excluded, .. })
-            | (Allowed::Words { excluded, .. }, Allowed::Words { only: Some(only), .. })
+            (Self::Words { only: Some(only), .. }, Self::Words { excluded, .. })
+            | (Self::Words { excluded, .. }, Self::Words { only: Some(only), .. })
                 if excluded.contains(only) =>
             {
                 Distance::Apart
             }
-            (Allowed::Words { .. }, Allowed::Words { .. }) => Distance::Overlapping,
+            (Self::Words { .. }, Self::Words { .. }) => Distance::Overlapping,
             _ => Distance::Apart,
         }
     }

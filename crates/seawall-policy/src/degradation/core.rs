@@ -179,15 +179,13 @@ impl Core {
     /// # Errors
     /// If no level has this number. The error lists the valid numbers.
     pub fn pin_level(&mut self, level: Option<u8>) -> Result<(), UnknownLevel> {
-        match level {
-            Some(level) if level > 0 && self.policy.rung.iter().all(|def| def.level != level) => {
-                Err(self.unknown(format!("number {level}"), |def| def.level.to_string()))
-            }
-            _ => {
-                self.level_pin = level;
-                Ok(())
-            }
+        if let Some(level @ 1..) = level
+            && self.policy.rung.iter().all(|def| def.level != level)
+        {
+            return Err(self.unknown(format!("number {level}"), |def| def.level.to_string()));
         }
+        self.level_pin = level;
+        Ok(())
     }
 
     fn unknown(&self, requested: String, known: impl FnMut(&Level) -> String) -> UnknownLevel {

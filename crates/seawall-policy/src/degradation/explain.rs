@@ -34,25 +34,22 @@ impl Level {
     fn explain(&self) -> Vec<String> {
         let subject = format!("Level {}, {}, ", self.level, self.name);
         let mut sentences = Vec::new();
-        match (&self.enter, &self.exit) {
-            _ if self.manual => {
-                sentences.push(format!("{subject}is entered and left only when an operator pins it."))
-            }
-            (enter, exit) => {
-                let describe = |condition: &Option<Condition>| {
-                    condition.as_ref().map_or_else(|| "an operator pins it".to_owned(), describe_condition)
-                };
-                sentences.push(format!("{subject}is entered when {}.", describe(enter)));
-                sentences.push(format!(
-                    "It is left when {}, unless its enter condition still holds.",
-                    describe(exit)
-                ));
-                let dwell = duration::format(self.dwell.max(DWELL_MIN));
-                sentences.push(format!(
-                    "Once entered it stays for at least {dwell}, and once left it is not entered again for \
+        if self.manual {
+            sentences.push(format!("{subject}is entered and left only when an operator pins it."));
+        } else {
+            let describe = |condition: &Option<Condition>| {
+                condition.as_ref().map_or_else(|| "an operator pins it".to_owned(), describe_condition)
+            };
+            sentences.push(format!("{subject}is entered when {}.", describe(&self.enter)));
+            sentences.push(format!(
+                "It is left when {}, unless its enter condition still holds.",
+                describe(&self.exit)
+            ));
+            let dwell = duration::format(self.dwell.max(DWELL_MIN));
+            sentences.push(format!(
+                "Once entered it stays for at least {dwell}, and once left it is not entered again for \
                      {dwell}."
-                ));
-            }
+            ));
         }
         if !self.grace.is_zero() {
             sentences.push(format!(
@@ -70,11 +67,8 @@ impl Level {
 }
 
 fn describe_condition(condition: &Condition) -> String {
-    let any = condition.any.iter().map(|conjunction| {
-        let clauses: Vec<String> = conjunction.iter().map(describe_clause).collect();
-        clauses.join(" and ")
-    });
-    any.collect::<Vec<_>>().join(", or when ")
+    let describe = |all: &Vec<Clause>| all.iter().map(describe_clause).collect::<Vec<_>>().join(" and ");
+    condition.any.iter().map(describe).collect::<Vec<_>>().join(", or when ")
 }
 
 fn describe_clause(clause: &Clause) -> String {

@@ -50,26 +50,10 @@ impl Policy {
     #[must_use]
     pub fn chat_load() -> Policy {
         let levels = [
-            Level {
-                enter: when("load >= 70% for 30s"),
-                exit: when("load < 60% for 30s"),
-                ..Level::chat_level_1()
-            },
-            Level {
-                enter: when("load >= 85% for 30s"),
-                exit: when("load < 75% for 30s"),
-                ..Level::chat_level_2()
-            },
-            Level {
-                enter: when("load >= 95% for 30s"),
-                exit: when("load < 85% for 30s"),
-                ..Level::chat_level_3()
-            },
-            Level {
-                enter: when("bus == lost for 15s"),
-                exit: when("bus == up for 30s"),
-                ..Level::chat_level_4()
-            },
+            Level::chat_level_1().when("load >= 70% for 30s", "load < 60% for 30s"),
+            Level::chat_level_2().when("load >= 85% for 30s", "load < 75% for 30s"),
+            Level::chat_level_3().when("load >= 95% for 30s", "load < 85% for 30s"),
+            Level::chat_level_4().when("bus == lost for 15s", "bus == up for 30s"),
         ];
         Policy { rung: levels.into() }
     }
@@ -92,27 +76,16 @@ impl Policy {
     #[must_use]
     pub fn feed_dependencies() -> Policy {
         let levels = [
+            Level::feed_level_1().when(
+                "p95(ranking) > 100ms for 10s or breaker(ranking) != closed",
+                "p95(ranking) < 60ms for 30s",
+            ),
             Level {
-                enter: when("p95(ranking) > 100ms for 10s or breaker(ranking) != closed"),
-                exit: when("p95(ranking) < 60ms for 30s"),
-                ..Level::feed_level_1()
-            },
-            Level {
-                enter: when("hit(feed-cache) < 50%"),
-                exit: when("hit(feed-cache) > 60%"),
                 grace: Duration::from_secs(120),
-                ..Level::feed_level_2()
+                ..Level::feed_level_2().when("hit(feed-cache) < 50%", "hit(feed-cache) > 60%")
             },
-            Level {
-                enter: when("degraded(shards) > 20%"),
-                exit: when("degraded(shards) < 10% for 60s"),
-                ..Level::feed_level_3()
-            },
-            Level {
-                enter: when("unreachable(region) > 50% for 15s"),
-                exit: when("failover(region) == home"),
-                ..Level::feed_level_4()
-            },
+            Level::feed_level_3().when("degraded(shards) > 20%", "degraded(shards) < 10% for 60s"),
+            Level::feed_level_4().when("unreachable(region) > 50% for 15s", "failover(region) == home"),
         ];
         Policy { rung: levels.into() }
     }
@@ -122,26 +95,10 @@ impl Policy {
     #[must_use]
     pub fn feed_immediate() -> Policy {
         let levels = [
-            Level {
-                enter: when("p95(ranking) > 100ms"),
-                exit: when("p95(ranking) < 60ms"),
-                ..Level::feed_level_1()
-            },
-            Level {
-                enter: when("hit(feed-cache) < 50%"),
-                exit: when("hit(feed-cache) > 60%"),
-                ..Level::feed_level_2()
-            },
-            Level {
-                enter: when("errors(graph) > 1%"),
-                exit: when("errors(graph) < 0.2%"),
-                ..Level::feed_level_3()
-            },
-            Level {
-                enter: when("region == unreachable"),
-                exit: when("region == reachable"),
-                ..Level::feed_level_4()
-            },
+            Level::feed_level_1().when("p95(ranking) > 100ms", "p95(ranking) < 60ms"),
+            Level::feed_level_2().when("hit(feed-cache) < 50%", "hit(feed-cache) > 60%"),
+            Level::feed_level_3().when("errors(graph) > 1%", "errors(graph) < 0.2%"),
+            Level::feed_level_4().when("region == unreachable", "region == reachable"),
         ];
         Policy { rung: levels.map(|level| Level { dwell: DWELL_MIN, ..level }).into() }
     }
@@ -149,13 +106,8 @@ impl Policy {
     /// `shard-errors`: level 3 for a single graph shard, entered when over 1 % of its calls fail.
     #[must_use]
     pub fn shard_errors() -> Policy {
-        let level = Level {
-            name: "shard degraded".to_owned(),
-            enter: when("errors(shard) > 1%"),
-            exit: when("errors(shard) < 0.2% for 60s"),
-            ..Level::feed_level_3()
-        };
-        Policy { rung: vec![level] }
+        let level = Level::feed_level_3().when("errors(shard) > 1%", "errors(shard) < 0.2% for 60s");
+        Policy { rung: vec![Level { name: "shard degraded".to_owned(), ..level }] }
     }
 
     /// `balancer-incidents`: loss of the health checker, configuration store or backends, and traffic spikes.
@@ -166,37 +118,20 @@ impl Policy {
     #[must_use]
     pub fn balancer_incidents() -> Policy {
         let levels = [
-            Level {
-                enter: when("checker == down for 15s"),
-                exit: when("checker == up for 15s"),
-                ..Level::new(1, "health checker down", &["health=frozen", "checker=secondary", "alert=on"])
-            },
-            Level {
-                enter: when("store == down for 15s"),
-                exit: when("store == up for 15s"),
-                ..Level::new(2, "configuration store down", &["configuration=cached", "alert=on"])
-            },
-            Level {
-                enter: when("spike(requests) > 4 for 30s"),
-                exit: when("spike(requests) < 2 for 300s"),
-                ..Level::new(3, "traffic spike", &["rate-limit=strict", "scrubbing=wanted", "alert=on"])
-            },
-            Level {
-                enter: when("up(backends) <= 50%"),
-                exit: when("up(backends) > 60% for 10s"),
-                dwell: HARD_FAILURE_DWELL,
-                ..Level::new(4, "half of the backends down", &["traffic=to-the-rest"])
-            },
-            Level {
-                enter: when("up(backends) == 0%"),
-                exit: when("up(backends) > 10% for 10s"),
-                dwell: HARD_FAILURE_DWELL,
-                ..Level::new(
-                    5,
-                    "all backends down",
-                    &["traffic=to-any", "answer=cached-or-error", "alert=on"],
-                )
-            },
+            Level::new(1, "health checker down", &["health=frozen", "checker=secondary", "alert=on"])
+                .when("checker == down for 15s", "checker == up for 15s"),
+            Level::new(2, "configuration store down", &["configuration=cached", "alert=on"])
+                .when("store == down for 15s", "store == up for 15s"),
+            Level::new(3, "traffic spike", &["rate-limit=strict", "scrubbing=wanted", "alert=on"])
+                .when("spike(requests) > 4 for 30s", "spike(requests) < 2 for 300s"),
+            Level::hard_failure(4, "half of the backends down", &["traffic=to-the-rest"])
+                .when("up(backends) <= 50%", "up(backends) > 60% for 10s"),
+            Level::hard_failure(
+                5,
+                "all backends down",
+                &["traffic=to-any", "answer=cached-or-error", "alert=on"],
+            )
+            .when("up(backends) == 0%", "up(backends) > 10% for 10s"),
         ];
         Policy { rung: levels.into() }
     }
@@ -207,16 +142,12 @@ impl Policy {
     pub fn discovery_fail_open() -> Policy {
         let levels = [
             Level::discovery_cached(),
-            Level {
-                enter: when("registry == down and cache == empty"),
-                exit: when("registry == up for 10s or cache == filled"),
-                ..Level::discovery(2, "static endpoints", &["instances=static", "log=warn"])
-            },
-            Level {
-                enter: when("registry == down and cache == empty and static == empty"),
-                exit: when("registry == up for 10s or cache == filled or static == filled"),
-                ..Level::discovery(3, "nothing known", &["instances=none", "log=error"])
-            },
+            Level::hard_failure(2, "static endpoints", &["instances=static", "log=warn"])
+                .when("registry == down and cache == empty", "registry == up for 10s or cache == filled"),
+            Level::hard_failure(3, "nothing known", &["instances=none", "log=error"]).when(
+                "registry == down and cache == empty and static == empty",
+                "registry == up for 10s or cache == filled or static == filled",
+            ),
         ];
         Policy { rung: levels.into() }
     }
@@ -227,11 +158,10 @@ impl Policy {
     pub fn discovery_fail_closed() -> Policy {
         let levels = [
             Level::discovery_cached(),
-            Level {
-                enter: when("registry == down and cache == empty or age(instances) > 1h"),
-                exit: when("registry == up for 10s and age(instances) < 1m"),
-                ..Level::discovery(2, "discovery failed", &["instances=refused", "log=error"])
-            },
+            Level::hard_failure(2, "discovery failed", &["instances=refused", "log=error"]).when(
+                "registry == down and cache == empty or age(instances) > 1h",
+                "registry == up for 10s and age(instances) < 1m",
+            ),
         ];
         Policy { rung: levels.into() }
     }
@@ -239,13 +169,9 @@ impl Policy {
     /// `discovery-fail-fast`: the registry client fails as soon as the registry is down.
     #[must_use]
     pub fn discovery_fail_fast() -> Policy {
-        let level = Level {
-            enter: when("registry == down"),
-            exit: when("registry == up"),
-            dwell: DWELL_MIN,
-            ..Level::discovery(1, "discovery failed", &["instances=refused", "log=error"])
-        };
-        Policy { rung: vec![level] }
+        let level = Level::new(1, "discovery failed", &["instances=refused", "log=error"])
+            .when("registry == down", "registry == up");
+        Policy { rung: vec![Level { dwell: DWELL_MIN, ..level }] }
     }
 }
 
@@ -254,10 +180,14 @@ impl Level {
         Level {
             level,
             name: name.to_owned(),
-            dwell: Duration::from_secs(30),
             effects: effects.iter().map(|effect| (*effect).to_owned()).collect(),
             ..Level::default()
         }
+    }
+
+    fn when(self, enter: &str, exit: &str) -> Level {
+        let parse = |text: &str| text.parse().expect("a preset's conditions are valid");
+        Level { enter: Some(parse(enter)), exit: Some(parse(exit)), ..self }
     }
 
     fn chat_level_1() -> Level {
@@ -296,23 +226,12 @@ impl Level {
     }
 
     fn discovery_cached() -> Level {
-        Level {
-            enter: when("registry == down"),
-            exit: when("registry == up for 10s"),
-            ..Level::discovery(1, "registry unreachable", &["instances=cached", "log=warn"])
-        }
+        Level::hard_failure(1, "registry unreachable", &["instances=cached", "log=warn"])
+            .when("registry == down", "registry == up for 10s")
     }
 
-    fn discovery(level: u8, name: &str, effects: &[&str]) -> Level {
+    fn hard_failure(level: u8, name: &str, effects: &[&str]) -> Level {
         Level { dwell: HARD_FAILURE_DWELL, ..Level::new(level, name, effects) }
-    }
-}
-
-/// Parses a preset's condition.
-fn when(text: &str) -> Option<super::Condition> {
-    match text.parse() {
-        Ok(condition) => Some(condition),
-        Err(error) => panic!("invalid condition in a preset: {error}"),
     }
 }
 

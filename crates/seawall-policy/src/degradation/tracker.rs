@@ -30,7 +30,7 @@ pub(super) struct Evaluation {
 
 impl ConditionTracker {
     /// Adds the condition's signals to `signals`, without duplicates.
-    pub(super) fn new(condition: Option<&Condition>, signals: &mut Vec<Signal>) -> ConditionTracker {
+    pub(super) fn new(condition: Option<&Condition>, signals: &mut Vec<Signal>) -> Self {
         let mut timed = |clause: &Clause| {
             let known = signals.iter().position(|signal| *signal == clause.signal);
             let reading = known.unwrap_or_else(|| {
@@ -41,10 +41,8 @@ impl ConditionTracker {
         };
         let any = condition.map_or(&[][..], |condition| &condition.any);
         // An empty alternative would be vacuously true.
-        let any = any.iter().filter(|conjunction| !conjunction.is_empty());
-        ConditionTracker {
-            any: any.map(|conjunction| conjunction.iter().map(&mut timed).collect()).collect(),
-        }
+        let any = any.iter().filter(|clauses| !clauses.is_empty());
+        Self { any: any.map(|clauses| clauses.iter().map(&mut timed).collect()).collect() }
     }
 
     /// Evaluates one reading per signal, taken `elapsed` after the previous one.
@@ -55,11 +53,8 @@ impl ConditionTracker {
         }
         let long_enough = |timed: &TimedClause| timed.held_for.is_some_and(|held| held >= timed.clause.for_);
         Evaluation {
-            holds: self
-                .any
-                .iter()
-                .any(|conjunction| conjunction.iter().all(|timed| timed.held_for.is_some())),
-            sustained: self.any.iter().position(|conjunction| conjunction.iter().all(long_enough)),
+            holds: self.any.iter().any(|clauses| clauses.iter().all(|timed| timed.held_for.is_some())),
+            sustained: self.any.iter().position(|clauses| clauses.iter().all(long_enough)),
         }
     }
 

@@ -149,22 +149,15 @@ impl Call {
         for (label, name) in named {
             sentences.extend(name.as_ref().map(|name| format!("{label} {name}.")));
         }
-        match &self.fallback {
-            Some(Fallback::Own(word)) => {
-                sentences.push(format!("When the callee is unavailable, the fallback is {word}."))
-            }
-            Some(Fallback::Elsewhere(FallbackTarget { to, bulkhead: Some(bulkhead) })) => {
-                sentences.push(format!(
-                    "When the callee is unavailable, calls fall back to {to}, limited by the bulkhead \
-                     {bulkhead}."
-                ));
-            }
-            Some(Fallback::Elsewhere(FallbackTarget { to, bulkhead: None })) => {
-                sentences.push(format!(
-                    "When the callee is unavailable, calls fall back to {to}, without a limit."
-                ));
-            }
-            None => {}
+        if let Some(fallback) = &self.fallback {
+            let action = match fallback {
+                Fallback::Own(word) => format!("the fallback is {word}"),
+                Fallback::Elsewhere(FallbackTarget { to, bulkhead }) => match bulkhead {
+                    Some(name) => format!("calls fall back to {to}, limited by the bulkhead {name}"),
+                    None => format!("calls fall back to {to}, without a limit"),
+                },
+            };
+            sentences.push(format!("When the callee is unavailable, {action}."));
         }
         if !self.calls.is_empty() {
             sentences.push(format!("The callee calls {}.", self.calls.join(", ")));

@@ -84,7 +84,7 @@ struct TypedKind<P> {
     explain: fn(&P) -> Vec<String>,
 }
 
-impl<P> TypedKind<P> {
+impl<P: 'static> TypedKind<P> {
     const fn new(
         section: &'static str,
         presets: &'static [&'static str],
@@ -94,13 +94,8 @@ impl<P> TypedKind<P> {
     ) -> TypedKind<P> {
         TypedKind { section, presets, preset, check, explain }
     }
-}
 
-impl<P> TypedKind<P> {
-    fn downcast(policy: &Policy) -> &P
-    where
-        P: 'static,
-    {
+    fn downcast(policy: &Policy) -> &P {
         // Only `Set` stores policies, always under their own kind.
         let Some(policy) = policy.downcast_ref() else { unreachable!("policy stored under the wrong kind") };
         policy
@@ -129,16 +124,16 @@ impl<P: Default + Serialize + DeserializeOwned + Send + Sync + 'static> Kind for
     }
 
     fn check(&self, policy: &Policy) -> Vec<String> {
-        (self.check)(TypedKind::downcast(policy))
+        (self.check)(Self::downcast(policy))
     }
 
     fn explain(&self, policy: &Policy) -> Vec<String> {
-        (self.explain)(TypedKind::downcast(policy))
+        (self.explain)(Self::downcast(policy))
     }
 
     fn to_toml(&self, policy: &Policy) -> String {
         // Cannot fail: every policy type is a table of plain values.
-        toml::to_string(TypedKind::<P>::downcast(policy)).unwrap_or_default()
+        toml::to_string(Self::downcast(policy)).unwrap_or_default()
     }
 
     fn type_id(&self) -> TypeId {

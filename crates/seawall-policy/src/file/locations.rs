@@ -13,7 +13,7 @@ pub(super) struct Locations {
     /// Byte offset of each key.
     keys: BTreeMap<String, usize>,
     /// The key for each span of a key or value.
-    spans: HashMap<(usize, usize), String>,
+    spans: HashMap<Range<usize>, String>,
 }
 
 impl Locations {
@@ -41,7 +41,7 @@ impl Locations {
     }
 
     fn index_value(&mut self, path: &str, value: &Spanned<DeValue<'_>>) {
-        self.spans.insert((value.span().start, value.span().end), path.to_owned());
+        self.spans.insert(value.span(), path.to_owned());
         match value.get_ref() {
             DeValue::Table(table) => self.index_table(path, table),
             DeValue::Array(array) => {
@@ -57,7 +57,7 @@ impl Locations {
 
     fn index_key(&mut self, path: &str, span: Range<usize>) {
         self.keys.insert(path.to_owned(), span.start);
-        self.spans.insert((span.start, span.end), path.to_owned());
+        self.spans.insert(span, path.to_owned());
     }
 
     /// The 1-based line of a byte offset.
@@ -66,8 +66,7 @@ impl Locations {
     }
 
     /// The line of a key or, if it is absent, of its nearest enclosing table.
-    pub(super) fn line_of(&self, key: &str) -> usize {
-        let mut key = key;
+    pub(super) fn line_of(&self, mut key: &str) -> usize {
         loop {
             if let Some(offset) = self.keys.get(key) {
                 return self.line_at(*offset);
@@ -85,7 +84,7 @@ impl Locations {
 
     /// The key for the span of a key or value.
     pub(super) fn key_of(&self, span: &Range<usize>) -> Option<&str> {
-        self.spans.get(&(span.start, span.end)).map(String::as_str)
+        self.spans.get(span).map(String::as_str)
     }
 }
 
@@ -114,12 +113,7 @@ mod tests {
         ] {
             assert_eq!(locations.line_of(key), line, "{key}");
         }
-        let [span] = text
-            .match_indices('3')
-            .map(|(offset, _)| offset..offset + 1)
-            .collect::<Vec<_>>()
-            .try_into()
-            .unwrap();
-        assert_eq!(locations.key_of(&span), Some("a.f[0].g"));
+        let offset = text.find('3').unwrap();
+        assert_eq!(locations.key_of(&(offset..offset + 1)), Some("a.f[0].g"));
     }
 }

@@ -12,8 +12,11 @@ use toml::de::{DeArray, DeTable, DeValue};
 use super::kind::{Kind, Policy};
 use super::spelling;
 
+/// Byte offsets in the text.
+type Span = Range<usize>;
+
 /// Sentinel span for values from a preset or default. No text is this long.
-const BASE_SPAN: Range<usize> = usize::MAX..usize::MAX;
+const BASE_SPAN: Span = usize::MAX..usize::MAX;
 
 /// Arrays up to this length get errors per element; longer ones get one error. No policy has more than 16
 /// elements.
@@ -21,7 +24,7 @@ const ELEMENTS_MAX: usize = 64;
 
 /// An invalid key or value. `span` is `None` if the error concerns the whole table.
 pub(super) struct FieldError {
-    pub(super) span: Option<Range<usize>>,
+    pub(super) span: Option<Span>,
     pub(super) message: String,
 }
 
@@ -67,12 +70,7 @@ pub(super) fn with_overrides(
 
 /// The spans to remove for an error at `span`. If that is an array, finds the elements that fail on their
 /// own.
-fn invalid_spans(
-    kind: &dyn Kind,
-    base: &DeTable<'_>,
-    overrides: &DeTable<'_>,
-    span: Range<usize>,
-) -> Vec<Range<usize>> {
+fn invalid_spans(kind: &dyn Kind, base: &DeTable<'_>, overrides: &DeTable<'_>, span: Span) -> Vec<Span> {
     let Some(array) = find_array(overrides, &span).filter(|array| array.len() <= ELEMENTS_MAX) else {
         return vec![span];
     };
@@ -89,7 +87,7 @@ fn invalid_spans(
     if failing.is_empty() { vec![span] } else { failing }
 }
 
-fn find_array<'t, 'i>(table: &'t DeTable<'i>, span: &Range<usize>) -> Option<&'t DeArray<'i>> {
+fn find_array<'t, 'i>(table: &'t DeTable<'i>, span: &Span) -> Option<&'t DeArray<'i>> {
     table.values().find_map(|value| match value.get_ref() {
         DeValue::Array(array) if value.span() == *span => Some(array),
         DeValue::Array(array) => {
@@ -102,8 +100,7 @@ fn find_array<'t, 'i>(table: &'t DeTable<'i>, span: &Range<usize>) -> Option<&'t
 
 /// Deep merge in which `overrides` wins.
 fn merge<'t>(base: &DeTable<'t>, overrides: &DeTable<'t>) -> DeTable<'t> {
-    let mut result: DeTable<'t> =
-        base.iter().map(|(k, v)| (Spanned::new(BASE_SPAN, k.get_ref().clone()), without_spans(v))).collect();
+    let mut result = table_without_spans(base);
     for (key, value) in overrides {
         let merged = match (base.get(key.get_ref().as_ref()).map(Spanned::get_ref), value.get_ref()) {
             (Some(DeValue::Table(base)), DeValue::Table(overrides)) if !is_other_kind(base, overrides) => {
@@ -125,15 +122,14 @@ fn is_other_kind(base: &DeTable<'_>, overrides: &DeTable<'_>) -> bool {
     overrides.contains_key("kind") && kind(overrides) != kind(base)
 }
 
+fn table_without_spans<'t>(table: &DeTable<'t>) -> DeTable<'t> {
+    table.iter().map(|(k, v)| (Spanned::new(BASE_SPAN, k.get_ref().clone()), without_spans(v))).collect()
+}
+
 /// Copies a value with every span set to `BASE_SPAN`.
 fn without_spans<'t>(value: &Spanned<DeValue<'t>>) -> Spanned<DeValue<'t>> {
     let value = match value.get_ref() {
-        DeValue::Table(table) => DeValue::Table(
-            table
-                .iter()
-                .map(|(k, v)| (Spanned::new(BASE_SPAN, k.get_ref().clone()), without_spans(v)))
-                .collect(),
-        ),
+        DeValue::Table(table) => DeValue::Table(table_without_spans(table)),
         DeValue::Array(array) => DeValue::Array(array.iter().map(without_spans).collect::<DeArray<'t>>()),
         scalar => scalar.clone(),
     };
@@ -141,52 +137,30 @@ fn without_spans<'t>(value: &Spanned<DeValue<'t>>) -> Spanned<DeValue<'t>> {
 }
 
 /// Removes the key or element at `span` and adds its ancestors to `incomplete`. Returns whether it was found.
-fn remove_from_table(
-    table: &mut DeTable<'_>,
-    span: &Range<usize>,
-    incomplete: &mut HashSet<Range<usize>>,
-) -> bool {
+fn remove_from_table(table: &mut DeTable<'_>, span: &Span, incomplete: &mut HashSet<Span>) -> bool {
     let found = table.iter().find(|(key, value)| key.span() == *span || value.span() == *span);
     if let Some(key) = found.map(|(key, _)| key.get_ref().to_string()) {
         table.remove(key.as_str());
         return true;
     }
-    table.iter_mut().any(|(_, value)| {
-        let parent_span = value.span();
-        let removed = remove_from_value(value.get_mut(), span, incomplete);
-        if removed {
-            incomplete.insert(parent_span);
-        }
-        removed
-    })
+    table.iter_mut().any(|(_, value)| remove_from_value(value, span, incomplete))
 }
 
-fn remove_from_value(
-    value: &mut DeValue<'_>,
-    span: &Range<usize>,
-    incomplete: &mut HashSet<Range<usize>>,
-) -> bool {
-    match value {
+fn remove_from_value(value: &mut Spanned<DeValue<'_>>, span: &Span, incomplete: &mut HashSet<Span>) -> bool {
+    let removed = match value.get_mut() {
         DeValue::Table(table) => remove_from_table(table, span, incomplete),
-        DeValue::Array(array) => {
-            if array.iter().any(|element| element.span() == *span) {
-                let others = std::mem::replace(array, DeArray::new())
-                    .into_iter()
-                    .filter(|element| element.span() != *span);
-                *array = others.collect();
-                return true;
-            }
-            array.iter_mut().any(|element| {
-                let parent_span = element.span();
-                let removed = remove_from_value(element.get_mut(), span, incomplete);
-                if removed {
-                    incomplete.insert(parent_span);
-                }
-                removed
-            })
+        DeValue::Array(array) if array.iter().any(|element| element.span() == *span) => {
+            let elements = std::mem::replace(array, DeArray::new());
+            *array = elements.into_iter().filter(|element| element.span() != *span).collect();
+            true
         }
+        DeValue::Array(array) => array.iter_mut().any(|element| remove_from_value(element, span, incomplete)),
         _ => false,
+    };
+    if removed {
+        incomplete.insert(value.span());
     }
+    removed
 }
 
 pub(super) fn one_line(text: &str) -> String {

@@ -112,9 +112,6 @@ pub fn parse(text: &str, file_name: &str) -> Result<Loaded, Vec<Problem>> {
 }
 
 /// Like [`parse`], for policies inside a configuration file. Other tables are ignored.
-///
-/// # Errors
-/// Same as [`parse`].
 pub fn parse_within(text: &str, file_name: &str) -> Result<Loaded, Vec<Problem>> {
     load(text, file_name, false)
 }
@@ -265,10 +262,8 @@ impl Loader {
             && kind.name() == "degradation"
             && overrides.remove("rung").is_some()
         {
-            self.error(
-                &format!("{key}.rung"),
-                "this is the older spelling of `level`; keep only one of them",
-            );
+            let message = "this is the older spelling of `level`; keep only one of them";
+            self.error(&format!("{key}.rung"), message);
         }
         let base = overrides.remove("preset").map(|preset| self.preset(kind, key, &preset));
         let is_known = base.as_ref().is_none_or(Option::is_some);

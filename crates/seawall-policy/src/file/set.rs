@@ -112,8 +112,7 @@ impl Set {
     #[must_use]
     pub fn get<P: Clone + 'static>(&self, name: &str) -> Option<P> {
         let kind = KINDS.iter().find(|kind| kind.type_id() == TypeId::of::<P>())?;
-        let defined = self.defined.get(&(kind.name(), name.to_owned())).cloned();
-        defined.or_else(|| kind.preset(name))?.downcast_ref().cloned()
+        self.entry(kind.name(), name)?.policy.downcast_ref().cloned()
     }
 
     /// Looks up a policy by kind and name, in the file and then in the presets.

@@ -74,9 +74,6 @@ impl Limit {
     }
 
     /// Acquires a permit that borrows this limit. Never blocks or allocates.
-    ///
-    /// # Errors
-    /// [`Full`] if all permits are in use.
     #[inline]
     pub fn try_acquire(&self) -> Result<BorrowedPermit<'_>, Full> {
         self.shared.try_acquire()?;
@@ -84,9 +81,6 @@ impl Limit {
     }
 
     /// Acquires an owned permit. Never blocks or allocates.
-    ///
-    /// # Errors
-    /// [`Full`] if all permits are in use.
     #[inline]
     pub fn try_acquire_owned(&self) -> Result<OwnedPermit, Full> {
         self.shared.try_acquire()?;

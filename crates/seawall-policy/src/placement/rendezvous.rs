@@ -121,15 +121,12 @@ fn neg_ln(draw: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement::report::sample;
 
     const KEYS: u64 = 100_000;
 
-    fn keys() -> impl Iterator<Item = u64> {
-        (0..KEYS).map(|i| hash::of(&i.to_be_bytes()))
-    }
-
     fn share(placement: &Rendezvous<&str>, member: &str) -> f64 {
-        keys().filter(|k| placement.owner(*k) == Some(&member)).count() as f64 / KEYS as f64
+        sample(KEYS).filter(|k| placement.owner(*k) == Some(&member)).count() as f64 / KEYS as f64
     }
 
     #[test]
@@ -144,7 +141,7 @@ mod tests {
     fn weight_change_moves_only_that_members_keys() {
         let before = Rendezvous::new(&[("a", 2), ("b", 1), ("c", 3)]);
         let after = Rendezvous::new(&[("a", 2), ("b", 5), ("c", 3)]);
-        for key in keys() {
+        for key in sample(KEYS) {
             let (old, new) = (before.owner(key), after.owner(key));
             assert!(old == new || new == Some(&"b"), "{old:?} to {new:?}");
         }
@@ -155,7 +152,7 @@ mod tests {
         let even = Rendezvous::new(&[("a", 1), ("b", 1), ("c", 1)]);
         // The negligible fourth weight forces the weighted code path.
         let scored = Rendezvous::new(&[("a", u32::MAX), ("b", u32::MAX), ("c", u32::MAX), ("d", 1)]);
-        assert!(keys().all(|k| even.owner(k) == scored.owner(k)));
+        assert!(sample(KEYS).all(|k| even.owner(k) == scored.owner(k)));
     }
 
     #[test]
@@ -190,7 +187,7 @@ mod tests {
     fn second_owner_takes_over_when_first_is_removed() {
         let five = Rendezvous::new(&["a", "b", "c", "d", "e"].map(|name| (name, 1)));
         let four = Rendezvous::new(&["e", "d", "b", "a"].map(|name| (name, 1)));
-        for key in keys().take(10_000) {
+        for key in sample(10_000) {
             let ranked = five.owners(key, 2);
             assert_eq!(five.owner(key), Some(ranked[0]));
             assert_eq!(four.owner(key), Some(if *ranked[0] == "c" { ranked[1] } else { ranked[0] }));

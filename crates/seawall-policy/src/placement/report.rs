@@ -46,14 +46,7 @@ impl Imbalance {
         let members = loads.len();
         let mean = loads.iter().sum::<f64>() / members.max(1) as f64;
         if mean <= 0.0 {
-            let zero = 0.0;
-            return Imbalance {
-                members,
-                mean,
-                max_over_mean: zero,
-                min_over_mean: zero,
-                deviation_over_mean: zero,
-            };
+            return Self { members, mean, max_over_mean: 0.0, min_over_mean: 0.0, deviation_over_mean: 0.0 };
         }
         let squares: f64 = loads.iter().map(|load| (load - mean) * (load - mean)).sum();
         Imbalance {

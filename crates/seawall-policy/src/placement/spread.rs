@@ -87,11 +87,8 @@ impl Shards {
                 // Each arc starts just after the previous point; the first point also owns 0.
                 let points = ring.points().iter().map(|(point, _)| *point);
                 let mut starts = [0].into_iter().chain(points.filter_map(|point| point.checked_add(1)));
-                hk_from_crc32(
-                    starts
-                        .find(|first| ring.shard_at(*first) == shard)
-                        .expect("each shard has a part of the ring"),
-                )
+                let first = starts.find(|first| ring.shard_at(*first) == shard);
+                hk_from_crc32(first.expect("each shard has a part of the ring"))
             }
         }
     }

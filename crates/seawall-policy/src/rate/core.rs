@@ -85,9 +85,6 @@ impl Core {
     }
 
     /// Admits one request.
-    ///
-    /// # Errors
-    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     pub fn check(&mut self, now: Mono) -> Result<(), Exhausted> {
         self.check_n(1, now)
     }

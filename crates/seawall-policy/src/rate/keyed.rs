@@ -87,9 +87,6 @@ impl Keyed {
     /// Admits one request for the key with this hash. All 64 bits should depend on the key, as with
     /// [`placement::hash::of`](crate::placement::hash::of); keys with equal hashes share a limit. An IPv6
     /// client owns a whole /64, so hash the prefix, not the address.
-    ///
-    /// # Errors
-    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     #[inline]
     pub fn check(&self, key_hash: u64, now: Mono) -> Result<(), Exhausted> {
         self.check_n(key_hash, 1, now)
@@ -108,9 +105,6 @@ impl Keyed {
     }
 
     /// Admits one request for this key and returns the remaining quota.
-    ///
-    /// # Errors
-    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     #[inline]
     pub fn take(&self, key_hash: u64, now: Mono) -> Result<Quota, Exhausted> {
         self.charge(key_hash, 1, now).map(|tat| self.gcra.quota_after_admission(tat, now))
@@ -127,10 +121,7 @@ impl Keyed {
     fn charge(&self, key_hash: u64, n: u32, now: Mono) -> Result<u64, Exhausted> {
         let key = self.key(key_hash);
         let (index, set) = self.set(key);
-        match set.charge(self.gcra, key, n, now) {
-            Some(result) => result,
-            None => self.insert(index, key, n, now),
-        }
+        set.charge(self.gcra, key, n, now).unwrap_or_else(|| self.insert(index, key, n, now))
     }
 
     /// How many requests for this key would be admitted immediately: the `r` of a `RateLimit` header.

@@ -4,7 +4,7 @@ use super::core::{Exhausted, Gcra};
 use super::policy::Policy;
 use crate::Mono;
 use crate::inflight::{Limit, SpareWord};
-use crate::sync::{AtomicU64, Ordering, spin_loop};
+use crate::sync::{AtomicU64, CachePadded, Ordering, spin_loop};
 
 /// Spin iterations (0.4 µs in total) after a failed compare-and-swap, enough for the winner to admit several
 /// requests. Retrying immediately bounces the cache line between two threads and costs 35 ns per admission;
@@ -18,16 +18,10 @@ pub struct Limiter {
     gcra: Gcra,
 }
 
-/// Gives the TAT two cache lines of its own (x86 fetches them in pairs). Otherwise each admission would
-/// invalidate the neighbouring fields, which every thread reads.
-#[derive(Debug)]
-#[repr(align(128))]
-struct CachePadded(AtomicU64);
-
 /// Where the TAT is stored.
 #[derive(Debug)]
 enum TatCell {
-    Owned(CachePadded),
+    Owned(CachePadded<AtomicU64>),
     /// On a concurrency limit's cache line; see [`Limiter::colocate_with`].
     Colocated(SpareWord),
 }
@@ -58,9 +52,6 @@ impl Limiter {
     }
 
     /// Admits one request.
-    ///
-    /// # Errors
-    /// [`Exhausted`], with the retry time, if the limit is exceeded.
     #[inline]
     pub fn check(&self, now: Mono) -> Result<(), Exhausted> {
         self.check_n(1, now)

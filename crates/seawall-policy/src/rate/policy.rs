@@ -70,7 +70,7 @@ impl Policy {
             ),
             format!(
                 "After an idle period it admits a burst of {burst}, which refills in {}.",
-                duration::format(interval * burst)
+                duration::format(self.refill_time())
             ),
             "Excess requests are rejected with a retry time, not queued.".to_owned(),
         ];

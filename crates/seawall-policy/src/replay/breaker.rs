@@ -76,9 +76,6 @@ impl Replay {
     }
 
     /// Processes the next record. Records must be in order of start time.
-    ///
-    /// # Errors
-    /// [`TooManyInFlight`].
     pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
         // Completions come before starts at the same instant, so zero-latency calls run sequentially.
         self.complete_until(Some(record.at));

@@ -60,9 +60,6 @@ impl Replay {
     }
 
     /// Processes the next record. Records must be in order of start time.
-    ///
-    /// # Errors
-    /// [`TooManyInFlight`].
     pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
         let key = record.key.as_ref();
         let instance = self.instances.entry(key.cloned()).or_insert_with(|| Instance {

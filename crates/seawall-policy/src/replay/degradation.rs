@@ -89,21 +89,11 @@ impl Replay {
         let meters = signals.map(|signal| (signal.to_string(), Meter::new(signal, capacity))).collect();
         let core = Core::new(policy, Mono::default());
         let next_step = Mono::default() + STEP;
-        Replay {
-            core,
-            capacity,
-            meters,
-            in_flight: InFlight::new(),
-            next_step,
-            steps: 0,
-            report: Report::default(),
-        }
+        let report = Report::default();
+        Self { core, capacity, meters, in_flight: InFlight::new(), next_step, steps: 0, report }
     }
 
     /// Processes the next record. Records must be in order of start time.
-    ///
-    /// # Errors
-    /// [`TooManyInFlight`].
     pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
         // After this long without calls every timer has expired, so the rest of a gap can be skipped.
         let max_gap = DURATION_MAX + DWELL_MAX;
@@ -135,7 +125,6 @@ impl Replay {
         self.report
     }
 
-    /// Runs one evaluation step.
     fn evaluate(&mut self) {
         let now = self.next_step;
         while let Some((at, call)) = self.in_flight.pop_ended(Some(now)) {

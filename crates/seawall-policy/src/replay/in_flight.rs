@@ -1,9 +1,9 @@
 //! A queue of in-flight calls, ordered by end time.
 
-use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::Mono;
+use crate::heap::Entry;
 
 /// Maximum number of calls in flight. Even at 10 s each, more would mean over 100,000 calls/s to one service.
 pub const IN_FLIGHT_MAX: usize = 1_000_000;
@@ -17,39 +17,32 @@ pub struct TooManyInFlight;
 
 #[derive(Debug)]
 pub(super) struct InFlight<T> {
-    heap: BinaryHeap<Reverse<Completion<T>>>,
-    next_order: u64,
-}
-
-#[derive(Debug)]
-struct Completion<T> {
-    at: Mono,
     /// Calls that end at the same time complete in start order.
-    order: u64,
-    call: T,
+    heap: BinaryHeap<Entry<Mono, T>>,
+    serial: u64,
 }
 
 impl<T> InFlight<T> {
     pub(super) fn new() -> InFlight<T> {
-        InFlight { heap: BinaryHeap::new(), next_order: 0 }
+        InFlight { heap: BinaryHeap::new(), serial: 0 }
     }
 
     pub(super) fn push(&mut self, ends_at: Mono, call: T) -> Result<(), TooManyInFlight> {
         if self.heap.len() == IN_FLIGHT_MAX {
             return Err(TooManyInFlight);
         }
-        self.next_order += 1;
-        self.heap.push(Reverse(Completion { at: ends_at, order: self.next_order, call }));
+        self.serial += 1;
+        self.heap.push(Entry { at: ends_at, serial: self.serial, value: call });
         Ok(())
     }
 
     /// Removes the next call that ends by `now` (any time if `None`) and returns it with its end time.
     pub(super) fn pop_ended(&mut self, now: Option<Mono>) -> Option<(Mono, T)> {
         let next = self.heap.peek()?;
-        if now.is_some_and(|now| next.0.at > now) {
+        if now.is_some_and(|now| next.at > now) {
             return None;
         }
-        self.heap.pop().map(|Reverse(end)| (end.at, end.call))
+        self.heap.pop().map(|end| (end.at, end.value))
     }
 
     /// Drops the calls that end by `now`.
@@ -59,26 +52,6 @@ impl<T> InFlight<T> {
 
     pub(super) fn len(&self) -> usize {
         self.heap.len()
-    }
-}
-
-impl<T> PartialEq for Completion<T> {
-    fn eq(&self, other: &Completion<T>) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl<T> Eq for Completion<T> {}
-
-impl<T> PartialOrd for Completion<T> {
-    fn partial_cmp(&self, other: &Completion<T>) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<T> Ord for Completion<T> {
-    fn cmp(&self, other: &Completion<T>) -> std::cmp::Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
     }
 }
 

@@ -53,11 +53,8 @@ impl Rejections {
     /// Ends the current period, if any.
     pub(super) fn end(&mut self, key: Option<&Arc<str>>, changes: &mut Changes) {
         let Some(Period { since, last, rejected }) = self.0.take() else { return };
-        let reason = format!(
-            "{} in {}",
-            count(rejected, "call was rejected", "calls were rejected"),
-            ShortDuration(last - since)
-        );
+        let calls = count(rejected, "call was rejected", "calls were rejected");
+        let reason = format!("{calls} in {}", ShortDuration(last - since));
         changes.add(Change { at: last, key: key.cloned(), from: REFUSING, to: ADMITTING, why: reason });
     }
 }

@@ -109,9 +109,6 @@ impl Replay {
     }
 
     /// Processes the next record. Records must be in order of start time.
-    ///
-    /// # Errors
-    /// [`TooManyInFlight`].
     pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
         self.advance_to(record)?;
         self.report.trace.add(record);

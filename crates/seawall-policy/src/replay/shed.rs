@@ -77,9 +77,6 @@ impl Replay {
     }
 
     /// Processes the next record. Records must be in order of start time.
-    ///
-    /// # Errors
-    /// [`TooManyInFlight`].
     pub fn step(&mut self, record: &Record) -> Result<(), TooManyInFlight> {
         self.in_flight.drop_ended(record.at);
         let load = self.in_flight.len() as f64 / f64::from(self.capacity);

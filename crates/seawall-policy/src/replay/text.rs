@@ -11,33 +11,35 @@ use crate::{Mono, Wall};
 const OPEN_LOOP: &str =
     "A replay is open-loop: rejections and retries do not affect later calls in the trace.\n";
 
+#[derive(Clone, Copy)]
+struct Options {
+    start: Option<Wall>,
+    changes_max: usize,
+}
+
 impl Report {
     /// Formats the report, listing at most `changes_max` state changes. `start` is the trace's wall-clock
     /// start, if known.
     #[must_use]
     pub fn text(&self, start: Option<Wall>, changes_max: usize) -> String {
+        let options = Options { start, changes_max };
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = match self {
-            Report::Breaker(report) => breaker_text(&mut text, report, start, changes_max),
+            Report::Breaker(report) => breaker_text(&mut text, report, options),
             Report::Retry(report) => retry_text(&mut text, report, start),
-            Report::Rate(report) => rate_text(&mut text, report, start, changes_max),
-            Report::Bulkhead(report) => bulkhead_text(&mut text, report, start, changes_max),
-            Report::Shed(report) => shed_text(&mut text, report, start, changes_max),
-            Report::Ladder(report) => degradation_text(&mut text, report, start, changes_max),
+            Report::Rate(report) => rate_text(&mut text, report, options),
+            Report::Bulkhead(report) => bulkhead_text(&mut text, report, options),
+            Report::Shed(report) => shed_text(&mut text, report, options),
+            Report::Ladder(report) => degradation_text(&mut text, report, options),
         };
         text + OPEN_LOOP
     }
 }
 
-fn breaker_text(
-    out: &mut String,
-    report: &breaker::Report,
-    start: Option<Wall>,
-    changes_max: usize,
-) -> fmt::Result {
+fn breaker_text(out: &mut String, report: &breaker::Report, options: Options) -> fmt::Result {
     let breaker::Report { gate, probes, trips, not_closed, left_open, breakers } = report;
-    admission_text(out, gate, start, changes_max)?;
+    admission_text(out, gate, options)?;
     if *trips == 0 {
         writeln!(out, "It would never have opened.")?;
     } else {
@@ -52,11 +54,8 @@ fn breaker_text(
         )?;
     }
     if *left_open > 0 {
-        writeln!(
-            out,
-            "At the end of the trace {} not closed.",
-            count(*left_open, "breaker was", "breakers were")
-        )?;
+        let breakers = count(*left_open, "breaker was", "breakers were");
+        writeln!(out, "At the end of the trace {breakers} not closed.")?;
     }
     Ok(())
 }
@@ -82,14 +81,13 @@ fn retry_text(out: &mut String, report: &retry::Report, start: Option<Wall>) -> 
         busiest.amplification(),
     )?;
     if !report.given_up.is_empty() {
-        let reasons = report
-            .given_up
-            .iter()
-            .map(|(reasons, n)| format!("{} {}", Grouped(*n), describe_stop_reason(reasons)));
+        let describe =
+            |(reason, n): (&&'static str, &u64)| format!("{} {}", Grouped(*n), describe_stop_reason(reason));
+        let reasons: Vec<_> = report.given_up.iter().map(describe).collect();
         writeln!(
             out,
             "Not retried further: {}; their callers waited {} longer in total.",
-            reasons.collect::<Vec<_>>().join(", "),
+            reasons.join(", "),
             ShortDuration(report.failed_later)
         )?;
     }
@@ -114,22 +112,13 @@ fn describe_stop_reason(reason: &'static str) -> &'static str {
     }
 }
 
-fn rate_text(
-    out: &mut String,
-    report: &rate::Report,
-    start: Option<Wall>,
-    changes_max: usize,
-) -> fmt::Result {
+fn rate_text(out: &mut String, report: &rate::Report, options: Options) -> fmt::Result {
     let rate::Report { gate, busiest_second, keys, keys_refused, wants_keys: missing_keys } = report;
-    admission_text(out, gate, start, changes_max)?;
+    admission_text(out, gate, options)?;
     writeln!(out, "In the busiest second {}.", count(*busiest_second, "call started", "calls started"))?;
     if *keys > 0 {
-        writeln!(
-            out,
-            "Of {}, {} rate-limited.",
-            count(*keys, "key", "keys"),
-            count(*keys_refused, "was", "were")
-        )?;
+        let limited = count(*keys_refused, "was", "were");
+        writeln!(out, "Of {}, {limited} rate-limited.", count(*keys, "key", "keys"))?;
     }
     if *missing_keys {
         writeln!(
@@ -141,14 +130,9 @@ fn rate_text(
     Ok(())
 }
 
-fn bulkhead_text(
-    out: &mut String,
-    report: &bulkhead::Report,
-    start: Option<Wall>,
-    changes_max: usize,
-) -> fmt::Result {
+fn bulkhead_text(out: &mut String, report: &bulkhead::Report, options: Options) -> fmt::Result {
     let bulkhead::Report { gate, places: limit, wanted: peak_without, taken: peak_with, bulkheads } = report;
-    admission_text(out, gate, start, changes_max)?;
+    admission_text(out, gate, options)?;
     let suffix = if *bulkheads > 1 { format!(" in one of {bulkheads}") } else { String::new() };
     writeln!(
         out,
@@ -159,14 +143,9 @@ fn bulkhead_text(
     )
 }
 
-fn shed_text(
-    out: &mut String,
-    report: &shed::Report,
-    start: Option<Wall>,
-    changes_max: usize,
-) -> fmt::Result {
+fn shed_text(out: &mut String, report: &shed::Report, options: Options) -> fmt::Result {
     let shed::Report { gate, classes, delayed, delayed_for, load } = report;
-    admission_text(out, gate, start, changes_max)?;
+    admission_text(out, gate, options)?;
     for (class, shed::Class { served, refused }) in classes {
         let total = served.calls + refused.calls;
         let refused = share(refused.calls, total);
@@ -180,15 +159,10 @@ fn shed_text(
     Ok(())
 }
 
-fn degradation_text(
-    out: &mut String,
-    report: &degradation::Report,
-    start: Option<Wall>,
-    changes_max: usize,
-) -> fmt::Result {
+fn degradation_text(out: &mut String, report: &degradation::Report, options: Options) -> fmt::Result {
     let degradation::Report { trace: span, changes: all, levels, unknown } = report;
-    trace(out, span, start)?;
-    changes(out, all, start, changes_max)?;
+    trace(out, span, options.start)?;
+    changes(out, all, options)?;
     writeln!(out)?;
     if all.first.is_empty() {
         writeln!(out, "No level would have been entered.")?;
@@ -210,52 +184,37 @@ fn degradation_text(
 }
 
 /// The part common to all policies that reject calls.
-fn admission_text(
-    out: &mut String,
-    gate: &AdmissionStats,
-    start: Option<Wall>,
-    changes_max: usize,
-) -> fmt::Result {
-    trace(out, &gate.trace, start)?;
-    changes(out, &gate.changes, start, changes_max)?;
+fn admission_text(out: &mut String, gate: &AdmissionStats, options: Options) -> fmt::Result {
+    trace(out, &gate.trace, options.start)?;
+    changes(out, &gate.changes, options)?;
     table(out, &[("without it", &gate.trace.calls), ("with it", &gate.served)], Some(gate.refused.calls))?;
     rejection_summary(out, gate)
 }
 
 fn trace(out: &mut String, span: &TraceSummary, start: Option<Wall>) -> fmt::Result {
     let from = start.map(|start| format!(" from {start}")).unwrap_or_default();
-    writeln!(
-        out,
-        "Trace: {} in {}{from}.",
-        count(span.calls.calls, "call", "calls"),
-        ShortDuration(span.lasted)
-    )?;
+    let calls = count(span.calls.calls, "call", "calls");
+    writeln!(out, "Trace: {calls} in {}{from}.", ShortDuration(span.lasted))?;
     if span.tried_again > 0 {
-        writeln!(
-            out,
-            "{} already retried, and the trace shows only the last attempt.",
-            count(span.tried_again, "call was", "calls were")
-        )?;
+        let calls = count(span.tried_again, "call was", "calls were");
+        writeln!(out, "{calls} already retried, and the trace shows only the last attempt.")?;
     }
     Ok(())
 }
 
-fn changes(out: &mut String, changes: &Changes, start: Option<Wall>, max: usize) -> fmt::Result {
-    let shown = &changes.first[..changes.first.len().min(max)];
+fn changes(out: &mut String, changes: &Changes, options: Options) -> fmt::Result {
+    let shown = &changes.first[..changes.first.len().min(options.changes_max)];
     if shown.is_empty() && changes.more == 0 {
         return Ok(());
     }
     writeln!(out)?;
     for change in shown {
-        let date = start.map(|start| format!("  {}", wall_time_at(start, change.at))).unwrap_or_default();
+        let date =
+            options.start.map(|start| format!("  {}", wall_time_at(start, change.at))).unwrap_or_default();
         let key_label = change.key.as_ref().map(|key| format!("  {key}")).unwrap_or_default();
         let states = format!("{} → {}", change.from, change.to);
-        writeln!(
-            out,
-            "  {:>10}{date}{key_label}  {states:<18}  {}",
-            Offset(change.at).to_string(),
-            change.why
-        )?;
+        let offset = Offset(change.at).to_string();
+        writeln!(out, "  {offset:>10}{date}{key_label}  {states:<18}  {}", change.why)?;
     }
     let more = changes.first.len() as u64 - shown.len() as u64 + changes.more;
     if more > 0 {

@@ -154,7 +154,7 @@ impl Default for Policy {
             attempts: 3,
             backoff: Backoff::default(),
             jitter: Jitter::Full,
-            on: vec![Class::Failed, Class::Timeout, Class::Unreachable, Class::Overloaded],
+            on: Class::ALL.to_vec(),
             idempotent_only: true,
             within: Duration::from_secs(10),
             timeout_growth: 1.0,
@@ -164,8 +164,8 @@ impl Default for Policy {
 }
 
 impl Default for Backoff {
-    fn default() -> Backoff {
-        Backoff {
+    fn default() -> Self {
+        Self {
             schedule: Vec::new(),
             base: Duration::from_millis(100),
             factor: 2.0,

@@ -27,13 +27,9 @@ pub(super) struct ReconnectLimiter {
 }
 
 impl ReconnectLimiter {
-    pub(super) fn new(policy: &Policy) -> ReconnectLimiter {
-        let limiter = Limiter::new(&policy.reconnect);
-        ReconnectLimiter {
-            limiter,
-            interval_ns: policy.reconnect.rate.interval_ns(),
-            last_slot: AtomicU64::new(0),
-        }
+    pub(super) fn new(policy: &Policy) -> Self {
+        let interval_ns = policy.reconnect.rate.interval_ns();
+        Self { limiter: Limiter::new(&policy.reconnect), interval_ns, last_slot: AtomicU64::new(0) }
     }
 
     pub(super) fn check(&self, now: Mono) -> Result<(), Exhausted> {

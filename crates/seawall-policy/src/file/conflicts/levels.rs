@@ -19,19 +19,12 @@ pub(super) fn unreachable(set: &Set, calls: &[ResolvedCall]) -> Vec<Finding> {
     for (name, policy) in set.defined::<degradation::Policy>() {
         for (i, level) in policy.rung.iter().enumerate() {
             let Some(enter) = &level.enter else { continue };
-            let reasons: Vec<Option<String>> = enter
-                .any
-                .iter()
-                .map(|all| all.iter().find_map(|clause| unreachable_reason(clause, calls)))
-                .collect();
-            let is_unreachable = reasons.iter().all(Option::is_some);
+            let first_reason =
+                |all: &Vec<Clause>| all.iter().find_map(|clause| unreachable_reason(clause, calls));
+            let reasons: Vec<_> = enter.any.iter().map(first_reason).collect();
+            let finding = if reasons.iter().all(Option::is_some) { Finding::error } else { Finding::warning };
             for reason in reasons.into_iter().flatten() {
-                let key = format!("degradation.{name}.level[{i}].enter");
-                findings.push(if is_unreachable {
-                    Finding::error(key, reason)
-                } else {
-                    Finding::warning(key, reason)
-                });
+                findings.push(finding(format!("degradation.{name}.level[{i}].enter"), reason));
             }
         }
     }

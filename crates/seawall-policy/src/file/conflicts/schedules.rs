@@ -13,10 +13,8 @@ pub(super) fn length_mismatch(set: &Set, is_explicit: impl Fn(&str) -> bool) -> 
         let key = format!("{table}.backoff.schedule");
         let (delays, attempts) = (policy.backoff.schedule.len(), policy.attempts);
         let retries = attempts.clamp(1, ATTEMPTS_MAX) as usize - 1;
-        if delays == 0
-            || delays == retries
-            || !(is_explicit(&key) || is_explicit(&format!("{table}.attempts")))
-        {
+        let is_overridden = is_explicit(&key) || is_explicit(&format!("{table}.attempts"));
+        if delays == 0 || delays == retries || !is_overridden {
             continue;
         }
         let message = format!(

@@ -232,7 +232,7 @@ impl<'a, T> Capacity<'a, T> {
     }
 }
 
-/// The numbers `0..n`, by the hash of what they stand for.
+/// The indices `0..n`, sorted by `hash`.
 fn indices_by_hash(n: usize, hash: impl Fn(usize) -> u64) -> Vec<usize> {
     let mut order: Vec<usize> = (0..n).collect();
     order.sort_by_key(|i| hash(*i));

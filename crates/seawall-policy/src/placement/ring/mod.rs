@@ -179,6 +179,7 @@ impl<T> Ring<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement::report::sample;
 
     const KEYS: u64 = 100_000;
 
@@ -187,14 +188,10 @@ mod tests {
         Ring::new(&members, 1_000)
     }
 
-    fn keys() -> impl Iterator<Item = u64> {
-        (0..KEYS).map(|i| hash::of(&i.to_be_bytes()))
-    }
-
     #[test]
     fn eleventh_member_takes_nine_percent_and_nothing_else_moves() {
         let (ten, eleven) = (ring(10), ring(11));
-        let moved: Vec<u64> = keys().filter(|k| ten.owner(*k) != eleven.owner(*k)).collect();
+        let moved: Vec<u64> = sample(KEYS).filter(|k| ten.owner(*k) != eleven.owner(*k)).collect();
         let share = moved.len() as f64 / KEYS as f64;
         assert!((share - 1.0 / 11.0).abs() < 0.01, "moved {share}");
         assert!(moved.iter().all(|k| eleven.owner(*k).unwrap() == "10.0.0.10:7010"));
@@ -204,7 +201,8 @@ mod tests {
     fn adding_a_member_moves_one_in_n_plus_one() {
         for n in [1, 2, 4, 8, 16, 32] {
             let (before, after) = (ring(n), ring(n + 1));
-            let share = keys().filter(|k| before.owner(*k) != after.owner(*k)).count() as f64 / KEYS as f64;
+            let share =
+                sample(KEYS).filter(|k| before.owner(*k) != after.owner(*k)).count() as f64 / KEYS as f64;
             let expected = 1.0 / f64::from(n + 1);
             assert!((share / expected - 1.0).abs() < 0.12, "{n}: moved {share}, expected {expected}");
         }
@@ -232,7 +230,7 @@ mod tests {
     fn member_order_does_not_matter() {
         let a = Ring::new(&[("x", 1), ("y", 1), ("z", 1)], 1_000);
         let b = Ring::new(&[("z", 1), ("x", 1), ("y", 1)], 1_000);
-        assert!(keys().take(1_000).all(|k| a.owner(k) == b.owner(k)));
+        assert!(sample(1_000).all(|k| a.owner(k) == b.owner(k)));
     }
 
     #[test]
@@ -251,7 +249,7 @@ mod tests {
     fn second_owner_takes_over_when_first_is_removed() {
         let eleven = ring(11);
         let ten = Ring::new(&eleven.members[1..].iter().map(|m| (m.clone(), 1)).collect::<Vec<_>>(), 1_000);
-        for key in keys().take(10_000) {
+        for key in sample(10_000) {
             let owners = eleven.owners(key, 2);
             let successor = if *owners[0] == eleven.members[0] { owners[1] } else { owners[0] };
             assert_eq!(ten.owner(key), Some(successor));

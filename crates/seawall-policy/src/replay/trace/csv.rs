@@ -14,14 +14,10 @@ impl Header {
     /// Parses the header line.
     pub(super) fn read(line: &str, key_field: Option<&str>) -> Result<Header, String> {
         let names = split(line)?;
-        let columns: Vec<_> = names
-            .iter()
-            .map(|name| (FieldKind::from_name(name.trim()), key_field == Some(name.trim())))
-            .collect();
+        let column = |name: &str| (FieldKind::from_name(name), key_field == Some(name));
+        let columns: Vec<_> = names.iter().map(|name| column(name.trim())).collect();
         let has = |predicate: fn(&FieldKind) -> bool| {
-            columns
-                .iter()
-                .any(|(field_kind, _)| field_kind.is_some_and(|(field_kind, _)| predicate(&field_kind)))
+            columns.iter().any(|(kind, _)| kind.is_some_and(|(kind, _)| predicate(&kind)))
         };
         for (is_present, missing) in [
             (has(|s| *s == FieldKind::Time), "time, ts or at"),
@@ -46,7 +42,7 @@ impl Header {
             return Err(format!("{found} fields, but the header has {expected}"));
         }
         let mut fields = Fields::default();
-        for ((field_kind, is_key), value) in self.columns.iter().zip(values) {
+        for ((kind, is_key), value) in self.columns.iter().zip(values) {
             let value = match value {
                 Cow::Borrowed(text) => Cow::Borrowed(text.trim()),
                 quoted => quoted,
@@ -57,8 +53,8 @@ impl Header {
             if *is_key {
                 fields.put_key(Scalar::Text(value.clone()));
             }
-            if let Some((field_kind, rank)) = field_kind {
-                fields.put(*field_kind, *rank, Scalar::Text(value));
+            if let Some((kind, rank)) = kind {
+                fields.put(*kind, *rank, Scalar::Text(value));
             }
         }
         Ok(fields)

@@ -51,14 +51,14 @@ const OUTCOMES: [Outcome; 6] = [
 /// The outcome of a request rejected without an upstream call.
 pub(super) const REFUSED: &str = "refused";
 /// nginx's status for a client that disconnected before the response.
-const CLIENT_CLOSED: u16 = 499;
+const CLIENT_CLOSED: u64 = 499;
 
 impl FieldKind {
     /// The field for a column name, and the name's precedence rank (lower wins).
-    pub(super) fn from_name(name: &str) -> Option<(FieldKind, usize)> {
+    pub(super) fn from_name(name: &str) -> Option<(Self, usize)> {
         let is = |other: &str| name.eq_ignore_ascii_case(other);
         if let Some(rank) = TIME_NAMES.iter().position(|other| is(other)) {
-            return Some((FieldKind::Time, rank));
+            return Some((Self::Time, rank));
         }
         for (rank, base) in LATENCY_NAMES.iter().enumerate() {
             let Some(start) = name.get(..base.len()).filter(|start| start.eq_ignore_ascii_case(base)) else {
@@ -66,15 +66,15 @@ impl FieldKind {
             };
             let unit = &name[start.len()..];
             if let Some((_, scale)) = UNITS.iter().find(|(u, _)| unit.eq_ignore_ascii_case(u)) {
-                return Some((FieldKind::Latency(*scale), rank));
+                return Some((Self::Latency(*scale), rank));
             }
         }
         let others = [
-            ("outcome", FieldKind::Outcome),
-            ("status", FieldKind::Status),
-            ("tries", FieldKind::Tries),
-            ("method", FieldKind::Method),
-            ("priority", FieldKind::Priority),
+            ("outcome", Self::Outcome),
+            ("status", Self::Status),
+            ("tries", Self::Tries),
+            ("method", Self::Method),
+            ("priority", Self::Priority),
         ];
         others.into_iter().find(|(other, _)| is(other)).map(|(_, kind)| (kind, 0))
     }
@@ -123,7 +123,6 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Sets the grouping key.
     pub(super) fn put_key(&mut self, value: Scalar<'a>) {
         self.key = Some(value);
     }
@@ -137,14 +136,8 @@ impl<'a> Fields<'a> {
         };
         let (_, unit, latency) =
             self.latency.as_ref().ok_or("latency: missing; add a key latency_ms, took_ms or duration_ms")?;
-        let tries = match &self.tries {
-            Some(value) => tries(value)?,
-            None => 1,
-        };
-        let priority = match &self.priority {
-            Some(value) => priority(value)?,
-            None => Priority::P0,
-        };
+        let tries = self.tries.as_ref().map_or(Ok(1), tries)?;
+        let priority = self.priority.as_ref().map_or(Ok(Priority::P0), priority)?;
         Ok(Call {
             timestamp: time::parse_timestamp(time)?,
             took: time::parse_latency(latency, *unit)?,
@@ -173,7 +166,7 @@ fn parse_outcome(value: &Scalar<'_>) -> Result<Option<Outcome>, String> {
 /// Without `Retry-After`, a 503 cannot be recognized as overload.
 fn outcome_of_status(value: &Scalar<'_>) -> Result<Outcome, String> {
     match to_integer(value) {
-        Some(status) if status == u64::from(CLIENT_CLOSED) => Ok(Outcome::Abandoned),
+        Some(CLIENT_CLOSED) => Ok(Outcome::Abandoned),
         Some(100..=499) => Ok(Outcome::Success),
         Some(500..=599) => Ok(Outcome::Failed),
         _ => Err(format!("status: expected an HTTP status from 100 to 599, got {}", to_text(value))),

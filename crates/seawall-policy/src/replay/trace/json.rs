@@ -3,16 +3,15 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, de::DeserializeSeed};
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::fields::{FieldKind, Fields, Scalar};
 
 pub(super) fn read<'a>(line: &'a str, key_field: Option<&str>) -> Result<Fields<'a>, String> {
     let mut deserializer = serde_json::Deserializer::from_str(line);
-    let fields = Object { key_field }
-        .deserialize(&mut deserializer)
-        .and_then(|fields| deserializer.end().map(|()| fields));
+    let fields = Object { key_field }.deserialize(&mut deserializer);
+    let fields = fields.and_then(|fields| deserializer.end().map(|()| fields));
     fields.map_err(|e| format!("not one JSON object: {e}"))
 }
 
@@ -57,26 +56,9 @@ impl<'de> Visitor<'de> for Object<'_> {
 }
 
 /// A string, borrowed from the line unless it has escapes.
-struct Text<'a>(Cow<'a, str>);
-
-impl<'de> Deserialize<'de> for Text<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Text<'de>, D::Error> {
-        struct TextVisitor;
-        impl<'de> Visitor<'de> for TextVisitor {
-            type Value = Text<'de>;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("text")
-            }
-            fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<Text<'de>, E> {
-                Ok(Text(Cow::Borrowed(text)))
-            }
-            fn visit_str<E: Error>(self, text: &str) -> Result<Text<'de>, E> {
-                Ok(Text(Cow::Owned(text.to_owned())))
-            }
-        }
-        deserializer.deserialize_str(TextVisitor)
-    }
-}
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// `Some` for a number or a non-empty string.
 struct MaybeScalar<'a>(Option<Scalar<'a>>);

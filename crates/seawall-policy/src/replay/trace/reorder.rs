@@ -3,28 +3,21 @@
 //! A log is written in completion order, so a call that took 10 s appears after all the calls that started
 //! and ended in the meantime.
 
-use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::super::Record;
+use crate::heap::Entry;
 
 /// Size of the reorder buffer: the balancer's default request timeout (10 s) at 6,500 requests/s.
 pub const OUT_OF_ORDER_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(super) struct ReorderBuffer {
-    heap: BinaryHeap<Reverse<Buffered>>,
+    heap: BinaryHeap<Entry<i64, Record>>,
     /// Ties keep the order of the lines.
     lines: u64,
     /// Start time of the last record released, in microseconds.
     latest: Option<i64>,
-}
-
-#[derive(Debug)]
-struct Buffered {
-    us: i64,
-    line: u64,
-    record: Record,
 }
 
 impl ReorderBuffer {
@@ -35,34 +28,14 @@ impl ReorderBuffer {
             return Err(latest - us);
         }
         self.lines += 1;
-        self.heap.push(Reverse(Buffered { us, line: self.lines, record }));
+        self.heap.push(Entry { at: us, serial: self.lines, value: record });
         Ok(if self.heap.len() > OUT_OF_ORDER_MAX { self.pop() } else { None })
     }
 
     /// Releases the earliest buffered record.
     pub(super) fn pop(&mut self) -> Option<(i64, Record)> {
-        let Reverse(first) = self.heap.pop()?;
-        self.latest = Some(first.us);
-        Some((first.us, first.record))
-    }
-}
-
-impl PartialEq for Buffered {
-    fn eq(&self, other: &Buffered) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Buffered {}
-
-impl PartialOrd for Buffered {
-    fn partial_cmp(&self, other: &Buffered) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Buffered {
-    fn cmp(&self, other: &Buffered) -> std::cmp::Ordering {
-        (self.us, self.line).cmp(&(other.us, other.line))
+        let first = self.heap.pop()?;
+        self.latest = Some(first.at);
+        Some((first.at, first.value))
     }
 }

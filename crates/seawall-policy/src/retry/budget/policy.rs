@@ -48,11 +48,7 @@ impl BudgetPolicy {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        let mut require = |ok: bool, message: String| {
-            if !ok {
-                problems.push(message);
-            }
-        };
+        let mut require = |ok: bool, message: String| problems.extend((!ok).then_some(message));
         let BudgetPolicy { ratio, per_second, window, min_concurrency } = *self;
         require((0.0..=1.0).contains(&ratio), format!("ratio: use 0 to 1, such as 0.2; got {ratio}"));
         require(

@@ -3,18 +3,13 @@
 use super::core::{Ledger, units};
 use super::policy::BudgetPolicy;
 use crate::Mono;
-use crate::sync::{AtomicI64, AtomicU64, Mutex, Ordering, lock};
-
-/// Padded to two cache lines (x86 fetches them in pairs), because every call writes the balance while the
-/// neighbouring fields are read-mostly.
-#[derive(Debug)]
-#[repr(align(128))]
-struct Balance(AtomicI64);
+use crate::sync::{AtomicI64, AtomicU64, CachePadded, Mutex, Ordering, lock};
 
 /// Retry and hedge budget shared by threads. See [`super`] for the algorithm.
 #[derive(Debug)]
 pub struct Budget {
-    balance: Balance,
+    /// Written by every call.
+    balance: CachePadded<AtomicI64>,
     /// End of the newest bucket, in clock nanoseconds. Stored after the rotation, so a thread that sees it
     /// adds to the new bucket.
     bucket_end: AtomicU64,
@@ -32,7 +27,7 @@ impl Budget {
     pub fn new(policy: BudgetPolicy) -> Budget {
         let ledger = Ledger::new(&policy);
         Budget {
-            balance: Balance(AtomicI64::new(policy.initial_balance())),
+            balance: CachePadded(AtomicI64::new(policy.initial_balance())),
             bucket_end: AtomicU64::new(ledger.bucket_end()),
             rejected_bucket: AtomicU64::new(0),
             deposit_units: policy.deposit_units(),

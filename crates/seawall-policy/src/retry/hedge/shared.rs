@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::core::Core;
 use super::policy::{After, Policy};
 use crate::Mono;
-use crate::sync::{AtomicU64, Mutex, Ordering};
+use crate::sync::{AtomicU64, CachePadded, Mutex, Ordering};
 
 /// Hedging state for one callee, shared by threads. Takes 19 KB, and a third of a microsecond 100 times per
 /// window to recompute the percentile. See [`super`] for usage.
@@ -17,20 +17,15 @@ pub struct Hedge {
     /// When `delay_ns` expires, in clock nanoseconds. The two are not read atomically, but a mismatch only
     /// yields a delay that was valid a moment ago.
     expires_at: AtomicU64,
-    recorder: Recorder,
+    /// Written by every completed call, while the fields above change only 100 times per window.
+    recorder: CachePadded<Mutex<Core>>,
 }
-
-/// Padded to two cache lines (x86 fetches them in pairs): every completed call writes it, while the fields
-/// that new calls read change only 100 times per window.
-#[derive(Debug)]
-#[repr(align(128))]
-struct Recorder(Mutex<Core>);
 
 impl Hedge {
     /// Starts with no samples, so a percentile policy does not hedge yet.
     #[must_use]
     pub fn new(policy: Policy) -> Hedge {
-        let recorder = Recorder(Mutex::new(Core::new(policy.clone())));
+        let recorder = CachePadded(Mutex::new(Core::new(policy.clone())));
         Hedge { policy, delay_ns: AtomicU64::new(0), expires_at: AtomicU64::new(0), recorder }
     }
 
