@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use seawall_policy::Outcome::{Abandoned, Failed, Overloaded, Success, Timeout, Unreachable};
 use seawall_policy::adaptive::{Adaptive, Core, Policy, SAMPLES_MAX, Sample};
 use seawall_policy::inflight::{BorrowedPermit, Limit};
 use seawall_policy::{Mono, Outcome, Rng};
 
+use crate::{assert_contains, ms};
+
 const CALL_NS: f64 = 10e6;
 const SEED: u64 = 20;
-
-const fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
 
 const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -70,6 +69,13 @@ impl<'a> Simulation<'a> {
         }
     }
 
+    /// A simulation after 20 s of overload.
+    fn warmed_up(limiter: Limiter<'a>, servers: usize) -> Self {
+        let mut sim = Self::new(limiter, servers, overload_rate(servers));
+        sim.run(seconds(20));
+        sim
+    }
+
     fn exponential(&mut self, mean: f64) -> u64 {
         (-mean * (1.0 - self.rng.unit()).ln()) as u64
     }
@@ -108,14 +114,13 @@ impl<'a> Simulation<'a> {
         self.now = end;
         self.latencies.push(end - started);
         if let Limiter::Adaptive(adaptive) = self.limiter {
-            adaptive.report(Mono(started), Outcome::Success, Mono(end));
+            adaptive.report(Mono(started), Success, Mono(end));
         }
         self.permits[slot] = None;
     }
 
-    /// Changes the number of servers.
-    fn set_servers(&mut self, set_servers: usize) {
-        self.servers.resize(set_servers, self.now);
+    fn set_servers(&mut self, servers: usize) {
+        self.servers.resize(servers, self.now);
     }
 
     /// The mean limit over `seconds`, sampled ten times a second.
@@ -150,8 +155,7 @@ fn assert_near(limit: f64, knee: usize) {
 fn limit_settles_within_30_percent_of_the_knee() {
     for servers in [20, 40, 80] {
         let adaptive = Adaptive::new(&Policy::default());
-        let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), servers, overload_rate(servers));
-        sim.run(seconds(20));
+        let mut sim = Simulation::warmed_up(Limiter::Adaptive(&adaptive), servers);
         assert_near(sim.mean_limit(20), servers);
     }
 }
@@ -159,8 +163,7 @@ fn limit_settles_within_30_percent_of_the_knee() {
 #[test]
 fn limit_follows_capacity_down_and_back_up() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 40, overload_rate(40));
-    sim.run(seconds(20));
+    let mut sim = Simulation::warmed_up(Limiter::Adaptive(&adaptive), 40);
     sim.set_servers(20);
     sim.run(seconds(4));
     assert_near(sim.mean_limit(5), 20);
@@ -172,8 +175,7 @@ fn limit_follows_capacity_down_and_back_up() {
 #[test]
 fn large_capacity_drop_is_not_mistaken_for_slowdown() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 40, overload_rate(40));
-    sim.run(seconds(20));
+    let mut sim = Simulation::warmed_up(Limiter::Adaptive(&adaptive), 40);
     sim.set_servers(5);
     sim.run(seconds(10));
     let limit = sim.mean_limit(20);
@@ -183,8 +185,7 @@ fn large_capacity_drop_is_not_mistaken_for_slowdown() {
 #[test]
 fn slower_callee_with_same_capacity_keeps_its_limit() {
     let adaptive = Adaptive::new(&Policy::default());
-    let mut sim = Simulation::new(Limiter::Adaptive(&adaptive), 40, overload_rate(40));
-    sim.run(seconds(20));
+    let mut sim = Simulation::warmed_up(Limiter::Adaptive(&adaptive), 40);
     sim.call_ns *= 2.0;
     let mut lowest = usize::MAX;
     for _ in 0..100 {
@@ -202,16 +203,15 @@ fn slower_callee_with_same_capacity_keeps_its_limit() {
 #[test]
 fn halves_p99_of_fixed_limit_at_similar_throughput() {
     let (adaptive, fixed) = (Adaptive::new(&Policy::default()), Limit::new(400));
-    let mut measured = [Limiter::Adaptive(&adaptive), Limiter::Fixed(&fixed)].map(|limiter| {
-        let mut sim = Simulation::new(limiter, 40, overload_rate(40));
-        sim.run(seconds(20));
+    let measured = [Limiter::Adaptive(&adaptive), Limiter::Fixed(&fixed)].map(|limiter| {
+        let mut sim = Simulation::warmed_up(limiter, 40);
         sim.run(seconds(20));
         (sim.p99(), sim.latencies.len())
     });
-    let [(adaptive_p99, adaptive_calls), (fixed_p99, fixed_calls)] = &mut measured;
+    let [(adaptive_p99, adaptive_calls), (fixed_p99, fixed_calls)] = measured;
     // 400 calls in flight on 40 servers take 100 ms on average; the service time alone has a p99 of 46 ms.
-    assert!(*adaptive_p99 * 2 < *fixed_p99, "{adaptive_p99:?} against {fixed_p99:?}");
-    assert!(*adaptive_calls * 100 >= *fixed_calls * 97, "{adaptive_calls} of {fixed_calls}");
+    assert!(adaptive_p99 * 2 < fixed_p99, "{adaptive_p99:?} against {fixed_p99:?}");
+    assert!(adaptive_calls * 100 >= fixed_calls * 97, "{adaptive_calls} of {fixed_calls}");
 }
 
 #[test]
@@ -244,20 +244,20 @@ fn simulation_is_deterministic() {
 }
 
 /// Drives a core in windows of 100 samples and 1 s.
-struct WindowDriver {
+struct Driver {
     core: Core,
     now: Mono,
 }
 
-impl WindowDriver {
+impl Driver {
     /// A core with a 10 ms baseline that has just finished a probe.
-    fn with_baseline(initial: usize) -> WindowDriver {
+    fn with_baseline(initial: usize) -> Driver {
         let policy = Policy { initial, window: seconds(1), smoothing: 1.0, ..Policy::default() };
         assert_eq!(policy.check(), Vec::<String>::new());
-        let mut driver = WindowDriver { core: Core::new(&policy), now: Mono(0) };
-        driver.window(1, &[(100, ms(10), Outcome::Success)]);
+        let mut driver = Driver { core: Core::new(&policy), now: Mono(0) };
+        driver.window(1, &[(100, ms(10), Success)]);
         assert_eq!(driver.core.limit(), initial / 2, "the second window is a probe");
-        assert_eq!(driver.window(1, &[(100, ms(10), Outcome::Success)]), initial);
+        assert_eq!(driver.window(1, &[(100, ms(10), Success)]), initial);
         driver
     }
 
@@ -276,61 +276,60 @@ impl WindowDriver {
     }
 }
 
+/// The limit after one window of successes with this latency, starting from 100.
+fn limit_after(in_flight: usize, latency: Duration) -> usize {
+    Driver::with_baseline(100).window(in_flight, &[(100, latency, Success)])
+}
+
 #[test]
 fn saturated_limit_grows_by_its_square_root() {
-    assert_eq!(WindowDriver::with_baseline(100).window(100, &[(100, ms(11), Outcome::Success)]), 110);
+    assert_eq!(limit_after(100, ms(11)), 110);
 }
 
 #[test]
 fn unsaturated_limit_does_not_grow() {
-    assert_eq!(WindowDriver::with_baseline(100).window(99, &[(100, ms(10), Outcome::Success)]), 100);
+    assert_eq!(limit_after(99, ms(10)), 100);
 }
 
 #[test]
 fn high_latency_shrinks_limit_by_at_most_half() {
     // The tolerated latency is 1.1 × 10 ms: 22 ms is twice that, and 13.75 ms is 25 % above it.
-    assert_eq!(
-        WindowDriver::with_baseline(100).window(1, &[(100, Duration::from_micros(13_750), Outcome::Success)]),
-        80
-    );
-    assert_eq!(WindowDriver::with_baseline(100).window(1, &[(100, ms(22), Outcome::Success)]), 50);
-    assert_eq!(WindowDriver::with_baseline(100).window(1, &[(100, ms(500), Outcome::Success)]), 50);
+    assert_eq!(limit_after(1, Duration::from_micros(13_750)), 80);
+    assert_eq!(limit_after(1, ms(22)), 50);
+    assert_eq!(limit_after(1, ms(500)), 50);
 }
 
 #[test]
 fn overload_shrinks_limit_by_at_most_half() {
-    for overload in [Outcome::Overloaded, Outcome::Timeout] {
-        let limit_after = |n| {
-            WindowDriver::with_baseline(100)
-                .window(1, &[(100 - n, ms(10), Outcome::Success), (n, ms(1), overload)])
-        };
-        assert_eq!([limit_after(1), limit_after(20), limit_after(90), limit_after(100)], [99, 80, 50, 50]);
+    for overload in [Overloaded, Timeout] {
+        let after =
+            |n| Driver::with_baseline(100).window(1, &[(100 - n, ms(10), Success), (n, ms(1), overload)]);
+        assert_eq!([1, 20, 90, 100].map(after), [99, 80, 50, 50]);
     }
 }
 
 #[test]
 fn limit_falls_to_one_and_recovers_after_outage() {
-    let mut driver = WindowDriver::with_baseline(20);
-    let limits: Vec<usize> =
-        (0..6).map(|_| driver.window(20, &[(100, seconds(1), Outcome::Timeout)])).collect();
+    let mut driver = Driver::with_baseline(20);
+    let limits: Vec<usize> = (0..6).map(|_| driver.window(20, &[(100, seconds(1), Timeout)])).collect();
     assert_eq!(limits, [10, 5, 2, 1, 1, 1]);
-    let recovery = (1..).find(|_| driver.window(20, &[(100, ms(10), Outcome::Success)]) >= 20);
+    let recovery = (1..).find(|_| driver.window(20, &[(100, ms(10), Success)]) >= 20);
     assert!(recovery.is_some_and(|windows| windows <= 10), "{recovery:?}");
 }
 
 #[test]
 fn errors_and_abandoned_calls_are_ignored() {
-    for outcome in [Outcome::Failed, Outcome::Unreachable, Outcome::Abandoned] {
-        let mut driver = WindowDriver::with_baseline(100);
+    for outcome in [Failed, Unreachable, Abandoned] {
+        let mut driver = Driver::with_baseline(100);
         assert_eq!(driver.window(100, &[(1_000, ms(0), outcome)]), 100);
-        assert_eq!(driver.window(100, &[(100, ms(22), Outcome::Success)]), 50);
+        assert_eq!(driver.window(100, &[(100, ms(22), Success)]), 50);
     }
 }
 
 #[test]
 fn probe_halves_the_limit_every_30_seconds() {
-    let mut driver = WindowDriver::with_baseline(100);
-    let limits: Vec<usize> = (0..64).map(|_| driver.window(1, &[(100, ms(10), Outcome::Success)])).collect();
+    let mut driver = Driver::with_baseline(100);
+    let limits: Vec<usize> = (0..64).map(|_| driver.window(1, &[(100, ms(10), Success)])).collect();
     let halved: Vec<usize> = (0..64).filter(|second| limits[*second] == 50).collect();
     assert_eq!(halved, [29, 60]);
     assert!(limits.iter().all(|limit| [50, 100].contains(limit)));
@@ -339,7 +338,7 @@ fn probe_halves_the_limit_every_30_seconds() {
 #[test]
 fn window_lasts_at_least_four_call_latencies() {
     let mut core = Core::new(&Policy { samples: 1, ..Policy::default() });
-    let sample = Sample { took: seconds(2), in_flight: 20, outcome: Outcome::Success };
+    let sample = Sample { took: seconds(2), in_flight: 20, outcome: Success };
     assert_eq!(
         core.step(Mono(0) + seconds(2), sample),
         Some(11),
@@ -354,11 +353,11 @@ fn window_ends_early_at_the_sample_cap() {
     let hour = seconds(3_600);
     let policy = Policy { samples: 1, window: hour, probe_every: hour * 10, ..Policy::default() };
     let (mut core, shared) = (Core::new(&policy), Adaptive::new(&policy));
-    let sample = Sample { took: seconds(3_600), in_flight: 0, outcome: Outcome::Success };
+    let sample = Sample { took: seconds(3_600), in_flight: 0, outcome: Success };
     let decisions: Vec<usize> = (0..600_000)
         .filter(|_| {
             let changed = core.step(Mono(0) + hour, sample);
-            assert_eq!(shared.report(Mono(0), Outcome::Success, Mono(0) + hour), changed);
+            assert_eq!(shared.report(Mono(0), Success, Mono(0) + hour), changed);
             changed.is_some()
         })
         .collect();
@@ -391,16 +390,15 @@ fn policy_reports_problems_and_explains_itself() {
 
     assert_eq!(Policy::default().check(), Vec::<String>::new());
     let text = Policy::default().explain().join("\n");
-    for fact in [
+    let parts = [
         "20 concurrent calls",
         "between 1 and 200",
         "100 responses every 500ms",
         "10 % above",
         "smoothed to 50 %",
         "Every 30s",
-    ] {
-        assert!(text.contains(fact), "{fact} in {text}");
-    }
+    ];
+    assert_contains(&text, &parts);
 }
 
 #[test]
@@ -413,11 +411,11 @@ fn policy_round_trips_through_toml() {
 
 fn outcome() -> impl Strategy<Value = Outcome> {
     prop_oneof![
-        6 => Just(Outcome::Success),
-        1 => Just(Outcome::Timeout),
-        1 => Just(Outcome::Overloaded),
-        1 => Just(Outcome::Failed),
-        1 => Just(Outcome::Abandoned),
+        6 => Just(Success),
+        1 => Just(Timeout),
+        1 => Just(Overloaded),
+        1 => Just(Failed),
+        1 => Just(Abandoned),
     ]
 }
 

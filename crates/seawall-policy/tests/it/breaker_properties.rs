@@ -6,6 +6,7 @@ use std::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::subsequence;
+use seawall_policy::Outcome::{Abandoned, Failed, Overloaded, Success, Timeout, Unreachable};
 use seawall_policy::breaker::{Breaker, Core, Event, HalfOpen, Open, Permit, Policy, RetryAt, State, Trip};
 use seawall_policy::outcome::Class;
 use seawall_policy::{Mono, Outcome};
@@ -13,14 +14,14 @@ use seawall_policy::{Mono, Outcome};
 /// Naive reference model: keeps every outcome since the last state change in a list.
 struct Model {
     policy: Policy,
-    state: ModelState,
+    state: Phase,
     generation: u32,
     calls: Vec<Call>,
     latest: u64,
     opened_for: Duration,
 }
 
-enum ModelState {
+enum Phase {
     Closed(Mono),
     Open(Mono),
     Held,
@@ -42,61 +43,59 @@ struct ModelPermit {
 
 impl Model {
     fn new(policy: Policy) -> Model {
-        let state = ModelState::Closed(Mono(0));
+        let state = Phase::Closed(Mono(0));
         Model { policy, state, generation: 0, calls: vec![], latest: 0, opened_for: Duration::ZERO }
     }
 
     fn name(&self) -> &'static str {
         match self.state {
-            ModelState::Closed(_) => "closed",
-            ModelState::Open(_) | ModelState::Held => "open",
-            ModelState::HalfOpen { .. } => "half-open",
+            Phase::Closed(_) => "closed",
+            Phase::Open(_) | Phase::Held => "open",
+            Phase::HalfOpen { .. } => "half-open",
         }
     }
 
     fn admit(&mut self, now: Mono) -> Option<ModelPermit> {
         let HalfOpen { admit, .. } = self.policy.half_open;
         let new_round = match &mut self.state {
-            ModelState::Closed(_) => return Some(ModelPermit { at: now, generation: self.generation }),
-            ModelState::Held => return None,
-            ModelState::Open(until) if now < *until => return None,
-            ModelState::Open(_) => true,
-            ModelState::HalfOpen { in_flight, succeeded } if *in_flight + *succeeded < admit => {
+            Phase::Closed(_) => return Some(ModelPermit { at: now, generation: self.generation }),
+            Phase::Held => return None,
+            Phase::Open(until) if now < *until => return None,
+            Phase::Open(_) => true,
+            Phase::HalfOpen { in_flight, succeeded } if *in_flight + *succeeded < admit => {
                 *in_flight += 1;
                 false
             }
-            ModelState::HalfOpen { .. } if now < Mono(self.latest) + self.policy.open.for_ => return None,
-            ModelState::HalfOpen { .. } => true,
+            Phase::HalfOpen { .. } if now < Mono(self.latest) + self.policy.open.for_ => return None,
+            Phase::HalfOpen { .. } => true,
         };
         self.latest = now.0;
         if new_round {
-            self.enter(ModelState::HalfOpen { in_flight: 1, succeeded: 0 });
+            self.enter(Phase::HalfOpen { in_flight: 1, succeeded: 0 });
         }
         Some(ModelPermit { at: now, generation: self.generation })
     }
 
-    fn report(&mut self, model_permit: ModelPermit, outcome: Outcome, now: Mono) {
+    fn report(&mut self, permit: ModelPermit, outcome: Outcome, now: Mono) {
         let counted = Class::of(outcome).is_some_and(|class| self.policy.count.contains(&class));
-        if model_permit.generation != self.generation {
+        if permit.generation != self.generation {
             return;
         }
-        let latency = now.since(model_permit.at);
+        let latency = now.since(permit.at);
         let slow =
             self.policy.trip.iter().any(|rule| matches!(rule, Trip::Slow { slow, .. } if latency >= *slow));
-        let half_open = matches!(self.state, ModelState::HalfOpen { .. });
+        let half_open = matches!(self.state, Phase::HalfOpen { .. });
         match &mut self.state {
-            ModelState::HalfOpen { in_flight, .. } if !counted && outcome != Outcome::Success => {
-                *in_flight -= 1
-            }
-            ModelState::HalfOpen { .. } if counted || slow => self.open(now, true),
-            ModelState::HalfOpen { in_flight, succeeded } => {
+            Phase::HalfOpen { in_flight, .. } if !counted && outcome != Success => *in_flight -= 1,
+            Phase::HalfOpen { .. } if counted || slow => self.open(now, true),
+            Phase::HalfOpen { in_flight, succeeded } => {
                 *in_flight -= 1;
                 *succeeded += 1;
                 if *succeeded == self.policy.half_open.close_after {
-                    self.enter(ModelState::Closed(now));
+                    self.enter(Phase::Closed(now));
                 }
             }
-            ModelState::Closed(since) if counted || outcome == Outcome::Success => {
+            Phase::Closed(since) if counted || outcome == Success => {
                 let repeated = now.since(*since) < self.opened_for;
                 self.calls.push(Call { at: now, failed: counted, latency });
                 let applies = |rule: &&Trip| counted || slow && matches!(rule, Trip::Slow { .. });
@@ -104,16 +103,16 @@ impl Model {
                     self.open(now, repeated);
                 }
             }
-            ModelState::Closed(_) | ModelState::Open(_) | ModelState::Held => assert!(!half_open),
+            Phase::Closed(_) | Phase::Open(_) | Phase::Held => assert!(!half_open),
         }
     }
 
     fn external(&mut self, hold_open: bool) {
         let has_external_rule = self.policy.trip.contains(&Trip::External);
         match (&self.state, hold_open) {
-            (ModelState::Held, true) => {}
-            (ModelState::Held, false) => self.enter(ModelState::HalfOpen { in_flight: 0, succeeded: 0 }),
-            (_, true) if has_external_rule => self.enter(ModelState::Held),
+            (Phase::Held, true) => {}
+            (Phase::Held, false) => self.enter(Phase::HalfOpen { in_flight: 0, succeeded: 0 }),
+            (_, true) if has_external_rule => self.enter(Phase::Held),
             (_, _) => {}
         }
     }
@@ -122,10 +121,10 @@ impl Model {
         let Open { for_, growth, max } = self.policy.open;
         let again = repeated && !self.opened_for.is_zero();
         self.opened_for = if again { self.opened_for.mul_f64(growth).min(max) } else { for_ };
-        self.enter(ModelState::Open(now + self.opened_for));
+        self.enter(Phase::Open(now + self.opened_for));
     }
 
-    fn enter(&mut self, state: ModelState) {
+    fn enter(&mut self, state: Phase) {
         self.state = state;
         self.generation += 1;
         self.calls.clear();
@@ -204,12 +203,12 @@ enum Action {
 /// Actions, each with the milliseconds that pass before it.
 fn history() -> impl Strategy<Value = Vec<(u64, Action)>> {
     let outcome = prop_oneof![
-        8 => Just(Outcome::Success),
-        6 => Just(Outcome::Failed),
-        2 => Just(Outcome::Timeout),
-        1 => Just(Outcome::Unreachable),
-        1 => Just(Outcome::Overloaded),
-        2 => Just(Outcome::Abandoned),
+        8 => Just(Success),
+        6 => Just(Failed),
+        2 => Just(Timeout),
+        1 => Just(Unreachable),
+        1 => Just(Overloaded),
+        2 => Just(Abandoned),
     ];
     let elapsed = prop_oneof![5 => Just(0u64), 4 => 1u64..700, 1 => 700u64..30_000];
     let action = prop_oneof![
@@ -257,9 +256,9 @@ proptest! {
             let names = (before != model.name()).then_some((before, model.name()));
             prop_assert_eq!(other.map(|c| (c.from.as_str(), c.to.as_str())), names);
             match model.state {
-                ModelState::Open(until) => prop_assert_eq!(core.retry_at(&policy), RetryAt(until)),
-                ModelState::Held => prop_assert_eq!(core.retry_at(&policy), RetryAt::UNKNOWN),
-                ModelState::Closed(_) | ModelState::HalfOpen { .. } => {}
+                Phase::Open(until) => prop_assert_eq!(core.retry_at(&policy), RetryAt(until)),
+                Phase::Held => prop_assert_eq!(core.retry_at(&policy), RetryAt::UNKNOWN),
+                Phase::Closed(_) | Phase::HalfOpen { .. } => {}
             }
         }
     }
@@ -327,15 +326,15 @@ proptest! {
                     flap(now);
                     permits.extend(last);
                     for stale in permits.drain(..) {
-                        prop_assert_eq!(shared.report(stale, Outcome::Abandoned, now), None);
+                        prop_assert_eq!(shared.report(stale, Abandoned, now), None);
                     }
                     succeeded = 0;
                 }
                 (1, Some(last)) => {
-                    shared.report(last, Outcome::Success, now);
+                    shared.report(last, Success, now);
                     succeeded += 1;
                 }
-                (2 | 3, Some(last)) => prop_assert_eq!(shared.report(last, Outcome::Abandoned, now), None),
+                (2 | 3, Some(last)) => prop_assert_eq!(shared.report(last, Abandoned, now), None),
                 (_, last) => {
                     permits.extend(last);
                     permits.extend(shared.admit(now).ok());

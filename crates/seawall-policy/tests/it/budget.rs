@@ -8,13 +8,15 @@ use proptest::prelude::*;
 use seawall_policy::retry::{Budget, BudgetPolicy, Core, Next, Policy};
 use seawall_policy::{Mono, Outcome, Rng};
 
-const fn at_ms(ms: u64) -> Mono {
-    Mono(ms * 1_000_000)
-}
+use crate::at_ms;
 
 /// A budget funded only by calls.
 fn by_ratio(ratio: f64) -> BudgetPolicy {
     BudgetPolicy { ratio, per_second: 0, min_concurrency: 0, ..BudgetPolicy::default() }
+}
+
+fn deposit(budget: &Budget, now: Mono, calls: u32) {
+    (0..calls).for_each(|_| budget.deposit(now));
 }
 
 /// How many of `requested` withdrawals are granted.
@@ -69,23 +71,17 @@ fn reserve_is_available_before_any_call() {
 #[test]
 fn ratio_funds_retries_in_proportion_to_calls() {
     let budget = Budget::new(by_ratio(0.2));
-    (0..10_000).for_each(|_| budget.deposit(at_ms(5)));
+    deposit(&budget, at_ms(5), 10_000);
     assert_eq!(granted(&budget, at_ms(5), 1, 10_000), 2_000);
 }
 
 #[test]
 fn retry_after_overload_costs_double() {
-    let busy = Policy::fast_read().next(
-        1,
-        Outcome::Overloaded,
-        true,
-        Duration::ZERO,
-        Duration::MAX,
-        &mut Rng::new(1),
-    );
+    let policy = Policy::fast_read();
+    let busy = policy.next(1, Outcome::Overloaded, true, Duration::ZERO, Duration::MAX, &mut Rng::new(1));
     let Next::Elsewhere { cost, .. } = busy else { panic!("{busy:?}") };
     let budget = Budget::new(BudgetPolicy::default());
-    (0..10_000).for_each(|_| budget.deposit(at_ms(5)));
+    deposit(&budget, at_ms(5), 10_000);
     assert_eq!(granted(&budget, at_ms(5), cost, 10_000), 2_103 / 2);
     assert!(budget.withdraw(at_ms(5), 1), "one unit should be left over");
 }
@@ -94,18 +90,18 @@ fn retry_after_overload_costs_double() {
 fn min_concurrency_lets_a_few_calls_retry() {
     let budget = Budget::new(BudgetPolicy { min_concurrency: 3, ..by_ratio(0.2) });
     for second in [0, 10, 20] {
-        (0..3).for_each(|_| budget.deposit(at_ms(second * 1_000)));
+        deposit(&budget, at_ms(second * 1_000), 3);
         assert_eq!(granted(&budget, at_ms(second * 1_000 + 500), 1, 10), 3, "at {second} s");
     }
     let no_reserve = Budget::new(by_ratio(0.2));
-    (0..3).for_each(|_| no_reserve.deposit(at_ms(0)));
+    deposit(&no_reserve, at_ms(0), 3);
     assert_eq!(granted(&no_reserve, at_ms(500), 1, 10), 0);
 }
 
 #[test]
 fn hedges_and_retries_share_the_balance() {
     let budget = Budget::new(by_ratio(0.2));
-    (0..100).for_each(|_| budget.deposit(at_ms(5)));
+    deposit(&budget, at_ms(5), 100);
     let (retries, hedges) = (granted(&budget, at_ms(6), 1, 15), granted(&budget, at_ms(6), 1, 15));
     assert_eq!((retries, hedges), (15, 5));
 }
@@ -113,14 +109,14 @@ fn hedges_and_retries_share_the_balance() {
 #[test]
 fn credit_and_debt_expire_with_their_bucket() {
     let budget = Budget::new(by_ratio(0.5));
-    (0..10).for_each(|_| budget.deposit(at_ms(999)));
+    deposit(&budget, at_ms(999), 10);
     assert_eq!(granted(&budget, at_ms(9_999), 1, 3), 3);
     // The calls' bucket expires, and their unspent credit with it.
     assert_eq!(granted(&budget, at_ms(10_000), 1, 3), 0);
     // Three retries outlive the calls that paid for them, so the next six calls repay that debt.
-    (0..6).for_each(|_| budget.deposit(at_ms(10_000)));
+    deposit(&budget, at_ms(10_000), 6);
     assert_eq!(granted(&budget, at_ms(10_000), 1, 3), 0);
-    (0..4).for_each(|_| budget.deposit(at_ms(10_000)));
+    deposit(&budget, at_ms(10_000), 4);
     assert_eq!(granted(&budget, at_ms(10_000), 1, 3), 2);
     // The credit returns when those three retries expire.
     assert_eq!(granted(&budget, at_ms(19_000), 1, 9), 3);
@@ -130,7 +126,7 @@ fn credit_and_debt_expire_with_their_bucket() {
 fn long_idle_period_resets_the_balance() {
     let policy = BudgetPolicy { min_concurrency: 2, ..by_ratio(1.0) };
     let budget = Budget::new(policy);
-    (0..50).for_each(|_| budget.deposit(at_ms(3_000)));
+    deposit(&budget, at_ms(3_000), 50);
     assert_eq!(granted(&budget, at_ms(3_600_000), 1, 100), 2);
     assert_eq!(granted(&budget, at_ms(3_609_999), 1, 100), 0);
     assert_eq!(granted(&budget, at_ms(7_200_000), 1, 100), 2);
@@ -140,11 +136,11 @@ fn long_idle_period_resets_the_balance() {
 fn ratio_is_exact_or_rounded_down() {
     for percent in 0..=100u32 {
         let budget = Budget::new(by_ratio(f64::from(percent) / 100.0));
-        (0..100).for_each(|_| budget.deposit(at_ms(0)));
+        deposit(&budget, at_ms(0), 100);
         assert_eq!(granted(&budget, at_ms(0), 1, 101), percent as usize);
     }
     let third = Budget::new(by_ratio(1.0 / 3.0));
-    (0..3_000_000).for_each(|_| third.deposit(at_ms(0)));
+    deposit(&third, at_ms(0), 3_000_000);
     assert_eq!(granted(&third, at_ms(0), 1, 1_000_001), 999_999);
 }
 

@@ -6,9 +6,14 @@ mod state_machine;
 
 use std::time::Duration;
 
-use seawall_policy::Mono;
 use seawall_policy::degradation::condition::{Signal, Value};
 use seawall_policy::degradation::{Core, PRESETS, Policy, Transition, preset};
+
+use crate::at;
+
+const CHAT: &str = "chat-load";
+const FEED: &str = "feed-dependencies";
+const BALANCER: &str = "balancer-incidents";
 
 /// Signal readings by name. Unlisted signals are unknown.
 type Readings<'a> = &'a [(&'a str, Reading)];
@@ -19,10 +24,6 @@ enum Reading {
     W(&'static str),
 }
 use Reading::{N, W};
-
-const fn at(seconds: u64) -> Mono {
-    Mono(seconds * 1_000_000_000)
-}
 
 fn read(readings: Readings<'_>, signal: &Signal) -> Option<Value> {
     let name = signal.to_string();
@@ -64,16 +65,20 @@ fn left_after(name: &str, level: u8, incident: Readings<'_>, recovery: Readings<
     })
 }
 
-/// The number, name, dwell and grace of each level.
-fn level_summaries(name: &str) -> Vec<(u8, String, u64, u64)> {
-    let policy = policy(name);
-    assert_eq!(policy.check(), Vec::<String>::new());
-    let levels = policy.rung.into_iter();
-    levels.map(|def| (def.level, def.name, def.dwell.as_secs(), def.grace.as_secs())).collect()
+/// The chat policy after 30 s at this load.
+fn chat_at_load(load: f64) -> Core {
+    let mut core = Core::new(policy(CHAT), at(0));
+    (0..=30).for_each(|s| drop(step(&mut core, s, &[("load", N(load))])));
+    core
 }
 
-fn summary(level: u8, name: &str, dwell: u64, grace: u64) -> (u8, String, u64, u64) {
-    (level, name.to_owned(), dwell, grace)
+/// Asserts that the preset is valid and has levels with this number, name, dwell and grace.
+#[track_caller]
+fn assert_levels(name: &str, expected: &[(u8, &str, u64, u64)]) {
+    let policy = policy(name);
+    assert_eq!(policy.check(), Vec::<String>::new());
+    let levels = policy.rung.iter().map(|l| (l.level, l.name.as_str(), l.dwell.as_secs(), l.grace.as_secs()));
+    assert_eq!(levels.collect::<Vec<_>>(), expected, "{name}");
 }
 
 /// A level's effects, as written in the file.
@@ -106,23 +111,22 @@ fn all_presets_are_listed_and_valid() {
 #[test]
 fn chat_has_four_levels_with_30s_dwell() {
     let levels = [
-        summary(1, "high load", 30, 0),
-        summary(2, "partial outage", 30, 0),
-        summary(3, "major outage", 30, 0),
-        summary(4, "critical", 30, 0),
+        (1, "high load", 30, 0),
+        (2, "partial outage", 30, 0),
+        (3, "major outage", 30, 0),
+        (4, "critical", 30, 0),
     ];
-    assert_eq!(level_summaries("chat-load"), levels);
-    assert_eq!(level_summaries("chat-manual"), levels);
+    assert_levels(CHAT, &levels);
+    assert_levels("chat-manual", &levels);
 }
 
 #[test]
 fn chat_level_1_slows_search_at_70_percent_load() {
-    assert_eq!(entered_at("chat-load", 1, &[("load", N(0.70))]), Some(30));
-    assert_eq!(entered_at("chat-load", 1, &[("load", N(0.699))]), None);
-    assert_eq!(left_after("chat-load", 1, &[("load", N(0.70))], &[("load", N(0.599))]), Some(30));
-    assert_eq!(left_after("chat-load", 1, &[("load", N(0.70))], &[("load", N(0.60))]), None);
-    let mut core = Core::new(policy("chat-load"), at(0));
-    (0..=30).for_each(|s| drop(step(&mut core, s, &[("load", N(0.80))])));
+    assert_eq!(entered_at(CHAT, 1, &[("load", N(0.70))]), Some(30));
+    assert_eq!(entered_at(CHAT, 1, &[("load", N(0.699))]), None);
+    assert_eq!(left_after(CHAT, 1, &[("load", N(0.70))], &[("load", N(0.599))]), Some(30));
+    assert_eq!(left_after(CHAT, 1, &[("load", N(0.70))], &[("load", N(0.60))]), None);
+    let core = chat_at_load(0.80);
     assert_eq!(
         (core.level(), core.effect("search"), core.effect("typing")),
         (1, Some("slow"), Some("delayed"))
@@ -132,12 +136,11 @@ fn chat_level_1_slows_search_at_70_percent_load() {
 
 #[test]
 fn chat_level_2_disables_search_at_85_percent_load() {
-    assert_eq!(entered_at("chat-load", 2, &[("load", N(0.85))]), Some(30));
-    assert_eq!(entered_at("chat-load", 2, &[("load", N(0.849))]), None);
-    assert_eq!(left_after("chat-load", 2, &[("load", N(0.85))], &[("load", N(0.749))]), Some(30));
-    assert_eq!(left_after("chat-load", 2, &[("load", N(0.85))], &[("load", N(0.75))]), None);
-    let mut core = Core::new(policy("chat-load"), at(0));
-    (0..=30).for_each(|s| drop(step(&mut core, s, &[("load", N(0.90))])));
+    assert_eq!(entered_at(CHAT, 2, &[("load", N(0.85))]), Some(30));
+    assert_eq!(entered_at(CHAT, 2, &[("load", N(0.849))]), None);
+    assert_eq!(left_after(CHAT, 2, &[("load", N(0.85))], &[("load", N(0.749))]), Some(30));
+    assert_eq!(left_after(CHAT, 2, &[("load", N(0.85))], &[("load", N(0.75))]), None);
+    let core = chat_at_load(0.90);
     assert_eq!(
         (core.level(), core.effect("search")),
         (2, Some("off")),
@@ -149,12 +152,11 @@ fn chat_level_2_disables_search_at_85_percent_load() {
 
 #[test]
 fn chat_level_3_disables_presence_at_95_percent_load() {
-    assert_eq!(entered_at("chat-load", 3, &[("load", N(0.95))]), Some(30));
-    assert_eq!(entered_at("chat-load", 3, &[("load", N(0.949))]), None);
-    assert_eq!(left_after("chat-load", 3, &[("load", N(0.95))], &[("load", N(0.849))]), Some(30));
-    assert_eq!(left_after("chat-load", 3, &[("load", N(0.95))], &[("load", N(0.85))]), None);
-    let mut core = Core::new(policy("chat-load"), at(0));
-    (0..=30).for_each(|s| drop(step(&mut core, s, &[("load", N(1.2))])));
+    assert_eq!(entered_at(CHAT, 3, &[("load", N(0.95))]), Some(30));
+    assert_eq!(entered_at(CHAT, 3, &[("load", N(0.949))]), None);
+    assert_eq!(left_after(CHAT, 3, &[("load", N(0.95))], &[("load", N(0.849))]), Some(30));
+    assert_eq!(left_after(CHAT, 3, &[("load", N(0.95))], &[("load", N(0.85))]), None);
+    let core = chat_at_load(1.2);
     assert_eq!(
         (core.level(), core.effect("presence"), core.effect("history")),
         (3, Some("off"), Some("limited"))
@@ -164,10 +166,10 @@ fn chat_level_3_disables_presence_at_95_percent_load() {
 
 #[test]
 fn chat_level_4_needs_bus_loss_or_a_pin() {
-    assert_eq!(entered_at("chat-load", 4, &[("load", N(9.0))]), None);
-    assert_eq!(entered_at("chat-load", 4, &[("bus", W("lost"))]), Some(15));
-    assert_eq!(left_after("chat-load", 4, &[("bus", W("lost"))], &[("bus", W("up"))]), Some(30));
-    let mut core = Core::new(policy("chat-load"), at(0));
+    assert_eq!(entered_at(CHAT, 4, &[("load", N(9.0))]), None);
+    assert_eq!(entered_at(CHAT, 4, &[("bus", W("lost"))]), Some(15));
+    assert_eq!(left_after(CHAT, 4, &[("bus", W("lost"))], &[("bus", W("up"))]), Some(30));
+    let mut core = Core::new(policy(CHAT), at(0));
     core.pin_level(Some(4)).unwrap();
     step(&mut core, 1, &[]);
     assert_eq!((core.effect("real-time"), core.effect("delivery")), (Some("off"), Some("push-only")));
@@ -186,72 +188,62 @@ fn chat_manual_levels_ignore_load() {
 #[test]
 fn feed_has_four_levels_with_30s_dwell() {
     let levels = [
-        summary(1, "ranking degraded", 30, 0),
-        summary(2, "feed cache degraded", 30, 120),
-        summary(3, "graph degraded", 30, 0),
-        summary(4, "regional failover", 30, 0),
+        (1, "ranking degraded", 30, 0),
+        (2, "feed cache degraded", 30, 120),
+        (3, "graph degraded", 30, 0),
+        (4, "regional failover", 30, 0),
     ];
-    assert_eq!(level_summaries("feed-dependencies"), levels);
-    assert_eq!(level_summaries("shard-errors"), [summary(3, "shard degraded", 30, 0)]);
+    assert_levels(FEED, &levels);
+    assert_levels("shard-errors", &[(3, "shard degraded", 30, 0)]);
     let immediate = levels.map(|(level, name, _, _)| (level, name, 1, 0));
-    assert_eq!(level_summaries("feed-immediate"), immediate, "minimum dwell and no grace");
+    // Minimum dwell and no grace.
+    assert_levels("feed-immediate", &immediate);
 }
 
 #[test]
 fn feed_level_1_follows_ranking_latency() {
     let slow: Readings<'_> = &[("p95(ranking)", N(0.1001)), ("breaker(ranking)", W("closed"))];
-    assert_eq!(entered_at("feed-dependencies", 1, slow), Some(10));
-    assert_eq!(
-        entered_at("feed-dependencies", 1, &[("p95(ranking)", N(0.1))]),
-        None,
-        "100 ms is not above 100 ms"
-    );
-    assert_eq!(left_after("feed-dependencies", 1, slow, &[("p95(ranking)", N(0.0599))]), Some(30));
-    assert_eq!(left_after("feed-dependencies", 1, slow, &[("p95(ranking)", N(0.06))]), None);
+    assert_eq!(entered_at(FEED, 1, slow), Some(10));
+    assert_eq!(entered_at(FEED, 1, &[("p95(ranking)", N(0.1))]), None, "100 ms is not above 100 ms");
+    assert_eq!(left_after(FEED, 1, slow, &[("p95(ranking)", N(0.0599))]), Some(30));
+    assert_eq!(left_after(FEED, 1, slow, &[("p95(ranking)", N(0.06))]), None);
 }
 
 #[test]
 fn feed_level_1_holds_until_ranking_breaker_closes() {
     let open: Readings<'_> = &[("breaker(ranking)", W("open"))];
-    assert_eq!(entered_at("feed-dependencies", 1, open), Some(0));
-    assert_eq!(entered_at("feed-dependencies", 1, &[("breaker(ranking)", W("half-open"))]), Some(0));
-    assert_eq!(entered_at("feed-dependencies", 1, &[("breaker(ranking)", W("closed"))]), None);
+    assert_eq!(entered_at(FEED, 1, open), Some(0));
+    assert_eq!(entered_at(FEED, 1, &[("breaker(ranking)", W("half-open"))]), Some(0));
+    assert_eq!(entered_at(FEED, 1, &[("breaker(ranking)", W("closed"))]), None);
     let probing: Readings<'_> = &[("breaker(ranking)", W("half-open")), ("p95(ranking)", N(0.01))];
-    assert_eq!(
-        left_after("feed-dependencies", 1, open, probing),
-        None,
-        "fast probes alone are not a recovery"
-    );
+    assert_eq!(left_after(FEED, 1, open, probing), None, "fast probes alone are not a recovery");
     let healthy: Readings<'_> = &[("breaker(ranking)", W("closed")), ("p95(ranking)", N(0.01))];
-    assert_eq!(left_after("feed-dependencies", 1, open, healthy), Some(30));
+    assert_eq!(left_after(FEED, 1, open, healthy), Some(30));
 }
 
 #[test]
 fn feed_level_1_lightens_ranking() {
-    let effects = effects("feed-dependencies", 1);
+    let effects = effects(FEED, 1);
     assert_eq!(effects, ["ranking=light", "ranking-fallback=cached", "candidates=half"]);
 }
 
 #[test]
 fn feed_level_2_follows_hit_ratio_after_grace() {
     let cold: Readings<'_> = &[("hit(feed-cache)", N(0.499))];
-    assert_eq!(entered_at("feed-dependencies", 2, cold), Some(120));
-    assert_eq!(entered_at("feed-dependencies", 2, &[("hit(feed-cache)", N(0.5))]), None);
+    assert_eq!(entered_at(FEED, 2, cold), Some(120));
+    assert_eq!(entered_at(FEED, 2, &[("hit(feed-cache)", N(0.5))]), None);
     assert_eq!(
-        left_after("feed-dependencies", 2, cold, &[("hit(feed-cache)", N(0.601))]),
+        left_after(FEED, 2, cold, &[("hit(feed-cache)", N(0.601))]),
         Some(0),
         "it is a mean over 30 s"
     );
-    assert_eq!(left_after("feed-dependencies", 2, cold, &[("hit(feed-cache)", N(0.6))]), None);
-    assert_eq!(
-        effects("feed-dependencies", 2),
-        ["ranking=chronological", "posts=bounded-pull", "cache-ttl=4x"]
-    );
+    assert_eq!(left_after(FEED, 2, cold, &[("hit(feed-cache)", N(0.6))]), None);
+    assert_eq!(effects(FEED, 2), ["ranking=chronological", "posts=bounded-pull", "cache-ttl=4x"]);
 }
 
 #[test]
 fn feed_level_2_waits_120s_after_planned_purge() {
-    let mut core = Core::new(policy("feed-dependencies"), at(0));
+    let mut core = Core::new(policy(FEED), at(0));
     let after: Vec<u64> = (1_000..2_000)
         .filter(|s| {
             if *s == 1_000 {
@@ -275,18 +267,15 @@ fn shard_level_3_follows_its_error_ratio() {
 #[test]
 fn feed_level_3_needs_over_20_percent_degraded_shards() {
     let many: Readings<'_> = &[("degraded(shards)", N(0.201))];
-    assert_eq!(entered_at("feed-dependencies", 3, many), Some(0));
-    assert_eq!(
-        entered_at("feed-dependencies", 3, &[("degraded(shards)", N(0.2)), ("errors(graph)", N(0.5))]),
-        None
-    );
-    assert_eq!(left_after("feed-dependencies", 3, many, &[("degraded(shards)", N(0.099))]), Some(60));
-    assert_eq!(left_after("feed-dependencies", 3, many, &[("degraded(shards)", N(0.1))]), None);
+    assert_eq!(entered_at(FEED, 3, many), Some(0));
+    assert_eq!(entered_at(FEED, 3, &[("degraded(shards)", N(0.2)), ("errors(graph)", N(0.5))]), None);
+    assert_eq!(left_after(FEED, 3, many, &[("degraded(shards)", N(0.099))]), Some(60));
+    assert_eq!(left_after(FEED, 3, many, &[("degraded(shards)", N(0.1))]), None);
 }
 
 #[test]
 fn feed_level_3_serves_stale_reads_and_stops_writes() {
-    for name in ["feed-dependencies", "shard-errors", "feed-immediate"] {
+    for name in [FEED, "shard-errors", "feed-immediate"] {
         assert_eq!(effects(name, 3), ["reads=stale", "writes=off", "banner=connectivity-issues"]);
     }
 }
@@ -294,46 +283,36 @@ fn feed_level_3_serves_stale_reads_and_stops_writes() {
 #[test]
 fn feed_level_4_needs_quorum_and_ends_on_failback() {
     let lost: Readings<'_> = &[("unreachable(region)", N(0.51)), ("failover(region)", W("routed"))];
-    assert_eq!(entered_at("feed-dependencies", 4, lost), Some(15));
-    assert_eq!(
-        entered_at("feed-dependencies", 4, &[("unreachable(region)", N(0.5))]),
-        None,
-        "half is no quorum"
-    );
+    assert_eq!(entered_at(FEED, 4, lost), Some(15));
+    assert_eq!(entered_at(FEED, 4, &[("unreachable(region)", N(0.5))]), None, "half is no quorum");
     let reachable: Readings<'_> = &[("unreachable(region)", N(0.0)), ("failover(region)", W("routed"))];
     assert_eq!(
-        left_after("feed-dependencies", 4, lost, reachable),
+        left_after(FEED, 4, lost, reachable),
         None,
         "a reachable region is still fenced until failback"
     );
-    assert_eq!(left_after("feed-dependencies", 4, lost, &[("failover(region)", W("home"))]), Some(0));
-    assert_eq!(effects("feed-dependencies", 4), ["region=backup", "staleness=shown"]);
+    assert_eq!(left_after(FEED, 4, lost, &[("failover(region)", W("home"))]), Some(0));
+    assert_eq!(effects(FEED, 4), ["region=backup", "staleness=shown"]);
 }
 
 #[test]
 fn feed_immediate_enters_at_once_and_keeps_hysteresis() {
     let name = "feed-immediate";
     for (level, incident, at_threshold, recovered, not_recovered) in [
-        (
-            1,
-            &[("p95(ranking)", N(0.101))] as Readings<'_>,
-            &[("p95(ranking)", N(0.1))] as Readings<'_>,
-            0.0599,
-            0.06,
-        ),
-        (2, &[("hit(feed-cache)", N(0.499))], &[("hit(feed-cache)", N(0.5))], 0.601, 0.6),
-        (3, &[("errors(graph)", N(0.0101))], &[("errors(graph)", N(0.01))], 0.0019, 0.002),
+        (1, [("p95(ranking)", N(0.101))], [("p95(ranking)", N(0.1))], 0.0599, 0.06),
+        (2, [("hit(feed-cache)", N(0.499))], [("hit(feed-cache)", N(0.5))], 0.601, 0.6),
+        (3, [("errors(graph)", N(0.0101))], [("errors(graph)", N(0.01))], 0.0019, 0.002),
     ] {
-        assert_eq!(entered_at(name, level, incident), Some(0), "level {level}");
-        assert_eq!(entered_at(name, level, at_threshold), None, "level {level}");
+        assert_eq!(entered_at(name, level, &incident), Some(0), "level {level}");
+        assert_eq!(entered_at(name, level, &at_threshold), None, "level {level}");
         for (value, expected) in [(recovered, Some(0)), (not_recovered, None)] {
             let recovery: Readings<'_> = &[(incident[0].0, N(value))];
-            assert_eq!(left_after(name, level, incident, recovery), expected, "level {level}");
+            assert_eq!(left_after(name, level, &incident, recovery), expected, "level {level}");
         }
     }
     assert_eq!(entered_at(name, 4, &[("region", W("unreachable"))]), Some(0));
     assert_eq!(left_after(name, 4, &[("region", W("unreachable"))], &[("region", W("reachable"))]), Some(0));
-    assert!((1..=2).all(|level| effects(name, level) == effects("feed-dependencies", level)));
+    assert!((1..=2).all(|level| effects(name, level) == effects(FEED, level)));
 }
 
 // Balancer.
@@ -341,79 +320,73 @@ fn feed_immediate_enters_at_once_and_keeps_hysteresis() {
 #[test]
 fn balancer_dwell_is_shorter_for_backend_loss() {
     let scenarios = [
-        summary(1, "health checker down", 30, 0),
-        summary(2, "configuration store down", 30, 0),
-        summary(3, "traffic spike", 30, 0),
-        summary(4, "half of the backends down", 10, 0),
-        summary(5, "all backends down", 10, 0),
+        (1, "health checker down", 30, 0),
+        (2, "configuration store down", 30, 0),
+        (3, "traffic spike", 30, 0),
+        (4, "half of the backends down", 10, 0),
+        (5, "all backends down", 10, 0),
     ];
-    assert_eq!(level_summaries("balancer-incidents"), scenarios);
+    assert_levels(BALANCER, &scenarios);
 }
 
 #[test]
 fn balancer_level_4_follows_loss_of_half_the_backends() {
     let half: Readings<'_> = &[("up(backends)", N(0.5))];
-    assert_eq!(entered_at("balancer-incidents", 4, half), Some(0));
-    assert_eq!(entered_at("balancer-incidents", 4, &[("up(backends)", N(0.51))]), None);
-    assert_eq!(left_after("balancer-incidents", 4, half, &[("up(backends)", N(0.61))]), Some(10));
-    assert_eq!(left_after("balancer-incidents", 4, half, &[("up(backends)", N(0.6))]), None);
-    assert_eq!(effects("balancer-incidents", 4), ["traffic=to-the-rest"]);
+    assert_eq!(entered_at(BALANCER, 4, half), Some(0));
+    assert_eq!(entered_at(BALANCER, 4, &[("up(backends)", N(0.51))]), None);
+    assert_eq!(left_after(BALANCER, 4, half, &[("up(backends)", N(0.61))]), Some(10));
+    assert_eq!(left_after(BALANCER, 4, half, &[("up(backends)", N(0.6))]), None);
+    assert_eq!(effects(BALANCER, 4), ["traffic=to-the-rest"]);
 }
 
 #[test]
 fn balancer_level_5_follows_loss_of_all_backends() {
     let none: Readings<'_> = &[("up(backends)", N(0.0))];
-    assert_eq!(entered_at("balancer-incidents", 5, none), Some(0));
-    assert_eq!(entered_at("balancer-incidents", 5, &[("up(backends)", N(0.01))]), None);
-    assert_eq!(left_after("balancer-incidents", 5, none, &[("up(backends)", N(0.11))]), Some(10));
-    assert_eq!(left_after("balancer-incidents", 5, none, &[("up(backends)", N(0.1))]), None);
-    assert_eq!(effects("balancer-incidents", 5), ["traffic=to-any", "answer=cached-or-error", "alert=on"]);
+    assert_eq!(entered_at(BALANCER, 5, none), Some(0));
+    assert_eq!(entered_at(BALANCER, 5, &[("up(backends)", N(0.01))]), None);
+    assert_eq!(left_after(BALANCER, 5, none, &[("up(backends)", N(0.11))]), Some(10));
+    assert_eq!(left_after(BALANCER, 5, none, &[("up(backends)", N(0.1))]), None);
+    assert_eq!(effects(BALANCER, 5), ["traffic=to-any", "answer=cached-or-error", "alert=on"]);
 }
 
 #[test]
 fn balancer_uses_cached_configuration_when_store_is_down() {
-    assert_eq!(entered_at("balancer-incidents", 2, &[("store", W("down"))]), Some(15));
-    assert_eq!(left_after("balancer-incidents", 2, &[("store", W("down"))], &[("store", W("up"))]), Some(15));
-    assert_eq!(effects("balancer-incidents", 2), ["configuration=cached", "alert=on"]);
+    assert_eq!(entered_at(BALANCER, 2, &[("store", W("down"))]), Some(15));
+    assert_eq!(left_after(BALANCER, 2, &[("store", W("down"))], &[("store", W("up"))]), Some(15));
+    assert_eq!(effects(BALANCER, 2), ["configuration=cached", "alert=on"]);
 }
 
 #[test]
 fn balancer_freezes_health_when_checker_is_down() {
-    assert_eq!(entered_at("balancer-incidents", 1, &[("checker", W("down"))]), Some(15));
-    assert_eq!(
-        left_after("balancer-incidents", 1, &[("checker", W("down"))], &[("checker", W("up"))]),
-        Some(15)
-    );
-    assert_eq!(effects("balancer-incidents", 1), ["health=frozen", "checker=secondary", "alert=on"]);
+    assert_eq!(entered_at(BALANCER, 1, &[("checker", W("down"))]), Some(15));
+    assert_eq!(left_after(BALANCER, 1, &[("checker", W("down"))], &[("checker", W("up"))]), Some(15));
+    assert_eq!(effects(BALANCER, 1), ["health=frozen", "checker=secondary", "alert=on"]);
     // Signals that the checker no longer reports are unknown, so other levels do not change.
     let checker_down: Readings<'_> = &[("checker", W("down"))];
-    assert_eq!(left_after("balancer-incidents", 4, &[("up(backends)", N(0.3))], checker_down), None);
-    assert_eq!(entered_at("balancer-incidents", 4, checker_down), None);
+    assert_eq!(left_after(BALANCER, 4, &[("up(backends)", N(0.3))], checker_down), None);
+    assert_eq!(entered_at(BALANCER, 4, checker_down), None);
 }
 
 #[test]
 fn balancer_spike_is_over_4x_for_30s() {
     let flood: Readings<'_> = &[("spike(requests)", N(4.01))];
-    assert_eq!(entered_at("balancer-incidents", 3, flood), Some(30));
-    assert_eq!(entered_at("balancer-incidents", 3, &[("spike(requests)", N(4.0))]), None);
-    assert_eq!(left_after("balancer-incidents", 3, flood, &[("spike(requests)", N(1.99))]), Some(300));
-    assert_eq!(left_after("balancer-incidents", 3, flood, &[("spike(requests)", N(2.0))]), None);
-    assert_eq!(effects("balancer-incidents", 3), ["rate-limit=strict", "scrubbing=wanted", "alert=on"]);
+    assert_eq!(entered_at(BALANCER, 3, flood), Some(30));
+    assert_eq!(entered_at(BALANCER, 3, &[("spike(requests)", N(4.0))]), None);
+    assert_eq!(left_after(BALANCER, 3, flood, &[("spike(requests)", N(1.99))]), Some(300));
+    assert_eq!(left_after(BALANCER, 3, flood, &[("spike(requests)", N(2.0))]), None);
+    assert_eq!(effects(BALANCER, 3), ["rate-limit=strict", "scrubbing=wanted", "alert=on"]);
 }
 
 // Registry client.
 
 #[test]
 fn discovery_levels_have_10s_dwell() {
-    let open = [
-        summary(1, "registry unreachable", 10, 0),
-        summary(2, "static endpoints", 10, 0),
-        summary(3, "nothing known", 10, 0),
-    ];
-    assert_eq!(level_summaries("discovery-fail-open"), open);
-    let closed = [summary(1, "registry unreachable", 10, 0), summary(2, "discovery failed", 10, 0)];
-    assert_eq!(level_summaries("discovery-fail-closed"), closed);
-    assert_eq!(level_summaries("discovery-fail-fast"), [summary(1, "discovery failed", 1, 0)]);
+    let open =
+        [(1, "registry unreachable", 10, 0), (2, "static endpoints", 10, 0), (3, "nothing known", 10, 0)];
+    assert_levels("discovery-fail-open", &open);
+    let closed = [(1, "registry unreachable", 10, 0), (2, "discovery failed", 10, 0)];
+    assert_levels("discovery-fail-closed", &closed);
+    assert_levels("discovery-fail-fast", &[(1, "discovery failed", 1, 0)]);
 }
 
 #[test]
@@ -421,11 +394,8 @@ fn discovery_falls_back_to_cached_static_then_empty() {
     let source = |readings: Readings<'_>| {
         let mut core = Core::new(policy("discovery-fail-open"), at(0));
         step(&mut core, 0, readings);
-        (
-            core.level(),
-            core.effect("instances").map(ToOwned::to_owned),
-            core.effect("log").map(ToOwned::to_owned),
-        )
+        let effect = |feature| core.effect(feature).map(str::to_owned);
+        (core.level(), effect("instances"), effect("log"))
     };
     let expected =
         |level, instances: &str, log: &str| (level, Some(instances.to_owned()), Some(log.to_owned()));
@@ -477,7 +447,7 @@ fn fail_fast_rejects_on_first_registry_failure() {
 /// Ranking is slow for five minutes of every hour: despite noise, the level is entered and left once an hour.
 #[test]
 fn hourly_incidents_cause_one_degradation_each() {
-    let mut core = Core::new(policy("feed-dependencies"), at(0));
+    let mut core = Core::new(policy(FEED), at(0));
     let changes: Vec<(u64, bool)> = (0..7 * 24 * 3_600)
         .flat_map(|s| {
             let noise = if s % 7 == 0 { 0.015 } else { 0.0 };

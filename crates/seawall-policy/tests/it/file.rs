@@ -11,6 +11,8 @@ use seawall_policy::file::{self, Call, Fallback, Loaded, Problem, Severity};
 use seawall_policy::retry::{self, BudgetPolicy};
 use seawall_policy::{breaker, degradation};
 
+use crate::assert_contains;
+
 fn load(text: &str) -> Result<Loaded, Vec<Problem>> {
     file::parse(text, "policies.toml")
 }
@@ -28,12 +30,16 @@ fn warnings(text: &str) -> Vec<String> {
 }
 
 /// Asserts that there is exactly one problem, with this prefix and these substrings.
+#[track_caller]
 fn assert_one(problems: &[String], prefix: &str, parts: &[&str]) {
     let [problem] = problems else { panic!("expected exactly one problem: {problems:#?}") };
     assert!(problem.starts_with(prefix), "{problem}");
-    for part in parts {
-        assert!(problem.contains(part), "{part:?} is missing: {problem}");
-    }
+    assert_contains(problem, parts);
+}
+
+#[track_caller]
+fn assert_error(text: &str, line: usize, prefix: &str, parts: &[&str]) {
+    assert_one(&errors(text), &format!("policies.toml:{line}: {prefix}"), parts);
 }
 
 /// A conflict-free file that uses the presets of all five systems.
@@ -236,14 +242,10 @@ jitter = { kind = 'sometimes' }
 backoff.base = 5
 ";
     let problems = errors(text);
-    let locations: Vec<&str> = problems.iter().map(|p| p.split(": ").next().unwrap()).collect();
-    let keys: Vec<&str> = problems.iter().map(|p| p.split(": ").nth(1).unwrap()).collect();
+    let line_and_key =
+        |p: &String| p["policies.toml:".len()..].split(": ").take(2).collect::<Vec<_>>().join(" ");
     assert_eq!(
-        locations
-            .iter()
-            .zip(&keys)
-            .map(|(a, k)| format!("{} {k}", &a["policies.toml:".len()..]))
-            .collect::<Vec<_>>(),
+        problems.iter().map(line_and_key).collect::<Vec<_>>(),
         [
             "2 policy.breaker.x.colour",
             "3 policy.breaker.x.windw",
@@ -260,18 +262,15 @@ backoff.base = 5
         ],
         "{problems:#?}"
     );
-    assert!(
-        problems[5].contains("unknown field `grwth`") && problems[5].contains("`growth`"),
-        "{}",
-        problems[5]
-    );
+    assert_contains(&problems[5], &["unknown field `grwth`", "`growth`"]);
 }
 
 #[test]
 fn duration_without_unit_is_rejected_with_a_hint() {
-    assert_one(
-        &errors("[policy.breaker.x]\nopen = { for = '30' }\n"),
-        "policies.toml:2: policy.breaker.x.open.for: ",
+    assert_error(
+        "[policy.breaker.x]\nopen = { for = '30' }\n",
+        2,
+        "policy.breaker.x.open.for: ",
         &["\"30\" is not a duration", "\"30s\""],
     );
 }
@@ -303,9 +302,10 @@ ratio = 1.5
 #[test]
 fn error_in_inherited_key_reports_its_table() {
     // `max` is the default of 2m; the file sets only `for`.
-    assert_one(
-        &errors("\n\n[policy.breaker.x.open]\nfor = '5m'\n"),
-        "policies.toml:3: policy.breaker.x.open.max: use at least open.for (5m)",
+    assert_error(
+        "\n\n[policy.breaker.x.open]\nfor = '5m'\n",
+        3,
+        "policy.breaker.x.open.max: use at least open.for (5m)",
         &[],
     );
 }
@@ -332,9 +332,9 @@ fn invalid_key_causes_no_follow_up_errors() {
 
 #[test]
 fn syntax_error_is_one_problem_with_its_line() {
-    assert_one(&errors("[policy.breaker.x]\n\nwindow = \n"), "policies.toml:3: ", &[]);
-    assert_one(&errors("[policy.budget.x]\n[policy.budget.x]\n"), "policies.toml:2: duplicate key", &[]);
-    assert_one(&errors("x"), "policies.toml:1: ", &[]);
+    assert_error("[policy.breaker.x]\n\nwindow = \n", 3, "", &[]);
+    assert_error("[policy.budget.x]\n[policy.budget.x]\n", 2, "duplicate key", &[]);
+    assert_error("x", 1, "", &[]);
 }
 
 #[test]
@@ -386,7 +386,7 @@ preset = 'consecutive-failrues'
 #[test]
 fn reference_to_invalid_policy_is_not_reported() {
     let text = "[policy.breaker.x]\nwindow = 1\n[policy.call.a]\nbreaker = 'x'\n";
-    assert_one(&errors(text), "policies.toml:2: policy.breaker.x.window: ", &[]);
+    assert_error(text, 2, "policy.breaker.x.window: ", &[]);
 }
 
 #[test]
@@ -432,18 +432,10 @@ fn parse_within_ignores_other_tables() {
 #[test]
 fn size_limits_are_enforced() {
     let many: String = (0..=file::POLICIES_MAX).map(|n| format!("[policy.budget.b{n}]\n")).collect();
-    assert_one(&errors(&many), "policies.toml:1001: policy.budget.b1000: use at most 1000 policies", &[]);
-    assert_one(
-        &errors(&" ".repeat(file::TEXT_MAX + 1)),
-        "policies.toml:1: the file must be at most 1048576 bytes",
-        &[],
-    );
+    assert_error(&many, 1001, "policy.budget.b1000: use at most 1000 policies", &[]);
+    assert_error(&" ".repeat(file::TEXT_MAX + 1), 1, "the file must be at most 1048576 bytes", &[]);
     let long: String = (0..=file::VALUES_MAX).map(|n| format!("k{n} = 1\n")).collect();
-    assert_one(
-        &errors(&format!("[policy.budget.b]\n{long}")),
-        "policies.toml:1: policy.budget.b: use at most 1000 values",
-        &[],
-    );
+    assert_error(&format!("[policy.budget.b]\n{long}"), 1, "policy.budget.b: use at most 1000 values", &[]);
     let unknown_keys: String = (0..1_000).map(|n| format!("k{n} = 1\n")).collect();
     let problems = errors(&format!("[policy.budget.b]\n{unknown_keys}"));
     assert_eq!(problems.len(), file::PROBLEMS_MAX + 1);
@@ -454,11 +446,7 @@ fn size_limits_are_enforced() {
     let chain: String =
         (0..20).map(|n| format!("[policy.call.c{n}]\ncalls = ['c{}']\n", n + 1)).collect::<String>()
             + "[policy.call.c20]\n";
-    assert_one(
-        &errors(&chain),
-        "policies.toml:2: policy.call.c0.calls: use at most 16 nested calls",
-        &["there are 21"],
-    );
+    assert_error(&chain, 2, "policy.call.c0.calls: use at most 16 nested calls", &["there are 21"]);
 }
 
 // Arbitrary input.

@@ -8,13 +8,7 @@ use seawall_policy::retry::hedge::{After, COPIES_MAX, Core, Hedge, Policy};
 use seawall_policy::retry::{Budget, BudgetPolicy, COST};
 use seawall_policy::{Mono, Rng};
 
-const fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
-const fn at_ms(ms: u64) -> Mono {
-    Mono(ms * 1_000_000)
-}
+use crate::{at_ms, ms};
 
 /// The delay before the first hedge of an idempotent call.
 fn first_delay(hedge: &Hedge, now: Mono) -> Option<Duration> {

@@ -11,6 +11,8 @@ use seawall_policy::inflight::{
 use seawall_policy::rate::{self, Keyed, Limiter, Per, Rate};
 use seawall_policy::{Mono, Outcome};
 
+use crate::assert_contains;
+
 /// Takes all call and connection permits of a bulkhead.
 fn fill(bulkhead: &Bulkhead) -> (Vec<OwnedPermit>, Vec<OwnedPermit>) {
     let all = |limit: &Limit| std::iter::from_fn(|| limit.try_acquire_owned().ok()).collect();
@@ -138,9 +140,7 @@ fn bulkhead_policy_reports_problems_and_explains_itself() {
     assert_eq!((bulkhead.calls().max(), bulkhead.connections().max()), (1, PERMITS_MAX));
 
     let text = Policy::in_flight_100().explain().join("\n");
-    for fact in ["At most 100 calls", "up to 10000 calls a second", "At most 500 connections"] {
-        assert!(text.contains(fact), "{fact} in {text}");
-    }
+    assert_contains(&text, &["At most 100 calls", "up to 10000 calls a second", "At most 500 connections"]);
 }
 
 #[test]

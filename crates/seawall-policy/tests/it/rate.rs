@@ -7,11 +7,9 @@ use seawall_policy::rate::{
 };
 use seawall_policy::{Mono, Rng};
 
-const SECOND: u64 = 1_000_000_000;
+use crate::{assert_contains, at_ms};
 
-const fn at_ms(ms: u64) -> Mono {
-    Mono(ms * 1_000_000)
-}
+const SECOND: u64 = 1_000_000_000;
 
 /// How many of `requests` simultaneous requests are admitted.
 fn admitted(limiter: &Limiter, requests: u32, now: Mono) -> u32 {
@@ -152,12 +150,6 @@ fn policy_reports_problems_and_explains_itself() {
     assert_eq!(admitted(&Limiter::new(&invalid), 5, at_ms(0)), 1);
     assert_eq!(Policy { burst: BURST_MAX + 1, ..Policy::default() }.check().len(), 1);
 
-    let assert_explains = |policy: Policy, facts: &[&str]| {
-        let text = policy.explain().join("\n");
-        for fact in facts {
-            assert!(text.contains(fact), "{fact} in {text}");
-        }
-    };
     let link = [
         "20 requests a second",
         "one every 50ms",
@@ -165,9 +157,9 @@ fn policy_reports_problems_and_explains_itself() {
         "65536 keys",
         "1024 KiB",
     ];
-    assert_explains(Policy::create_link(), &link);
-    assert_explains(
-        Policy::reconnect(),
+    assert_contains(&Policy::create_link().explain().join("\n"), &link);
+    assert_contains(
+        &Policy::reconnect().explain().join("\n"),
         &["2000 requests a second", "burst of 200, which refills in 100ms", "share this one limit"],
     );
 }

@@ -6,13 +6,12 @@ mod traces;
 
 use std::time::Duration;
 
+use seawall_policy::breaker::Policy;
 use seawall_policy::priority::Priority;
 use seawall_policy::replay::{Change, Record, Replay, Report};
-use seawall_policy::{Mono, Outcome};
+use seawall_policy::{Mono, Outcome, Wall};
 
-fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
+use crate::{assert_contains, ms};
 
 /// A call with its start time and latency in milliseconds.
 fn call(at: u64, outcome: Outcome, latency: u64) -> Record {
@@ -46,9 +45,9 @@ fn summarize(changes: &[Change]) -> Vec<String> {
 #[test]
 fn text_and_json_reports_agree() {
     let calls = (0..40).map(|s| call(s * 1_000, if s < 10 { Outcome::Failed } else { Outcome::Success }, 20));
-    let report = run(Replay::breaker(seawall_policy::breaker::Policy::failure_count()), calls);
+    let report = run(Replay::breaker(Policy::failure_count()), calls);
     let text = report.text(None, 10);
-    for line in [
+    let parts = [
         "Trace: 40 calls in 39.0 s.",
         "+0:04.020  closed → open       a call ended as failed and met { failures = 5 } in 10s; rejects calls for 30s",
         "+0:35.000  open → half-open    the open time elapsed; sending a probe",
@@ -56,9 +55,8 @@ fn text_and_json_reports_agree() {
         "It spared the callee 30 calls, 5 of which would have failed; 25 would have succeeded and are lost.",
         "It opened once and was not closed for 31.0 s; 1 probe was sent, of which 1 succeeded.",
         "A replay is open-loop",
-    ] {
-        assert!(text.contains(line), "{line}\nis not in\n{text}");
-    }
+    ];
+    assert_contains(&text, &parts);
     assert!(report.text(None, 1).contains("  and 2 more changes\n"));
     let json = serde_json::to_value(&report).unwrap();
     assert_eq!((&json["kind"], &json["trips"]), (&"breaker".into(), &1.into()));
@@ -70,8 +68,8 @@ fn text_and_json_reports_agree() {
 #[test]
 fn changes_show_dates_when_the_trace_has_them() {
     let calls = (0..5).map(|s| call(s * 1_000, Outcome::Failed, 0));
-    let report = run(Replay::breaker(seawall_policy::breaker::Policy::failure_count()), calls);
-    let text = report.text(Some(seawall_policy::Wall(1_795_201_387_250)), 10);
+    let report = run(Replay::breaker(Policy::failure_count()), calls);
+    let text = report.text(Some(Wall(1_795_201_387_250)), 10);
     assert!(text.contains("from 2026-11-20T19:03:07.250Z."), "{text}");
     assert!(text.contains("+0:04.000  2026-11-20T19:03:11.250Z  closed → open"), "{text}");
 }

@@ -3,20 +3,24 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use seawall_policy::Outcome::{Abandoned, Failed, Overloaded, Success, Timeout, Unreachable};
 use seawall_policy::retry::{
     ATTEMPTS_MAX, Attempt, AttemptResult, Backoff, HEADER, Jitter, Next, PRESETS, Policy, Reason,
     amplification, preset,
 };
 use seawall_policy::{Outcome, Rng};
 
-const NEVER: Duration = Duration::MAX;
+use crate::ms;
 
-const fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
+const NEVER: Duration = Duration::MAX;
 
 fn next(policy: &Policy, attempt: u32, outcome: Outcome) -> Next {
     policy.next(attempt, outcome, true, Duration::ZERO, NEVER, &mut Rng::new(1))
+}
+
+/// A first attempt of an idempotent call without a deadline.
+fn first_attempt(outcome: Outcome, retry_after: Option<Duration>) -> AttemptResult {
+    AttemptResult { attempt: 1, outcome, idempotent: true, elapsed: ms(0), deadline_left: NEVER, retry_after }
 }
 
 /// The delays in milliseconds, without jitter, between attempts that all end with `outcome`.
@@ -39,113 +43,110 @@ fn delays_for_ten(policy: Policy, outcome: Outcome) -> Vec<u64> {
 
 /// The outcomes that the policy retries after a first attempt.
 fn retried(policy: &Policy) -> Vec<Outcome> {
-    let failures = [Outcome::Failed, Outcome::Timeout, Outcome::Unreachable, Outcome::Overloaded];
+    let failures = [Failed, Timeout, Unreachable, Overloaded];
     failures.into_iter().filter(|o| !matches!(next(policy, 1, *o), Next::Stop(_))).collect()
 }
 
 #[test]
 fn fast_read_waits_10_20_and_40_ms() {
-    assert_eq!(delays(Policy::fast_read(), Outcome::Timeout), [10, 20, 40]);
-    assert_eq!(delays(Policy::fast_read_low_jitter(), Outcome::Timeout), [10, 20, 40]);
+    assert_eq!(delays(Policy::fast_read(), Timeout), [10, 20, 40]);
+    assert_eq!(delays(Policy::fast_read_low_jitter(), Timeout), [10, 20, 40]);
 }
 
 #[test]
 fn fast_read_delay_is_capped_at_100_ms() {
-    assert_eq!(
-        delays_for_ten(Policy::fast_read(), Outcome::Timeout),
-        [10, 20, 40, 80, 100, 100, 100, 100, 100]
-    );
+    assert_eq!(delays_for_ten(Policy::fast_read(), Timeout), [10, 20, 40, 80, 100, 100, 100, 100, 100]);
 }
 
 #[test]
 fn fast_read_retries_timeout_unreachable_and_overload() {
-    let expected = [Outcome::Timeout, Outcome::Unreachable, Outcome::Overloaded];
+    let expected = [Timeout, Unreachable, Overloaded];
     assert_eq!(retried(&Policy::fast_read()), expected);
 }
 
 #[test]
 fn idempotent_write_retries_twice_and_needs_a_key() {
-    assert_eq!(delays(Policy::idempotent_write(), Outcome::Unreachable), [50, 100]);
-    let keyless = Policy::idempotent_write().next(1, Outcome::Timeout, false, ms(0), NEVER, &mut Rng::new(1));
+    assert_eq!(delays(Policy::idempotent_write(), Unreachable), [50, 100]);
+    let keyless = Policy::idempotent_write().next(1, Timeout, false, ms(0), NEVER, &mut Rng::new(1));
     assert_eq!(keyless, Next::Stop(Reason::NotIdempotent));
 }
 
 #[test]
 fn idempotent_write_delay_is_capped_at_200_ms() {
     assert_eq!(
-        delays_for_ten(Policy::idempotent_write(), Outcome::Timeout),
+        delays_for_ten(Policy::idempotent_write(), Timeout),
         [50, 100, 200, 200, 200, 200, 200, 200, 200]
     );
 }
 
 #[test]
 fn idempotent_write_retries_timeout_and_unreachable() {
-    assert_eq!(retried(&Policy::idempotent_write()), [Outcome::Timeout, Outcome::Unreachable]);
+    assert_eq!(retried(&Policy::idempotent_write()), [Timeout, Unreachable]);
 }
 
 #[test]
 fn server_error_retries_idempotent_requests_twice() {
-    assert_eq!(delays(Policy::server_error(), Outcome::Failed), [100, 200]);
-    assert_eq!(next(&Policy::server_error(), 1, Outcome::Timeout), Next::Stop(Reason::Class));
-    assert_eq!(retried(&Policy::server_error()), [Outcome::Failed, Outcome::Overloaded]);
-    let post = Policy::server_error().next(1, Outcome::Failed, false, ms(0), NEVER, &mut Rng::new(1));
+    assert_eq!(delays(Policy::server_error(), Failed), [100, 200]);
+    assert_eq!(next(&Policy::server_error(), 1, Timeout), Next::Stop(Reason::Class));
+    assert_eq!(retried(&Policy::server_error()), [Failed, Overloaded]);
+    let post = Policy::server_error().next(1, Failed, false, ms(0), NEVER, &mut Rng::new(1));
     assert_eq!(post, Next::Stop(Reason::NotIdempotent));
 }
 
 #[test]
 fn connect_failure_retries_any_request_immediately() {
     let policy = Policy::connect_failure();
-    assert_eq!(delays(policy.clone(), Outcome::Unreachable), [0, 0, 0]);
+    assert_eq!(delays(policy.clone(), Unreachable), [0, 0, 0]);
     assert_eq!((policy.backoff.base, policy.backoff.max), (ms(0), ms(0)));
-    let post = policy.next(1, Outcome::Unreachable, false, ms(0), NEVER, &mut Rng::new(1));
+    let post = policy.next(1, Unreachable, false, ms(0), NEVER, &mut Rng::new(1));
     assert_eq!(post, Next::Again { after: ms(0), cost: 1 });
-    assert_eq!(retried(&policy), [Outcome::Unreachable]);
+    assert_eq!(retried(&policy), [Unreachable]);
 }
 
 #[test]
 fn timeout_once_retries_with_a_longer_timeout() {
     let policy = Policy::timeout_once();
-    assert_eq!(delays(policy.clone(), Outcome::Timeout), [0]);
+    assert_eq!(delays(policy.clone(), Timeout), [0]);
     assert_eq!([1, 2].map(|attempt| policy.timeout(attempt, ms(200))), [ms(200), ms(300)]);
-    assert_eq!(retried(&policy), [Outcome::Timeout]);
+    assert_eq!(retried(&policy), [Timeout]);
 }
 
 #[test]
 fn discovery_waits_100_and_500_ms() {
     for policy in [Policy::discovery(), Policy::discovery_no_jitter()] {
-        assert_eq!(delays(policy, Outcome::Unreachable), [100, 500]);
+        assert_eq!(delays(policy, Unreachable), [100, 500]);
     }
 }
 
 /// The schedule's last delay repeats instead of running out of range.
 #[test]
 fn discovery_repeats_its_last_delay() {
-    assert_eq!(delays(Policy { attempts: 4, ..Policy::discovery() }, Outcome::Timeout), [100, 500, 2_000]);
-    assert_eq!(delays_for_ten(Policy::discovery(), Outcome::Timeout)[2..], [2_000; 7]);
+    assert_eq!(delays(Policy { attempts: 4, ..Policy::discovery() }, Timeout), [100, 500, 2_000]);
+    assert_eq!(delays_for_ten(Policy::discovery(), Timeout)[2..], [2_000; 7]);
 }
 
 #[test]
 fn discovery_retries_timeout_and_unreachable() {
-    assert_eq!(retried(&Policy::discovery()), [Outcome::Timeout, Outcome::Unreachable]);
+    assert_eq!(retried(&Policy::discovery()), [Timeout, Unreachable]);
 }
 
 #[test]
 fn server_error_delay_is_capped_at_5_seconds() {
-    let many = delays_for_ten(Policy::server_error(), Outcome::Failed);
+    let many = delays_for_ten(Policy::server_error(), Failed);
     assert_eq!(many, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000, 5_000]);
 }
 
 #[test]
 fn overload_is_retried_elsewhere_at_double_cost() {
     let policy = Policy { jitter: Jitter::None, ..Policy::fast_read() };
-    assert_eq!(next(&policy, 1, Outcome::Overloaded), Next::Elsewhere { after: ms(10), cost: 2 });
-    assert_eq!(next(&policy, 1, Outcome::Timeout), Next::Again { after: ms(10), cost: 1 });
-    assert_eq!(next(&Policy::idempotent_write(), 1, Outcome::Overloaded), Next::Stop(Reason::Class));
+    assert_eq!(next(&policy, 1, Overloaded), Next::Elsewhere { after: ms(10), cost: 2 });
+    assert_eq!(next(&policy, 1, Timeout), Next::Again { after: ms(10), cost: 1 });
+    assert_eq!(next(&Policy::idempotent_write(), 1, Overloaded), Next::Stop(Reason::Class));
 }
 
 #[test]
 fn success_and_abandoned_calls_are_not_retried() {
-    for outcome in [Outcome::Success, Outcome::Abandoned] {
+    for outcome in [Success, Abandoned] {
         assert_eq!(next(&Policy::default(), 1, outcome), Next::Stop(Reason::Done));
     }
 }
@@ -153,7 +154,7 @@ fn success_and_abandoned_calls_are_not_retried() {
 #[test]
 fn no_retry_starts_after_the_deadline() {
     let policy = Policy { jitter: Jitter::None, ..Policy::server_error() };
-    let with = |elapsed, left| policy.next(1, Outcome::Failed, true, elapsed, left, &mut Rng::new(1));
+    let with = |elapsed, left| policy.next(1, Failed, true, elapsed, left, &mut Rng::new(1));
     assert_eq!(with(ms(0), ms(100)), Next::Stop(Reason::Deadline));
     assert_eq!(with(ms(0), ms(101)), Next::Again { after: ms(100), cost: 1 });
     assert_eq!(with(ms(9_900), NEVER), Next::Stop(Reason::Deadline));
@@ -164,45 +165,30 @@ fn no_retry_starts_after_the_deadline() {
 fn retry_after_is_honoured_within_the_deadline() {
     let policy = Policy { jitter: Jitter::None, ..Policy::default() };
     let with = |outcome, retry_after, deadline_left| {
-        let result = AttemptResult {
-            attempt: 1,
-            outcome,
-            idempotent: true,
-            elapsed: ms(50),
-            deadline_left,
-            retry_after: Some(retry_after),
-        };
+        let result =
+            AttemptResult { elapsed: ms(50), deadline_left, ..first_attempt(outcome, Some(retry_after)) };
         policy.next_after(&result, &mut Rng::new(1))
     };
     let second = ms(1_000);
-    assert_eq!(with(Outcome::Overloaded, second, NEVER), Next::Elsewhere { after: ms(1_100), cost: 2 });
-    assert_eq!(with(Outcome::Failed, second, ms(1_101)), Next::Again { after: ms(1_100), cost: 1 });
-    assert_eq!(with(Outcome::Failed, second, ms(1_100)), Next::Stop(Reason::Deadline));
+    assert_eq!(with(Overloaded, second, NEVER), Next::Elsewhere { after: ms(1_100), cost: 2 });
+    assert_eq!(with(Failed, second, ms(1_101)), Next::Again { after: ms(1_100), cost: 1 });
+    assert_eq!(with(Failed, second, ms(1_100)), Next::Stop(Reason::Deadline));
     assert_eq!(
-        with(Outcome::Failed, ms(9_850), NEVER),
+        with(Failed, ms(9_850), NEVER),
         Next::Stop(Reason::Deadline),
         "exceeds the policy's `within` of 10 s"
     );
-    assert_eq!(with(Outcome::Failed, NEVER, NEVER), Next::Stop(Reason::Deadline));
+    assert_eq!(with(Failed, NEVER, NEVER), Next::Stop(Reason::Deadline));
 }
 
 #[test]
 fn jitter_is_added_to_retry_after() {
     let mut rng = Rng::new(3);
+    let result = first_attempt(Overloaded, Some(ms(1_000)));
     let mut retry_times: Vec<u64> = (0..100)
-        .map(|_| {
-            let result = AttemptResult {
-                attempt: 1,
-                outcome: Outcome::Overloaded,
-                idempotent: true,
-                elapsed: ms(0),
-                deadline_left: NEVER,
-                retry_after: Some(ms(1_000)),
-            };
-            match Policy::default().next_after(&result, &mut rng) {
-                Next::Elsewhere { after, .. } => after.as_millis() as u64,
-                other => panic!("{other:?}"),
-            }
+        .map(|_| match Policy::default().next_after(&result, &mut rng) {
+            Next::Elsewhere { after, .. } => after.as_millis() as u64,
+            other => panic!("{other:?}"),
         })
         .collect();
     retry_times.sort_unstable();
@@ -212,7 +198,16 @@ fn jitter_is_added_to_retry_after() {
 
 #[test]
 fn jitter_covers_its_configured_range() {
-    let delay_range = |policy: Policy, outcome| {
+    for (policy, outcome, low, high) in [
+        (Policy::fast_read_low_jitter(), Timeout, 8_000, 12_000),
+        (Policy::idempotent_write_low_jitter(), Timeout, 40_000, 60_000),
+        (Policy::server_error_low_jitter(), Failed, 100_000, 110_000),
+        (Policy::discovery_no_jitter(), Timeout, 100_000, 100_000),
+        (Policy::fast_read(), Timeout, 0, 10_000),
+        (Policy::idempotent_write(), Timeout, 0, 50_000),
+        (Policy::server_error(), Failed, 0, 100_000),
+        (Policy::discovery(), Timeout, 0, 100_000),
+    ] {
         let mut rng = Rng::new(5);
         let samples: Vec<u64> = (0..10_000)
             .map(|_| match policy.next(1, outcome, true, ms(0), NEVER, &mut rng) {
@@ -220,23 +215,11 @@ fn jitter_covers_its_configured_range() {
                 other => panic!("{other:?}"),
             })
             .collect();
-        (*samples.iter().min().unwrap(), *samples.iter().max().unwrap())
-    };
-    let assert_range = |(min, max): (u64, u64), low: u64, high: u64| {
+        let (min, max) = (*samples.iter().min().unwrap(), *samples.iter().max().unwrap());
         let hundredth = (high - low) / 100;
-        assert!(
-            (low..=low + hundredth).contains(&min) && (high - hundredth..=high).contains(&max),
-            "{min} {max}"
-        );
-    };
-    assert_range(delay_range(Policy::fast_read_low_jitter(), Outcome::Timeout), 8_000, 12_000);
-    assert_range(delay_range(Policy::idempotent_write_low_jitter(), Outcome::Timeout), 40_000, 60_000);
-    assert_range(delay_range(Policy::server_error_low_jitter(), Outcome::Failed), 100_000, 110_000);
-    assert_range(delay_range(Policy::discovery_no_jitter(), Outcome::Timeout), 100_000, 100_000);
-    assert_range(delay_range(Policy::fast_read(), Outcome::Timeout), 0, 10_000);
-    assert_range(delay_range(Policy::idempotent_write(), Outcome::Timeout), 0, 50_000);
-    assert_range(delay_range(Policy::server_error(), Outcome::Failed), 0, 100_000);
-    assert_range(delay_range(Policy::discovery(), Outcome::Timeout), 0, 100_000);
+        assert!((low..=low + hundredth).contains(&min), "{min} for {policy:?}");
+        assert!((high - hundredth..=high).contains(&max), "{max} for {policy:?}");
+    }
 }
 
 /// Pins the exact ratios, which the sampling test only checks approximately.
@@ -294,8 +277,8 @@ fn presets_are_valid_and_round_trip() {
 #[test]
 fn default_policy_has_the_documented_values() {
     let policy = Policy::default();
-    assert_eq!(delays(policy.clone(), Outcome::Failed), [100, 200]);
-    assert_eq!(delays_for_ten(policy.clone(), Outcome::Failed)[6..], [5_000; 3]);
+    assert_eq!(delays(policy.clone(), Failed), [100, 200]);
+    assert_eq!(delays_for_ten(policy.clone(), Failed)[6..], [5_000; 3]);
     assert_eq!(retried(&policy).len(), 4);
     assert!(policy.idempotent_only && !policy.below_a_retry);
     assert_eq!((policy.within, policy.jitter), (ms(10_000), Jitter::Full));
@@ -363,7 +346,7 @@ fn serving_a_retry_suppresses_nested_retries() {
         let Some((policy, below)) = layers.split_first() else { return 1 };
         let (mut calls, mut attempt) = (serve(below, serving), serving);
         for count in 1.. {
-            let next = policy.next(count, Outcome::Timeout, true, ms(0), NEVER, &mut Rng::new(1));
+            let next = policy.next(count, Timeout, true, ms(0), NEVER, &mut Rng::new(1));
             if !policy.retries_below(serving) || matches!(next, Next::Stop(_)) {
                 break;
             }
@@ -446,7 +429,7 @@ fn retry_decision_does_not_allocate() {
     let (policy, mut rng) = (Policy::fast_read_low_jitter(), Rng::new(1));
     let info = allocation_counter::measure(|| {
         for attempt in 1..6 {
-            let next = policy.next(attempt, Outcome::Timeout, true, ms(0), NEVER, &mut rng);
+            let next = policy.next(attempt, Timeout, true, ms(0), NEVER, &mut rng);
             let attempt = Attempt::parse("2").map(|attempt| attempt.next().header_value());
             assert!(attempt == Ok("3") && next != Next::Stop(Reason::Class));
         }
@@ -481,7 +464,7 @@ proptest! {
         };
         let result = AttemptResult {
             attempt,
-            outcome: Outcome::Failed,
+            outcome: Failed,
             idempotent: true,
             elapsed: ms(elapsed),
             deadline_left: ms(left),

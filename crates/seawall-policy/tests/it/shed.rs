@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use seawall_policy::priority::Priority::{self, P0, P1, P2, P3, P4};
-use seawall_policy::shed::{self, COHORTS, Choose, Core, Decision, Load, Policy, Shares, Shedder, Step};
+use seawall_policy::shed::Decision::{Admit, Delay, Reject};
+use seawall_policy::shed::{self, COHORTS, Choose, Core, Load, Policy, Shares, Shedder, Step};
 use seawall_policy::{Mono, Wall};
+
+use crate::assert_contains;
 
 const HOUR: i64 = 3_600_000;
 
 /// The fraction of 10,000 requests of a class that is admitted, with or without a delay.
 fn admitted(load: f64, class: Priority) -> f64 {
     let mut core = Core::new(&Policy::priority_default());
-    let accepted = (0..10_000).filter(|_| core.decide(load, class, None) != Decision::Reject).count();
+    let accepted = (0..10_000).filter(|_| core.decide(load, class, None) != Reject).count();
     accepted as f64 / 10_000.0
 }
 
@@ -48,14 +51,11 @@ fn delays_only_p2_below_95_percent() {
     let mut core = Core::new(&Policy::priority_default());
     for load in [0.85, 0.9499] {
         let decisions = Priority::ALL.map(|class| core.decide(load, class, None));
-        let delayed = Decision::Delay(Duration::from_millis(250));
-        assert_eq!(
-            decisions,
-            [Decision::Admit, Decision::Admit, delayed, Decision::Reject, Decision::Reject]
-        );
+        let delayed = Delay(Duration::from_millis(250));
+        assert_eq!(decisions, [Admit, Admit, delayed, Reject, Reject]);
     }
     for load in [0.0, 0.70, 0.8499] {
-        assert_eq!(core.decide(load, P2, None), Decision::Admit);
+        assert_eq!(core.decide(load, P2, None), Admit);
     }
 }
 
@@ -71,15 +71,14 @@ fn p0_is_admitted_at_any_load() {
     let shedder = Shedder::new(Policy::priority_default());
     for load in [0.0, 0.69, 0.84, 0.94, 0.95, 1.0, 100.0] {
         assert_eq!(admitted(load, P0), 1.0);
-        assert_eq!(shedder.decide(P0, None, load), Decision::Admit);
+        assert_eq!(shedder.decide(P0, None, load), Admit);
     }
 }
 
 #[test]
 fn sampled_admissions_are_evenly_spaced() {
     let mut core = Core::new(&Policy::priority_default());
-    let accepted: Vec<usize> =
-        (0..10_000).filter(|_| core.decide(1.0, P1, None) == Decision::Admit).collect();
+    let accepted: Vec<usize> = (0..10_000).filter(|_| core.decide(1.0, P1, None) == Admit).collect();
     let gaps: Vec<usize> = accepted.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(gaps.iter().all(|gap| (5..=15).contains(gap)), "{:?}", gaps.iter().max());
 }
@@ -87,8 +86,8 @@ fn sampled_admissions_are_evenly_spaced() {
 #[test]
 fn shedding_stops_as_soon_as_load_falls() {
     let mut core = Core::new(&Policy::priority_default());
-    assert_eq!(core.decide(0.99, P3, None), Decision::Reject);
-    assert_eq!(core.decide(0.69, P3, None), Decision::Admit);
+    assert_eq!(core.decide(0.99, P3, None), Reject);
+    assert_eq!(core.decide(0.69, P3, None), Admit);
 }
 
 #[test]
@@ -107,13 +106,13 @@ fn load_is_the_highest_of_three_signals() {
 #[test]
 fn decision_uses_published_load_and_current_in_flight() {
     let shedder = Shedder::new(Policy::priority_default());
-    assert_eq!(shedder.decide(P3, None, 0.0), Decision::Admit);
+    assert_eq!(shedder.decide(P3, None, 0.0), Admit);
     shedder.observe(Load { cpu: 0.9, ..Load::default() }, Wall(0));
-    assert_eq!(shedder.decide(P3, None, 0.0), Decision::Reject);
+    assert_eq!(shedder.decide(P3, None, 0.0), Reject);
     assert_eq!(shedder.load(0.0), 0.9);
     shedder.observe(Load::default(), Wall(0));
-    assert_eq!(shedder.decide(P3, None, 0.0), Decision::Admit);
-    assert_eq!(shedder.decide(P3, None, 0.85), Decision::Reject);
+    assert_eq!(shedder.decide(P3, None, 0.0), Admit);
+    assert_eq!(shedder.decide(P3, None, 0.85), Reject);
 }
 
 #[test]
@@ -160,8 +159,8 @@ fn cohorts_are_stable_and_rotate_hourly() {
     let mut admitted_in_hour = |hour: i64| -> Vec<u64> {
         core.at(Wall(hour * HOUR));
         let first: Vec<u64> =
-            (0..10_000).filter(|caller| core.decide(0.8, P4, Some(*caller)) == Decision::Admit).collect();
-        let again = (0..10_000).filter(|caller| core.decide(0.8, P4, Some(*caller)) == Decision::Admit);
+            (0..10_000).filter(|caller| core.decide(0.8, P4, Some(*caller)) == Admit).collect();
+        let again = (0..10_000).filter(|caller| core.decide(0.8, P4, Some(*caller)) == Admit);
         assert!(again.eq(first.iter().copied()), "an admitted caller stays admitted within the hour");
         first
     };
@@ -185,7 +184,7 @@ fn callers_are_split_into_128_cohorts() {
             Step { below: None, drop: Shares { p4: fraction, ..Shares::default() }, ..Step::default() };
         let policy = Policy { steps: vec![step], choose: Choose::Cohort, ..Policy::priority_default() };
         let mut core = Core::new(&policy);
-        (0..100_000).filter(|caller| core.decide(0.0, P4, Some(*caller)) == Decision::Reject).count()
+        (0..100_000).filter(|caller| core.decide(0.0, P4, Some(*caller)) == Reject).count()
     };
     assert!((600..970).contains(&dropped(1.0 / 128.0)), "{}", dropped(1.0 / 128.0));
     assert_eq!(dropped(1.0), 100_000);
@@ -194,7 +193,7 @@ fn callers_are_split_into_128_cohorts() {
 #[test]
 fn anonymous_callers_fall_back_to_sampling() {
     let mut core = Core::new(&Policy { choose: Choose::Cohort, ..Policy::priority_default() });
-    let accepted = (0..1_000).filter(|_| core.decide(0.8, P4, None) == Decision::Admit).count();
+    let accepted = (0..1_000).filter(|_| core.decide(0.8, P4, None) == Admit).count();
     assert!((495..=505).contains(&accepted), "{accepted}");
 }
 
@@ -255,15 +254,14 @@ fn check_rejects_inconsistent_steps() {
 #[test]
 fn policy_explains_itself() {
     let text = Policy::priority_default().explain().join("\n");
-    for fragment in [
+    let parts = [
         "20ms",
         "Below a load of 70 % all requests are admitted.",
         "50 % of P4 is rejected",
         "P2 is delayed by 250ms, P3 is rejected",
         "90 % of P1 is rejected",
-    ] {
-        assert!(text.contains(fragment), "{fragment}: {text}");
-    }
+    ];
+    assert_contains(&text, &parts);
 }
 
 proptest! {

@@ -8,17 +8,11 @@ use seawall_policy::degradation::{Core, preset};
 use seawall_policy::signal::{Hour, Latency, Rate, Share, Spike};
 use seawall_policy::{Mono, Rng, Wall};
 
+use crate::{at, at_ms, ms};
+
 const MINUTE: u64 = 60;
 const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
-
-const fn at(seconds: u64) -> Mono {
-    at_ms(seconds * 1_000)
-}
-
-const fn at_ms(ms: u64) -> Mono {
-    Mono(ms * 1_000_000)
-}
 
 /// Seconds after midnight UTC on a Monday.
 const fn wall(seconds: u64) -> Wall {
@@ -72,9 +66,9 @@ fn share_covers_only_its_window() {
 #[test]
 fn ranking_p95_needs_20_calls_in_10s() {
     let mut ranking = Latency::ranking_p95();
-    (0..19).for_each(|_| ranking.record(at(0), Duration::from_millis(150)));
+    (0..19).for_each(|_| ranking.record(at(0), ms(150)));
     assert_eq!(ranking.at(at(0)), None);
-    ranking.record(at(0), Duration::from_millis(150));
+    ranking.record(at(0), ms(150));
     let actual = ranking.at(at_ms(9_999)).unwrap();
     assert!((0.145..0.155).contains(&actual), "{actual}");
     assert_eq!(ranking.at(at(10)), None);
@@ -84,9 +78,9 @@ fn ranking_p95_needs_20_calls_in_10s() {
 fn p95_is_slow_from_six_slow_calls_in_100() {
     for (slow, is_slow) in [(5, false), (6, true)] {
         let mut ranking = Latency::ranking_p95();
-        (slow..100).for_each(|_| ranking.record(at(0), Duration::from_millis(10)));
+        (slow..100).for_each(|_| ranking.record(at(0), ms(10)));
         // Timed-out calls are recorded at the 150 ms timeout.
-        (0..slow).for_each(|_| ranking.record(at(0), Duration::from_millis(150)));
+        (0..slow).for_each(|_| ranking.record(at(0), ms(150)));
         assert_eq!(ranking.at(at(0)).unwrap() > 0.1, is_slow, "{slow} of 100");
     }
 }
@@ -95,9 +89,9 @@ fn p95_is_slow_from_six_slow_calls_in_100() {
 fn minimum_samples_grow_with_the_quantile() {
     for (quantile, calls) in [(0.5, 20), (0.95, 20), (0.98, 50), (0.99, 100), (0.999, 1_000), (7.0, 1_000)] {
         let mut latency = Latency::new(Duration::from_secs(10), quantile);
-        (1..calls).for_each(|_| latency.record(at(0), Duration::from_millis(10)));
+        (1..calls).for_each(|_| latency.record(at(0), ms(10)));
         assert_eq!(latency.at(at(0)), None, "{quantile}");
-        latency.record(at(0), Duration::from_millis(10));
+        latency.record(at(0), ms(10));
         assert!(latency.at(at(0)).is_some(), "{quantile}");
     }
 }
@@ -140,13 +134,14 @@ fn traffic(second: u64, rng: &mut Rng) -> u64 {
     (diurnal(second) * 10.0 * (0.8 + 0.4 * rng.unit())) as u64
 }
 
+fn add_traffic(spike: &mut Spike, seconds: std::ops::Range<u64>, rng: &mut Rng) {
+    seconds.step_by(10).for_each(|s| spike.add(at(s), wall(s), traffic(s, rng)));
+}
+
 /// A spike detector trained on `days` of normal traffic, in 10 s steps.
 fn trained(days: std::ops::Range<u64>) -> Spike {
     let mut spike = Spike::balancer_requests(at(days.start * DAY));
-    let mut rng = Rng::new(7);
-    for s in (days.start * DAY..days.end * DAY).step_by(10) {
-        spike.add(at(s), wall(s), traffic(s, &mut rng));
-    }
+    add_traffic(&mut spike, days.start * DAY..days.end * DAY, &mut Rng::new(7));
     spike
 }
 
@@ -179,9 +174,7 @@ fn tenfold_traffic_is_detected_within_a_minute() {
             flooded.at(at(*s), wall(*s)).unwrap() > 4.0
         });
         assert!(detected_at.is_some(), "at {}:00", hour % DAY / HOUR);
-        for s in (hour..hour + HOUR).step_by(10) {
-            spike.add(at(s), wall(s), traffic(s, &mut rng));
-        }
+        add_traffic(&mut spike, hour..hour + HOUR, &mut rng);
     }
 }
 
@@ -209,7 +202,7 @@ fn hour_of(second: u64, rate: f64) -> Hour {
 }
 
 /// The signal for a steady 40/s, given `(days ago, rate)` history.
-fn ratio_with_history(days: &[(u64, f64)]) -> Option<f64> {
+fn ratio_given(days: &[(u64, f64)]) -> Option<f64> {
     let now = 20 * DAY + 30 * MINUTE;
     let mut spike = Spike::new(Duration::from_secs(60), 60, at(now - 60));
     days.iter().for_each(|(days_ago, rate)| spike.learn(hour_of(now - days_ago * DAY, *rate)));
@@ -219,40 +212,32 @@ fn ratio_with_history(days: &[(u64, f64)]) -> Option<f64> {
 
 #[test]
 fn baseline_needs_three_of_the_last_seven_days() {
-    assert_eq!(ratio_with_history(&[]), None);
-    assert_eq!(ratio_with_history(&[(1, 10.0), (2, 10.0)]), None);
-    assert_eq!(ratio_with_history(&[(1, 10.0), (2, 10.0), (3, 10.0)]), Some(4.0));
+    assert_eq!(ratio_given(&[]), None);
+    assert_eq!(ratio_given(&[(1, 10.0), (2, 10.0)]), None);
+    assert_eq!(ratio_given(&[(1, 10.0), (2, 10.0), (3, 10.0)]), Some(4.0));
     assert_eq!(
-        ratio_with_history(&[(2, 10.0), (5, 10.0), (7, 10.0)]),
+        ratio_given(&[(2, 10.0), (5, 10.0), (7, 10.0)]),
         Some(4.0),
         "missing days do not count as zero"
     );
-    assert_eq!(
-        ratio_with_history(&[(1, 10.0), (2, 10.0), (8, 10.0)]),
-        None,
-        "history older than a week is ignored"
-    );
-    assert_eq!(
-        ratio_with_history(&[(0, 1.0), (1, 10.0), (2, 10.0)]),
-        None,
-        "today is not compared with itself"
-    );
+    assert_eq!(ratio_given(&[(1, 10.0), (2, 10.0), (8, 10.0)]), None, "history older than a week is ignored");
+    assert_eq!(ratio_given(&[(0, 1.0), (1, 10.0), (2, 10.0)]), None, "today is not compared with itself");
 }
 
 #[test]
 fn outlier_days_do_not_move_the_baseline() {
     for outlier in [0.0, 10_000.0] {
-        assert_eq!(ratio_with_history(&[(1, 10.0), (2, outlier), (3, 10.0)]), Some(4.0), "{outlier}");
+        assert_eq!(ratio_given(&[(1, 10.0), (2, outlier), (3, 10.0)]), Some(4.0), "{outlier}");
         let week = [(1, outlier), (2, outlier), (3, outlier), (4, 10.0), (5, 10.0), (6, 10.0), (7, 10.0)];
-        assert_eq!(ratio_with_history(&week), Some(4.0), "{outlier}");
+        assert_eq!(ratio_given(&week), Some(4.0), "{outlier}");
     }
     assert_eq!(
-        ratio_with_history(&[(1, 5.0), (2, 10.0), (3, 30.0), (4, 40.0)]),
+        ratio_given(&[(1, 5.0), (2, 10.0), (3, 30.0), (4, 40.0)]),
         Some(2.0),
         "the mean of the middle two"
     );
     let invalid = [(4, f64::NAN), (5, -1.0), (6, f64::INFINITY)];
-    assert_eq!(ratio_with_history(&[&invalid[..], &[(1, 10.0), (2, 10.0), (3, 10.0)]].concat()), Some(4.0));
+    assert_eq!(ratio_given(&[&invalid[..], &[(1, 10.0), (2, 10.0), (3, 10.0)]].concat()), Some(4.0));
 }
 
 #[test]
@@ -273,10 +258,7 @@ fn sustained_flood_is_a_spike_for_four_days() {
 fn two_missing_days_cause_no_spike() {
     let mut spike = trained(0..2);
     for days in [3..4, 5..7] {
-        let mut rng = Rng::new(days.start);
-        for s in (days.start * DAY..days.end * DAY).step_by(10) {
-            spike.add(at(s), wall(s), traffic(s, &mut rng));
-        }
+        add_traffic(&mut spike, days.start * DAY..days.end * DAY, &mut Rng::new(days.start));
     }
     assert_eq!(spike.hours().count(), 5 * 24 - 1, "the last one is not over");
     let mut rng = Rng::new(9);

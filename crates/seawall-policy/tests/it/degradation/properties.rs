@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::option::of;
 use proptest::prelude::*;
 use seawall_policy::Mono;
-use seawall_policy::degradation::condition::{Condition, Signal, Value};
+use seawall_policy::degradation::condition::{Clause, Condition, Signal, Value};
 use seawall_policy::degradation::{Core, Level, PRESETS, Pin, Policy, STEP_MAX};
 
 use super::policy;
@@ -115,9 +115,8 @@ impl Model {
     fn holds_now(&self, condition: &Condition) -> bool {
         let (_, readings) = self.history.last().expect("at least one step");
         let holds = |all: &Vec<_>| {
-            all.iter().all(|clause: &seawall_policy::degradation::condition::Clause| {
-                clause.holds(reading(readings, &clause.signal).as_ref()) == Some(true)
-            })
+            all.iter()
+                .all(|clause: &Clause| clause.holds(reading(readings, &clause.signal).as_ref()) == Some(true))
         };
         condition.any.iter().any(holds)
     }

@@ -1,6 +1,16 @@
 //! Detection of conflicts between policies.
 
-use super::{ALL_SYSTEMS, assert_one, errors, load, warnings};
+use super::{ALL_SYSTEMS, assert_error, assert_one, errors, load, warnings};
+
+#[track_caller]
+fn assert_warning(text: &str, line: usize, prefix: &str, parts: &[&str]) {
+    assert_one(&warnings(text), &format!("policies.toml:{line}: warning: {prefix}"), parts);
+}
+
+#[track_caller]
+fn assert_no_warnings(text: &str) {
+    assert_eq!(warnings(text), [""; 0]);
+}
 
 /// A level triggered by a latency above 100 ms, for calls that time out at 50 ms.
 const UNREACHABLE_LATENCY: &str = "\
@@ -14,13 +24,14 @@ preset = 'feed-immediate'
 
 #[test]
 fn latency_threshold_above_the_timeout_is_an_error() {
-    assert_one(
-        &errors(UNREACHABLE_LATENCY),
-        "policies.toml:5: degradation.feed.level[0].enter: ",
+    assert_error(
+        UNREACHABLE_LATENCY,
+        5,
+        "degradation.feed.level[0].enter: ",
         &["p95(ranking) > 100ms can never be true", "calls to ranking time out at 50ms", "below 50ms"],
     );
     let fixed = UNREACHABLE_LATENCY.replace("'50ms'", "'150ms'");
-    assert_eq!(warnings(&fixed), Vec::<String>::new());
+    assert_no_warnings(&fixed);
 }
 
 #[test]
@@ -36,19 +47,16 @@ enter = 'p99(ranking) > 100ms for 10s or breaker(ranking) != closed'
 exit = 'p99(ranking) < 80ms for 60s'
 effects = ['ranking=cached', 'candidates=half']
 ";
-    assert_one(
-        &warnings(text),
-        "policies.toml:8: warning: degradation.feed.level[0].enter: ",
-        &["p99(ranking) > 100ms can never be true"],
-    );
+    assert_warning(text, 8, "degradation.feed.level[0].enter: ", &["p99(ranking) > 100ms can never be true"]);
 }
 
 #[test]
 fn clause_on_a_missing_breaker_is_unreachable() {
     let text = "[policy.call.ranking]\ntimeout = '150ms'\n[degradation.feed]\npreset = 'feed-dependencies'\n";
-    assert_one(
-        &warnings(text),
-        "policies.toml:3: warning: degradation.feed.level[0].enter: add a breaker to [policy.call.ranking]",
+    assert_warning(
+        text,
+        3,
+        "degradation.feed.level[0].enter: add a breaker to [policy.call.ranking]",
         &["breaker(ranking) != closed can never be true"],
     );
 }
@@ -63,10 +71,10 @@ fn latency_limit_includes_retries_and_backoff() {
              enter = 'p99(graph) {bound} for 10s'\nexit = 'p99(graph) < 10ms for 60s'\n"
         )
     };
-    assert_eq!(warnings(&with("> 163ms")), Vec::<String>::new());
-    assert_eq!(warnings(&with(">= 164ms")), Vec::<String>::new());
+    assert_no_warnings(&with("> 163ms"));
+    assert_no_warnings(&with(">= 164ms"));
     let parts = ["time out at 164ms", "4 attempts totalling 80ms and 84ms of backoff"];
-    assert_one(&errors(&with("> 164ms")), "policies.toml:10: degradation.feed.level[0].enter: ", &parts);
+    assert_error(&with("> 164ms"), 10, "degradation.feed.level[0].enter: ", &parts);
     let short = with("> 100ms").replace("timeout = '20ms'", "timeout = '20ms'\ndeadline = '100ms'");
     assert!(errors(&short).iter().any(|p| p.contains("time out at their deadline of 100ms")));
 }
@@ -90,36 +98,30 @@ fn non_latency_durations_may_exceed_the_timeout() {
     };
     assert!(warnings(&level_on("age")).is_empty(), "the age of data is not limited by the call timeout");
     for latency in ["p50", "p95", "p99.9"] {
-        assert_one(
-            &errors(&level_on(latency)),
-            "policies.toml:6: degradation.x.level[0].enter: ",
-            &["can never be true"],
-        );
+        assert_error(&level_on(latency), 6, "degradation.x.level[0].enter: ", &["can never be true"]);
     }
 }
 
 #[test]
 fn too_few_backoff_delays_is_an_error() {
-    assert_one(
-        &errors(SHORT_SCHEDULE),
-        "policies.toml:3: policy.retry.discovery.backoff.schedule: use 4 delays for 5 attempts, or \
+    assert_error(
+        SHORT_SCHEDULE,
+        3,
+        "policy.retry.discovery.backoff.schedule: use 4 delays for 5 attempts, or \
              attempts = 4; the schedule has 3",
         &[],
     );
-    assert_eq!(warnings(&SHORT_SCHEDULE.replace("= 5", "= 4")), Vec::<String>::new());
+    assert_no_warnings(&SHORT_SCHEDULE.replace("= 5", "= 4"));
     let preset = "[policy.retry.discovery]\npreset = 'discovery-no-jitter'\nattempts = 5\n";
-    assert_one(
-        &errors(preset),
-        "policies.toml:1: policy.retry.discovery.backoff.schedule: use 4 delays",
-        &[],
-    );
+    assert_error(preset, 1, "policy.retry.discovery.backoff.schedule: use 4 delays", &[]);
 }
 
 #[test]
 fn unused_backoff_delay_is_a_warning() {
-    assert_one(
-        &warnings(&SHORT_SCHEDULE.replace("= 5", "= 3")),
-        "policies.toml:3: warning: policy.retry.discovery.backoff.schedule: use 2 delays for 3 \
+    assert_warning(
+        &SHORT_SCHEDULE.replace("= 5", "= 3"),
+        3,
+        "policy.retry.discovery.backoff.schedule: use 2 delays for 3 \
              attempts, or attempts = 4",
         &["leaving 1 unused"],
     );
@@ -136,12 +138,13 @@ retry = 'timeout-once'
 
 #[test]
 fn growing_retry_timeout_must_fit_the_deadline() {
-    assert_one(
-        &errors(EXCEEDED_DEADLINE),
-        "policies.toml:5: policy.call.backend.retry: ",
+    assert_error(
+        EXCEEDED_DEADLINE,
+        5,
+        "policy.call.backend.retry: ",
         &["2 attempts totalling 1s250ms take 1s250ms", "the deadline is 1s", "a deadline of 1s250ms"],
     );
-    assert_eq!(warnings(&EXCEEDED_DEADLINE.replace("500ms", "400ms")), Vec::<String>::new());
+    assert_no_warnings(&EXCEEDED_DEADLINE.replace("500ms", "400ms"));
 }
 
 #[test]
@@ -158,22 +161,19 @@ retry = 'request'
 budget = 'edge'
 ";
     // Delays of 100 and 200 ms, each with 10 % jitter.
-    assert_one(
-        &errors(text),
-        "policies.toml:9: policy.call.backend.retry: ",
+    assert_error(
+        text,
+        9,
+        "policy.call.backend.retry: ",
         &["3 attempts totalling 6s and 330ms of backoff take 6s330ms", "the deadline is 6s"],
     );
-    assert_eq!(warnings(&text.replace("'6s'", "'6330ms'")), Vec::<String>::new());
+    assert_no_warnings(&text.replace("'6s'", "'6330ms'"));
 }
 
 #[test]
 fn retrying_timeouts_needs_a_per_attempt_timeout() {
     let text = EXCEEDED_DEADLINE.replace("timeout = '500ms'\n", "");
-    assert_one(
-        &errors(&text),
-        "policies.toml:1: policy.call.backend.timeout: ",
-        &["the deadline (1s)", "none of the 1"],
-    );
+    assert_error(&text, 1, "policy.call.backend.timeout: ", &["the deadline (1s)", "none of the 1"]);
     // Connection failures may be immediate, so the deadline check does not apply.
     let connect_only = text.replace("timeout-once", "connect-failure");
     assert!(warnings(&connect_only).iter().all(|w| w.contains("4 calls")), "{:?}", warnings(&connect_only));
@@ -190,14 +190,15 @@ fallback = { to = 'db' }
 
 #[test]
 fn fallback_without_a_bulkhead_is_an_error() {
-    assert_one(
-        &errors(UNLIMITED_FALLBACK),
-        "policies.toml:4: policy.call.redis.fallback: use { to = \"db\", bulkhead = \"db-fallback\" }",
+    assert_error(
+        UNLIMITED_FALLBACK,
+        4,
+        "policy.call.redis.fallback: use { to = \"db\", bulkhead = \"db-fallback\" }",
         &["with redis down, 1,000 calls per second to it become 1,000 more to db"],
     );
     let fixed = UNLIMITED_FALLBACK.replace("'db' }", "'db', bulkhead = 'db-fallback' }")
         + "[policy.bulkhead.db-fallback]\nin_flight = 50\n";
-    assert_eq!(warnings(&fixed), Vec::<String>::new());
+    assert_no_warnings(&fixed);
 }
 
 /// A level that is entered and left at the same load.
@@ -212,8 +213,8 @@ effects = ['search=slow']
 
 #[test]
 fn level_without_hysteresis_is_an_error() {
-    assert_one(&errors(NO_HYSTERESIS), "policies.toml:5: degradation.chat.level[0].exit: ", &["70%"]);
-    assert_eq!(warnings(&NO_HYSTERESIS.replace("< 70%", "< 60%")), Vec::<String>::new());
+    assert_error(NO_HYSTERESIS, 5, "degradation.chat.level[0].exit: ", &["70%"]);
+    assert_no_warnings(&NO_HYSTERESIS.replace("< 70%", "< 60%"));
 }
 
 /// Registry client → balancer → graph, each with its own retries and no budget.
@@ -246,9 +247,10 @@ retry = 'graph-retry'
 
 #[test]
 fn nested_retries_multiply_to_48_calls() {
-    assert_one(
-        &warnings(AMPLIFICATION),
-        "policies.toml:17: warning: policy.call.client.calls: ",
+    assert_warning(
+        AMPLIFICATION,
+        17,
+        "policy.call.client.calls: ",
         &["4 × 3 × 4 = 48 calls along client → balancer → graph", "more than 3"],
     );
 }
@@ -256,14 +258,10 @@ fn nested_retries_multiply_to_48_calls() {
 #[test]
 fn unnested_retries_and_budgets_reduce_amplification() {
     let no_nested_retries = AMPLIFICATION.replace("below_a_retry = true\n", "");
-    assert_one(
-        &warnings(&no_nested_retries),
-        "policies.toml:15: warning: policy.call.client.calls: ",
-        &["9 calls along"],
-    );
+    assert_warning(&no_nested_retries, 15, "policy.call.client.calls: ", &["9 calls along"]);
     let with_budgets = no_nested_retries.replace("calls = ['", "budget = 'edge'\ncalls = ['")
         + "budget = 'edge'\n[policy.budget.edge]\n";
-    assert_eq!(warnings(&with_budgets), Vec::<String>::new());
+    assert_no_warnings(&with_budgets);
     let explanation = load(&with_budgets).unwrap().set.explain("call.client").unwrap().join("\n");
     assert!(explanation.contains("or 1.6 with budgets under sustained failure"), "{explanation}");
 }
@@ -271,12 +269,8 @@ fn unnested_retries_and_budgets_reduce_amplification() {
 #[test]
 fn amplification_above_three_is_a_warning() {
     let text = "[policy.retry.mine]\nattempts = 3\non = ['unreachable']\n[policy.call.x]\nretry = 'mine'\n";
-    assert_eq!(warnings(text), Vec::<String>::new());
-    assert_one(
-        &warnings(&text.replace("= 3", "= 4")),
-        "policies.toml:5: warning: policy.call.x.retry: ",
-        &["4 calls at x"],
-    );
+    assert_no_warnings(text);
+    assert_warning(&text.replace("= 3", "= 4"), 5, "policy.call.x.retry: ", &["4 calls at x"]);
 }
 
 #[test]
@@ -296,42 +290,35 @@ fallback = { to = 'd', bulkhead = 'spare' }
 [policy.call.d]
 retry = 'two'
 ";
-    assert_one(
-        &warnings(text),
-        "policies.toml:9: warning: policy.call.a.calls: ",
-        &["2 × 2 = 4 calls along a → d"],
-    );
+    assert_warning(text, 9, "policy.call.a.calls: ", &["2 × 2 = 4 calls along a → d"]);
 }
 
 #[test]
 fn call_cycle_is_rejected_with_its_path() {
     let text = "[policy.call.a]\ncalls = ['b']\n[policy.call.b]\ncalls = ['c', 'd']\n[policy.call.c]\ncalls = ['b']\n[policy.call.d]\n";
-    assert_one(&errors(text), "policies.toml:4: policy.call.b.calls: ", &["b → c → b"]);
-    assert_one(
-        &errors("[policy.call.a]\ncalls = ['a']\n"),
-        "policies.toml:2: policy.call.a.calls: ",
-        &["a → a"],
-    );
+    assert_error(text, 4, "policy.call.b.calls: ", &["b → c → b"]);
+    assert_error("[policy.call.a]\ncalls = ['a']\n", 2, "policy.call.a.calls: ", &["a → a"]);
     let fallbacks = "[policy.bulkhead.x]\n[policy.call.a]\nfallback = { to = 'b', bulkhead = 'x' }\n\
                      [policy.call.b]\nfallback = { to = 'a', bulkhead = 'x' }\n";
-    assert_one(&errors(fallbacks), "policies.toml:2: policy.call.a.calls: ", &["a → b → a"]);
+    assert_error(fallbacks, 2, "policy.call.a.calls: ", &["a → b → a"]);
 }
 
 #[test]
 fn window_shorter_than_two_attempts_is_a_warning() {
     // Attempts of 6 s are too slow for the preset's 10 s window.
     let text = "[policy.call.backend]\ndeadline = '20s'\ntimeout = '6s'\nbreaker = 'failure-ratio'\n";
-    assert_one(
-        &warnings(text),
-        "policies.toml:4: warning: policy.call.backend.breaker: ",
+    assert_warning(
+        text,
+        4,
+        "policy.call.backend.breaker: ",
         &[
             "a window of 12s or more",
             "an attempt may take 6s",
             "in a window of 10s the first failure expires",
         ],
     );
-    assert_eq!(warnings(&text.replace("'6s'", "'5s'")), Vec::<String>::new());
-    assert_one(&warnings(&text.replace("timeout = '6s'\n", "")), "policies.toml:3: warning: ", &["of 40s"]);
+    assert_no_warnings(&text.replace("'6s'", "'5s'"));
+    assert_warning(&text.replace("timeout = '6s'\n", ""), 3, "", &["of 40s"]);
 }
 
 #[test]
@@ -348,22 +335,19 @@ breaker = 'quick'
     let line_6 = "policies.toml:6: policy.call.report.breaker: use a breaker with open.for of 3s";
     assert!(problems[0].starts_with(line_6) && problems[0].contains("abandoned after 2s"), "{problems:#?}");
     let slower = text.replace("for = '2s'", "for = '3s'");
-    assert_one(
-        &warnings(&slower),
-        "policies.toml:6: warning: policy.call.report.breaker: use a breaker with a window",
-        &[],
-    );
+    assert_warning(&slower, 6, "policy.call.report.breaker: use a breaker with a window", &[]);
 }
 
 #[test]
 fn open_time_shorter_than_window_is_a_warning() {
     let text = "[policy.breaker.x]\npreset = 'consecutive-failures-fixed-open'\nopen = { for = '20s' }\n";
-    assert_one(
-        &warnings(text),
-        "policies.toml:3: warning: policy.breaker.x.open.for: use at least the window (1m)",
+    assert_warning(
+        text,
+        3,
+        "policy.breaker.x.open.for: use at least the window (1m)",
         &["stays open for 20s", "75 % of the time"],
     );
-    assert_eq!(warnings(&text.replace("20s", "60s")), Vec::<String>::new());
+    assert_no_warnings(&text.replace("20s", "60s"));
 }
 
 #[test]
@@ -376,7 +360,7 @@ fn retrying_overload_without_a_budget_is_an_error() {
         "{problems:#?}"
     );
     let fixed = format!("{text}budget = 'edge'\n[policy.budget.edge]\n");
-    assert_eq!(warnings(&fixed), Vec::<String>::new());
+    assert_no_warnings(&fixed);
 }
 
 #[test]
@@ -401,19 +385,20 @@ hedge = 'late'
     assert!(problems.iter().any(|p| p.contains("one call is sent up to 2 times")), "{problems:#?}");
     let fixed = text.replace("timeout = '50ms'", "timeout = '150ms'\nidempotent = true\nbudget = 'edge'")
         + "[policy.budget.edge]\n";
-    assert_eq!(warnings(&fixed), Vec::<String>::new());
+    assert_no_warnings(&fixed);
 }
 
 #[test]
 fn non_idempotent_retry_after_timeout_is_an_error() {
     let text = "[policy.retry.mine]\npreset = 'timeout-once'\nidempotent_only = false\n\
                 [policy.call.post]\ntimeout = '100ms'\nretry = 'mine'\n";
-    assert_one(
-        &errors(text),
-        "policies.toml:6: policy.call.post.retry: ",
+    assert_error(
+        text,
+        6,
+        "policy.call.post.retry: ",
         &["after \"timeout\" the outcome is unknown", "up to 2 attempts"],
     );
-    assert_eq!(warnings(&text.replace("idempotent_only = false\n", "")), Vec::<String>::new());
+    assert_no_warnings(&text.replace("idempotent_only = false\n", ""));
 }
 
 #[test]
@@ -423,17 +408,8 @@ fn all_conflicts_are_reported_in_line_order() {
          [policy.call.post]\nhedge = 'h'\n[policy.hedge.h]\n"
     );
     let problems = errors(&all);
-    let keys: Vec<&str> = problems
-        .iter()
-        .map(|p| {
-            p.trim_start_matches(|c| c != ' ')
-                .trim()
-                .trim_start_matches("warning: ")
-                .split(": ")
-                .next()
-                .unwrap()
-        })
-        .collect();
+    let keys: Vec<_> =
+        problems.iter().filter_map(|p| p.split(": ").skip(1).find(|part| *part != "warning")).collect();
     assert_eq!(
         keys,
         [
@@ -451,5 +427,5 @@ fn all_conflicts_are_reported_in_line_order() {
 
 #[test]
 fn default_presets_combine_without_warnings() {
-    assert_eq!(warnings(ALL_SYSTEMS), Vec::<String>::new());
+    assert_no_warnings(ALL_SYSTEMS);
 }

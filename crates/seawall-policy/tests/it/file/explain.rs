@@ -4,6 +4,7 @@ use seawall_policy::file;
 
 use super::conflicts::AMPLIFICATION;
 use super::{ALL_SYSTEMS, load};
+use crate::assert_contains;
 
 #[test]
 fn policies_are_explained_by_short_or_full_name() {
@@ -43,26 +44,22 @@ fn ambiguous_name_is_explained_for_each_kind() {
 fn call_explanation_gives_worst_case_and_load() {
     let set = load(ALL_SYSTEMS).unwrap().set;
     let explanation = set.explain("backend").unwrap().join("\n");
-    for part in [
+    let parts = [
         "A call times out after 10s in total, and a single attempt after 3s.",
         "In the worst case a call takes 9s300ms: 3 attempts totalling 9s and 300ms of backoff.",
         "At 1,000 requests per second, a failed callee receives 1210 calls per second until the \
-             breaker opens.",
+         breaker opens.",
         "The budget for retries and hedges is edge",
         "The callee calls redis, ranking, graph, post",
-    ] {
-        assert!(explanation.contains(part), "{part:?} is missing:\n{explanation}");
-    }
+    ];
+    assert_contains(&explanation, &parts);
     let explanation = load(AMPLIFICATION).unwrap().set.explain("client").unwrap().join("\n");
-    assert!(explanation.contains("receives 4000 calls per second."), "{explanation}");
-    assert!(
-        explanation.contains("One request may become 4 × 3 × 4 = 48 calls along client → balancer → graph."),
-        "{explanation}"
-    );
-    assert!(
-        explanation.contains("Warning: policy.call.client.calls: use a budget at each layer"),
-        "{explanation}"
-    );
+    let parts = [
+        "receives 4000 calls per second.",
+        "One request may become 4 × 3 × 4 = 48 calls along client → balancer → graph.",
+        "Warning: policy.call.client.calls: use a budget at each layer",
+    ];
+    assert_contains(&explanation, &parts);
 }
 
 #[test]

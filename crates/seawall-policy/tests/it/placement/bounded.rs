@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proptest::prelude::{any, prop_assert, proptest};
+use proptest::prelude::{ProptestConfig, any, prop_assert, proptest};
 use seawall_policy::Rng;
 use seawall_policy::placement::hash;
 use seawall_policy::placement::report::sample;
@@ -67,7 +67,7 @@ fn bound_outside_one_to_ten_is_rejected() {
 }
 
 proptest! {
-    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
     fn assign_respects_the_bound_in_any_key_order(
@@ -148,7 +148,7 @@ fn reassigning_unowned_keys_equals_assign() {
 }
 
 proptest! {
-    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(8))]
+    #![proptest_config(ProptestConfig::with_cases(8))]
 
     /// Uses 40,000 keys, so that sampling error is small.
     #[test]

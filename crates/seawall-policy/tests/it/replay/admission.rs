@@ -1,6 +1,7 @@
 //! Replays of the breaker, rate limit, bulkhead, shedder and degradation policies.
 
 use proptest::prelude::*;
+use seawall_policy::Outcome::{Abandoned, Failed, Success, Timeout};
 use seawall_policy::breaker::{Breaker, Policy};
 use seawall_policy::rate::{Per, Rate};
 use seawall_policy::{degradation, inflight, rate, replay, shed};
@@ -17,8 +18,8 @@ fn breaker(policy: Policy, calls: impl IntoIterator<Item = Record>) -> replay::b
 /// One call per second for three minutes; from 10 s to 70 s they fail after 100 ms.
 fn minute_of_outage() -> impl Iterator<Item = Record> {
     (0..180).map(|s| match s {
-        10..70 => call(s * 1_000, Outcome::Failed, 100),
-        _ => call(s * 1_000, Outcome::Success, 20),
+        10..70 => call(s * 1_000, Failed, 100),
+        _ => call(s * 1_000, Success, 20),
     })
 }
 
@@ -57,7 +58,7 @@ fn fixed_open_time_recovers_30s_earlier() {
 
 #[test]
 fn ratio_breaker_opens_at_half_and_closes_after_probes() {
-    let fails = |n: u64| if n < 20 && n % 2 == 1 { Outcome::Failed } else { Outcome::Success };
+    let fails = |n: u64| if n < 20 && n % 2 == 1 { Failed } else { Success };
     let report = breaker(Policy::failure_ratio(), (0..400).map(|n| call(n * 100, fails(n), 10)));
     let stats = &report.gate;
     let changes = &stats.changes.first;
@@ -68,9 +69,9 @@ fn ratio_breaker_opens_at_half_and_closes_after_probes() {
 
 #[test]
 fn call_started_before_the_trip_is_not_a_probe() {
-    let slow = call(0, Outcome::Success, 40_000);
-    let failures = (0..5).map(|s| call(1_000 + s, Outcome::Failed, 0));
-    let probe = call(35_000, Outcome::Failed, 10_000);
+    let slow = call(0, Success, 40_000);
+    let failures = (0..5).map(|s| call(1_000 + s, Failed, 0));
+    let probe = call(35_000, Failed, 10_000);
     let report = breaker(Policy::failure_count(), std::iter::once(slow).chain(failures).chain([probe]));
     // The slow call succeeds at 40 s, while half-open, and has no effect.
     let transitions = summarize(&report.gate.changes.first);
@@ -81,10 +82,7 @@ fn call_started_before_the_trip_is_not_a_probe() {
 #[test]
 fn each_key_has_its_own_breaker() {
     let calls = (0..20).flat_map(|s| {
-        [
-            with_key("a", call(s * 1_000, Outcome::Success, 5)),
-            with_key("b", call(s * 1_000, Outcome::Failed, 5)),
-        ]
+        [with_key("a", call(s * 1_000, Success, 5)), with_key("b", call(s * 1_000, Failed, 5))]
     });
     let report = breaker(Policy::failure_count(), calls);
     let changes = &report.gate.changes.first;
@@ -93,8 +91,7 @@ fn each_key_has_its_own_breaker() {
         (vec!["4005 closed→open".to_owned()], Some("b"))
     );
     assert_eq!((report.breakers, report.gate.refused.calls, report.gate.refused.succeeded), (2, 15, 0));
-    let together =
-        (0..20).flat_map(|s| [call(s * 1_000, Outcome::Success, 5), call(s * 1_000, Outcome::Failed, 5)]);
+    let together = (0..20).flat_map(|s| [call(s * 1_000, Success, 5), call(s * 1_000, Failed, 5)]);
     assert_eq!(breaker(Policy::failure_count(), together).gate.refused.succeeded, 15);
 }
 
@@ -112,7 +109,7 @@ proptest! {
             .iter()
             .map(|(delta, kind)| {
                 now += delta;
-                let outcome = [Outcome::Success, Outcome::Failed, Outcome::Timeout, Outcome::Abandoned][usize::from(*kind)];
+                let outcome = [Success, Failed, Timeout, Abandoned][usize::from(*kind)];
                 call(now, outcome, 0)
             })
             .collect();
@@ -127,27 +124,19 @@ proptest! {
     }
 }
 
-fn admission_stats(report: Report) -> replay::AdmissionStats {
-    match report {
-        Report::Rate(report) => report.gate,
-        Report::Bulkhead(report) => report.gate,
-        Report::Shed(report) => report.gate,
-        other => panic!("unexpected report: {other:?}"),
-    }
-}
-
 #[test]
 fn rate_limit_admits_its_burst() {
     let policy = |keys_max| rate::Policy { rate: Rate::new(20, Per::Second), burst: 40, keys_max };
-    let burst = || (0..100).map(|_| call(0, Outcome::Success, 5));
+    let burst = || (0..100).map(|_| call(0, Success, 5));
     // Plus one call half a second later, when ten tokens have been refilled.
-    let stats =
-        admission_stats(run(Replay::rate(policy(0)), burst().chain([call(500, Outcome::Success, 5)])));
+    let calls = burst().chain([call(500, Success, 5)]);
+    let Report::Rate(report) = run(Replay::rate(policy(0)), calls) else { panic!("unexpected report") };
+    let stats = report.gate;
     assert_eq!((stats.served.calls, stats.refused.calls), (41, 60));
     assert_eq!(summarize(&stats.changes.first), ["0 admitting→refusing", "0 refusing→admitting"]);
     assert_eq!(stats.changes.first[0].why, "more than 20/s with a burst of 40");
     // Two callers, each with its own limit.
-    let two = (0..100).map(|n| with_key(if n % 2 == 0 { "a" } else { "b" }, call(0, Outcome::Success, 5)));
+    let two = (0..100).map(|n| with_key(if n % 2 == 0 { "a" } else { "b" }, call(0, Success, 5)));
     let Report::Rate(report) = run(Replay::rate(policy(10)), two) else { panic!("unexpected report") };
     assert_eq!((report.gate.refused.calls, report.keys, report.keys_refused), (20, 2, 2));
     assert_eq!((report.busiest_second, report.wants_keys), (100, false));
@@ -159,7 +148,7 @@ fn rate_limit_admits_its_burst() {
 fn bulkhead_rejects_calls_above_its_limit() {
     let policy = inflight::Policy { in_flight: 100, connections: 500 };
     // 150 overlapping calls of one second each, then one more after the first has ended.
-    let calls = (0..150).map(|n| call(n, Outcome::Success, 1_000)).chain([call(1_000, Outcome::Success, 10)]);
+    let calls = (0..150).map(|n| call(n, Success, 1_000)).chain([call(1_000, Success, 10)]);
     let Report::Bulkhead(report) = run(Replay::bulkhead(policy), calls) else { panic!("unexpected report") };
     assert_eq!((report.gate.refused.calls, report.wanted, report.taken), (50, 150, 100));
     let transitions = summarize(&report.gate.changes.first);
@@ -170,7 +159,7 @@ fn bulkhead_rejects_calls_above_its_limit() {
 #[test]
 fn bulkhead_applies_the_smaller_of_its_limits() {
     let policy = inflight::Policy { in_flight: 100, connections: 10 };
-    let calls = (0..15).map(|n| call(n, Outcome::Success, 1_000));
+    let calls = (0..15).map(|n| call(n, Success, 1_000));
     let Report::Bulkhead(report) = run(Replay::bulkhead(policy), calls) else { panic!("unexpected report") };
     assert_eq!((report.gate.refused.calls, report.places, report.wanted, report.taken), (5, 10, 15, 10));
     assert_eq!(report.gate.changes.first[0].why, "all 10 permits were in use");
@@ -178,8 +167,8 @@ fn bulkhead_applies_the_smaller_of_its_limits() {
 
 #[test]
 fn shedder_delays_and_rejects_by_priority() {
-    let busy = (0..90).map(|_| call(0, Outcome::Success, 10_000));
-    let requests = Priority::ALL.map(|priority| Record { priority, ..call(1_000, Outcome::Success, 10) });
+    let busy = (0..90).map(|_| call(0, Success, 10_000));
+    let requests = Priority::ALL.map(|priority| Record { priority, ..call(1_000, Success, 10) });
     let report = run(Replay::shed(&shed::Policy::priority_default(), 100), busy.chain(requests));
     let Report::Shed(report) = report else { panic!("unexpected report") };
     let rejected: Vec<_> = report.classes.iter().map(|(name, class)| (*name, class.refused.calls)).collect();
@@ -188,15 +177,18 @@ fn shedder_delays_and_rejects_by_priority() {
     assert_eq!(report.gate.changes.first[0].why, "a load of 93 %");
 }
 
+fn feed_levels(calls: impl IntoIterator<Item = Record>) -> replay::degradation::Report {
+    match run(Replay::degradation(degradation::Policy::feed_dependencies(), None), calls) {
+        Report::Ladder(report) => report,
+        other => panic!("unexpected report: {other:?}"),
+    }
+}
+
 #[test]
 fn slow_ranking_enters_and_leaves_feed_level_1() {
     // 50 calls/s that take 120 ms for 20 s, then 20 ms for a minute.
-    let calls = (0..4_000).map(|n| call(n * 20, Outcome::Success, if n < 1_000 { 120 } else { 20 }));
-    let Report::Ladder(report) =
-        run(Replay::degradation(degradation::Policy::feed_dependencies(), None), calls)
-    else {
-        panic!("unexpected report")
-    };
+    let calls = (0..4_000).map(|n| call(n * 20, Success, if n < 1_000 { 120 } else { 20 }));
+    let report = feed_levels(calls);
     // p95 is known after the first second and has been above 100 ms for 10 s at 11 s. The slow calls leave
     // its 10 s window at about 30 s, and the exit needs 30 s more.
     let changes = &report.changes.first;
@@ -206,23 +198,15 @@ fn slow_ranking_enters_and_leaves_feed_level_1() {
     assert_eq!(report.unknown["breaker(ranking)"], 1.0);
     assert_eq!(report.levels[&1], ms(48_000));
     // Calls to another callee do not affect the signal.
-    let others = (0..4_000).map(|n| with_key("search", call(n * 20, Outcome::Success, 120)));
-    let Report::Ladder(report) =
-        run(Replay::degradation(degradation::Policy::feed_dependencies(), None), others)
-    else {
-        panic!("unexpected report")
-    };
+    let others = (0..4_000).map(|n| with_key("search", call(n * 20, Success, 120)));
+    let report = feed_levels(others);
     assert_eq!((report.changes.first.len(), report.unknown["p95(ranking)"]), (0, 1.0));
 }
 
 #[test]
 fn long_gap_in_the_trace_is_skipped() {
     let year = 365 * 86_400 * 1_000;
-    let calls = [call(0, Outcome::Success, 10), call(year, Outcome::Success, 10)];
-    let Report::Ladder(report) =
-        run(Replay::degradation(degradation::Policy::feed_dependencies(), None), calls)
-    else {
-        panic!("unexpected report")
-    };
+    let calls = [call(0, Success, 10), call(year, Success, 10)];
+    let report = feed_levels(calls);
     assert_eq!(report.levels[&0].as_secs(), year / 1_000);
 }

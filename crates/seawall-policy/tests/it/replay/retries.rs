@@ -1,9 +1,11 @@
 //! Replays of retry policies and budgets.
 
+use seawall_policy::Outcome::{Failed, Overloaded, Success, Timeout, Unreachable};
 use seawall_policy::replay::retry;
 use seawall_policy::retry::{BudgetPolicy, Policy};
 
 use super::*;
+use crate::assert_contains;
 
 fn retries(policy: Policy, calls: impl IntoIterator<Item = Record>) -> retry::Report {
     match run(Replay::retry(policy, BudgetPolicy::default(), 1), calls) {
@@ -15,8 +17,8 @@ fn retries(policy: Policy, calls: impl IntoIterator<Item = Record>) -> retry::Re
 /// One call every 50 ms for 3 s; from 1.0 s to 1.3 s they fail immediately as unreachable.
 fn short_outage() -> impl Iterator<Item = Record> {
     (0..60).map(|n| match n {
-        20..26 => call(n * 50, Outcome::Unreachable, 0),
-        _ => call(n * 50, Outcome::Success, 10),
+        20..26 => call(n * 50, Unreachable, 0),
+        _ => call(n * 50, Success, 10),
     })
 }
 
@@ -31,19 +33,18 @@ fn retries_recover_from_a_300ms_outage() {
     assert_eq!(report.mended_later, 4 * ms(610) + 2 * ms(110));
     assert!(report.given_up.is_empty(), "{:?}", report.given_up);
     let text = Report::Retry(report).text(None, 10);
-    for line in [
+    let parts = [
         "It recovered 6 failures, adding 443.3 ms of latency on average and 610.0 ms at most.",
         "Retries added 10 calls to the callee, 1.17 times its load; in the worst 10 s 60 calls and 10 \
              retries, 1.17 times.",
-    ] {
-        assert!(text.contains(line), "{line}\nis not in\n{text}");
-    }
+    ];
+    assert_contains(&text, &parts);
 }
 
 #[test]
 fn budget_limits_retries_to_a_failed_callee() {
     // 100 calls/s for 30 s, all unreachable.
-    let dead = || (0..3_000).map(|n| call(n * 10, Outcome::Unreachable, 0));
+    let dead = || (0..3_000).map(|n| call(n * 10, Unreachable, 0));
     let report = retries(Policy::discovery_no_jitter(), dead());
     // Per window: 20 % of the calls, 10 per second, and the three that are always allowed.
     let max_retries = 3 * (1_000 / 5 + 100 + 3);
@@ -60,19 +61,19 @@ fn budget_limits_retries_to_a_failed_callee() {
 
 #[test]
 fn report_gives_the_reason_for_not_retrying() {
-    let end = || (0..10).map(|n| call(10_000 + n, Outcome::Success, 10));
+    let end = || (0..10).map(|n| call(10_000 + n, Success, 10));
     for (record, reason) in [
-        (Record { idempotent: false, ..call(0, Outcome::Unreachable, 0) }, "not-idempotent"),
-        (call(0, Outcome::Failed, 0), "class"),
-        (call(0, Outcome::Timeout, 20_000), "deadline"),
+        (Record { idempotent: false, ..call(0, Unreachable, 0) }, "not-idempotent"),
+        (call(0, Failed, 0), "class"),
+        (call(0, Timeout, 20_000), "deadline"),
     ] {
         let report = retries(Policy::discovery_no_jitter(), std::iter::once(record).chain(end()));
         assert_eq!(report.given_up.keys().copied().collect::<Vec<_>>(), [reason]);
         assert_eq!((report.load.retries, report.served.failed), (0, 1));
     }
-    let busy = [call(0, Outcome::Overloaded, 0)].into_iter().chain(end());
+    let busy = [call(0, Overloaded, 0)].into_iter().chain(end());
     assert_eq!(retries(Policy::server_error(), busy).given_up["only-elsewhere"], 1);
-    let last = retries(Policy::discovery_no_jitter(), [call(0, Outcome::Unreachable, 5)]);
+    let last = retries(Policy::discovery_no_jitter(), [call(0, Unreachable, 5)]);
     assert_eq!((last.given_up["trace-ended"], last.served.longest, last.load.retries), (1, ms(5), 0));
 }
 

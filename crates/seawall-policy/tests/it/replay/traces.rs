@@ -1,7 +1,6 @@
 //! Parsing trace lines into records.
 
 use proptest::prelude::*;
-use seawall_policy::Wall;
 use seawall_policy::replay::trace::{KEYS_MAX, LINE_MAX, LineError, OUT_OF_ORDER_MAX, Reader};
 
 use super::*;
@@ -163,17 +162,8 @@ fn line() -> impl Strategy<Value = Vec<u8>> {
         Just("2026-11-20T14:03:07.25Z".to_owned()),
         Just("12ms".to_owned())
     ];
-    let name = prop_oneof![
-        Just("time"),
-        Just("outcome"),
-        Just("status"),
-        Just("latency_ms"),
-        Just("took"),
-        Just("tries"),
-        Just("priority"),
-        Just("k"),
-        Just("x")
-    ];
+    let names = ["time", "outcome", "status", "latency_ms", "took", "tries", "priority", "k", "x"];
+    let name = prop::sample::select(names.to_vec());
     let pair = (name, value.clone(), any::<bool>());
     let json = prop::collection::vec(pair, 0..6).prop_map(|pairs| {
         let pair = |(name, value, quoted): &(&str, String, bool)| {
