@@ -20,7 +20,6 @@ use crate::config::Route;
 #[derive(Debug)]
 pub struct RouteAdmission {
     policies: (Option<inflight::Policy>, Option<rate::Policy>),
-    /// Priority of requests to this route.
     pub priority: Priority,
     bulkhead: Option<Bulkhead>,
     rate: Option<Keyed>,
@@ -34,7 +33,6 @@ pub type RoutePermits = (OwnedPermit, OwnedPermit);
 pub enum RouteRejection {
     /// The client exceeded its rate limit and may retry at this time.
     RateLimited(Mono),
-    /// The route's bulkhead is full.
     Full,
 }
 
@@ -57,9 +55,6 @@ impl RouteAdmission {
     }
 
     /// Admits a request. If the route has a bulkhead, returns the permits to hold until the request ends.
-    ///
-    /// # Errors
-    /// [`RouteRejection`] if a limit is exceeded.
     pub fn admit(&self, head: &Head<'_>, now: Mono) -> Result<Option<RoutePermits>, RouteRejection> {
         if let Some(rate) = &self.rate
             && let Some(client) = client(head.peer.ip(), head.headers)

@@ -40,14 +40,12 @@ pub struct Pool {
     /// `normal`, `panic` (too few backends are healthy, so health is ignored), `unchecked` (no health check
     /// has completed yet) or `empty`.
     pub mode: String,
-    /// The pool's backends.
     pub backends: Vec<Backend>,
 }
 
 /// One backend. Counters start when this process first sees it and cover all pools it belongs to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// The backend's listen address.
     pub address: SocketAddr,
     /// Whether it may receive new requests.
     #[serde(rename = "asked")]
@@ -77,7 +75,6 @@ pub struct Routes {
     pub routes: Vec<Route>,
 }
 
-/// One route.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Route {
     /// As configured, in lower case.
@@ -104,7 +101,6 @@ pub struct Explanation {
 /// A backend that is not eligible for the first attempt.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ExcludedBackend {
-    /// The backend's listen address.
     pub address: String,
     /// Why it is not eligible, in human-readable form.
     pub why_not: String,

@@ -36,9 +36,7 @@ pub const EJECTION_MAX: Duration = Duration::from_secs(30);
 pub enum Health {
     /// No check has completed yet.
     Unchecked = 0,
-    /// Up.
     Up = 1,
-    /// Down.
     Down = 2,
 }
 
@@ -103,7 +101,6 @@ impl Backend {
         }
     }
 
-    /// The backend's listen address.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
@@ -127,7 +124,6 @@ impl Backend {
         self.failures.load(Ordering::Relaxed)
     }
 
-    /// The current health check state.
     #[must_use]
     pub fn health(&self) -> Health {
         match self.health.load(Ordering::Relaxed) {

@@ -47,7 +47,6 @@ pub struct Config {
     pub panic_threshold: f64,
     /// The admin API's listener.
     pub admin: Admin,
-    /// Access log settings.
     pub access_log: AccessLog,
     /// Retries on another backend after a 502, 503 or 504, or a broken connection.
     pub retry: retry::Policy,
@@ -63,7 +62,6 @@ pub struct Config {
     /// fail, and closes when 3 of 5 probes succeed.
     #[serde(deserialize_with = "deserialize_breaker")]
     pub breaker: breaker::Policy,
-    /// The routing rules.
     pub route: Vec<Route>,
 }
 
@@ -96,7 +94,6 @@ impl AccessLog {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Probe {
-    /// The kind of health check.
     pub kind: ProbeKind,
     /// Path requested by `http` checks; status 200 to 399 passes.
     pub path: String,
@@ -112,7 +109,6 @@ pub struct Probe {
     pub fall: u32,
 }
 
-/// The kind of health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProbeKind {

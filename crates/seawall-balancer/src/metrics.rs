@@ -128,7 +128,6 @@ impl Metrics {
         };
     }
 
-    /// Counts a retry.
     pub fn record_retry(&self, reason: RetryReason) {
         self.retries.get_or_create(&RetryLabels { reason }).inc();
     }

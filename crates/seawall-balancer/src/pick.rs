@@ -34,7 +34,6 @@ use crate::backend::{Backend, Health};
 /// How a pool uses its backends' health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The pool has no backends.
     Empty,
     /// No check has completed yet; all backends are eligible.
     Unchecked,
@@ -64,7 +63,6 @@ pub struct PoolHealth {
     pub mode: Mode,
     /// Backends that are up and not ejected.
     pub up: usize,
-    /// All backends.
     pub total: usize,
     all_ejected: bool,
 }
@@ -119,7 +117,6 @@ pub enum Exclusion {
     Unchecked,
     /// It recently refused a connection.
     Ejected {
-        /// When the ejection ends.
         until: Mono,
     },
 }

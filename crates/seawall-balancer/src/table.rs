@@ -39,7 +39,6 @@ pub enum HostPattern {
     Exact(String),
     /// Every name with this suffix, which starts with a dot.
     Suffix(String),
-    /// Every host.
     Any,
 }
 
@@ -109,9 +108,7 @@ impl std::fmt::Display for Source {
 
 /// A set of interchangeable backends.
 pub struct Pool {
-    /// Origin of the backend list.
     pub source: Source,
-    /// Freshness of the backend list.
     pub freshness: Freshness,
     /// The backends, in a stable order.
     pub members: Vec<Arc<Backend>>,
@@ -121,13 +118,10 @@ pub struct Pool {
 
 /// A route, resolved to its admission control and pool.
 pub struct RouteEntry {
-    /// The hosts it matches.
     pub host: HostPattern,
     /// The path prefix it matches; empty matches all paths.
     pub path_prefix: String,
-    /// The route's priority and limits.
     pub admission: Arc<RouteAdmission>,
-    /// The pool it forwards to.
     pub pool: Arc<Pool>,
 }
 
@@ -211,7 +205,6 @@ struct InstanceList {
 }
 
 impl TableBuilder {
-    /// Creates a builder with no state.
     #[must_use]
     pub fn new() -> TableBuilder {
         TableBuilder {

@@ -27,9 +27,7 @@ pub enum CallError {
     /// The connection was refused or timed out.
     #[error("cannot connect to {addr}")]
     Connect {
-        /// The server's address.
         addr: SocketAddr,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -63,7 +61,6 @@ impl Client {
         Client { addr, connect_timeout, connection: None }
     }
 
-    /// The server's address.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr

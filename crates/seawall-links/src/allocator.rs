@@ -13,7 +13,6 @@
 //! until one maps to that shard; the others go to a short spare queue per shard and are used first.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::codes::{self, Codes};
@@ -31,7 +30,6 @@ const LEASES_MAX: u32 = 64;
 /// A leased range of one shard's counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Block {
-    /// The shard that owns the counter.
     pub shard: u32,
     /// The next unused counter value.
     pub next: u64,
@@ -86,9 +84,6 @@ impl Allocator {
 
     /// Allocates a unique code on `target_shard`, or on any shard. Calls `lease` when a block is needed, for
     /// the target shard if there is one, so that an unavailable shard blocks only its own creates.
-    ///
-    /// # Errors
-    /// See [`AllocateError`].
     pub async fn allocate<E, F>(
         &self,
         target_shard: Option<u32>,

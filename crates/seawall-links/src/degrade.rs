@@ -26,9 +26,7 @@ use tokio::sync::watch;
 pub enum Capability {
     /// Cache invalidations from the change stream.
     ChangeStream,
-    /// Writes to the store.
     Writes,
-    /// Reads from the store.
     Reads,
 }
 
@@ -70,7 +68,6 @@ impl Degradation {
         self.0.state.subscribe()
     }
 
-    /// Marks start-up as complete.
     pub fn mark_started(&self) {
         self.update(|_| true);
     }
@@ -83,7 +80,6 @@ impl Degradation {
         }
     }
 
-    /// Marks a capability as restored.
     pub fn mark_restored(&self, capability: Capability, shard: u32) {
         self.set_stream_connected(capability, shard, true);
         if self.update(|lost| lost.remove(&(capability, shard))) {

@@ -8,7 +8,6 @@
 //! excess is rejected at once. Lists are shed before redirects here as well as at the port, because the store
 //! has fewer permits and lists would fill them long before the port's.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +21,6 @@ use seawall_policy::{Clock, Outcome};
 use crate::config::Config;
 use crate::degrade::{Capability, Degradation};
 
-/// Why a store call was not admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GuardRejection {
     /// The breaker is open; retry after this duration.
@@ -62,9 +60,6 @@ impl Guard {
 
     /// Runs `call` if it is admitted and reports the outcome to the breaker: the result of `classify`, or
     /// abandoned if the future is dropped.
-    ///
-    /// # Errors
-    /// [`GuardRejection`] if the call is not admitted.
     pub async fn call<T>(
         &self,
         priority: Priority,

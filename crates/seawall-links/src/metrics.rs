@@ -6,7 +6,6 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEn
 use seawall_net::telemetry::{Counter, Family, Histogram, Scope};
 use seawall_store::cache::Tier;
 
-/// The outcome of a redirect request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RedirectOutcome {
     /// 302.
@@ -21,7 +20,6 @@ pub enum RedirectOutcome {
     Unavailable,
 }
 
-/// The outcome of a create request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CreateOutcome {
     /// A new link.
@@ -62,7 +60,6 @@ impl EncodeLabelValue for CreateOutcome {
 /// Labels of the `redirects` counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RedirectLabels {
-    /// The outcome.
     pub outcome: RedirectOutcome,
     /// The tier that served the result; `None` for an invalid name, or if no tier was available.
     pub tier: Option<Tier>,
@@ -113,7 +110,6 @@ impl Metrics {
         if labels == HIT { self.hit.inc() } else { self.redirects.get_or_create(&labels).inc() }
     }
 
-    /// Counts a create.
     pub fn record_create(&self, outcome: CreateOutcome) {
         self.creates.get_or_create(&CreateLabels { outcome }).inc();
     }

@@ -63,7 +63,6 @@ pub const RESERVED_FILES: &[&str] = &["favicon.ico", "robots.txt", "sitemap.xml"
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name(Arc<str>);
 
-/// Why an alias was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AliasError {
     /// Too short, too long, or has invalid characters.
@@ -85,9 +84,6 @@ impl Name {
     }
 
     /// Validates a user-chosen alias.
-    ///
-    /// # Errors
-    /// See [`AliasError`].
     pub fn alias(text: &str) -> Result<Name, AliasError> {
         if is_reserved(text) {
             return Err(AliasError::Reserved);
@@ -96,9 +92,6 @@ impl Name {
     }
 
     /// Validates the code of an imported link.
-    ///
-    /// # Errors
-    /// See [`AliasError`].
     pub fn imported(text: &str) -> Result<Name, AliasError> {
         if is_reserved(text) {
             return Err(AliasError::Reserved);
@@ -106,7 +99,6 @@ impl Name {
         Name::parse(text).ok_or(AliasError::InvalidImported)
     }
 
-    /// The name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -138,7 +130,6 @@ pub fn is_valid(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
 }
 
-/// Whether the name is reserved.
 #[must_use]
 pub fn is_reserved(text: &str) -> bool {
     RESERVED.iter().chain(RESERVED_FILES).any(|r| r.eq_ignore_ascii_case(text))

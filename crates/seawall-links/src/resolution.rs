@@ -14,7 +14,6 @@ pub const NOT_FOUND_TTL: Duration = Duration::from_secs(10);
 pub enum Resolution {
     /// A live link and its target URL.
     Link(Bytes),
-    /// The link was deleted.
     Deleted,
     /// No link ever had this name.
     NotFound,

@@ -57,7 +57,6 @@ pub enum UrlError {
     TooLong {
         /// The URL's length in bytes.
         len: usize,
-        /// The limit.
         max: usize,
     },
     /// Not an absolute URL.
@@ -94,9 +93,6 @@ impl UrlRules {
     }
 
     /// Validates a URL and returns it normalized: ASCII, absolute and safe in a header.
-    ///
-    /// # Errors
-    /// See [`UrlError`].
     pub fn check(&self, text: &str) -> Result<String, UrlError> {
         self.check_len(text)?;
         let url = Url::parse(text).map_err(UrlError::Malformed)?;

@@ -37,7 +37,6 @@ pub struct ShortenRequest<'a> {
     pub key: Option<&'a str>,
 }
 
-/// Why a link operation failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LinkError {
     /// The URL is invalid or not allowed.
@@ -50,11 +49,9 @@ pub enum LinkError {
     KeyReused,
     /// No link ever had this name.
     NotFound,
-    /// The link was deleted.
     Deleted,
     /// All codes are used up.
     Exhausted,
-    /// The store failed.
     Store(StorageError),
 }
 
@@ -64,10 +61,8 @@ impl From<StorageError> for LinkError {
     }
 }
 
-/// The result of a create.
 #[derive(Debug)]
 pub struct Shortened {
-    /// The link.
     pub link: StoredLink,
     /// Whether this replays an earlier request with the same key.
     pub replayed: bool,
@@ -75,19 +70,13 @@ pub struct Shortened {
 
 /// Link operations on one shard set.
 pub struct Service {
-    /// The database layer.
     pub storage: Arc<Storage>,
     /// The cache tiers in front of the store.
     pub cache: Arc<Cache<StorageError>>,
-    /// The code allocator.
     pub allocator: Allocator,
-    /// URL validation rules.
     pub rules: UrlRules,
-    /// The current degradation state.
     pub degradation: Degradation,
-    /// Metric handles.
     pub metrics: Metrics,
-    /// The time source.
     pub clock: Arc<dyn Clock>,
     /// Ids per lease.
     pub block_size: u32,
@@ -298,9 +287,6 @@ impl Service {
     }
 
     /// Reads a link from the store, bypassing the cache.
-    ///
-    /// # Errors
-    /// See [`LinkError`].
     pub async fn get(&self, text: &str) -> Result<StoredLink, LinkError> {
         let name = Name::parse(text).ok_or(LinkError::NotFound)?;
         match self.storage.find(&name, None).await?.0 {
@@ -311,9 +297,6 @@ impl Service {
     }
 
     /// Returns at most `limit` links after `after`, and whether there are more.
-    ///
-    /// # Errors
-    /// See [`LinkError`].
     pub async fn list(
         &self,
         after: Option<&Name>,
@@ -326,9 +309,6 @@ impl Service {
     }
 
     /// Deletes a link. Idempotent.
-    ///
-    /// # Errors
-    /// See [`LinkError`].
     pub async fn delete(&self, text: &str, deadline: Deadline) -> Result<(), LinkError> {
         let name = Name::parse(text).ok_or(LinkError::NotFound)?;
         match self.storage.delete(&name, self.clock.wall(), deadline).await {

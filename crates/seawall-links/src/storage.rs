@@ -31,7 +31,6 @@ use crate::name::Name;
 /// The shard set's name: its files are `links-0.db` and so on.
 pub const SET: &str = "links";
 
-/// Schema migrations.
 pub const SCHEMA: &[Migration] = &[Migration {
     version: 1,
     sql: "
@@ -110,9 +109,7 @@ const SLOW_READ: Duration = Duration::from_millis(20);
 pub struct StoredLink {
     /// Its code or alias.
     pub name: Name,
-    /// The target URL.
     pub url: String,
-    /// When it was created.
     pub created_at: Wall,
     /// When it was deleted, if it was.
     pub deleted_at: Option<Wall>,
@@ -123,13 +120,11 @@ pub struct StoredLink {
 pub struct Inserted {
     /// The new link, or the one that an earlier request with the same key created.
     pub link: StoredLink,
-    /// The commit position.
     pub position: Position,
     /// Whether this replays an earlier request.
     pub replayed: bool,
 }
 
-/// Why a store operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StorageError {
     /// The name is taken, or there is no such row.
@@ -206,7 +201,6 @@ impl Storage {
         Storage { guards: guards.collect(), shards, clock: clock.clone(), metrics: metrics.clone(), slow }
     }
 
-    /// All shards.
     #[must_use]
     pub fn shards(&self) -> &ShardSet {
         &self.shards
@@ -221,9 +215,6 @@ impl Storage {
     /// Loads the secret that keys the code permutation, storing `candidate` if there is none. Processes that
     /// start together agree, because each reads back the stored value. If a secret exists nothing is written,
     /// so a process that starts on a full disk can still redirect.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn secret(&self, candidate: [u8; 16], deadline: Deadline) -> Result<[u8; 16], StorageError> {
         let shard = self.shards.get(0);
         if let Some(secret) = self.find_secret(shard).await? {
@@ -249,9 +240,6 @@ impl Storage {
     }
 
     /// Leases `size` ids from a shard's counter. The lease is durable before this returns.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn lease(&self, shard: u32, size: u32, deadline: Deadline) -> Result<Block, StorageError> {
         let owner = self.shards.get(shard);
         let args = vec![owner.hk_min().into(), i64::from(size).into()];
@@ -267,7 +255,7 @@ impl Storage {
     /// Inserts a link. Set `publish_event` if the name may have been cached as "not found".
     ///
     /// # Errors
-    /// [`StorageError::Conflict`] if the name is taken; see [`StorageError`].
+    /// [`StorageError::Conflict`] if the name is taken.
     pub async fn insert(
         &self,
         link: &StoredLink,
@@ -299,9 +287,6 @@ impl Storage {
 
     /// Inserts links of one shard in one transaction, leaving taken codes as they are. Returns the position and, for
     /// each link, the row that already had its code, if any. Repeating it is harmless.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn insert_absent(
         &self,
         shard: u32,
@@ -328,9 +313,6 @@ impl Storage {
     /// Reads a link and the position of the read. With `min_position`, a standby that has reached that
     /// position may serve it. Only the primary can report "not found", because a new link may not have
     /// replicated yet.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn find(
         &self,
         name: &Name,
@@ -357,7 +339,7 @@ impl Storage {
     /// Deletes a link, idempotently, and returns the commit position.
     ///
     /// # Errors
-    /// [`StorageError::Conflict`] if the link never existed; see [`StorageError`].
+    /// [`StorageError::Conflict`] if the link never existed.
     pub async fn delete(&self, name: &Name, now: Wall, deadline: Deadline) -> Result<Position, StorageError> {
         let hk = self.hk(name);
         let args = vec![hk.into(), name.as_str().into(), now.0.into()];
@@ -368,9 +350,6 @@ impl Storage {
 
     /// Returns at most `max` links after `after`, ordered by shard and then by shard-key hash. The order is
     /// arbitrary but stable, so concurrent changes never repeat or skip a link.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn page(&self, after: Option<&Name>, max: usize) -> Result<Vec<StoredLink>, StorageError> {
         let start = (i64::MIN, "");
         let after = after.map(|name| (self.hk(name), name.as_str()));
@@ -391,9 +370,6 @@ impl Storage {
     }
 
     /// A shard's latest position, taken from a dummy read.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.shards.get(shard);
         Ok(self.read(Priority::P0, shard, &FIND, vec![shard.hk_min().into(), "".into()]).await?.at)

@@ -14,7 +14,6 @@ const REFUSED: &str = "refused";
 /// Appended to truncated values.
 const ELLIPSIS: &str = "…";
 
-/// One request.
 pub(super) struct Line {
     request: RequestInfo,
     /// When the request arrived.

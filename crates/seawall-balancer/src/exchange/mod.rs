@@ -97,7 +97,6 @@ pub struct RequestState {
     log_info: Option<Box<RequestInfo>>,
 }
 
-/// A failed attempt.
 struct Failure {
     outcome: Outcome,
     reason: RetryReason,
@@ -119,7 +118,6 @@ impl Balancer {
         Balancer { log: Some(log), ..self }
     }
 
-    /// The current routing table.
     #[must_use]
     pub fn table(&self) -> Arc<Table> {
         self.table.load_full()

@@ -53,13 +53,10 @@ enum Scripted {
     Status(u16),
     /// A status, with one header.
     WithHeader(u16, &'static str),
-    /// Connection refused.
     Refused,
-    /// Connecting timed out.
     ConnectTimeout,
     /// The connection broke before a response.
     Broken,
-    /// The response timed out.
     TimedOut,
 }
 

@@ -8,7 +8,6 @@ pub mod tally;
 /// The fields of a chat message that drills check.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChatMessage {
-    /// The channel id.
     pub channel: u64,
     /// The message id, which increases within a channel.
     pub id: u64,

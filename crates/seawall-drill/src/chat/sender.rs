@@ -30,7 +30,6 @@ pub struct MessageSender {
 pub struct SendResult {
     /// The message as stored; `None` if it was rejected or the attempts ran out.
     pub message: Option<ChatMessage>,
-    /// Number of attempts made.
     pub attempts: u32,
 }
 

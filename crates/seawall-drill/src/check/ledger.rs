@@ -46,7 +46,6 @@ struct Write {
 /// A write that the server acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AcknowledgedWrite {
-    /// Its idempotency key.
     pub key: String,
     /// What was written.
     pub content: String,

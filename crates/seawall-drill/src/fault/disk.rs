@@ -73,7 +73,6 @@ impl Disk {
         Ok(disk)
     }
 
-    /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -96,9 +95,6 @@ impl Disk {
     }
 
     /// Frees the space again and drops the page cache, so that reads return what actually reached the disk.
-    ///
-    /// # Errors
-    /// On a file system error.
     pub fn repair(&self) -> io::Result<()> {
         for dir in [&self.path, &self.backing_dir] {
             match fs::remove_file(dir.join(BALLAST)) {

@@ -34,9 +34,7 @@ const TAIL_BYTES: u64 = 2_048;
 pub struct Spec {
     /// Used in messages and in the output file names, `NAME.stdout` and `NAME.stderr`.
     pub name: String,
-    /// The executable.
     pub binary: PathBuf,
-    /// Its arguments.
     pub args: Vec<OsString>,
     /// Variables added to the inherited environment.
     pub env: Vec<(OsString, OsString)>,
@@ -44,27 +42,21 @@ pub struct Spec {
     pub dir: PathBuf,
 }
 
-/// An error from managing a child process.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProcessError {
     /// The process could not be started.
     #[error("cannot start {name} from {binary}")]
     Start {
-        /// The process name.
         name: String,
-        /// The executable.
         binary: PathBuf,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
     /// The process exited unexpectedly.
     #[error("{name} exited ({status}); end of its stderr:\n{tail}")]
     Exited {
-        /// The process name.
         name: String,
-        /// Its exit status.
         status: ExitStatus,
         /// The end of its standard error.
         tail: String,
@@ -72,11 +64,9 @@ pub enum ProcessError {
     /// The process did not become ready, or did not exit, in time.
     #[error("{name} {problem} within {timeout:?}; end of its stderr:\n{tail}")]
     Timeout {
-        /// The process name.
         name: String,
         /// What did not happen, such as "was not ready".
         problem: &'static str,
-        /// The time allowed.
         timeout: Duration,
         /// The end of its standard error.
         tail: String,
@@ -84,15 +74,12 @@ pub enum ProcessError {
     /// The process could not be signalled or waited for.
     #[error("cannot signal or wait for {name}")]
     Signal {
-        /// The process name.
         name: String,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A child process.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -127,7 +114,6 @@ impl Process {
         Ok(Process { name: spec.name.clone(), child, stderr })
     }
 
-    /// Its process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()

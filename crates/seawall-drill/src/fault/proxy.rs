@@ -40,7 +40,6 @@ impl Proxy {
         Ok(Proxy { address, effects, _accepting: accepting })
     }
 
-    /// The listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -58,7 +57,6 @@ impl Proxy {
         self.effects.send_modify(|effects| *effects.stream_mut(stream) = Effect::default());
     }
 
-    /// Removes every fault.
     pub fn clear_all(&self) {
         self.clear(Stream::Up);
         self.clear(Stream::Down);

@@ -30,7 +30,6 @@ pub enum Toxic {
     },
     /// Delays the end of the stream.
     SlowClose {
-        /// The delay.
         delay: Duration,
     },
     /// A black hole that discards data. Closes the connection after `after`, or never if that is zero.
@@ -54,7 +53,6 @@ pub enum Toxic {
     },
     /// Closes the connection once it has forwarded this many bytes in total.
     LimitData {
-        /// The limit.
         bytes: u64,
     },
     /// A one-way partition: nothing is forwarded and nothing is lost, as when TCP buffers data during a link

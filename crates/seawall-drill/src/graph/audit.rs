@@ -14,7 +14,6 @@ const PAGES_MAX: usize = 1_000;
 /// Limit on the problems described in a report; all are counted.
 const EXAMPLES_MAX: usize = 10;
 
-/// The result of an audit.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// Objects, associations and lists in which an acknowledged write is missing, stale or undone.

@@ -14,14 +14,12 @@ const ATTEMPTS_MAX: u32 = 4_000;
 /// Prefixes of the errors that call for a retry with the same key.
 const RETRYABLE_ERRORS: [&str; 4] = ["TRYAGAIN", "LOADING", "UNKNOWN", "LATE"];
 
-/// A graph client.
 #[derive(Debug)]
 pub struct GraphClient {
     addr: SocketAddr,
     connection: Option<Connection>,
     /// The ticket returned after the last write.
     ticket: Option<String>,
-    /// Number of connections opened.
     connections_opened: u64,
 }
 
@@ -32,7 +30,6 @@ impl GraphClient {
         GraphClient { addr, connection: None, ticket: None, connections_opened: 0 }
     }
 
-    /// Number of connections opened so far.
     #[must_use]
     pub fn connections_opened(&self) -> u64 {
         self.connections_opened

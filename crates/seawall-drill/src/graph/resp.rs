@@ -67,7 +67,6 @@ impl Reply {
     }
 }
 
-/// An open connection.
 #[derive(Debug)]
 pub struct Connection(BufReader<TcpStream>);
 

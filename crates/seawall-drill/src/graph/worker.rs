@@ -35,7 +35,6 @@ const LIST_MAX: usize = 1_000;
 pub struct Shared {
     /// Set to stop the workers.
     pub stop: AtomicBool,
-    /// Number of read-your-writes violations.
     pub read_violations: AtomicU64,
 }
 
@@ -51,12 +50,10 @@ impl LastSuccess {
     }
 }
 
-/// The results of one worker.
 #[derive(Debug, Default)]
 pub struct WorkerReport {
     /// The expected state.
     pub ledger: Ledger,
-    /// Writes that were acknowledged.
     pub acknowledged: u64,
     /// Writes abandoned without a reply.
     pub abandoned: u64,

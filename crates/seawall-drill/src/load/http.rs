@@ -15,14 +15,12 @@ use crate::client::Client;
 /// A workload that repeats one request.
 #[derive(Debug, Clone)]
 pub struct RepeatedRequest {
-    /// The server's address.
     pub target: SocketAddr,
     request: Request<()>,
     body: Bytes,
     timeout: Duration,
 }
 
-/// Why a request cannot be built.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
@@ -34,7 +32,6 @@ pub enum RequestError {
     Resolve {
         /// Host and port as given.
         host: String,
-        /// The resolver's error.
         #[source]
         source: Option<std::io::Error>,
     },

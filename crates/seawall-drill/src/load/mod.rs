@@ -54,7 +54,6 @@ pub struct Operation {
     pub weight: u32,
 }
 
-/// The inputs of one call.
 #[derive(Debug, Clone)]
 pub struct Call {
     /// Index of the arrival in the schedule, from 0; unique within a run.
@@ -103,16 +102,13 @@ impl From<&CallError> for Failure {
     }
 }
 
-/// The parameters of a load run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// When requests start.
     pub schedule: Schedule,
-    /// The server's address.
     pub target: std::net::SocketAddr,
     /// Limit on requests in flight, each with its own connection. Arrivals beyond it count as unsent.
     pub in_flight_max: usize,
-    /// How long to wait for a connection.
     pub connect_timeout: Duration,
 }
 

@@ -16,7 +16,6 @@ pub const BIN: Duration = Duration::from_millis(100);
 /// Rows in the per-second table; a longer run shows only its worst seconds.
 const SECONDS_SHOWN_MAX: usize = 30;
 
-/// The results of one load run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Report {
     /// The schedule's seed. The same seed sends the same requests at the same times.
@@ -25,9 +24,7 @@ pub struct Report {
     pub lasted_s: f64,
     /// Scheduled arrivals, sent or not.
     pub planned: u64,
-    /// Requests sent.
     pub sent: u64,
-    /// Successful requests.
     pub ok: u64,
     /// Arrivals not sent because of the in-flight limit.
     pub unsent: u64,
@@ -49,14 +46,11 @@ pub struct Report {
     pub bins: Vec<Bin>,
 }
 
-/// The results for one operation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct OperationReport {
     /// The operation's name in the workload.
     pub name: String,
-    /// Requests sent.
     pub sent: u64,
-    /// Successful requests.
     pub ok: u64,
     /// Arrivals not sent because of the in-flight limit.
     pub unsent: u64,
@@ -77,7 +71,6 @@ pub struct Latency {
     pub p99_ms: f64,
     /// 99.9th percentile.
     pub p999_ms: f64,
-    /// Maximum.
     pub max_ms: f64,
 }
 
@@ -86,9 +79,7 @@ pub struct Latency {
 pub struct Second {
     /// Seconds since the start of the load.
     pub at_s: u64,
-    /// Successful requests.
     pub ok: u64,
-    /// Failed requests.
     pub errors: u64,
     /// Arrivals not sent because of the in-flight limit.
     pub unsent: u64,
@@ -101,7 +92,6 @@ pub struct Second {
 /// Counts of the requests scheduled within one [`BIN`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bin {
-    /// Successful requests.
     pub ok: u32,
     /// Failed or unsent.
     pub bad: u32,

@@ -38,7 +38,6 @@ pub struct Schedule {
     seed: u64,
 }
 
-/// Why a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScheduleError {
@@ -50,7 +49,6 @@ pub enum ScheduleError {
     Rate {
         /// The step number, from 1.
         step: usize,
-        /// The invalid rate.
         per_second: f64,
     },
     /// Steps out of order, or a step after the end.
@@ -64,7 +62,6 @@ pub enum ScheduleError {
     Line {
         /// The line number, from 1.
         line: usize,
-        /// The line's text.
         text: String,
     },
 }
@@ -132,7 +129,6 @@ impl Schedule {
         self.end
     }
 
-    /// The random seed.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed

@@ -37,7 +37,6 @@ pub(crate) use writer::{WriteLog, Writer};
 const WATCH_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The parameters of a key-value load.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// The nodes' HTTP addresses.
@@ -54,7 +53,6 @@ pub struct Plan {
     pub has_locks: bool,
     /// Request timeout, after which the call's outcome is unknown.
     pub timeout: Duration,
-    /// The random seed.
     pub seed: u64,
 }
 
@@ -71,7 +69,6 @@ pub struct Recording {
     pub calls_during_faults: Vec<u64>,
     /// Most calls in flight at once.
     pub in_flight_max: usize,
-    /// Errors by kind.
     pub errors: BTreeMap<String, u64>,
     /// One report per watcher.
     pub watchers: Vec<WatchReport>,
@@ -146,7 +143,6 @@ impl Load {
         Load { shared, client_tasks, watchers, rng }
     }
 
-    /// When the load started.
     #[must_use]
     pub fn started(&self) -> Mono {
         self.shared.started

@@ -23,7 +23,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Limit on the index regressions described in a report.
 const EXAMPLES_MAX: usize = 3;
 
-/// The results of one watcher.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WatchReport {
     /// Changes observed.
@@ -65,7 +64,6 @@ impl Watcher {
         self.key
     }
 
-    /// The index of the latest response.
     pub(super) fn index(&self) -> u64 {
         lock(&self.state).index
     }

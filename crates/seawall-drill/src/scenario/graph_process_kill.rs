@@ -136,9 +136,6 @@ const UNREPAIRED_WAIT: Duration = Duration::from_secs(25);
 
 /// Runs the scenario with `kills` kills: 8 for a test, 50 or more for a soak test. Blocks; must not be called
 /// from async code.
-///
-/// # Errors
-/// See [`DrillError`].
 pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Report, DrillError> {
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
 }

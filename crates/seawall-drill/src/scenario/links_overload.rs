@@ -145,13 +145,11 @@ fn run_repeat(ctx: RunContext) -> RepeatFuture {
     Box::pin(run_once(ctx))
 }
 
-/// The results of a baseline phase.
 struct Baseline {
     redirects: load::Report,
     lists: load::Report,
 }
 
-/// The timeline and results of a run.
 struct Timeline {
     before: Baseline,
     started: Mono,

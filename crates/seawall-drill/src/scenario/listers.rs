@@ -79,7 +79,6 @@ enum ListError {
     Failed(Failure),
 }
 
-/// The open-loop list workload.
 pub(super) struct ListWorkload;
 
 impl Workload for ListWorkload {

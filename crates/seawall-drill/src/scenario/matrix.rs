@@ -20,10 +20,8 @@ pub struct Matrix {
     pub rows: Vec<Row>,
 }
 
-/// The result of one run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
-    /// The scenario.
     pub scenario: &'static str,
     /// The negative control, if any.
     pub control: Option<String>,
@@ -130,7 +128,6 @@ impl Matrix {
         aligned(&rows)
     }
 
-    /// Formats the matrix as JSON.
     #[must_use]
     pub fn json(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()

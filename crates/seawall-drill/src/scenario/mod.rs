@@ -74,7 +74,6 @@ pub struct Scenario {
 
 type RepeatFuture = Pin<Box<dyn Future<Output = Result<Repeat, DrillError>>>>;
 
-/// The inputs of one repeat.
 struct RunContext {
     options: Options,
     seed: u64,
@@ -85,7 +84,6 @@ struct RunContext {
 /// A deliberate defect, and the targets that must then fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NegativeControl {
-    /// The defect.
     pub control: Control,
     /// Names of targets, at least one of which must FAIL.
     pub breaks: &'static [&'static str],
@@ -186,7 +184,6 @@ impl fmt::Display for Control {
     }
 }
 
-/// Options for running a scenario.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Path of the `seawall` binary.
@@ -220,9 +217,7 @@ pub enum DrillError {
     /// The drill could not set up its own files, ports or threads.
     #[error("cannot {operation}")]
     Setup {
-        /// The operation that failed.
         operation: &'static str,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -231,7 +226,6 @@ pub enum DrillError {
     NotServing {
         /// What did not happen.
         problem: String,
-        /// The time allowed.
         timeout: Duration,
     },
     /// A task of the load generator panicked.
@@ -251,7 +245,6 @@ impl DrillError {
     }
 }
 
-/// All scenarios.
 #[must_use]
 pub fn list() -> &'static [Scenario] {
     const {
@@ -289,9 +282,6 @@ pub fn find(name: &str) -> Result<&'static Scenario, DrillError> {
 
 impl Scenario {
     /// Runs all repeats in sequence and evaluates them. Blocks; must not be called from async code.
-    ///
-    /// # Errors
-    /// See [`DrillError`].
     pub fn run(&self, options: &Options, clock: Arc<dyn Clock>) -> Result<Report, DrillError> {
         self.check(options)?;
         let repeats = if options.quick { 1 } else { self.repeats };

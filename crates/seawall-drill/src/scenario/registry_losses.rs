@@ -127,14 +127,12 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same without a quorum: long enough to show that nothing happens.
 const JOIN_TIMEOUT_NO_QUORUM: Duration = Duration::from_secs(4);
 
-/// The result of one loss.
 struct Outcome {
     failed: Mono,
     dead: Vec<usize>,
     /// When all nodes were voters again, or the wait timed out.
     ended: Mono,
     is_recovered: bool,
-    /// Whether the surviving node failed a stale read.
     has_failed_stale_read: bool,
     log: WriteLog,
     /// Acknowledgement times of the lost writes; `None` if they could not be read back.

@@ -85,7 +85,6 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const FLEET_OPTIONS: FleetOptions =
     FleetOptions { separate_registry: true, links_set: &["links.heartbeat_ttl=2s"] };
 
-/// How often the health views are polled.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long to wait for the registry to list all instances.

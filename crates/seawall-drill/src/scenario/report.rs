@@ -17,11 +17,8 @@ pub struct Repeat {
     pub seed: u64,
     /// Measurements by target name.
     pub values: BTreeMap<String, Value>,
-    /// The timeline.
     pub events: Vec<Event>,
-    /// The load generator's report.
     pub load: Option<load::Report>,
-    /// The result of verifying the writes.
     #[serde(rename = "ledger")]
     pub verification: Option<Verification>,
 }
@@ -31,15 +28,12 @@ pub struct Repeat {
 pub struct Event {
     /// Seconds since the start of the load.
     pub at_s: f64,
-    /// What happened.
     #[serde(rename = "what")]
     pub description: String,
 }
 
-/// A scenario's result.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Report {
-    /// The scenario's name.
     pub scenario: String,
     /// A one-line description of the failure.
     pub title: String,
@@ -57,13 +51,11 @@ pub struct Report {
 }
 
 impl Repeat {
-    /// An empty run.
     #[must_use]
     pub fn new(seed: u64) -> Repeat {
         Repeat { seed, values: BTreeMap::new(), events: Vec::new(), load: None, verification: None }
     }
 
-    /// Records a measurement.
     pub fn record(&mut self, target: &str, value: Value) {
         self.values.insert(target.to_owned(), value);
     }
@@ -120,7 +112,6 @@ impl Report {
         text
     }
 
-    /// Formats the report as JSON.
     #[must_use]
     pub fn json(&self) -> String {
         // Keys are strings and numbers are finite, so this cannot fail.

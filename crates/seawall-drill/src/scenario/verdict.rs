@@ -13,9 +13,7 @@ use crate::table::number;
 /// A measure and its upper bound.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Target {
-    /// What is measured.
     pub name: &'static str,
-    /// Its unit.
     pub unit: &'static str,
     /// The bound. A measure without one is informational.
     pub at_most: Option<f64>,
@@ -50,9 +48,7 @@ pub enum Verdict {
 /// One target with all its repeats.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Measure {
-    /// What is measured.
     pub name: String,
-    /// Its unit.
     pub unit: String,
     /// The bound, if there is one.
     pub at_most: Option<f64>,

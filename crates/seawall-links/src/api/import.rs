@@ -19,7 +19,6 @@ pub const BODY_MAX: usize = 1 << 20;
 /// Accepted creation times: the years 1970 to 9999.
 pub const CREATED_AT_MS: RangeInclusive<i64> = 0..=253_402_300_799_999;
 
-/// The request body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImportRequest {
@@ -30,7 +29,6 @@ pub struct ImportRequest {
     pub dry_run: bool,
 }
 
-/// A link to import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImportLink {
@@ -42,7 +40,6 @@ pub struct ImportLink {
     pub created_at_ms: Option<i64>,
 }
 
-/// The response body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportResponse {
     /// One per link, in the order of the request.
@@ -52,7 +49,6 @@ pub struct ImportResponse {
 /// What happened to one link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportResult {
-    /// The outcome.
     pub status: ImportStatus,
     /// The link's code, unless it was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,7 +75,6 @@ pub enum ImportStatus {
 pub struct ImportError {
     /// One of the codes in [`problems`].
     pub code: String,
-    /// A human-readable description.
     pub message: String,
 }
 

@@ -51,7 +51,6 @@ pub struct CreateLink {
     pub alias: Option<String>,
 }
 
-/// A link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// Its code or alias.
@@ -67,7 +66,6 @@ pub struct Link {
 /// One page of links, in an arbitrary but stable order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPage {
-    /// The links.
     pub links: Vec<Link>,
     /// Cursor to pass as `after` for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -14,7 +14,6 @@ use seawall_policy::Clock;
 use seawall_store::{Files, Options};
 use tokio::sync::watch;
 
-/// A running system.
 pub(crate) struct Process {
     pub(crate) addr: SocketAddr,
     pub(crate) running: Running,

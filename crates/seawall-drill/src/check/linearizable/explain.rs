@@ -18,9 +18,7 @@ const STATES_MAX: usize = 6;
 /// The result of checking a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckResult {
-    /// Number of keys checked.
     pub keys: usize,
-    /// Number of calls.
     pub calls: usize,
     /// Number of calls with an unknown outcome.
     pub unknown: usize,
@@ -33,7 +31,6 @@ pub struct CheckResult {
 /// A key whose history is not linearizable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The key.
     pub key: String,
     /// The first call whose response no order explains.
     pub unexplained: String,
@@ -46,7 +43,6 @@ pub struct Violation {
 /// A key whose search hit the step limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Undecided {
-    /// The key.
     pub key: String,
     /// Number of calls on the key.
     pub calls: usize,

@@ -27,12 +27,10 @@ pub enum Operation {
     Read,
     /// `PUT`. Ignores locks.
     Write {
-        /// The value to write.
         value: u64,
     },
     /// `PUT ?cas=`
     Cas {
-        /// The value to write.
         value: u64,
         /// The expected index; 0 means that the key must not exist.
         index: u64,
@@ -41,27 +39,21 @@ pub enum Operation {
     Delete,
     /// `DELETE ?cas=`
     DeleteCas {
-        /// The expected index.
         index: u64,
     },
     /// `PUT ?acquire=`
     Acquire {
-        /// The value to write.
         value: u64,
-        /// The acquiring session.
         session: u64,
     },
     /// `PUT ?release=`
     Release {
-        /// The value to write.
         value: u64,
-        /// The releasing session.
         session: u64,
     },
     /// A session ends, releasing the key if it holds it (behaviour "release"). For a session that can expire,
     /// record this with [`super::Outcome::Unknown`] from the session's start, on each key that it may lock.
     EndSession {
-        /// The session that ends.
         session: u64,
     },
 }
@@ -80,7 +72,6 @@ pub enum KeyResponse {
 /// A key as returned by a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct KeyValue {
-    /// The value.
     pub value: u64,
     /// `ModifyIndex`
     pub index: u64,

@@ -56,9 +56,7 @@ pub const STEPS_MAX: usize = 2_000_000;
 
 /// The sequential specification of an object.
 pub trait Model: Sized {
-    /// An operation on the object.
     type Operation: Clone + fmt::Debug + fmt::Display;
-    /// The result of an operation.
     type Response: Clone + fmt::Debug + fmt::Display;
     /// The object's state; the initial state is the default.
     type State: Clone + Default + Eq + Hash + fmt::Display;
@@ -106,7 +104,6 @@ pub enum Outcome<A> {
 pub struct Call<M: Model> {
     /// The client's id, for display only.
     pub client: u64,
-    /// The requested operation.
     pub operation: M::Operation,
     /// How the call ended.
     pub outcome: Outcome<M::Response>,

@@ -27,7 +27,6 @@ const FAILPOINT: &str = "slow-store";
 /// Timeout for a metrics request or a Redis command.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The links and Redis processes.
 pub(in crate::scenario) struct CachedLinks {
     links: Member,
     redis: Process,

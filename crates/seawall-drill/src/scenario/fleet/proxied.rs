@@ -24,7 +24,6 @@ const BREAKER_QUICK: &str = "graph.store_breaker.open.for=1s";
 /// enough to reveal a slow ranker.
 const SMALL_CACHE_SET: &[&str] = &["feed.cache=1MiB", "feed.fresh_for=2s"];
 
-/// The two processes and the proxy.
 pub(in crate::scenario) struct ProxiedFeed {
     graph: Member,
     feed: Member,
@@ -122,7 +121,6 @@ fn shorten_windows(policy: &mut Policy) {
     }
 }
 
-/// Formats one level as TOML.
 fn level_toml(level: &Level) -> String {
     let condition = |key: &str, condition: &Option<_>| match condition {
         Some(condition) => format!("{key} = \"{condition}\"\n"),

@@ -49,7 +49,6 @@ pub(in crate::scenario) enum Fault {
     FsyncFailure,
 }
 
-/// Optional features of a cluster.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::scenario) struct ClusterOptions {
     /// Take a backup every second.
