@@ -83,8 +83,7 @@ impl Client {
         result
     }
 
-    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, CallError> {
-        let mut request = request;
+    async fn exchange(&mut self, mut request: Request<Full<Bytes>>) -> Result<Response<Bytes>, CallError> {
         if let Some(connection) = &mut self.connection
             && connection.sender.ready().await.is_ok()
         {

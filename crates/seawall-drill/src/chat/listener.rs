@@ -3,6 +3,7 @@
 //! then, like those libraries, does not fetch missed messages.
 
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -53,25 +54,11 @@ impl Listener {
     pub fn start(addr: SocketAddr, token: String, seed: u64, clock: Arc<dyn Clock>) -> Listener {
         let log = Arc::<Mutex<SessionLog>>::default();
         let (stop, stopped) = watch::channel(false);
-        let state = State {
-            addr,
-            token,
-            clock,
-            log: log.clone(),
-            session: None,
-            seq: 0,
-            rng: Rng::new(seed),
-            stopped,
-        };
+        let rng = Rng::new(seed);
+        let state = State { addr, token, clock, log: log.clone(), session: None, seq: 0, rng, stopped };
         let mut task = JoinSet::new();
         task.spawn(state.run());
         Listener { log, stop, task }
-    }
-
-    /// A snapshot of what the session has received.
-    #[must_use]
-    pub fn log(&self) -> SessionLog {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// When the session became live; `None` while disconnected.
@@ -107,12 +94,6 @@ struct State {
     seq: u64,
     rng: Rng,
     stopped: watch::Receiver<bool>,
-}
-
-/// What to do after a frame.
-enum Action {
-    Continue,
-    Disconnect,
 }
 
 type Socket = WebSocketStream<TcpStream>;
@@ -156,7 +137,7 @@ impl State {
         loop {
             tokio::select! {
                 frame = next_payload(&mut socket) => match frame {
-                    Some(frame) => if let Action::Disconnect = self.handle_frame(&frame) { return },
+                    Some(frame) => if self.handle_frame(&frame).is_break() { return },
                     None => return,
                 },
                 () = tokio::time::sleep(next_heartbeat.since(self.clock.now())) => {
@@ -169,20 +150,20 @@ impl State {
         }
     }
 
-    fn handle_frame(&mut self, frame: &Json) -> Action {
+    fn handle_frame(&mut self, frame: &Json) -> ControlFlow<()> {
         match frame["op"].as_u64() {
             Some(0) => self.dispatch(frame),
-            Some(7) => return Action::Disconnect,
+            Some(7) => return ControlFlow::Break(()),
             Some(9) => {
                 if frame["d"] != json!(true) {
                     self.session = None;
                     self.seq = 0;
                 }
-                return Action::Disconnect;
+                return ControlFlow::Break(());
             }
             _ => {}
         }
-        Action::Continue
+        ControlFlow::Continue(())
     }
 
     fn dispatch(&mut self, frame: &Json) {

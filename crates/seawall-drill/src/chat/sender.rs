@@ -25,14 +25,6 @@ pub struct MessageSender {
     token: String,
 }
 
-/// The result of sending one message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SendResult {
-    /// The message as stored; `None` if it was rejected or the attempts ran out.
-    pub message: Option<ChatMessage>,
-    pub attempts: u32,
-}
-
 impl MessageSender {
     /// Creates a sender that connects on its first request.
     #[must_use]
@@ -40,28 +32,23 @@ impl MessageSender {
         MessageSender { client: Client::new(addr, TIMEOUT), token }
     }
 
-    /// Posts a message, with at most [`ATTEMPTS_MAX`] attempts.
-    pub async fn send(&mut self, channel: u64, content: &str, nonce: &str) -> SendResult {
+    /// Posts a message and returns it as stored; `None` if it was rejected or the attempts ran out.
+    pub async fn send(&mut self, channel: u64, content: &str, nonce: &str) -> Option<ChatMessage> {
         let body = json!({"content": content, "nonce": nonce, "enforce_nonce": true});
         let path = format!("/api/v10/channels/{channel}/messages");
-        for attempts in 1..=ATTEMPTS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             match self.call(Method::POST, &path, Some(&body)).await {
-                Some((StatusCode::OK, response)) => {
-                    return SendResult { message: ChatMessage::from_json(&response), attempts };
-                }
+                Some((StatusCode::OK, response)) => return ChatMessage::from_json(&response),
                 Some((status, _)) if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
-                    return SendResult { message: None, attempts };
+                    return None;
                 }
                 _ => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
-        SendResult { message: None, attempts: ATTEMPTS_MAX }
+        None
     }
 
     /// All messages of a channel, oldest first.
-    ///
-    /// # Errors
-    /// If the channel cannot be read.
     pub async fn history(&mut self, channel: u64) -> Result<Vec<ChatMessage>, String> {
         let mut all: Vec<ChatMessage> = Vec::new();
         loop {

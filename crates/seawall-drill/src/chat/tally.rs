@@ -50,22 +50,22 @@ pub fn tally(committed: &[ChatMessage], sessions: &[SessionLog]) -> Tally {
         let mut seen = BTreeSet::new();
         let mut newest: BTreeMap<u64, u64> = BTreeMap::new();
         for message in &log.messages {
+            let content = &message.content;
             if !seen.insert(message) {
                 tally.duplicated += 1;
-                tally.add_example(format!("session {number} received {:?} again", message.content));
+                tally.add_example(format!("session {number} received {content:?} again"));
                 continue;
             }
             if !stored.contains(message) {
                 tally.phantom += 1;
                 tally.add_example(format!(
-                    "session {number} received {:?}, which is not in the history",
-                    message.content
+                    "session {number} received {content:?}, which is not in the history"
                 ));
             }
             let newest = newest.entry(message.channel).or_default();
             if message.id < *newest {
                 tally.out_of_order += 1;
-                tally.add_example(format!("session {number} received {:?} out of order", message.content));
+                tally.add_example(format!("session {number} received {content:?} out of order"));
             }
             *newest = message.id.max(*newest);
         }

@@ -43,17 +43,8 @@ impl Disk {
         fs::create_dir_all(&disk.path)?;
         fs::create_dir_all(&disk.backing_dir)?;
         let size = format!("size={TMPFS_BYTES}");
-        run(
-            "mount",
-            &[
-                "-t".as_ref(),
-                "tmpfs".as_ref(),
-                "-o".as_ref(),
-                size.as_ref(),
-                "drill".as_ref(),
-                disk.backing_dir.as_ref(),
-            ],
-        )?;
+        let options = ["-t", "tmpfs", "-o", &size, "drill"].map(OsStr::new);
+        run("mount", &[&options[..], &[disk.backing_dir.as_ref()]].concat())?;
         let image = disk.backing_dir.join("image");
         File::create(&image)?.set_len(BYTES)?;
         // Without a journal, a failed write loses only its own data rather than the whole file system. Blocks

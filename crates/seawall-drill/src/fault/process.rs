@@ -80,6 +80,7 @@ pub enum ProcessError {
     },
 }
 
+/// A child process. Sending it a signal fails once it has exited.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -138,10 +139,8 @@ impl Process {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        match tokio::time::timeout(timeout, polling).await {
-            Ok(result) => result,
-            Err(_) => Err(self.timeout_error("was not ready", timeout)),
-        }
+        let result = tokio::time::timeout(timeout, polling).await;
+        result.unwrap_or_else(|_| Err(self.timeout_error("was not ready", timeout)))
     }
 
     /// Checks that the process is still running.
@@ -158,42 +157,27 @@ impl Process {
     }
 
     /// Sends SIGKILL: the process dies at once without flushing anything or notifying its peers.
-    ///
-    /// # Errors
-    /// If the process has already exited.
     pub fn kill(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::KILL)
     }
 
     /// Sends SIGSTOP: connections stay open but get no responses.
-    ///
-    /// # Errors
-    /// If the process has already exited.
     pub fn pause(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::STOP)
     }
 
     /// Sends SIGCONT: the process continues, unaware of the pause.
-    ///
-    /// # Errors
-    /// If the process has already exited.
     pub fn resume(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::CONT)
     }
 
     /// Sends SIGTERM to request a graceful shutdown.
-    ///
-    /// # Errors
-    /// If the process has already exited.
     pub fn terminate(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::TERM)
     }
 
     /// Sends SIGQUIT: PostgreSQL exits at once and cleans up only its shared memory; other programs dump
     /// core.
-    ///
-    /// # Errors
-    /// If the process has already exited.
     pub fn quit(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::QUIT)
     }
@@ -211,10 +195,8 @@ impl Process {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        match tokio::time::timeout(timeout, polling).await {
-            Ok(result) => result,
-            Err(_) => Err(self.timeout_error("did not exit", timeout)),
-        }
+        let result = tokio::time::timeout(timeout, polling).await;
+        result.unwrap_or_else(|_| Err(self.timeout_error("did not exit", timeout)))
     }
 
     fn signal(&mut self, signal: Signal) -> Result<(), ProcessError> {
@@ -260,9 +242,6 @@ const PORT_ATTEMPTS_MAX: usize = 1_000;
 const RESERVATIONS_MAX: usize = 256;
 
 /// Finds one free port on 127.0.0.1. See [`free_ports`].
-///
-/// # Errors
-/// If none is found.
 pub fn free_port() -> io::Result<u16> {
     free_ports(1)?.pop().ok_or_else(|| io::ErrorKind::AddrInUse.into())
 }

@@ -31,6 +31,13 @@ pub(super) struct Effects {
 }
 
 impl Effects {
+    fn stream(&self, stream: Stream) -> &Effect {
+        match stream {
+            Stream::Up => &self.up,
+            Stream::Down => &self.down,
+        }
+    }
+
     pub(super) fn stream_mut(&mut self, stream: Stream) -> &mut Effect {
         match stream {
             Stream::Up => &mut self.up,
@@ -204,15 +211,6 @@ impl Direction {
         tokio::select! {
             () = tokio::time::sleep(pause) => Ok(()),
             changed = self.effects.changed() => changed.map_err(|_| Abort::Close),
-        }
-    }
-}
-
-impl Effects {
-    fn stream(&self, stream: Stream) -> &Effect {
-        match stream {
-            Stream::Up => &self.up,
-            Stream::Down => &self.down,
         }
     }
 }

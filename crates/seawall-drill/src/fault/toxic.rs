@@ -29,9 +29,7 @@ pub enum Toxic {
         bytes_per_second: u64,
     },
     /// Delays the end of the stream.
-    SlowClose {
-        delay: Duration,
-    },
+    SlowClose { delay: Duration },
     /// A black hole that discards data. Closes the connection after `after`, or never if that is zero.
     Timeout {
         /// Counted from when the fault was set or the connection was opened, whichever is later.
@@ -52,30 +50,11 @@ pub enum Toxic {
         delay: Duration,
     },
     /// Closes the connection once it has forwarded this many bytes in total.
-    LimitData {
-        bytes: u64,
-    },
+    LimitData { bytes: u64 },
     /// A one-way partition: nothing is forwarded and nothing is lost, as when TCP buffers data during a link
     /// failure. Everything arrives once the fault is removed. New connections are still accepted, because the
     /// proxy cannot drop a SYN.
     Cut,
-}
-
-impl Toxic {
-    /// The toxiproxy name of this kind of fault; toxiproxy has no `cut`.
-    #[must_use]
-    pub fn name(&self) -> &'static str {
-        match self {
-            Toxic::Latency { .. } => "latency",
-            Toxic::Bandwidth { .. } => "bandwidth",
-            Toxic::SlowClose { .. } => "slow_close",
-            Toxic::Timeout { .. } => "timeout",
-            Toxic::ResetPeer { .. } => "reset_peer",
-            Toxic::Slicer { .. } => "slicer",
-            Toxic::LimitData { .. } => "limit_data",
-            Toxic::Cut => "cut",
-        }
-    }
 }
 
 /// All faults of one stream.

@@ -80,10 +80,9 @@ impl Ledger {
         let Some(time) = self.edges.get(&edge).copied() else { return false };
         let new = (edge.0, to, edge.2);
         let new_sides = sides(new);
-        sides(edge)
-            .into_iter()
-            .filter(|side| !new_sides.contains(side))
-            .for_each(|side| self.remove_side(side));
+        for side in sides(edge).into_iter().filter(|side| !new_sides.contains(side)) {
+            self.remove_side(side);
+        }
         self.add(new, time);
         true
     }
@@ -174,12 +173,8 @@ mod tests {
     fn abandoned_write_marks_both_ids_unknown() {
         let mut ledger = Ledger::default();
         ledger.mark_unknown(9, 4);
-        assert!(
-            ledger.is_unknown(4, 9)
-                && ledger.has_unknown(9)
-                && ledger.has_unknown(4)
-                && !ledger.has_unknown(5)
-        );
+        assert!(ledger.is_unknown(4, 9));
+        assert_eq!([9, 4, 5].map(|id| ledger.has_unknown(id)), [true, true, false]);
         let mut all = Ledger::default();
         all.add((1, LIKES, 7), 1);
         let mut other = Ledger::default();

@@ -71,10 +71,6 @@ impl Reply {
 pub struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    /// Connects to `addr`.
-    ///
-    /// # Errors
-    /// If the connection fails.
     pub async fn open(addr: SocketAddr) -> io::Result<Connection> {
         let stream = TcpStream::connect(addr).await?;
         // A command is one small write; Nagle's delay would be measured as server latency.

@@ -259,11 +259,9 @@ impl Worker {
     }
 
     async fn record_edge_write(&mut self, edge: Edge, reply: &Reply, expected: bool) {
-        if reply.number() != Some(expected.into()) {
-            self.record_unexpected_reply(format!(
-                "write to {edge:?}: {reply:?} instead of {}",
-                u8::from(expected)
-            ));
+        let expected = u64::from(expected);
+        if reply.number() != Some(expected) {
+            self.record_unexpected_reply(format!("write to {edge:?}: {reply:?} instead of {expected}"));
         }
         self.on_ack(WriteTarget::Edge(edge)).await;
     }
@@ -353,11 +351,9 @@ impl Worker {
                 .record_read_violation(format!("list {id} {atype}: {reply:?} instead of {expected:?}"));
         }
         let Some(reply) = self.read(&["ASSOC.COUNT", &id_text, atype]).await else { return };
-        if reply.number() != Some(expected.len() as u64) {
-            self.record_read_violation(format!(
-                "count {id} {atype}: {reply:?} instead of {}",
-                expected.len()
-            ));
+        let count = expected.len() as u64;
+        if reply.number() != Some(count) {
+            self.record_read_violation(format!("count {id} {atype}: {reply:?} instead of {count}"));
         }
     }
 

@@ -215,16 +215,11 @@ pub async fn run(plan: &Plan, workload: Arc<dyn Workload>, clock: Arc<dyn Clock>
 /// Picks a random operation by weight; the first if all weights are zero.
 fn choose(operations: &[Operation], rng: &mut Rng) -> usize {
     let mut remaining = rng.below(operations.iter().map(|o| u64::from(o.weight)).sum());
-    operations
-        .iter()
-        .position(|operation| match remaining.checked_sub(u64::from(operation.weight)) {
-            Some(rest) => {
-                remaining = rest;
-                false
-            }
-            None => true,
-        })
-        .unwrap_or(0)
+    for (index, operation) in operations.iter().enumerate() {
+        let Some(rest) = remaining.checked_sub(u64::from(operation.weight)) else { return index };
+        remaining = rest;
+    }
+    0
 }
 
 #[cfg(test)]

@@ -202,10 +202,8 @@ impl OpenSecond {
 }
 
 fn histogram(digits: u8) -> Histogram<u64> {
-    let Ok(histogram) = Histogram::new_with_bounds(1, micros(LATENCY_MAX), digits) else {
-        unreachable!("1 µs to five minutes with two or three digits is a valid range")
-    };
-    histogram
+    Histogram::new_with_bounds(1, micros(LATENCY_MAX), digits)
+        .expect("1 µs to five minutes with two or three digits is a valid range")
 }
 
 fn micros(d: Duration) -> u64 {

@@ -126,7 +126,7 @@ impl Report {
     /// Formats the operations, the errors by kind and the per-second timeline for a terminal.
     #[must_use]
     pub fn table(&self) -> String {
-        let mut rows = vec![row([
+        let header = [
             "operation",
             "sent",
             "ok",
@@ -137,15 +137,12 @@ impl Report {
             "p99 ms",
             "p99.9 ms",
             "max ms",
-        ])];
+        ];
+        let mut rows = vec![row(header)];
         let line = |name: &str, sent: u64, ok: u64, unsent: u64, errors: u64, l: &Latency| {
             let times = [l.p50_ms, l.p90_ms, l.p99_ms, l.p999_ms, l.max_ms].map(|ms| format!("{ms:.2}"));
-            [
-                vec![name.to_owned()],
-                [sent, ok, errors, unsent].map(|n| n.to_string()).to_vec(),
-                times.to_vec(),
-            ]
-            .concat()
+            let counts = [sent, ok, errors, unsent].map(|n| n.to_string());
+            [&[name.to_owned()][..], &counts, &times].concat()
         };
         for o in &self.operations {
             rows.push(line(&o.name, o.sent, o.ok, o.unsent, o.errors.values().sum(), &o.latency));

@@ -137,13 +137,8 @@ impl Schedule {
     /// The arrivals, in order.
     #[must_use]
     pub fn arrivals(&self) -> Arrivals<'_> {
-        Arrivals {
-            schedule: self,
-            rng: Rng::new(self.seed),
-            step: 0,
-            at: self.steps[0].at.as_secs_f64(),
-            number: 0,
-        }
+        let at = self.steps[0].at.as_secs_f64();
+        Arrivals { schedule: self, rng: Rng::new(self.seed), step: 0, at, number: 0 }
     }
 }
 

@@ -189,9 +189,9 @@ impl Load {
 
     /// Reads every key again, with retries. Add the result to the history after a restart.
     pub async fn read_back(&self) -> Recording {
-        let mut reader =
-            KvClient::new(self.shared.plan.clients + 1, self.shared.clone(), self.shared.plan.seed);
-        for key in 0..self.shared.plan.keys {
+        let plan = &self.shared.plan;
+        let mut reader = KvClient::new(plan.clients + 1, self.shared.clone(), plan.seed);
+        for key in 0..plan.keys {
             reader.read_with_retry(key).await;
         }
         reader.into_recording()

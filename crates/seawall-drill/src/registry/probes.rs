@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use seawall_policy::{Clock, Rng};
 use tokio::task::{JoinError, JoinSet};
+use tokio::time::sleep;
 
 use super::wire;
 use crate::client::Client;
@@ -91,7 +92,7 @@ impl Probes {
                     stale_reads.spawn(context.clone().read_stale(node));
                     break;
                 }
-                tokio::time::sleep(LOCK_INTERVAL).await;
+                sleep(LOCK_INTERVAL).await;
             }
         }
         locks.spawn(context.clone().contend(Rng::new(seed)));
@@ -125,7 +126,7 @@ impl Context {
             {
                 tally.add(status == StatusCode::NOT_FOUND);
             }
-            tokio::time::sleep(READ_INTERVAL).await;
+            sleep(READ_INTERVAL).await;
         }
         tally
     }
@@ -139,7 +140,7 @@ impl Context {
             {
                 tally.add(was_granted);
             }
-            tokio::time::sleep(LOCK_INTERVAL).await;
+            sleep(LOCK_INTERVAL).await;
         }
         tally
     }

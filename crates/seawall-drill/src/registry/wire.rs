@@ -160,11 +160,8 @@ mod tests {
     const WRITE: Operation = Operation::Write { value: 7 };
 
     fn response_with(status: u16, body: &'static str) -> Result<Response<Bytes>, CallError> {
-        let response = Response::builder()
-            .status(status)
-            .header(INDEX_HEADER, "12")
-            .body(Bytes::from_static(body.as_bytes()));
-        Ok(response.unwrap())
+        let response = Response::builder().status(status).header(INDEX_HEADER, "12");
+        Ok(response.body(Bytes::from_static(body.as_bytes())).unwrap())
     }
 
     fn classify(operation: Operation, status: u16, body: &'static str) -> Outcome<KeyResponse> {

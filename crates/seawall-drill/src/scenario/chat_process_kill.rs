@@ -16,12 +16,13 @@ use http::{Method, StatusCode};
 use seawall_policy::{Clock, Mono, Rng};
 use serde_json::json;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use super::common::UNKNOWN;
-use super::fleet::Chat;
+use super::common::{Kill, UNKNOWN, random_duration};
+use super::fleet::Member;
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, RepeatFuture, Report,
-    RunContext, Scenario, Target, Value,
+    Control, DrillError, Mechanism, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target,
+    Value,
 };
 use crate::chat::ChatMessage;
 use crate::chat::listener::{Listener, SessionLog};
@@ -44,60 +45,20 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "kill -9 of chat with 50 connected sessions",
     promise: "sessions resume within 60 s (RTO); no message is lost (RPO 0), duplicated or reordered",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, rationale: "number performed" },
-        Target {
-            name: RTO,
-            unit: "s",
-            at_most: Some(60.0),
-            rationale: "from the kill until the last session is live",
-        },
-        Target {
-            name: LOST,
-            unit: "events",
-            at_most: Some(0.0),
-            rationale: "RPO 0: every session receives every message",
-        },
-        Target {
-            name: DUPLICATED,
-            unit: "events",
-            at_most: Some(0.0),
-            rationale: "sequence numbers give exactly-once delivery",
-        },
-        Target {
-            name: PHANTOM,
-            unit: "events",
-            at_most: Some(0.0),
-            rationale: "events are published only after the commit",
-        },
-        Target {
-            name: OUT_OF_ORDER,
-            unit: "events",
-            at_most: Some(0.0),
-            rationale: "delivery is ordered within a channel",
-        },
-        Target {
-            name: WRITES_LOST,
-            unit: "messages",
-            at_most: Some(0.0),
-            rationale: "messages are persisted before they are acknowledged",
-        },
-        Target {
-            name: WRITTEN_TWICE,
-            unit: "messages",
-            at_most: Some(0.0),
-            rationale: "a retry with the same nonce is deduplicated",
-        },
-        Target { name: RESUMED, unit: "sessions", at_most: None, rationale: "without a new READY" },
-        Target {
-            name: UNKNOWN,
-            unit: "messages",
-            at_most: None,
-            rationale: "outcome unknown after retries with the same nonce",
-        },
+        Target::informational(KILLS, "kills", "number performed"),
+        Target::at_most(RTO, 60.0, "s", "from the kill until the last session is live"),
+        Target::at_most(LOST, 0.0, "events", "RPO 0: every session receives every message"),
+        Target::at_most(DUPLICATED, 0.0, "events", "sequence numbers give exactly-once delivery"),
+        Target::at_most(PHANTOM, 0.0, "events", "events are published only after the commit"),
+        Target::at_most(OUT_OF_ORDER, 0.0, "events", "delivery is ordered within a channel"),
+        Target::at_most(WRITES_LOST, 0.0, "messages", "messages are persisted before they are acknowledged"),
+        Target::at_most(WRITTEN_TWICE, 0.0, "messages", "a retry with the same nonce is deduplicated"),
+        Target::informational(RESUMED, "sessions", "without a new READY"),
+        Target::informational(UNKNOWN, "messages", "outcome unknown after retries with the same nonce"),
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Journal), breaks: &[LOST] }],
     repeats: 1,
-    run_repeat,
+    run_repeat: |ctx| Box::pin(run_once(ctx)),
 };
 
 /// Number of kills by default and with `--quick`.
@@ -122,13 +83,9 @@ pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Repor
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
 }
 
-fn run_repeat(ctx: RunContext) -> RepeatFuture {
-    Box::pin(run_once(ctx))
-}
-
 /// The channel ids and user tokens of a run.
 struct Fixture {
-    guild_channels: Vec<u64>,
+    channels: Vec<u64>,
     listeners: Vec<String>,
     writers: Vec<String>,
 }
@@ -136,7 +93,7 @@ struct Fixture {
 async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let port = free_ports(1).map_err(DrillError::setup("find a free port"))?[0];
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut chat = Chat::start(&ctx, address).await?;
+    let mut chat = Member::start_chat(&ctx, address).await?;
     let fixture = create_fixture(address).await?;
     let started = ctx.clock.now();
 
@@ -152,22 +109,23 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let mut writers = JoinSet::new();
     for (number, token) in fixture.writers.iter().enumerate() {
         let sender = MessageSender::new(address, token.clone());
-        let (channels, stop) = (fixture.guild_channels.clone(), stop.clone());
+        let (channels, stop) = (fixture.channels.clone(), stop.clone());
         writers.spawn(write(sender, number, channels, rng.next_u64(), stop));
     }
     let kills = kill_repeatedly(&ctx, &mut chat, &listeners, &mut rng).await?;
     stop.store(true, Ordering::Relaxed);
     let mut results = WriteResults::default();
     while let Some(result) = writers.join_next().await {
-        results.add(result?);
+        let WriteResults { acknowledged, unknown } = result?;
+        results.acknowledged.extend(acknowledged);
+        results.unknown += unknown;
     }
 
     let mut reader = MessageSender::new(address, fixture.writers[0].clone());
     let mut committed = Vec::new();
-    for channel in &fixture.guild_channels {
+    for channel in &fixture.channels {
         let read = reader.history(*channel).await;
-        committed
-            .extend(read.map_err(|problem| DrillError::NotServing { problem, timeout: DELIVERY_TIMEOUT })?);
+        committed.extend(read.map_err(|problem| DrillError::not_serving(problem, DELIVERY_TIMEOUT))?);
     }
     wait_for_delivery(&listeners, committed.len(), ctx.clock.as_ref()).await;
     let mut logs = Vec::new();
@@ -180,7 +138,7 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
 /// Creates the users, a guild and its channels.
 async fn create_fixture(address: SocketAddr) -> Result<Fixture, DrillError> {
     let mut operator = MessageSender::new(address, "none".to_owned());
-    let not_serving = |problem: String| DrillError::NotServing { problem, timeout: LIVE_TIMEOUT };
+    let not_serving = |problem: String| DrillError::not_serving(problem, LIVE_TIMEOUT);
     let mut tokens = Vec::new();
     let mut ids = Vec::new();
     for n in 0..SESSIONS + WRITERS {
@@ -203,7 +161,7 @@ async fn create_fixture(address: SocketAddr) -> Result<Fixture, DrillError> {
         }
     }
     let mut owner = MessageSender::new(address, tokens[0].clone());
-    let mut guild_channels = Vec::new();
+    let mut channels = Vec::new();
     for n in 0..CHANNELS {
         let path = format!("/api/v10/guilds/{guild_id}/channels");
         let response =
@@ -214,24 +172,17 @@ async fn create_fixture(address: SocketAddr) -> Result<Fixture, DrillError> {
             }
             _ => None,
         };
-        guild_channels
-            .push(id.ok_or_else(|| not_serving(format!("channel {n} could not be created: {response:?}")))?);
+        let id = id.ok_or_else(|| not_serving(format!("channel {n} could not be created: {response:?}")))?;
+        channels.push(id);
     }
     let writers = tokens.split_off(SESSIONS);
-    Ok(Fixture { guild_channels, listeners: tokens, writers })
+    Ok(Fixture { channels, listeners: tokens, writers })
 }
 
 #[derive(Default)]
 struct WriteResults {
     acknowledged: Vec<ChatMessage>,
     unknown: u64,
-}
-
-impl WriteResults {
-    fn add(&mut self, other: WriteResults) {
-        self.acknowledged.extend(other.acknowledged);
-        self.unknown += other.unknown;
-    }
 }
 
 async fn write(
@@ -250,26 +201,18 @@ async fn write(
         let channel = channels[rng.below(channels.len() as u64) as usize];
         let nonce = format!("{number}-{count}");
         // Keep retrying even after the stop signal, or a stored message could remain unacknowledged.
-        match sender.send(channel, &format!("drill {nonce}"), &nonce).await.message {
+        match sender.send(channel, &format!("drill {nonce}"), &nonce).await {
             Some(message) => results.acknowledged.push(message),
             None => results.unknown += 1,
         }
-        let (min, max) = SEND_INTERVAL_MS;
-        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        sleep(random_duration(SEND_INTERVAL_MS, &mut rng)).await;
     }
     results
 }
 
-/// A kill, and when the last session was live again.
-struct Kill {
-    at: Mono,
-    restarted: Mono,
-    live: Option<Mono>,
-}
-
 async fn kill_repeatedly(
     ctx: &RunContext,
-    chat: &mut Chat,
+    chat: &mut Member,
     listeners: &[Listener],
     rng: &mut Rng,
 ) -> Result<Vec<Kill>, DrillError> {
@@ -277,15 +220,14 @@ async fn kill_repeatedly(
     let total = ctx.options.kills.unwrap_or(default);
     let mut kills = Vec::new();
     for number in 1..=total {
-        let (min, max) = KILL_DELAY_MS;
-        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        sleep(random_duration(KILL_DELAY_MS, rng)).await;
         let at = ctx.clock.now();
         chat.kill()?;
         chat.restart().await?;
         let restarted = ctx.clock.now();
-        let live = wait_all_live(listeners, at, ctx.clock.as_ref()).await.ok();
+        let recovered = wait_all_live(listeners, at, ctx.clock.as_ref()).await.ok();
         tracing::info!(number, of = total, "killed and restarted");
-        kills.push(Kill { at, restarted, live });
+        kills.push(Kill { at, restarted, recovered });
     }
     Ok(kills)
 }
@@ -299,10 +241,9 @@ async fn wait_all_live(listeners: &[Listener], since: Mono, clock: &dyn Clock) -
             return Ok(last);
         }
         if clock.now().since(since) > LIVE_TIMEOUT {
-            let problem = "not every session was live".to_owned();
-            return Err(DrillError::NotServing { problem, timeout: LIVE_TIMEOUT });
+            return Err(DrillError::not_serving("not every session was live", LIVE_TIMEOUT));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -310,7 +251,7 @@ async fn wait_all_live(listeners: &[Listener], since: Mono, clock: &dyn Clock) -
 async fn wait_for_delivery(listeners: &[Listener], committed: usize, clock: &dyn Clock) {
     let started = clock.now();
     while clock.now().since(started) < DELIVERY_TIMEOUT && listeners.iter().any(|l| l.count() < committed) {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -335,22 +276,17 @@ fn evaluate(
     count(WRITTEN_TWICE, tally.written_twice);
     count(UNKNOWN, results.unknown);
     count(RESUMED, logs.iter().filter(|log| log.identified == 1).count() as u64);
-    let recovery_times = kills.iter().map(|kill| kill.live.map(|live| live.since(kill.at).as_secs_f64()));
-    let rto = recovery_times.collect::<Option<Vec<f64>>>().map(|all| all.into_iter().fold(0.0, f64::max));
-    repeat.record(RTO, rto.map_or(Value::Never, Value::Measured));
+    repeat.record(RTO, Value::longest(kills.iter().map(Kill::recovery_time)));
 
     let mut timeline = Vec::new();
     for kill in kills {
         timeline.push((kill.at, "kill -9 of chat".to_owned()));
         timeline.push((kill.restarted, "chat is ready again".to_owned()));
-        timeline.extend(kill.live.map(|live| (live, "every session is live".to_owned())));
+        timeline.extend(kill.recovered.map(|live| (live, "every session is live".to_owned())));
     }
     let end = timeline.last().map_or(started, |(at, _)| *at);
     timeline.push((end, format!("{} messages, {} deliveries expected", tally.committed, tally.expected)));
     timeline.extend(tally.examples.into_iter().map(|description| (end, description)));
-    repeat.events = timeline
-        .into_iter()
-        .map(|(at, description)| Event { at_s: at.since(started).as_secs_f64(), description })
-        .collect();
+    repeat.add_events(started, timeline);
     repeat
 }

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_policy::{Mono, Rng};
 use tokio::task::JoinSet;
 
 use super::recovery::Recovery;
 use super::{DrillError, Repeat, RunContext, Value};
 use crate::check::ledger::Verification;
-use crate::load::{self, Plan, Schedule, Stop, Stopper, Workload};
+use crate::load::{self, Plan, Schedule, Stopper, Workload};
 
 pub(super) const ERRORS_GET: &str = "client errors, GET";
 pub(super) const ERRORS_POST: &str = "client errors, POST with key";
@@ -26,6 +27,24 @@ const LOAD_MAX: Duration = Duration::from_secs(1_800);
 /// Covers a total outage: 150 requests per second with a 3 s timeout are 450 in flight.
 const IN_FLIGHT_MAX: usize = 512;
 
+/// A random duration in `min..max` milliseconds.
+pub(super) fn random_duration((min, max): (u64, u64), rng: &mut Rng) -> Duration {
+    Duration::from_millis(min + rng.below(max - min))
+}
+
+/// A kill -9 of a single server, its restart, and when every client was served again.
+pub(super) struct Kill {
+    pub(super) at: Mono,
+    pub(super) restarted: Mono,
+    pub(super) recovered: Option<Mono>,
+}
+
+impl Kill {
+    pub(super) fn recovery_time(&self) -> Option<Duration> {
+        self.recovered.map(|recovered| recovered.since(self.at))
+    }
+}
+
 /// Starts the load in its own task, so that the scenario cannot delay it.
 pub(super) fn start_load(
     ctx: &RunContext,
@@ -37,7 +56,7 @@ pub(super) fn start_load(
         .map_err(|error| DrillError::Usage(error.to_string()))?;
     let plan =
         Plan { schedule, target, in_flight_max: IN_FLIGHT_MAX, connect_timeout: Duration::from_secs(1) };
-    let (stopper, stop): (Stopper, Stop) = Stopper::new();
+    let (stopper, stop) = Stopper::new();
     let clock = ctx.clock.clone();
     let mut running = JoinSet::new();
     running.spawn(async move { load::run(&plan, workload, clock, stop).await });

@@ -19,12 +19,12 @@ use seawall_policy::{Clock, Mono, Rng};
 use serde_json::{Value as Json, json};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use super::common::ACK_BEFORE_COMMIT;
+use super::common::{ACK_BEFORE_COMMIT, random_duration};
 use super::fleet::{FeedFleet, Victim};
 use super::{
-    Control, DrillError, Event, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,
-    Target, Value,
+    Control, DrillError, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target, Value,
 };
 use crate::client::Client;
 use crate::fault::process::POLL_INTERVAL;
@@ -42,39 +42,19 @@ pub(super) const SCENARIO: Scenario = Scenario {
     promise: "posting recovers within 10 s (RTO); no acknowledged post is lost (RPO 0); new posts appear within \
          5 s",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, rationale: "of the feed, the graph, or both" },
-        Target {
-            name: RTO,
-            unit: "s",
-            at_most: Some(10.0),
-            rationale: "from the kill until every author gets a response",
-        },
-        Target {
-            name: MISSING,
-            unit: "posts in feeds",
-            at_most: Some(0.0),
-            rationale: "RPO 0: acknowledged posts are durable",
-        },
-        Target {
-            name: DUPLICATED,
-            unit: "posts in feeds",
-            at_most: Some(0.0),
-            rationale: "each post appears once per feed",
-        },
-        Target {
-            name: FRESHNESS,
-            unit: "s",
-            at_most: Some(5.0),
-            rationale: "slowest time from post to feed, after the last kill",
-        },
-        Target { name: ACKNOWLEDGED, unit: "posts", at_most: None, rationale: "all of them are verified" },
+        Target::informational(KILLS, "kills", "of the feed, the graph, or both"),
+        Target::at_most(RTO, 10.0, "s", "from the kill until every author gets a response"),
+        Target::at_most(MISSING, 0.0, "posts in feeds", "RPO 0: acknowledged posts are durable"),
+        Target::at_most(DUPLICATED, 0.0, "posts in feeds", "each post appears once per feed"),
+        Target::at_most(FRESHNESS, 5.0, "s", "slowest time from post to feed, after the last kill"),
+        Target::informational(ACKNOWLEDGED, "posts", "all of them are verified"),
     ],
     controls: &[
         NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[MISSING] },
         NegativeControl { control: Control::Failpoint("drop-fanout"), breaks: &[FRESHNESS] },
     ],
     repeats: 1,
-    run_repeat,
+    run_repeat: |ctx| Box::pin(run_once(ctx)),
 };
 
 /// Number of kills by default and with `--quick`.
@@ -101,10 +81,6 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// from async code.
 pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Report, DrillError> {
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
-}
-
-fn run_repeat(ctx: RunContext) -> RepeatFuture {
-    Box::pin(run_once(ctx))
 }
 
 /// A feed user with a token and its own connection.
@@ -148,11 +124,15 @@ impl User {
             loop {
                 match self.send(method.clone(), path, key, body).await {
                     Some((200..=299, response)) => return response,
-                    _ => tokio::time::sleep(RETRY_DELAY).await,
+                    _ => sleep(RETRY_DELAY).await,
                 }
             }
         };
         tokio::time::timeout(RETRY_TIMEOUT, retrying).await.unwrap_or_default()
+    }
+
+    async fn get_with_retry(&mut self, path: &str) -> Json {
+        self.send_with_retry(Method::GET, path, None, &Json::Null).await
     }
 
     pub(super) async fn sign_up(feed: SocketAddr, handle: String) -> User {
@@ -170,11 +150,9 @@ impl User {
     async fn count_posts(&mut self) -> HashMap<String, u32> {
         let (mut counts, mut after) = (HashMap::new(), String::new());
         loop {
-            let page = self
-                .send_with_retry(Method::GET, &format!("/home?limit=100{after}"), None, &Json::Null)
-                .await;
+            let page = self.get_with_retry(&format!("/home?limit=100{after}")).await;
             if page["stale"].as_bool() == Some(true) {
-                tokio::time::sleep(RETRY_DELAY).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
             for item in page["items"].as_array().into_iter().flatten() {
@@ -220,10 +198,10 @@ async fn post(
             }
             n += 1;
         } else {
-            user.send_with_retry(Method::GET, "/home", None, &Json::Null).await;
+            user.get_with_retry("/home").await;
         }
         shared.last_completed[number].store(started.0, Ordering::Relaxed);
-        tokio::time::sleep(pace).await;
+        sleep(pace).await;
     }
     user
 }
@@ -231,7 +209,7 @@ async fn post(
 async fn read(mut user: User, shared: Arc<Shared>) -> User {
     while !shared.stop.load(Ordering::Relaxed) {
         user.send(Method::GET, "/home", None, &Json::Null).await;
-        tokio::time::sleep(RETRY_DELAY).await;
+        sleep(RETRY_DELAY).await;
     }
     user
 }
@@ -277,8 +255,7 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let mut worst = Some(Duration::ZERO);
     wait_for_authors(&shared, started, clock.as_ref()).await;
     for kill in 0..total {
-        let (min, max) = KILL_DELAY_MS;
-        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        sleep(random_duration(KILL_DELAY_MS, &mut rng)).await;
         let victim = [Victim::Feed, Victim::Graph, Victim::Both][rng.below(3) as usize];
         // Data is most at risk right after an acknowledgement, which random timing rarely hits. So every
         // second kill waits for one, and with a failpoint every kill does. The timeout covers authors that
@@ -317,14 +294,12 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
 
     let mut repeat = Repeat::new(ctx.seed);
     repeat.record(KILLS, Value::Measured(f64::from(total)));
-    repeat.record(RTO, worst.map_or(Value::Never, |worst| Value::Measured(worst.as_secs_f64())));
+    repeat.record(RTO, Value::seconds(worst));
     repeat.record(MISSING, Value::Measured(missing as f64));
     repeat.record(DUPLICATED, Value::Measured(duplicated as f64));
-    repeat.record(FRESHNESS, slowest.map_or(Value::Never, |slowest| Value::Measured(slowest.as_secs_f64())));
+    repeat.record(FRESHNESS, Value::seconds(slowest));
     repeat.record(ACKNOWLEDGED, Value::Measured(posts.iter().map(Vec::len).sum::<usize>() as f64));
-    let event =
-        |(at, description): (Mono, String)| Event { at_s: at.since(started).as_secs_f64(), description };
-    repeat.events = events.into_iter().map(event).collect();
+    repeat.add_events(started, events);
     Ok(repeat)
 }
 
@@ -346,7 +321,7 @@ async fn wait_for_posts(
         if is_complete || clock.now() > deadline {
             return counts;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -362,13 +337,13 @@ async fn freshness(
         let number = ids.iter().position(|id| *id == author.id)?;
         let (_, reader) = readers.iter_mut().find(|(reader, _)| followed(*reader).contains(&number))?;
         // Make sure that the feed is cached.
-        reader.send_with_retry(Method::GET, "/home", None, &Json::Null).await;
+        reader.get_with_retry("/home").await;
         let created = author
             .send_with_retry(Method::POST, "/posts", Some("last"), &json!({ "text": "the last" }))
             .await;
         let at = clock.now();
         loop {
-            let page = reader.send_with_retry(Method::GET, "/home?limit=50", None, &Json::Null).await;
+            let page = reader.get_with_retry("/home?limit=50").await;
             let is_visible = page["items"]
                 .as_array()
                 .is_some_and(|all| all.iter().any(|item| item["id"] == created["id"]));
@@ -380,7 +355,7 @@ async fn freshness(
             if took > DELIVERY_TIMEOUT {
                 return None;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     Some(slowest)
@@ -390,13 +365,12 @@ async fn freshness(
 async fn wait_for_authors(shared: &Shared, since: Mono, clock: &dyn Clock) -> Option<Mono> {
     loop {
         let now = clock.now();
-        if shared.last_completed.iter().all(|last_completed| last_completed.load(Ordering::Relaxed) > since.0)
-        {
+        if shared.last_completed.iter().all(|last| last.load(Ordering::Relaxed) > since.0) {
             return Some(now);
         }
         if now.since(since) > RETRY_TIMEOUT {
             return None;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
 use serde_json::Value as Json;
+use tokio::time::sleep;
 
 use super::common::ACK_BEFORE_COMMIT;
 use super::{DrillError, Mechanism, RunContext};
@@ -50,7 +51,7 @@ pub(super) struct Fleet {
 }
 
 /// One process and the address of its readiness endpoint.
-struct Member {
+pub(super) struct Member {
     address: SocketAddr,
     spec: Spec,
     process: Process,
@@ -140,14 +141,12 @@ impl Fleet {
 
     /// Sends SIGKILL without waiting. [`Fleet::restart`] reaps the process.
     pub(super) fn kill(&mut self, member: usize) -> Result<(), DrillError> {
-        Ok(self.members[member].process.kill()?)
+        self.members[member].kill()
     }
 
     /// Restarts a killed process with the same address and data, and waits until it is ready.
     pub(super) async fn restart(&mut self, member: usize) -> Result<(), DrillError> {
-        let member = &mut self.members[member];
-        member.respawn().await?;
-        member.wait_ready().await
+        self.members[member].restart().await
     }
 
     /// Kills the registry's process and waits for it to exit.
@@ -197,7 +196,7 @@ impl Fleet {
             if self.registry_lists(member).await == Some(false) {
                 return Some(Detection { at: clock.now(), by: "registry" });
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         None
     }
@@ -208,31 +207,24 @@ impl Fleet {
         let waiting = async {
             let mut client = Client::new(self.balancer, QUERY_TIMEOUT);
             // Links returns 404 for an unknown code; a balancer without a backend returns 5xx.
-            while client
-                .send(wire::follow("drill-none"), QUERY_TIMEOUT)
-                .await
-                .map(|a| a.status().as_u16())
-                .ok()
-                != Some(404)
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
+            let is_not_found = |response: http::Response<_>| response.status() == 404;
+            while !client.send(wire::follow("drill-none"), QUERY_TIMEOUT).await.is_ok_and(is_not_found) {
+                sleep(POLL_INTERVAL).await;
             }
             for member in 0..self.members.len() {
                 waiting_for = format!("the registry did not list {}", self.members[member].address);
                 while self.registry_lists(member).await != Some(true) {
-                    tokio::time::sleep(POLL_INTERVAL).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 waiting_for =
                     format!("the balancer did not report {} as healthy", self.members[member].address);
                 while self.balancer_reports_healthy(member).await != Some(true) {
-                    tokio::time::sleep(POLL_INTERVAL).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        match tokio::time::timeout(READY_TIMEOUT, waiting).await {
-            Ok(()) => Ok(()),
-            Err(_) => Err(DrillError::NotServing { problem: waiting_for, timeout: READY_TIMEOUT }),
-        }
+        let waited = tokio::time::timeout(READY_TIMEOUT, waiting).await;
+        waited.map_err(|_| DrillError::not_serving(waiting_for, READY_TIMEOUT))
     }
 
     async fn registry_lists(&mut self, member: usize) -> Option<bool> {
@@ -252,6 +244,47 @@ impl Member {
         Ok(Member { address, spec, process })
     }
 
+    async fn start_ready(address: SocketAddr, spec: Spec) -> Result<Member, DrillError> {
+        let mut member = Member::start(address, spec)?;
+        member.wait_ready().await?;
+        Ok(member)
+    }
+
+    /// Starts chat with rate limits that no drill reaches, and waits until it is ready.
+    pub(super) async fn start_chat(ctx: &RunContext, address: SocketAddr) -> Result<Member, DrillError> {
+        let config = format!("[chat]\nlisten = \"{address}\"\n");
+        let mut spec = spec(ctx, "chat", &["chat"], "chat-data", &config, CHAT_SET)?;
+        for failpoint in DisableArgs::new(&ctx.options.without).chat_failpoints {
+            spec.args.extend(["--failpoint".into(), failpoint.into()]);
+        }
+        Member::start_ready(address, spec).await
+    }
+
+    /// Starts the graph with four databases, so that most associations span two, and waits until it is ready.
+    pub(super) async fn start_graph(
+        ctx: &RunContext,
+        http: SocketAddr,
+        resp: SocketAddr,
+    ) -> Result<Member, DrillError> {
+        let config = format!("[graph]\nlisten = \"{http}\"\nresp_listen = \"{resp}\"\nshards = 4\n");
+        let mut spec = spec(ctx, "graph", &["graph"], "graph-data", &config, &[])?;
+        for failpoint in DisableArgs::new(&ctx.options.without).graph_failpoints {
+            spec.args.extend(["--failpoint".into(), failpoint.into()]);
+        }
+        Member::start_ready(http, spec).await
+    }
+
+    /// Sends SIGKILL without waiting.
+    pub(super) fn kill(&mut self) -> Result<(), DrillError> {
+        Ok(self.process.kill()?)
+    }
+
+    /// Restarts a killed process and waits until it is ready.
+    pub(super) async fn restart(&mut self) -> Result<(), DrillError> {
+        self.respawn().await?;
+        self.wait_ready().await
+    }
+
     /// Reaps a killed process and starts it with the same address and data.
     async fn respawn(&mut self) -> Result<(), DrillError> {
         self.process.wait_exit(REAP_TIMEOUT).await?;
@@ -261,68 +294,6 @@ impl Member {
 
     async fn wait_ready(&mut self) -> Result<(), DrillError> {
         Ok(self.process.wait_ready(self.address, READY_TIMEOUT).await?)
-    }
-}
-
-/// A chat process that can be killed and restarted on the same data.
-pub(super) struct Chat(Member);
-
-impl Chat {
-    /// Starts chat with rate limits that no drill reaches, and waits until it is ready.
-    pub(super) async fn start(ctx: &RunContext, address: SocketAddr) -> Result<Chat, DrillError> {
-        let config = format!("[chat]\nlisten = \"{address}\"\n");
-        let disabled = DisableArgs::new(&ctx.options.without);
-        let mut spec = spec(ctx, "chat", &["chat"], "chat-data", &config, CHAT_SET)?;
-        for failpoint in disabled.chat_failpoints {
-            spec.args.extend(["--failpoint".into(), failpoint.into()]);
-        }
-        let mut chat = Chat(Member::start(address, spec)?);
-        chat.0.wait_ready().await?;
-        Ok(chat)
-    }
-
-    /// Sends SIGKILL without waiting.
-    pub(super) fn kill(&mut self) -> Result<(), DrillError> {
-        Ok(self.0.process.kill()?)
-    }
-
-    /// Restarts the process and waits until it is ready.
-    pub(super) async fn restart(&mut self) -> Result<(), DrillError> {
-        self.0.respawn().await?;
-        self.0.wait_ready().await
-    }
-}
-
-/// A graph process with four databases, so that most associations span two.
-pub(super) struct Graph(Member);
-
-impl Graph {
-    /// Starts the graph and waits until it is ready.
-    pub(super) async fn start(
-        ctx: &RunContext,
-        http: SocketAddr,
-        resp: SocketAddr,
-    ) -> Result<Graph, DrillError> {
-        let config = format!("[graph]\nlisten = \"{http}\"\nresp_listen = \"{resp}\"\nshards = 4\n");
-        let disabled = DisableArgs::new(&ctx.options.without);
-        let mut spec = spec(ctx, "graph", &["graph"], "graph-data", &config, &[])?;
-        for failpoint in disabled.graph_failpoints {
-            spec.args.extend(["--failpoint".into(), failpoint.into()]);
-        }
-        let mut graph = Graph(Member::start(http, spec)?);
-        graph.0.wait_ready().await?;
-        Ok(graph)
-    }
-
-    /// Sends SIGKILL without waiting.
-    pub(super) fn kill(&mut self) -> Result<(), DrillError> {
-        Ok(self.0.process.kill()?)
-    }
-
-    /// Restarts the process and waits until it is ready.
-    pub(super) async fn restart(&mut self) -> Result<(), DrillError> {
-        self.0.respawn().await?;
-        self.0.wait_ready().await
     }
 }
 
@@ -344,26 +315,19 @@ pub(super) enum Victim {
 impl FeedFleet {
     /// Starts the processes and returns the feed's address once it is ready.
     pub(super) async fn start(ctx: &RunContext) -> Result<(FeedFleet, SocketAddr), DrillError> {
-        let ports = free_ports(5).map_err(DrillError::setup("find free ports"))?;
-        let [registry, http, resp, feed, ranker] =
-            [0, 1, 2, 3, 4].map(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i])));
+        let [registry, http, resp, feed, ranker] = free_addresses()?;
         let config = format!(
             "[registry]\nlisten = \"{registry}\"\ncluster = {{ listen = \"127.0.0.1:0\" }}\n\n[discovery]\nregistry = [\"{registry}\"]\n\n\
              [graph]\nlisten = \"{http}\"\nresp_listen = \"{resp}\"\n\n\
              [feed]\nlisten = \"{feed}\"\nranker_listen = \"{ranker}\"\n"
         );
-        let mut started = Vec::new();
-        for (name, address) in [("registry", registry), ("graph", http), ("feed", feed)] {
-            let set = if name == "feed" { FEED_SET } else { &[] };
-            let spec = spec(ctx, name, &[name], &format!("{name}-data"), &config, set)?;
-            let mut member = Member::start(address, spec)?;
-            member.wait_ready().await?;
-            started.push(member);
-        }
-        let (Some(last), Some(graph), Some(_registry)) = (started.pop(), started.pop(), started.pop()) else {
-            unreachable!("three were started");
+        let start = async |name: &str, address, set: &[&str]| {
+            Member::start_ready(address, spec(ctx, name, &[name], &format!("{name}-data"), &config, set)?)
+                .await
         };
-        Ok((FeedFleet { _registry, graph, feed: last }, feed))
+        let _registry = start("registry", registry, &[]).await?;
+        let graph = start("graph", http, &[]).await?;
+        Ok((FeedFleet { _registry, graph, feed: start("feed", feed, FEED_SET).await? }, feed))
     }
 
     /// Kills the victims, restarts them on the same data, and waits until they are ready.
@@ -371,7 +335,7 @@ impl FeedFleet {
         let is_victim = |target| victim == Victim::Both || victim == target;
         let all = [(is_victim(Victim::Graph), &mut self.graph), (is_victim(Victim::Feed), &mut self.feed)];
         let mut victims: Vec<&mut Member> =
-            all.into_iter().filter(|(victims, _)| *victims).map(|(_, member)| member).collect();
+            all.into_iter().filter(|(is_victim, _)| *is_victim).map(|(_, member)| member).collect();
         for member in &mut victims {
             member.process.kill()?;
         }
@@ -447,6 +411,12 @@ impl DisableArgs {
         }
         disabled
     }
+}
+
+/// Distinct free addresses on 127.0.0.1.
+pub(super) fn free_addresses<const N: usize>() -> Result<[SocketAddr; N], DrillError> {
+    let ports = free_ports(N).map_err(DrillError::setup("find free ports"))?;
+    Ok(std::array::from_fn(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i]))))
 }
 
 /// The command line and configuration of one process.

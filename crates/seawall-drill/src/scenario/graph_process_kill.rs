@@ -9,21 +9,21 @@
 //! counts and versions, and every association's inverse. The last kill follows the last write, so that the
 //! audit sees only what is on disk.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono, Rng};
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use super::common::ACK_BEFORE_COMMIT;
-use super::fleet::Graph;
+use super::common::{ACK_BEFORE_COMMIT, Kill, random_duration};
+use super::fleet::{Member, free_addresses};
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, Options, Repeat, RepeatFuture, Report,
-    RunContext, Scenario, Target, Value,
+    Control, DrillError, Mechanism, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target,
+    Value,
 };
-use crate::fault::process::{POLL_INTERVAL, free_ports};
+use crate::fault::process::POLL_INTERVAL;
 use crate::graph::audit::{Findings, compare, pending_repairs};
 use crate::graph::client::GraphClient;
 use crate::graph::worker::{LastSuccess, Shared, Worker, WorkerReport};
@@ -45,69 +45,29 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "kill -9 of the graph during writes across four databases",
     promise: "requests recover within 5 s (RTO); no acknowledged write is lost (RPO 0) or applied twice",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, rationale: "number performed" },
-        Target {
-            name: RTO,
-            unit: "s",
-            at_most: Some(5.0),
-            rationale: "from the kill until every client gets a reply",
-        },
-        Target {
-            name: LOST,
-            unit: "objects, lists",
-            at_most: Some(0.0),
-            rationale: "RPO 0: acknowledged writes are durable",
-        },
-        Target {
-            name: DUPLICATED,
-            unit: "objects, lists",
-            at_most: Some(0.0),
-            rationale: "a retry with the same key is deduplicated",
-        },
-        Target {
-            name: UNEXPECTED_REPLIES,
-            unit: "answers",
-            at_most: Some(0.0),
-            rationale: "a retry gets the same reply as the first attempt",
-        },
-        Target {
-            name: READ_VIOLATIONS,
-            unit: "reads",
-            at_most: Some(0.0),
-            rationale: "read-your-writes within a session",
-        },
-        Target {
-            name: MISCOUNTED,
-            unit: "lists",
-            at_most: Some(0.0),
-            rationale: "a list's count matches its entries",
-        },
-        Target {
-            name: UNPAIRED,
-            unit: "edges",
-            at_most: Some(0.0),
-            rationale: "missing inverse associations are repaired",
-        },
-        Target {
-            name: REPAIR_TIME,
-            unit: "s",
-            at_most: None,
-            rationale: "from the last restart until all repairs are done",
-        },
-        Target { name: ACKNOWLEDGED, unit: "writes", at_most: None, rationale: "all of them are verified" },
-        Target {
-            name: ABANDONED,
-            unit: "writes",
-            at_most: None,
-            rationale: "writes without a key that got no reply",
-        },
+        Target::informational(KILLS, "kills", "number performed"),
+        Target::at_most(RTO, 5.0, "s", "from the kill until every client gets a reply"),
+        Target::at_most(LOST, 0.0, "objects, lists", "RPO 0: acknowledged writes are durable"),
+        Target::at_most(DUPLICATED, 0.0, "objects, lists", "a retry with the same key is deduplicated"),
+        Target::at_most(
+            UNEXPECTED_REPLIES,
+            0.0,
+            "answers",
+            "a retry gets the same reply as the first attempt",
+        ),
+        Target::at_most(READ_VIOLATIONS, 0.0, "reads", "read-your-writes within a session"),
+        Target::at_most(MISCOUNTED, 0.0, "lists", "a list's count matches its entries"),
+        Target::at_most(UNPAIRED, 0.0, "edges", "missing inverse associations are repaired"),
+        Target::informational(REPAIR_TIME, "s", "from the last restart until all repairs are done"),
+        Target::informational(ACKNOWLEDGED, "writes", "all of them are verified"),
+        Target::informational(ABANDONED, "writes", "writes without a key that got no reply"),
     ],
     controls: &[
         NegativeControl { control: Control::Without(Mechanism::Repair), breaks: &[UNPAIRED] },
         NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[LOST, READ_VIOLATIONS] },
     ],
     repeats: 1,
-    run_repeat,
+    run_repeat: |ctx| Box::pin(run_once(ctx)),
 };
 
 /// Number of kills by default and with `--quick`.
@@ -140,20 +100,15 @@ pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Repor
     SCENARIO.run(&Options { kills: Some(kills), ..options.clone() }, clock)
 }
 
-fn run_repeat(ctx: RunContext) -> RepeatFuture {
-    Box::pin(run_once(ctx))
-}
-
 async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
-    let ports = free_ports(2).map_err(DrillError::setup("find free ports"))?;
-    let [http, resp] = [ports[0], ports[1]].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let mut graph = Graph::start(&ctx, http, resp).await?;
+    let [http, resp] = free_addresses()?;
+    let mut graph = Member::start_graph(&ctx, http, resp).await?;
     let mut client = GraphClient::new(resp);
     let shared_object =
         client.send_with_retry(&["OBJ.ADD", "user", "KEY", "everybody", "FIELDS", "name", "all"]).await;
     let Some(shared_object) = shared_object.as_ref().and_then(crate::graph::resp::Reply::number) else {
         let problem = format!("the first object could not be created: {shared_object:?}");
-        return Err(DrillError::NotServing { problem, timeout: RECOVERY_TIMEOUT });
+        return Err(DrillError::not_serving(problem, RECOVERY_TIMEOUT));
     };
 
     let started = ctx.clock.now();
@@ -194,16 +149,9 @@ fn merge_report(totals: &mut WorkerReport, report: WorkerReport) {
     totals.examples.extend(report.examples);
 }
 
-/// A kill, and when every client had received a reply again.
-struct Kill {
-    at: Mono,
-    restarted: Mono,
-    recovered: Option<Mono>,
-}
-
 async fn kill_repeatedly(
     ctx: &RunContext,
-    graph: &mut Graph,
+    graph: &mut Member,
     progress: &[LastSuccess],
     shared: &Shared,
     rng: &mut Rng,
@@ -218,8 +166,7 @@ async fn kill_repeatedly(
     wait_for_clients(progress, ctx.clock.now(), ctx.clock.as_ref()).await?;
     let mut kills = Vec::new();
     for number in 1..=total {
-        let (min, max) = KILL_DELAY_MS;
-        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        sleep(random_duration(KILL_DELAY_MS, rng)).await;
         let at = ctx.clock.now();
         graph.kill()?;
         graph.restart().await?;
@@ -249,10 +196,9 @@ async fn wait_for_clients(
             return Ok(now);
         }
         if now.since(since) > RECOVERY_TIMEOUT {
-            let problem = "not every client got a reply".to_owned();
-            return Err(DrillError::NotServing { problem, timeout: RECOVERY_TIMEOUT });
+            return Err(DrillError::not_serving("not every client got a reply", RECOVERY_TIMEOUT));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -263,15 +209,12 @@ async fn wait_for_repair(
     client: &mut GraphClient,
     since: Mono,
 ) -> Option<Mono> {
-    let timeout = match ctx.options.without.is_empty() {
-        true => REPAIR_TIMEOUT,
-        false => UNREPAIRED_WAIT,
-    };
+    let timeout = if ctx.options.without.is_empty() { REPAIR_TIMEOUT } else { UNREPAIRED_WAIT };
     while ctx.clock.now().since(since) < timeout {
         if pending_repairs(&totals.ledger, client).await == 0 {
             return Some(ctx.clock.now());
         }
-        tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+        sleep(REPAIR_POLL_INTERVAL).await;
     }
     None
 }
@@ -300,12 +243,9 @@ fn evaluate(
     repeat.record(ABANDONED, Value::Measured(totals.abandoned as f64));
     // The last kill happens after the load has stopped.
     let (last, under_load) = kills.split_last().map_or((None, kills), |(last, rest)| (Some(last), rest));
-    let recovery_times =
-        under_load.iter().map(|kill| kill.recovered.map(|at| at.since(kill.at).as_secs_f64()));
-    let rto = recovery_times.collect::<Option<Vec<f64>>>().map(|all| all.into_iter().fold(0.0, f64::max));
-    repeat.record(RTO, rto.map_or(Value::Never, Value::Measured));
-    let took = repaired.zip(last).map(|(at, last)| at.since(last.restarted).as_secs_f64());
-    repeat.record(REPAIR_TIME, took.map_or(Value::Never, Value::Measured));
+    repeat.record(RTO, Value::longest(under_load.iter().map(Kill::recovery_time)));
+    let took = repaired.zip(last).map(|(at, last)| at.since(last.restarted));
+    repeat.record(REPAIR_TIME, Value::seconds(took));
 
     let mut timeline = Vec::new();
     for kill in kills {
@@ -318,9 +258,6 @@ fn evaluate(
     timeline.push((end, format!("{objects} objects and {} edges checked", findings.edges)));
     let examples = findings.examples.into_iter().chain(totals.examples).take(EXAMPLES_MAX);
     timeline.extend(examples.map(|description| (end, description)));
-    repeat.events = timeline
-        .into_iter()
-        .map(|(at, description)| Event { at_s: at.since(started).as_secs_f64(), description })
-        .collect();
+    repeat.add_events(started, timeline);
     repeat
 }

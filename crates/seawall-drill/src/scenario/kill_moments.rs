@@ -11,12 +11,13 @@ use std::time::Duration;
 use seawall_policy::{Clock, Mono, Rng};
 
 use super::common::{
-    ACK_BEFORE_COMMIT, DUPLICATED, LOST, RPO, UNKNOWN, count_errors, join_load, record_writes, start_load,
+    ACK_BEFORE_COMMIT, DUPLICATED, LOST, RPO, UNKNOWN, count_errors, join_load, random_duration,
+    record_writes, start_load,
 };
 use super::fleet::Fleet;
 use super::traffic::{CREATE, FOLLOW, PRIMED, RESEND, Traffic, read_back};
 use super::{
-    Control, DrillError, Event, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,
+    Control, DrillError, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,
     Target, Value,
 };
 use crate::check::ledger::ReadBack;
@@ -29,32 +30,12 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "repeated kill -9 of links at random times during writes",
     promise: "every acknowledged link resolves (RPO 0); no code is issued twice",
     targets: &[
-        Target { name: KILLS, unit: "kills", at_most: None, rationale: "number performed" },
-        Target {
-            name: LOST,
-            unit: "writes",
-            at_most: Some(0.0),
-            rationale: "acknowledged links are durable",
-        },
-        Target { name: RPO, unit: "s", at_most: Some(0.0), rationale: "process crash: RPO 0" },
-        Target {
-            name: DUPLICATED,
-            unit: "codes",
-            at_most: Some(0.0),
-            rationale: "each code identifies one link",
-        },
-        Target {
-            name: UNKNOWN,
-            unit: "writes",
-            at_most: None,
-            rationale: "outcome unknown after a retry with the same key",
-        },
-        Target {
-            name: FAILED,
-            unit: "requests",
-            at_most: None,
-            rationale: "informational: kills overlap restarts",
-        },
+        Target::informational(KILLS, "kills", "number performed"),
+        Target::at_most(LOST, 0.0, "writes", "acknowledged links are durable"),
+        Target::at_most(RPO, 0.0, "s", "process crash: RPO 0"),
+        Target::at_most(DUPLICATED, 0.0, "codes", "each code identifies one link"),
+        Target::informational(UNKNOWN, "writes", "outcome unknown after a retry with the same key"),
+        Target::informational(FAILED, "requests", "informational: kills overlap restarts"),
     ],
     controls: &[NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[LOST] }],
     repeats: 1,
@@ -111,13 +92,7 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     repeat.record(KILLS, Value::Measured(kills.len() as f64));
     repeat.record(FAILED, count_errors(&load, &[FOLLOW, CREATE, RESEND]));
     record_writes(&mut repeat, &verification);
-    repeat.events = kills
-        .into_iter()
-        .map(|(at, victim)| Event {
-            at_s: at.since(load.started).as_secs_f64(),
-            description: format!("kill -9 of links-{victim}"),
-        })
-        .collect();
+    repeat.add_events(load.started, kills);
     repeat.load = Some(load);
     repeat.verification = Some(verification);
     Ok(repeat)
@@ -128,17 +103,16 @@ async fn kill_repeatedly(
     ctx: &RunContext,
     fleet: &mut Fleet,
     traffic: &Traffic,
-) -> Result<Vec<(Mono, usize)>, DrillError> {
+) -> Result<Vec<(Mono, String)>, DrillError> {
     let has_failpoint = ctx.options.failpoint.is_some();
     let total = ctx.options.kills.unwrap_or(if has_failpoint { FAILPOINT_KILLS_MAX } else { KILLS_DEFAULT });
     let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 2);
     let mut kills = Vec::new();
     let mut last_check = ctx.clock.now();
     for number in 1..=total {
-        let (min, max) = KILL_DELAY_MS;
-        tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+        tokio::time::sleep(random_duration(KILL_DELAY_MS, &mut rng)).await;
         let victim = rng.below(fleet.size() as u64) as usize;
-        kills.push((ctx.clock.now(), victim));
+        kills.push((ctx.clock.now(), format!("kill -9 of links-{victim}")));
         fleet.kill(victim)?;
         fleet.restart(victim).await?;
         tracing::info!(number, of = total, victim, "killed and restarted");

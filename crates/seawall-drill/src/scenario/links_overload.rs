@@ -26,8 +26,7 @@ use super::listers::{ListWorkload, Spike, Tally, create_page};
 use super::recovery::{recovery, success_ratio};
 use super::traffic::{PRIMED, Traffic};
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext,
-    Scenario, Target, Value,
+    Control, DrillError, Mechanism, NegativeControl, REPEATS, Repeat, RunContext, Scenario, Target, Value,
 };
 use crate::load;
 
@@ -47,47 +46,22 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "three times as many clients list links as the concurrency limit allows",
     promise: "load shedding keeps 99.9 % of redirects succeeding; lists recover within 2 s of the spike",
     targets: &[
-        Target {
-            name: FAILED_IN_SPIKE,
-            unit: "%",
-            at_most: Some(FAILED_PERCENT_MAX),
-            rationale: "99.9 % availability: the highest priority is never shed",
-        },
-        Target {
-            name: FAILED_IN_BASELINE,
-            unit: "%",
-            at_most: Some(FAILED_PERCENT_MAX),
-            rationale: "99.9 % availability",
-        },
-        Target {
-            name: P99_SPIKE,
-            unit: "ms",
-            at_most: None,
-            rationale: "informational: the load generator shares the CPUs",
-        },
-        Target { name: P99_BASELINE, unit: "ms", at_most: None, rationale: "for comparison" },
-        Target {
-            name: SHED,
-            unit: "%",
-            at_most: None,
-            rationale: "the lowest priority is shed from 85 % load",
-        },
-        Target {
-            name: MISSING_RETRY_AFTER,
-            unit: "answers",
-            at_most: Some(0.0),
-            rationale: "every 503 carries Retry-After",
-        },
-        Target {
-            name: LIST_RECOVERY,
-            unit: "s",
-            at_most: Some(2.0),
-            rationale: "return to baseline; load is sampled once per second",
-        },
+        Target::at_most(
+            FAILED_IN_SPIKE,
+            FAILED_PERCENT_MAX,
+            "%",
+            "99.9 % availability: the highest priority is never shed",
+        ),
+        Target::at_most(FAILED_IN_BASELINE, FAILED_PERCENT_MAX, "%", "99.9 % availability"),
+        Target::informational(P99_SPIKE, "ms", "informational: the load generator shares the CPUs"),
+        Target::informational(P99_BASELINE, "ms", "for comparison"),
+        Target::informational(SHED, "%", "the lowest priority is shed from 85 % load"),
+        Target::at_most(MISSING_RETRY_AFTER, 0.0, "answers", "every 503 carries Retry-After"),
+        Target::at_most(LIST_RECOVERY, 2.0, "s", "return to baseline; load is sampled once per second"),
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[FAILED_IN_SPIKE] }],
     repeats: REPEATS,
-    run_repeat,
+    run_repeat: |ctx| Box::pin(run_once(ctx)),
 };
 
 /// Permits per links process. Lists may use 14 of the 16.
@@ -106,7 +80,9 @@ const CLIENTS_PER_PERMIT: usize = 3;
 /// How long lists must succeed to count as recovered.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Durations and rates of the phases.
+const REDIRECTS_PER_SECOND: f64 = 200.0;
+const LISTS_PER_SECOND: f64 = 10.0;
+
 struct Phases {
     /// Before the spike.
     baseline: Duration,
@@ -114,35 +90,14 @@ struct Phases {
     spike: Duration,
     /// After the spike: one window, the 2 s target and a margin.
     after: Duration,
-    redirects_per_second: f64,
-    lists_per_second: f64,
 }
 
 impl Phases {
     fn new(quick: bool) -> Phases {
-        let s = Duration::from_secs;
-        if quick {
-            Phases {
-                baseline: s(2),
-                spike: s(3),
-                after: s(4),
-                redirects_per_second: 200.0,
-                lists_per_second: 10.0,
-            }
-        } else {
-            Phases {
-                baseline: s(10),
-                spike: s(70),
-                after: s(10),
-                redirects_per_second: 200.0,
-                lists_per_second: 10.0,
-            }
-        }
+        let seconds = if quick { [2, 3, 4] } else { [10, 70, 10] };
+        let [baseline, spike, after] = seconds.map(Duration::from_secs);
+        Phases { baseline, spike, after }
     }
-}
-
-fn run_repeat(ctx: RunContext) -> RepeatFuture {
-    Box::pin(run_once(ctx))
 }
 
 struct Baseline {
@@ -177,14 +132,13 @@ async fn run_phases(
     phases: &Phases,
 ) -> Result<Timeline, DrillError> {
     let clock = ctx.clock.as_ref();
-    let before = run_baseline(ctx, fleet, traffic, phases, phases.baseline).await?;
+    let before = run_baseline(ctx, fleet, traffic, phases.baseline).await?;
 
     // Use a different random stream from the arrivals, which use the seed itself.
     let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 4);
     let clients = CLIENTS_PER_PERMIT * PERMITS * fleet.size();
     let started = clock.now();
-    let (stopper, mut redirects) =
-        start_load(ctx, fleet.balancer(), traffic.clone(), phases.redirects_per_second)?;
+    let (stopper, mut redirects) = start_load(ctx, fleet.balancer(), traffic.clone(), REDIRECTS_PER_SECOND)?;
     let spike = Spike::start(clients, fleet.balancer(), rng.next_u64());
     tokio::time::sleep(phases.spike).await;
 
@@ -192,7 +146,7 @@ async fn run_phases(
     spike.stop();
     stopper.stop();
     // As in production, the spike's last responses arrive during the next phase.
-    let after = run_baseline(ctx, fleet, traffic, phases, phases.after).await?;
+    let after = run_baseline(ctx, fleet, traffic, phases.after).await?;
     let redirects = join_load(&mut redirects).await?;
     Ok(Timeline { before, started, redirects, lists: spike.join().await?, clients, ended, after })
 }
@@ -202,13 +156,12 @@ async fn run_baseline(
     ctx: &RunContext,
     fleet: &Fleet,
     traffic: &Arc<Traffic>,
-    phases: &Phases,
     duration: Duration,
 ) -> Result<Baseline, DrillError> {
     let (list_stopper, mut lists) =
-        start_load(ctx, fleet.balancer(), Arc::new(ListWorkload), phases.lists_per_second)?;
+        start_load(ctx, fleet.balancer(), Arc::new(ListWorkload), LISTS_PER_SECOND)?;
     let (redirect_stopper, mut redirects) =
-        start_load(ctx, fleet.balancer(), traffic.clone(), phases.redirects_per_second)?;
+        start_load(ctx, fleet.balancer(), traffic.clone(), REDIRECTS_PER_SECOND)?;
     tokio::time::sleep(duration).await;
     list_stopper.stop();
     redirect_stopper.stop();
@@ -230,11 +183,11 @@ fn evaluate(seed: u64, timeline: Timeline) -> Repeat {
     let list_recovery = recovery(&after.lists.bins, Duration::ZERO, WINDOW, steady);
     repeat.record(LIST_RECOVERY, rto(list_recovery, steady));
 
-    let mut event = |at: Mono, description: String| {
-        repeat.events.push(Event { at_s: at.since(before.redirects.started).as_secs_f64(), description });
-    };
-    event(started, format!("{clients} clients start listing in a closed loop"));
-    event(ended, format!("the spike ends; {}", lists.summary()));
+    let events = [
+        (started, format!("{clients} clients start listing in a closed loop")),
+        (ended, format!("the spike ends; {}", lists.summary())),
+    ];
+    repeat.add_events(before.redirects.started, events);
     repeat.load = Some(redirects);
     repeat
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
+use tokio::time::sleep;
 
 use super::common::{
     ACK_BEFORE_COMMIT, DUPLICATED, ERRORS_GET, ERRORS_POST, LOST, RPO, UNKNOWN, count_errors, join_load,
@@ -19,8 +20,8 @@ use super::kill_moments;
 use super::recovery::{recovery, success_ratio};
 use super::traffic::{CREATE, FOLLOW, PRIMED, RESEND, Traffic};
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext,
-    Scenario, Target, Value,
+    Control, DrillError, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext, Scenario,
+    Target, Value,
 };
 use crate::check::ledger::Verification;
 use crate::load;
@@ -34,55 +35,15 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "kill -9 of one links process under load",
     promise: "clients see no errors; recovery within 30 s (RTO); no acknowledged link is lost (RPO 0)",
     targets: &[
-        Target {
-            name: DETECTION,
-            unit: "s",
-            at_most: None,
-            rationale: "from the kill until the registry or balancer detects it",
-        },
-        Target {
-            name: RTO,
-            unit: "s",
-            at_most: Some(30.0),
-            rationale: "from the kill until the success ratio is back to normal",
-        },
-        Target {
-            name: FULL_STRENGTH,
-            unit: "s",
-            at_most: None,
-            rationale: "from the kill until all processes serve",
-        },
-        Target {
-            name: LOST,
-            unit: "writes",
-            at_most: Some(0.0),
-            rationale: "acknowledged links are durable",
-        },
-        Target { name: RPO, unit: "s", at_most: Some(0.0), rationale: "process crash: RPO 0" },
-        Target {
-            name: DUPLICATED,
-            unit: "codes",
-            at_most: Some(0.0),
-            rationale: "each code identifies one link",
-        },
-        Target {
-            name: ERRORS_GET,
-            unit: "requests",
-            at_most: Some(0.0),
-            rationale: "no downtime when one process crashes",
-        },
-        Target {
-            name: ERRORS_POST,
-            unit: "requests",
-            at_most: Some(0.0),
-            rationale: "no downtime when one process crashes",
-        },
-        Target {
-            name: UNKNOWN,
-            unit: "writes",
-            at_most: None,
-            rationale: "outcome unknown after a retry with the same key",
-        },
+        Target::informational(DETECTION, "s", "from the kill until the registry or balancer detects it"),
+        Target::at_most(RTO, 30.0, "s", "from the kill until the success ratio is back to normal"),
+        Target::informational(FULL_STRENGTH, "s", "from the kill until all processes serve"),
+        Target::at_most(LOST, 0.0, "writes", "acknowledged links are durable"),
+        Target::at_most(RPO, 0.0, "s", "process crash: RPO 0"),
+        Target::at_most(DUPLICATED, 0.0, "codes", "each code identifies one link"),
+        Target::at_most(ERRORS_GET, 0.0, "requests", "no downtime when one process crashes"),
+        Target::at_most(ERRORS_POST, 0.0, "requests", "no downtime when one process crashes"),
+        Target::informational(UNKNOWN, "writes", "outcome unknown after a retry with the same key"),
     ],
     controls: &[
         NegativeControl { control: Control::Without(Mechanism::Retry), breaks: &[ERRORS_GET, ERRORS_POST] },
@@ -155,7 +116,7 @@ async fn run_phases(ctx: &RunContext, fleet: &mut Fleet, phases: &Phases) -> Res
     let clock = ctx.clock.as_ref();
     // Use a different random stream from the arrivals, which use the seed itself.
     let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 1);
-    tokio::time::sleep(phases.steady + Duration::from_millis(rng.below(500))).await;
+    sleep(phases.steady + Duration::from_millis(rng.below(500))).await;
 
     let victim = rng.below(fleet.size() as u64) as usize;
     let killed = clock.now();
@@ -165,12 +126,12 @@ async fn run_phases(ctx: &RunContext, fleet: &mut Fleet, phases: &Phases) -> Res
 
     // Run for a full window plus a second without the victim, so that recovery cannot be due to the restart.
     let without_victim = phases.window + Duration::from_secs(1);
-    tokio::time::sleep((killed + without_victim).since(clock.now())).await;
+    sleep((killed + without_victim).since(clock.now())).await;
     let restarted = clock.now();
     fleet.restart(victim).await?;
     fleet.wait_serving().await?;
     let full = clock.now();
-    tokio::time::sleep(phases.window).await;
+    sleep(phases.window).await;
     Ok(Timeline { killed, detected, restarted, full, victim })
 }
 
@@ -194,9 +155,7 @@ fn evaluate(
     repeat.record(ERRORS_POST, count_errors(&load, &[CREATE, RESEND]));
     record_writes(&mut repeat, &verification);
 
-    let mut event = |at: Mono, description: String| {
-        repeat.events.push(Event { at_s: at.since(load.started).as_secs_f64(), description });
-    };
+    let mut event = |at, description| repeat.add_events(load.started, [(at, description)]);
     event(timeline.killed, format!("kill -9 of links-{}", timeline.victim));
     if let Some((at, by)) = timeline.detected {
         event(at, format!("detected by the {by}"));

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::Mono;
+use tokio::time::sleep;
 
 use super::common::{join_load, start_load};
 use super::fleet::{CachedLinks, STORE_PERMITS};
 use super::traffic::Traffic;
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext,
-    Scenario, Target, Value,
+    Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RunContext, Scenario, Target,
+    Value,
 };
 use crate::load::{self, Second};
 
@@ -35,30 +36,30 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "Redis is flushed, then killed, under redirect load",
     promise: "redirect p99 returns to within 2x of normal in 30 s (RTO); 99.9 % succeed; store reads stay bounded",
     targets: &[
-        Target { name: FLUSHED, unit: "s", at_most: Some(30.0), rationale: "RTO of 30 s after the flush" },
-        Target { name: LOST, unit: "s", at_most: Some(30.0), rationale: "RTO of 30 s after the loss" },
-        Target {
-            name: READS_FLUSHED,
-            unit: "reads",
-            at_most: Some(STORE_PERMITS as f64),
-            rationale: "the bulkhead's limit, links.store_in_flight_max",
-        },
-        Target {
-            name: READS_LOST,
-            unit: "reads",
-            at_most: Some(STORE_PERMITS as f64),
-            rationale: "the bulkhead's limit, links.store_in_flight_max",
-        },
-        Target { name: FAILED, unit: "%", at_most: Some(0.1), rationale: "99.9 % availability" },
-        Target { name: P99_BASELINE, unit: "ms", at_most: None, rationale: "for comparison" },
-        Target { name: P99_LOST, unit: "ms", at_most: None, rationale: "for comparison" },
+        Target::at_most(FLUSHED, 30.0, "s", "RTO of 30 s after the flush"),
+        Target::at_most(LOST, 30.0, "s", "RTO of 30 s after the loss"),
+        Target::at_most(
+            READS_FLUSHED,
+            STORE_PERMITS as f64,
+            "reads",
+            "the bulkhead's limit, links.store_in_flight_max",
+        ),
+        Target::at_most(
+            READS_LOST,
+            STORE_PERMITS as f64,
+            "reads",
+            "the bulkhead's limit, links.store_in_flight_max",
+        ),
+        Target::at_most(FAILED, 0.1, "%", "99.9 % availability"),
+        Target::informational(P99_BASELINE, "ms", "for comparison"),
+        Target::informational(P99_LOST, "ms", "for comparison"),
     ],
     controls: &[NegativeControl {
         control: Control::Without(Mechanism::Bulkhead),
         breaks: &[LOST, READS_LOST],
     }],
     repeats: REPEATS,
-    run_repeat,
+    run_repeat: |ctx| Box::pin(run_once(ctx)),
 };
 
 /// Number of links, requested uniformly.
@@ -90,10 +91,6 @@ impl Phases {
     }
 }
 
-fn run_repeat(ctx: RunContext) -> RepeatFuture {
-    Box::pin(run_once(ctx))
-}
-
 async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let phases = Phases::new(ctx.options.quick);
     let mut fleet = CachedLinks::start(&ctx).await?;
@@ -102,14 +99,14 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
 
     let (stopper, mut load) = start_load(&ctx, fleet.address(), traffic, PER_SECOND)?;
     let seconds = Duration::from_secs;
-    tokio::time::sleep(seconds(phases.warm_up + phases.baseline)).await;
+    sleep(seconds(phases.warm_up + phases.baseline)).await;
     let flushed = ctx.clock.now();
     fleet.flush_redis().await?;
     let reads_flushed = concurrent_reads(&ctx, &fleet, seconds(phases.flushed)).await;
     let lost = ctx.clock.now();
     fleet.kill_redis()?;
     // Skip the first second, in which the breaker detects the loss.
-    tokio::time::sleep(seconds(1)).await;
+    sleep(seconds(1)).await;
     let reads_lost = concurrent_reads(&ctx, &fleet, seconds(phases.lost - 1)).await;
     stopper.stop();
     let load = join_load(&mut load).await?;
@@ -119,7 +116,7 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
 /// Waits for `duration` and returns the average number of concurrent store reads in that time.
 async fn concurrent_reads(ctx: &RunContext, fleet: &CachedLinks, duration: Duration) -> Value {
     let (started, before) = (ctx.clock.now(), fleet.store_read_seconds().await);
-    tokio::time::sleep(duration).await;
+    sleep(duration).await;
     let (ended, after) = (ctx.clock.now(), fleet.store_read_seconds().await);
     // Little's law: seconds spent reading per second is the average concurrency.
     match (before, after) {

@@ -13,6 +13,7 @@ use seawall_policy::Rng;
 use tokio::task::JoinSet;
 
 use super::DrillError;
+use super::common::random_duration;
 use super::fleet::wire::{self, Rejection};
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::load::{Call, CallFuture, Failure, Operation, Workload};
@@ -59,9 +60,11 @@ pub(super) async fn create_page(balancer: SocketAddr, seed: u64) -> Result<(), D
         });
     }
     while let Some(result) = tasks.join_next().await {
-        result?.map_err(|failure| DrillError::NotServing {
-            problem: format!("the links to list could not be created ({})", failure.kind()),
-            timeout: TIMEOUT,
+        result?.map_err(|failure| {
+            DrillError::not_serving(
+                format!("the links to list could not be created ({})", failure.kind()),
+                TIMEOUT,
+            )
         })?;
     }
     Ok(())
@@ -192,8 +195,7 @@ async fn run_client(balancer: SocketAddr, mut rng: Rng, is_stopped: Arc<AtomicBo
         let has_failed = outcome.is_err();
         tally.count(outcome);
         if has_failed {
-            let (min, max) = REJECTED_PAUSE_MS;
-            tokio::time::sleep(Duration::from_millis(min + rng.below(max - min))).await;
+            tokio::time::sleep(random_duration(REJECTED_PAUSE_MS, &mut rng)).await;
         }
     }
     tally

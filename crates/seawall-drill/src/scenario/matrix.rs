@@ -150,15 +150,8 @@ mod tests {
     }
 
     fn options() -> Options {
-        Options {
-            binary: "seawall".into(),
-            seed: 1,
-            quick: true,
-            without: vec![Mechanism::Retry],
-            failpoint: Some("ignored".to_owned()),
-            kills: None,
-            keep: None,
-        }
+        let failpoint = Some("ignored".to_owned());
+        Options { without: vec![Mechanism::Retry], failpoint, ..crate::scenario::tests::options() }
     }
 
     #[test]

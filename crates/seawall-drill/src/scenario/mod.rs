@@ -131,21 +131,21 @@ pub enum Mechanism {
 
 impl fmt::Display for Mechanism {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Mechanism::Retry => f.write_str("retry"),
-            Mechanism::Cache => f.write_str("cache"),
-            Mechanism::Shed => f.write_str("shed"),
-            Mechanism::Journal => f.write_str("journal"),
-            Mechanism::Repair => f.write_str("repair"),
-            Mechanism::Fsync => f.write_str("fsync"),
-            Mechanism::Election => f.write_str("election"),
-            Mechanism::Spare => f.write_str("spare"),
-            Mechanism::Recovery => f.write_str("recovery"),
-            Mechanism::Backup => f.write_str("backup"),
-            Mechanism::Degradation => f.write_str("degradation"),
-            Mechanism::Grace => f.write_str("grace"),
-            Mechanism::Bulkhead => f.write_str("bulkhead"),
-        }
+        f.write_str(match self {
+            Mechanism::Retry => "retry",
+            Mechanism::Cache => "cache",
+            Mechanism::Shed => "shed",
+            Mechanism::Journal => "journal",
+            Mechanism::Repair => "repair",
+            Mechanism::Fsync => "fsync",
+            Mechanism::Election => "election",
+            Mechanism::Spare => "spare",
+            Mechanism::Recovery => "recovery",
+            Mechanism::Backup => "backup",
+            Mechanism::Degradation => "degradation",
+            Mechanism::Grace => "grace",
+            Mechanism::Bulkhead => "bulkhead",
+        })
     }
 }
 
@@ -236,6 +236,10 @@ pub enum DrillError {
 impl DrillError {
     fn setup(operation: &'static str) -> impl FnOnce(io::Error) -> DrillError {
         move |source| DrillError::Setup { operation, source }
+    }
+
+    fn not_serving(problem: impl Into<String>, timeout: Duration) -> DrillError {
+        DrillError::NotServing { problem: problem.into(), timeout }
     }
 
     /// Exit code of `seawall drill`: 2 for a usage error, otherwise 1.
@@ -347,7 +351,7 @@ impl Scenario {
 mod tests {
     use super::*;
 
-    fn options() -> Options {
+    pub(super) fn options() -> Options {
         Options {
             binary: "/nowhere/seawall".into(),
             seed: 1,

@@ -16,12 +16,11 @@
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
+use tokio::time::sleep;
 
-use super::common::{LOST, UNKNOWN};
+use super::common::{LOST, UNKNOWN, random_duration};
 use super::fleet::{ClusterOptions, Fault, RegistryCluster};
-use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
-};
+use super::{Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value};
 use crate::check::linearizable::{CheckResult, Violation};
 use crate::registry::{Load, Plan, Probes, Recording, Tally};
 
@@ -60,52 +59,22 @@ pub(super) const DISKS: Scenario = Scenario {
 };
 
 const TARGETS: &[Target] = &[
-    Target {
-        name: VIOLATIONS,
-        unit: "keys",
-        at_most: Some(0.0),
-        rationale: "every key's history is linearizable",
-    },
-    Target {
-        name: LOST,
-        unit: "keys",
-        at_most: Some(0.0),
-        rationale: "RPO 0: acknowledged writes are on a majority of disks",
-    },
-    Target {
-        name: INDEX_REGRESSIONS,
-        unit: "times",
-        at_most: Some(0.0),
-        rationale: "as in Consul, the index decreases only after a restore",
-    },
-    Target {
-        name: LAGGING_WATCHERS,
-        unit: "watchers",
-        at_most: Some(0.0),
-        rationale: "every watcher sees the latest change",
-    },
-    Target {
-        name: EMPTY_STALE_READS,
-        unit: "reads",
-        at_most: Some(0.0),
-        rationale: "a node that has not loaded its state returns an error",
-    },
-    Target {
-        name: EARLY_LOCKS,
-        unit: "locks",
-        at_most: Some(0.0),
-        rationale: "as in Consul, a lost lock is unavailable for LockDelay",
-    },
-    Target { name: FAULTS, unit: "faults", at_most: None, rationale: "number injected" },
-    Target { name: CALLS, unit: "calls", at_most: None, rationale: "all of them are checked" },
-    Target {
-        name: CALLS_DURING_FAULTS,
-        unit: "calls",
-        at_most: None,
-        rationale: "the minimum over all faults",
-    },
-    Target { name: IN_FLIGHT, unit: "calls", at_most: None, rationale: "peak concurrency" },
-    Target { name: UNKNOWN, unit: "calls", at_most: None, rationale: "may or may not have taken effect" },
+    Target::at_most(VIOLATIONS, 0.0, "keys", "every key's history is linearizable"),
+    Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
+    Target::at_most(
+        INDEX_REGRESSIONS,
+        0.0,
+        "times",
+        "as in Consul, the index decreases only after a restore",
+    ),
+    Target::at_most(LAGGING_WATCHERS, 0.0, "watchers", "every watcher sees the latest change"),
+    Target::at_most(EMPTY_STALE_READS, 0.0, "reads", "a node that has not loaded its state returns an error"),
+    Target::at_most(EARLY_LOCKS, 0.0, "locks", "as in Consul, a lost lock is unavailable for LockDelay"),
+    Target::informational(FAULTS, "faults", "number injected"),
+    Target::informational(CALLS, "calls", "all of them are checked"),
+    Target::informational(CALLS_DURING_FAULTS, "calls", "the minimum over all faults"),
+    Target::informational(IN_FLIGHT, "calls", "peak concurrency"),
+    Target::informational(UNKNOWN, "calls", "may or may not have taken effect"),
 ];
 
 /// The faults to inject in rotation, and the cluster that they need.
@@ -195,24 +164,20 @@ async fn inject_faults(
     let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 11);
     let mut injected = Vec::new();
     for (number, kind) in (0..total).zip(fault_plan.faults.iter().cycle()) {
-        tokio::time::sleep(random_duration(FAULT_DELAY_MS, &mut rng)).await;
+        sleep(random_duration(FAULT_DELAY_MS, &mut rng)).await;
         // Every second fault targets the leader, which can do the most harm.
         let random_node = rng.below(cluster.size() as u64) as usize;
         let leader = if number % 2 == 0 { cluster.leader().await } else { None };
         let node = leader.unwrap_or(random_node);
         let from = ctx.clock.now();
         cluster.inject(*kind, node).await?;
-        tokio::time::sleep(random_duration(FAULT_DURATION_MS, &mut rng)).await;
+        sleep(random_duration(FAULT_DURATION_MS, &mut rng)).await;
         cluster.heal(*kind, node).await?;
         injected.push(InjectedFault { kind: *kind, node, from, to: ctx.clock.now() });
         tracing::info!(number, of = total, ?kind, node, "fault injected and healed");
     }
-    tokio::time::sleep(random_duration(FAULT_DELAY_MS, &mut rng)).await;
+    sleep(random_duration(FAULT_DELAY_MS, &mut rng)).await;
     Ok(injected)
-}
-
-fn random_duration((min, max): (u64, u64), rng: &mut Rng) -> Duration {
-    Duration::from_millis(min + rng.below(max - min))
 }
 
 fn evaluate(
@@ -255,10 +220,7 @@ fn evaluate(
         recording.watchers.iter().flat_map(|w| &w.examples).map(|description| (end, description.clone())),
     );
     timeline.extend(running.violations.iter().chain(lost).take(EXAMPLES_MAX).map(|v| (end, v.to_string())));
-    repeat.events = timeline
-        .into_iter()
-        .map(|(at, description)| Event { at_s: at.since(started).as_secs_f64(), description })
-        .collect();
+    repeat.add_events(started, timeline);
     repeat
 }
 

@@ -8,13 +8,11 @@
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
+use tokio::time::sleep;
 
 use super::common::LOST;
 use super::fleet::{Fault, RegistryCluster};
-use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RepeatFuture, RunContext, Scenario,
-    Target, Value,
-};
+use super::{Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value};
 use crate::registry::{WriteLog, Writer};
 
 const LEADER_GAP: &str = "write gap, leader";
@@ -28,39 +26,24 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "kill -9 of the registry's leader and followers during writes, then of all nodes at once",
     promise: "writes resume within 1 s of a leader crash and 5 s of a full outage (RTO); none is lost (RPO 0)",
     targets: &[
-        Target {
-            name: LEADER_GAP,
-            unit: "s",
-            at_most: Some(1.0),
-            rationale: "RTO of 1 s, including the election",
-        },
-        Target {
-            name: FOLLOWER_GAP,
-            unit: "s",
-            at_most: Some(0.5),
-            rationale: "no downtime; 0.5 s allows for the client's failover to another node",
-        },
-        Target {
-            name: LOST,
-            unit: "keys",
-            at_most: Some(0.0),
-            rationale: "RPO 0: acknowledged writes are on a majority of disks",
-        },
-        Target {
-            name: OUTAGE_RECOVERY,
-            unit: "s",
-            at_most: Some(5.0),
-            rationale: "RTO of 5 s: the nodes restart from their disks",
-        },
-        Target { name: KILLS, unit: "kills", at_most: None, rationale: "number performed" },
-        Target { name: WRITES, unit: "keys", at_most: None, rationale: "acknowledged" },
+        Target::at_most(LEADER_GAP, 1.0, "s", "RTO of 1 s, including the election"),
+        Target::at_most(
+            FOLLOWER_GAP,
+            0.5,
+            "s",
+            "no downtime; 0.5 s allows for the client's failover to another node",
+        ),
+        Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
+        Target::at_most(OUTAGE_RECOVERY, 5.0, "s", "RTO of 5 s: the nodes restart from their disks"),
+        Target::informational(KILLS, "kills", "number performed"),
+        Target::informational(WRITES, "keys", "acknowledged"),
     ],
     controls: &[NegativeControl {
         control: Control::Without(Mechanism::Election),
         breaks: &[OUTAGE_RECOVERY],
     }],
     repeats: 1,
-    run_repeat,
+    run_repeat: |ctx| Box::pin(run_once(ctx)),
 };
 
 const NODES: usize = 3;
@@ -73,10 +56,6 @@ const DOWNTIME: Duration = Duration::from_millis(1_500);
 /// Pause before killing all nodes, so that their gap is not attributed to the previous kill.
 const OUTAGE_DELAY: Duration = Duration::from_millis(300);
 
-fn run_repeat(ctx: RunContext) -> RepeatFuture {
-    Box::pin(run_once(ctx))
-}
-
 async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let mut cluster = RegistryCluster::start(&ctx, NODES).await?;
     let clock = ctx.clock.clone();
@@ -85,17 +64,17 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let (started, mut killed) = (clock.now(), Vec::new());
     let mut rng = Rng::new(ctx.seed);
     for number in 0..kills {
-        tokio::time::sleep(Duration::from_millis(300 + rng.below(500))).await;
+        sleep(Duration::from_millis(300 + rng.below(500))).await;
         let leader = cluster.leader().await.unwrap_or(0);
         let is_leader = number % 2 == 0;
         let victim = if is_leader { leader } else { (leader + 1 + rng.below(2) as usize) % NODES };
         let at = clock.now();
         cluster.inject(Fault::Kill, victim).await?;
-        tokio::time::sleep(DOWNTIME).await;
+        sleep(DOWNTIME).await;
         cluster.heal(Fault::Kill, victim).await?;
         killed.push((at, is_leader, victim));
         if !ctx.options.quick {
-            tokio::time::sleep(OUTAGE_DELAY).await;
+            sleep(OUTAGE_DELAY).await;
             cluster.inject(Fault::Outage, 0).await?;
             cluster.heal(Fault::Outage, 0).await?;
             cluster.wait_for_leader(DOWNTIME).await;
@@ -113,14 +92,8 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     for (name, for_leader) in [(LEADER_GAP, true), (FOLLOWER_GAP, false)] {
         let gaps = killed.iter().filter(|(_, is_leader, _)| *is_leader == for_leader);
         let worst = gaps.map(|(at, ..)| gap(&log, *at)).fold(0.0, f64::max);
-        repeat.record(
-            name,
-            if kills > 1 {
-                Value::Measured(worst)
-            } else {
-                Value::NotMeasured("needs at least two kills".into())
-            },
-        );
+        let too_few = Value::NotMeasured("needs at least two kills".into());
+        repeat.record(name, if kills > 1 { Value::Measured(worst) } else { too_few });
     }
     repeat.record(LOST, lost.map_or(Value::Never, |lost| Value::Measured(lost.len() as f64)));
     repeat.record(OUTAGE_RECOVERY, Value::Measured(recovery_time));
@@ -129,12 +102,9 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let event = |(at, is_leader, victim): &(Mono, bool, usize)| {
         let role = if *is_leader { "leader" } else { "follower" };
         let gap = gap(&log, *at);
-        Event {
-            at_s: at.since(started).as_secs_f64(),
-            description: format!("killed {role} registry-{victim}: {gap:.3} s"),
-        }
+        (*at, format!("killed {role} registry-{victim}: {gap:.3} s"))
     };
-    repeat.events = killed.iter().map(event).collect();
+    repeat.add_events(started, killed.iter().map(event));
     Ok(repeat)
 }
 

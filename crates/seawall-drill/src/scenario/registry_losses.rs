@@ -15,9 +15,7 @@ use seawall_policy::{Mono, Rng};
 
 use super::common::{LOST, RPO};
 use super::fleet::{ClusterOptions, RegistryCluster};
-use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
-};
+use super::{Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value};
 use crate::registry::{WriteLog, Writer};
 
 const GAP: &str = "write gap";
@@ -45,9 +43,9 @@ pub(super) const NODE: Scenario = Scenario {
     title: "one of three registry nodes is lost with its disk and replaced by an empty one",
     promise: "writes continue; all nodes vote again within 5 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        at_most(0.5, GAP, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
-        at_most(300.0, FULL_RECOVERY, "s", "RTO of 5 minutes"),
-        at_most(0.0, LOST, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
+        Target::at_most(GAP, 0.5, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
+        Target::at_most(FULL_RECOVERY, 300.0, "s", "RTO of 5 minutes"),
+        Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
         informational(LOSSES, "losses"),
         informational(WRITES, "keys"),
     ],
@@ -61,9 +59,9 @@ pub(super) const MINORITY: Scenario = Scenario {
     title: "two of five registry nodes are lost with their disks and replaced one at a time",
     promise: "writes continue; all nodes vote again within 15 min (RTO); no acknowledged write is lost (RPO 0)",
     targets: &[
-        at_most(0.5, GAP, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
-        at_most(900.0, FULL_RECOVERY, "s", "RTO of 15 minutes"),
-        at_most(0.0, LOST, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
+        Target::at_most(GAP, 0.5, "s", "the cluster stays available; 0.5 s allows for the client's failover"),
+        Target::at_most(FULL_RECOVERY, 900.0, "s", "RTO of 15 minutes"),
+        Target::at_most(LOST, 0.0, "keys", "RPO 0: acknowledged writes are on a majority of disks"),
         informational(LOSSES, "losses"),
         informational(WRITES, "keys"),
     ],
@@ -77,9 +75,9 @@ pub(super) const MAJORITY: Scenario = Scenario {
     title: "two of three registry nodes are lost; the survivor is recovered and empty nodes join it",
     promise: "stale reads continue; all nodes vote again within 30 min (RTO); at most 1 s of writes is lost (RPO)",
     targets: &[
-        at_most(1_800.0, FULL_RECOVERY, "s", "RTO of 30 minutes"),
-        at_most(1.0, RPO, "s", "near zero, because the log is replicated continuously"),
-        at_most(0.0, STALE_READS_FAILED, "reads", "a node without a leader still serves stale reads"),
+        Target::at_most(FULL_RECOVERY, 1_800.0, "s", "RTO of 30 minutes"),
+        Target::at_most(RPO, 1.0, "s", "near zero, because the log is replicated continuously"),
+        Target::at_most(STALE_READS_FAILED, 0.0, "reads", "a node without a leader still serves stale reads"),
         informational(GAP, "s"),
         informational(LOST, "keys"),
         informational(LOSSES, "losses"),
@@ -96,8 +94,8 @@ pub(super) const ALL: Scenario = Scenario {
     promise: "all nodes vote again within 30 min (RTO); with a backup every second, at most 2 s of writes are \
          lost (RPO)",
     targets: &[
-        at_most(1_800.0, FULL_RECOVERY, "s", "RTO of 30 minutes"),
-        at_most(2.0, RPO, "s", "writes since the last backup; the drill takes one every second"),
+        Target::at_most(FULL_RECOVERY, 1_800.0, "s", "RTO of 30 minutes"),
+        Target::at_most(RPO, 2.0, "s", "writes since the last backup; the drill takes one every second"),
         informational(GAP, "s"),
         informational(LOST, "keys"),
         informational(LOSSES, "losses"),
@@ -108,12 +106,8 @@ pub(super) const ALL: Scenario = Scenario {
     run_repeat: |ctx| Box::pin(run_once(ctx, Loss { nodes: 3, dead: 3, survivor: Survivor::Backup })),
 };
 
-const fn at_most(bound: f64, name: &'static str, unit: &'static str, rationale: &'static str) -> Target {
-    Target { name, unit, at_most: Some(bound), rationale }
-}
-
 const fn informational(name: &'static str, unit: &'static str) -> Target {
-    Target { name, unit, at_most: None, rationale: "informational" }
+    Target::informational(name, unit, "informational")
 }
 
 /// Consecutive losses, each after the cluster has fully recovered.
@@ -202,12 +196,7 @@ async fn lose_and_recover(
 
 fn evaluate(seed: u64, started: Mono, outcomes: &[Outcome]) -> Repeat {
     let mut repeat = Repeat::new(seed);
-    let worst = |measure: fn(&Outcome) -> Option<Duration>| {
-        let worst = outcomes.iter().map(measure).collect::<Option<Vec<_>>>();
-        worst.map_or(Value::Never, |all| {
-            Value::Measured(all.into_iter().max().unwrap_or_default().as_secs_f64())
-        })
-    };
+    let worst = |measure: fn(&Outcome) -> Option<Duration>| Value::longest(outcomes.iter().map(measure));
     let count = |count: usize| Value::Measured(count as f64);
     let lost = outcomes.iter().map(|it| it.lost.as_ref().map(Vec::len)).sum::<Option<usize>>();
     repeat.record(GAP, worst(|it| Some(it.log.longest_gap(it.failed, it.ended))));
@@ -223,9 +212,8 @@ fn evaluate(seed: u64, started: Mono, outcomes: &[Outcome]) -> Repeat {
     for Outcome { failed, dead, ended, is_recovered, .. } in outcomes {
         let dead: Vec<_> = dead.iter().map(|node| format!("registry-{node}")).collect();
         let end = if *is_recovered { "all nodes vote again" } else { "recovery timed out" };
-        for (at, description) in [(failed, format!("lost {}", dead.join(", "))), (ended, end.to_owned())] {
-            repeat.events.push(Event { at_s: at.since(started).as_secs_f64(), description });
-        }
+        repeat
+            .add_events(started, [(*failed, format!("lost {}", dead.join(", "))), (*ended, end.to_owned())]);
     }
     repeat
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
+use tokio::time::sleep;
 
 use super::common::{
     DUPLICATED, ERRORS_GET, ERRORS_POST, LOST, UNKNOWN, count_errors, join_load, record_writes, start_load,
@@ -21,8 +22,7 @@ use super::common::{
 use super::fleet::{Fleet, FleetOptions, HealthViews};
 use super::traffic::{CREATE, FOLLOW, PRIMED, RESEND, Traffic};
 use super::{
-    Control, DrillError, Event, Mechanism, NegativeControl, REPEATS, Repeat, RepeatFuture, RunContext,
-    Scenario, Target, Value,
+    Control, DrillError, Mechanism, NegativeControl, REPEATS, Repeat, RunContext, Scenario, Target, Value,
 };
 
 const EXPIRED: &str = "expired by mistake";
@@ -33,52 +33,17 @@ pub(super) const SCENARIO: Scenario = Scenario {
     title: "kill -9 of the registry under load, with an outage longer than every lease",
     promise: "clients see no errors; no healthy instance is expired; no acknowledged link is lost (RPO 0)",
     targets: &[
-        Target {
-            name: ERRORS_GET,
-            unit: "requests",
-            at_most: Some(0.0),
-            rationale: "discovery fails open: services keep running",
-        },
-        Target {
-            name: ERRORS_POST,
-            unit: "requests",
-            at_most: Some(0.0),
-            rationale: "discovery fails open: services keep running",
-        },
-        Target {
-            name: LOST,
-            unit: "writes",
-            at_most: Some(0.0),
-            rationale: "acknowledged links are durable",
-        },
-        Target {
-            name: DUPLICATED,
-            unit: "codes",
-            at_most: Some(0.0),
-            rationale: "each code identifies one link",
-        },
-        Target {
-            name: EXPIRED,
-            unit: "instances",
-            at_most: Some(0.0),
-            rationale: "self-preservation: no mass eviction",
-        },
-        Target {
-            name: REGISTRY_RECOVERY,
-            unit: "s",
-            at_most: None,
-            rationale: "from the restart until all instances pass",
-        },
-        Target {
-            name: UNKNOWN,
-            unit: "writes",
-            at_most: None,
-            rationale: "outcome unknown after a retry with the same key",
-        },
+        Target::at_most(ERRORS_GET, 0.0, "requests", "discovery fails open: services keep running"),
+        Target::at_most(ERRORS_POST, 0.0, "requests", "discovery fails open: services keep running"),
+        Target::at_most(LOST, 0.0, "writes", "acknowledged links are durable"),
+        Target::at_most(DUPLICATED, 0.0, "codes", "each code identifies one link"),
+        Target::at_most(EXPIRED, 0.0, "instances", "self-preservation: no mass eviction"),
+        Target::informational(REGISTRY_RECOVERY, "s", "from the restart until all instances pass"),
+        Target::informational(UNKNOWN, "writes", "outcome unknown after a retry with the same key"),
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Cache), breaks: &[ERRORS_GET] }],
     repeats: REPEATS,
-    run_repeat,
+    run_repeat: |ctx| Box::pin(run_once(ctx)),
 };
 
 /// A separate registry process and 2 s leases; see the module docs.
@@ -115,10 +80,6 @@ impl Phases {
 /// Weights of follow, create and resend: mostly reads.
 const MIX: [u32; 3] = [65, 30, 5];
 
-fn run_repeat(ctx: RunContext) -> RepeatFuture {
-    Box::pin(run_once(ctx))
-}
-
 /// When each step of a run happened.
 struct Timeline {
     killed: Mono,
@@ -146,10 +107,10 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     repeat.record(ERRORS_GET, count_errors(&load, &[FOLLOW]));
     repeat.record(ERRORS_POST, count_errors(&load, &[CREATE, RESEND]));
     repeat.record(EXPIRED, timeline.tracker.false_evictions());
-    let recovered = timeline.recovered.map(|at| Value::Measured(at.since(timeline.restarted).as_secs_f64()));
-    repeat.record(REGISTRY_RECOVERY, recovered.unwrap_or(Value::Never));
+    let recovered = timeline.recovered.map(|at| at.since(timeline.restarted));
+    repeat.record(REGISTRY_RECOVERY, Value::seconds(recovered));
     record_writes(&mut repeat, &verification);
-    repeat.events = events(&timeline, load.started);
+    repeat.add_events(load.started, events(&timeline));
     repeat.load = Some(load);
     repeat.verification = Some(verification);
     Ok(repeat)
@@ -160,13 +121,13 @@ async fn run_phases(ctx: &RunContext, fleet: &mut Fleet, phases: &Phases) -> Res
     let mut tracker = EvictionTracker::default();
     // Use a different random stream from the arrivals, which use the seed itself.
     let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 3);
-    tokio::time::sleep(phases.steady + Duration::from_millis(rng.below(500))).await;
+    sleep(phases.steady + Duration::from_millis(rng.below(500))).await;
 
     let killed = clock.now();
     fleet.kill_registry().await?;
     while clock.now().since(killed) < phases.outage {
         tracker.record(clock.now(), &fleet.health_views().await?);
-        tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+        sleep(HEALTH_POLL_INTERVAL).await;
     }
 
     let restarted = clock.now();
@@ -179,7 +140,7 @@ async fn run_phases(ctx: &RunContext, fleet: &mut Fleet, phases: &Phases) -> Res
         if recovered.is_none() && views.registry.is_some_and(|listed| listed.iter().all(|listed| *listed)) {
             recovered = Some(now);
         }
-        tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+        sleep(HEALTH_POLL_INTERVAL).await;
     }
     fleet.wait_serving().await?;
     Ok(Timeline { killed, restarted, recovered, full: clock.now(), tracker })
@@ -222,24 +183,18 @@ impl EvictionTracker {
     }
 }
 
-fn events(timeline: &Timeline, started: Mono) -> Vec<Event> {
+fn events(timeline: &Timeline) -> Vec<(Mono, String)> {
     let mut entries = vec![
         (timeline.killed, "kill -9 of the registry".to_owned()),
         (timeline.restarted, "the registry restarted".to_owned()),
         (timeline.full, "all processes are serving".to_owned()),
     ];
-    entries.extend(
-        timeline.recovered.map(|recovered| (recovered, "the registry lists all instances".to_owned())),
-    );
-    let evicted = timeline.tracker.evicted.iter();
-    entries.extend(
-        evicted.map(|((member, component), at)| (*at, format!("links-{member} evicted by the {component}"))),
-    );
+    entries.extend(timeline.recovered.map(|at| (at, "the registry lists all instances".to_owned())));
+    for ((member, component), at) in &timeline.tracker.evicted {
+        entries.push((*at, format!("links-{member} evicted by the {component}")));
+    }
     entries.sort_by_key(|(at, _)| *at);
     entries
-        .into_iter()
-        .map(|(at, description)| Event { at_s: at.since(started).as_secs_f64(), description })
-        .collect()
 }
 
 #[cfg(test)]

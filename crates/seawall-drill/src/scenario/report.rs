@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::verdict::{Measure, Value, Verdict, judge};
@@ -58,6 +59,13 @@ impl Repeat {
 
     pub fn record(&mut self, target: &str, value: Value) {
         self.values.insert(target.to_owned(), value);
+    }
+
+    /// Appends to the timeline of a run whose load began at `started`.
+    pub(super) fn add_events(&mut self, started: Mono, events: impl IntoIterator<Item = (Mono, String)>) {
+        for (at, description) in events {
+            self.events.push(Event { at_s: at.since(started).as_secs_f64(), description });
+        }
     }
 }
 
@@ -177,19 +185,13 @@ fn command(scenario: &Scenario, options: &Options) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scenario::tests::options;
+    use crate::scenario::{Mechanism, find};
 
     #[test]
     fn table_shows_measured_value_target_and_verdict() {
-        let scenario = super::super::find("links-process-kill").unwrap();
-        let options = Options {
-            binary: "seawall".into(),
-            seed: 7,
-            quick: true,
-            without: vec![super::super::Mechanism::Retry],
-            failpoint: None,
-            kills: None,
-            keep: None,
-        };
+        let scenario = find("links-process-kill").unwrap();
+        let options = Options { seed: 7, without: vec![Mechanism::Retry], ..options() };
         let mut repeat = Repeat::new(7);
         for target in scenario.targets {
             repeat.record(target.name, Value::Measured(0.0));

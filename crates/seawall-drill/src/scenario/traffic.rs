@@ -56,9 +56,11 @@ impl Traffic {
         // Invert the seed, because the load derives its keys from the seed's own stream.
         let mut rng = Rng::new(!seed);
         for _ in 0..links {
-            self.create(&mut rng, &mut client).await.map_err(|failure| DrillError::NotServing {
-                problem: format!("the initial links could not be created ({})", failure.kind()),
-                timeout: TIMEOUT,
+            self.create(&mut rng, &mut client).await.map_err(|failure| {
+                DrillError::not_serving(
+                    format!("the initial links could not be created ({})", failure.kind()),
+                    TIMEOUT,
+                )
             })?;
         }
         Ok(())
@@ -122,10 +124,8 @@ impl Traffic {
 
 /// The link's current redirect target.
 async fn read(link: &AcknowledgedWrite, client: &mut Client) -> Result<Option<String>, Failure> {
-    match client.send(wire::follow(&link.value), TIMEOUT).await {
-        Ok(response) => Ok(wire::parse_redirect(&response)?.map(str::to_owned)),
-        Err(error) => Err(Failure::from(&error)),
-    }
+    let response = client.send(wire::follow(&link.value), TIMEOUT).await.map_err(|e| Failure::from(&e))?;
+    Ok(wire::parse_redirect(&response)?.map(str::to_owned))
 }
 
 /// Like [`read`], with the result converted for the ledger.

@@ -4,6 +4,7 @@
 //! target would be the easiest to meet.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,25 @@ pub struct Target {
     pub at_most: Option<f64>,
     /// What the measure covers, or the reason for its bound.
     pub rationale: &'static str,
+}
+
+impl Target {
+    pub(super) const fn at_most(
+        name: &'static str,
+        bound: f64,
+        unit: &'static str,
+        rationale: &'static str,
+    ) -> Target {
+        Target { name, unit, at_most: Some(bound), rationale }
+    }
+
+    pub(super) const fn informational(
+        name: &'static str,
+        unit: &'static str,
+        rationale: &'static str,
+    ) -> Target {
+        Target { name, unit, at_most: None, rationale }
+    }
 }
 
 /// What one repeat measured.
@@ -64,6 +84,16 @@ pub struct Measure {
 }
 
 impl Value {
+    /// A duration in seconds, or `Never` if the awaited event did not happen.
+    pub(super) fn seconds(duration: Option<Duration>) -> Value {
+        duration.map_or(Value::Never, |duration| Value::Measured(duration.as_secs_f64()))
+    }
+
+    /// The longest of the durations, or `Never` if one of them is missing.
+    pub(super) fn longest(mut durations: impl Iterator<Item = Option<Duration>>) -> Value {
+        Value::seconds(durations.try_fold(Duration::ZERO, |longest, duration| Some(longest.max(duration?))))
+    }
+
     /// Larger is worse.
     fn severity(&self) -> f64 {
         match self {
@@ -155,9 +185,8 @@ fn measure(target: &Target, repeats: &[Repeat]) -> Measure {
 mod tests {
     use super::*;
 
-    const RTO: Target =
-        Target { name: "rto", unit: "s", at_most: Some(30.0), rationale: "recovery within 30 s" };
-    const INFORMATIONAL: Target = Target { name: "detection", unit: "s", at_most: None, rationale: "" };
+    const RTO: Target = Target::at_most("rto", 30.0, "s", "recovery within 30 s");
+    const INFORMATIONAL: Target = Target::informational("detection", "s", "");
 
     fn verdict(values: &[Value]) -> Option<Verdict> {
         let repeats: Vec<Repeat> = values

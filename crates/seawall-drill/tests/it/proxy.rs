@@ -37,6 +37,12 @@ impl Pair {
         pair
     }
 
+    async fn with(stream: Stream, toxic: Toxic) -> Pair {
+        let pair = Pair::new().await;
+        pair.proxy.set(stream, toxic);
+        pair
+    }
+
     async fn up(&mut self, data: &[u8]) -> Duration {
         transfer(&mut self.client, &mut self.server, data).await
     }
@@ -57,14 +63,18 @@ async fn transfer(from: &mut TcpStream, to: &mut TcpStream, data: &[u8]) -> Dura
     start.elapsed()
 }
 
+async fn assert_reset(stream: &mut TcpStream) {
+    let read = timeout(ms(5_000), stream.read(&mut [0; 8])).await.unwrap();
+    assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
 async fn receives_nothing(stream: &mut TcpStream) -> bool {
     timeout(ms(150), stream.read_u8()).await.is_err()
 }
 
 #[tokio::test]
 async fn latency_delays_one_direction_of_an_open_connection() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Latency { delay: ms(500), jitter: ms(20) });
+    let mut pair = Pair::with(Stream::Up, Toxic::Latency { delay: ms(500), jitter: ms(20) }).await;
     let (up, down) = (pair.up(b"x").await, pair.down(b"x").await);
     assert!(up >= ms(479), "{up:?}");
     assert!(down < ms(400), "{down:?}");
@@ -74,8 +84,7 @@ async fn latency_delays_one_direction_of_an_open_connection() {
 
 #[tokio::test]
 async fn latency_does_not_limit_throughput() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Latency { delay: ms(100), jitter: ms(0) });
+    let mut pair = Pair::with(Stream::Up, Toxic::Latency { delay: ms(100), jitter: ms(0) }).await;
     // 40 reads of at most 16 KiB would take 4 s if delayed in sequence.
     let took = pair.up(&vec![7; 640 * 1024]).await;
     assert!((ms(100)..ms(2_000)).contains(&took), "{took:?}");
@@ -83,8 +92,7 @@ async fn latency_does_not_limit_throughput() {
 
 #[tokio::test]
 async fn jitter_preserves_order() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Latency { delay: ms(5), jitter: ms(5) });
+    let mut pair = Pair::with(Stream::Up, Toxic::Latency { delay: ms(5), jitter: ms(5) }).await;
     for n in 0..20u8 {
         pair.client.write_all(&[n]).await.unwrap();
         tokio::time::sleep(ms(1)).await;
@@ -96,8 +104,7 @@ async fn jitter_preserves_order() {
 
 #[tokio::test]
 async fn jitter_spreads_arrivals() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Latency { delay: ms(100), jitter: ms(100) });
+    let mut pair = Pair::with(Stream::Up, Toxic::Latency { delay: ms(100), jitter: ms(100) }).await;
     let mut took = Vec::new();
     for _ in 0..12 {
         took.push(pair.up(b"x").await);
@@ -110,16 +117,14 @@ async fn jitter_spreads_arrivals() {
 
 #[tokio::test]
 async fn bandwidth_limits_bytes_per_second() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Down, Toxic::Bandwidth { bytes_per_second: 100_000 });
+    let mut pair = Pair::with(Stream::Down, Toxic::Bandwidth { bytes_per_second: 100_000 }).await;
     let took = pair.down(&vec![1; 40_000]).await;
     assert!((ms(290)..ms(3_000)).contains(&took), "{took:?}");
 }
 
 #[tokio::test]
 async fn slow_close_delays_only_the_end_of_stream() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::SlowClose { delay: ms(500) });
+    let mut pair = Pair::with(Stream::Up, Toxic::SlowClose { delay: ms(500) }).await;
     assert!(pair.up(b"x").await < ms(400));
     pair.client.shutdown().await.unwrap();
     let start = Instant::now();
@@ -129,8 +134,7 @@ async fn slow_close_delays_only_the_end_of_stream() {
 
 #[tokio::test]
 async fn timeout_discards_data() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Timeout { after: ms(0) });
+    let mut pair = Pair::with(Stream::Up, Toxic::Timeout { after: ms(0) }).await;
     pair.client.write_all(b"lost").await.unwrap();
     assert!(receives_nothing(&mut pair.server).await);
     pair.down(b"the other way works").await;
@@ -141,8 +145,7 @@ async fn timeout_discards_data() {
 
 #[tokio::test]
 async fn timeout_closes_the_connection_after_its_delay() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Down, Toxic::Timeout { after: ms(200) });
+    let mut pair = Pair::with(Stream::Down, Toxic::Timeout { after: ms(200) }).await;
     let start = Instant::now();
     assert_eq!(timeout(ms(5_000), pair.client.read(&mut [0; 8])).await.unwrap().unwrap(), 0);
     assert!(start.elapsed() >= ms(190), "{:?}", start.elapsed());
@@ -150,27 +153,22 @@ async fn timeout_closes_the_connection_after_its_delay() {
 
 #[tokio::test]
 async fn reset_reaches_both_sides() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Down, Toxic::ResetPeer { after: ms(50) });
+    let mut pair = Pair::with(Stream::Down, Toxic::ResetPeer { after: ms(50) }).await;
     for side in [&mut pair.client, &mut pair.server] {
-        let read = timeout(ms(5_000), side.read(&mut [0; 8])).await.unwrap();
-        assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);
+        assert_reset(side).await;
     }
 }
 
 #[tokio::test]
 async fn reset_applies_to_new_connections() {
-    let pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::ResetPeer { after: ms(0) });
+    let pair = Pair::with(Stream::Up, Toxic::ResetPeer { after: ms(0) }).await;
     let mut client = TcpStream::connect(pair.proxy.address()).await.unwrap();
-    let read = timeout(ms(5_000), client.read(&mut [0; 8])).await.unwrap();
-    assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_reset(&mut client).await;
 }
 
 #[tokio::test]
 async fn slicer_splits_data_into_small_pieces() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Slicer { average: 10, variation: 5, delay: ms(5) });
+    let mut pair = Pair::with(Stream::Up, Toxic::Slicer { average: 10, variation: 5, delay: ms(5) }).await;
     pair.client.write_all(&[9; 200]).await.unwrap();
     let (mut got, mut reads, mut largest) = (0, 0, 0);
     let mut buffer = [0; 200];
@@ -194,8 +192,7 @@ async fn limit_data_closes_at_the_byte_limit() {
 
 #[tokio::test]
 async fn cut_blocks_one_direction_without_losing_data() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Cut);
+    let mut pair = Pair::with(Stream::Up, Toxic::Cut).await;
     pair.client.write_all(b"kept").await.unwrap();
     assert!(receives_nothing(&mut pair.server).await);
     pair.down(b"answers still come").await;
@@ -212,8 +209,7 @@ async fn cut_blocks_one_direction_without_losing_data() {
 
 #[tokio::test]
 async fn proxy_buffering_is_bounded() {
-    let mut pair = Pair::new().await;
-    pair.proxy.set(Stream::Up, Toxic::Cut);
+    let mut pair = Pair::with(Stream::Up, Toxic::Cut).await;
     let mut sent = 0usize;
     let chunk = vec![0; 64 * 1024];
     while let Ok(written) = timeout(ms(300), pair.client.write(&chunk)).await {
@@ -227,6 +223,5 @@ async fn unreachable_server_resets_the_client() {
     let unused = seawall_testkit::free_address().unwrap();
     let proxy = Proxy::start(unused, 1, clock()).await.unwrap();
     let mut client = TcpStream::connect(proxy.address()).await.unwrap();
-    let read = timeout(ms(5_000), client.read(&mut [0; 8])).await.unwrap();
-    assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_reset(&mut client).await;
 }

@@ -26,9 +26,7 @@ pub enum Operation {
     /// `GET ?consistent`
     Read,
     /// `PUT`. Ignores locks.
-    Write {
-        value: u64,
-    },
+    Write { value: u64 },
     /// `PUT ?cas=`
     Cas {
         value: u64,
@@ -38,24 +36,14 @@ pub enum Operation {
     /// `DELETE`
     Delete,
     /// `DELETE ?cas=`
-    DeleteCas {
-        index: u64,
-    },
+    DeleteCas { index: u64 },
     /// `PUT ?acquire=`
-    Acquire {
-        value: u64,
-        session: u64,
-    },
+    Acquire { value: u64, session: u64 },
     /// `PUT ?release=`
-    Release {
-        value: u64,
-        session: u64,
-    },
+    Release { value: u64, session: u64 },
     /// A session ends, releasing the key if it holds it (behaviour "release"). For a session that can expire,
     /// record this with [`super::Outcome::Unknown`] from the session's start, on each key that it may lock.
-    EndSession {
-        session: u64,
-    },
+    EndSession { session: u64 },
 }
 
 /// The response to an [`Operation`].

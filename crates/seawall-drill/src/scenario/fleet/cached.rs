@@ -2,16 +2,18 @@
 //! seconds show what would otherwise take a day.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{DisableArgs, DrillError, Member, POLL_INTERVAL, READY_TIMEOUT, RunContext, spec, wire};
+use super::{
+    DisableArgs, DrillError, Member, POLL_INTERVAL, READY_TIMEOUT, RunContext, free_addresses, spec, wire,
+};
 use crate::client::Client;
-use crate::fault::process::{Process, Spec, free_ports};
+use crate::fault::process::{Process, Spec};
 
 /// Concurrent store reads allowed: the capacity of the slowed store.
 pub(in crate::scenario) const STORE_PERMITS: usize = 4;
@@ -36,9 +38,7 @@ pub(in crate::scenario) struct CachedLinks {
 impl CachedLinks {
     /// Starts both processes and waits until links is ready.
     pub(in crate::scenario) async fn start(ctx: &RunContext) -> Result<CachedLinks, DrillError> {
-        let ports = free_ports(3).map_err(DrillError::setup("find free ports"))?;
-        let [redis_addr, links, registry] =
-            [0, 1, 2].map(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i])));
+        let [redis_addr, links, registry] = free_addresses()?;
         let redis = start_redis(ctx, redis_addr).await?;
         // No registry listens at this address.
         let config = format!(
@@ -49,8 +49,7 @@ impl CachedLinks {
         let mut spec =
             spec(ctx, "links", &["links"], "links-data", &config, &[SET, &disabled.links].concat())?;
         spec.args.extend(["--failpoint".into(), FAILPOINT.into()]);
-        let mut links = Member::start(links, spec)?;
-        links.wait_ready().await?;
+        let links = Member::start_ready(links, spec).await?;
         Ok(CachedLinks { links, redis, redis_addr })
     }
 
@@ -110,10 +109,7 @@ async fn start_redis(ctx: &RunContext, address: SocketAddr) -> Result<Process, D
     };
     match tokio::time::timeout(READY_TIMEOUT, connecting).await {
         Ok(connected) => connected.map(|()| process),
-        Err(_) => Err(DrillError::NotServing {
-            problem: "Redis did not accept connections".to_owned(),
-            timeout: READY_TIMEOUT,
-        }),
+        Err(_) => Err(DrillError::not_serving("Redis did not accept connections", READY_TIMEOUT)),
     }
 }
 

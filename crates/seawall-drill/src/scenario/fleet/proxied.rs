@@ -1,16 +1,15 @@
 //! A graph and a feed with static discovery, and a proxy between the feed and its ranker, so that each
 //! dependency of the feed can fail separately.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_policy::degradation::{Level, Policy};
 use seawall_policy::duration;
 
-use super::{DrillError, FEED_SET, Mechanism, Member, READY_TIMEOUT, RunContext, spec};
+use super::{DrillError, FEED_SET, Mechanism, Member, READY_TIMEOUT, RunContext, free_addresses, spec};
 use crate::fault::corruption::Corruption;
-use crate::fault::process::free_ports;
 use crate::fault::proxy::Proxy;
 
 /// Shorter than the preset's windows, for quick runs. The grace period outlasts the 30 s window of the cache
@@ -38,9 +37,7 @@ impl ProxiedFeed {
     pub(in crate::scenario) async fn start(
         ctx: &RunContext,
     ) -> Result<(ProxiedFeed, SocketAddr), DrillError> {
-        let ports = free_ports(5).map_err(DrillError::setup("find free ports"))?;
-        let [registry, http, resp, feed, ranker_listen] =
-            [0, 1, 2, 3, 4].map(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i])));
+        let [registry, http, resp, feed, ranker_listen] = free_addresses()?;
         let ranker = Proxy::start(ranker_listen, ctx.seed, ctx.clock.clone()).await;
         let ranker = ranker.map_err(DrillError::setup("start a proxy"))?;
         // No registry listens at this address.
@@ -54,11 +51,10 @@ impl ProxiedFeed {
         let quick: &[&str] = if ctx.options.quick { &[RANK_TIMEOUT_QUICK] } else { &[] };
         let feed_set = [FEED_SET, SMALL_CACHE_SET, quick].concat();
         let graph_set: &[&str] = if ctx.options.quick { &[BREAKER_QUICK] } else { &[] };
-        let mut graph =
-            Member::start(http, spec(ctx, "graph", &["graph"], "graph-data", &config, graph_set)?)?;
-        graph.wait_ready().await?;
-        let mut member = Member::start(feed, spec(ctx, "feed", &["feed"], "feed-data", &config, &feed_set)?)?;
-        member.wait_ready().await?;
+        let graph_spec = spec(ctx, "graph", &["graph"], "graph-data", &config, graph_set)?;
+        let graph = Member::start_ready(http, graph_spec).await?;
+        let feed_spec = spec(ctx, "feed", &["feed"], "feed-data", &config, &feed_set)?;
+        let member = Member::start_ready(feed, feed_spec).await?;
         let shard = ctx.dir.join("graph-data/graph-1.db");
         Ok((ProxiedFeed { graph, feed: member, shard, ranker }, feed))
     }
@@ -67,8 +63,7 @@ impl ProxiedFeed {
     pub(in crate::scenario) async fn restart_feed(&mut self) -> Result<(), DrillError> {
         self.feed.process.terminate()?;
         self.feed.process.wait_exit(READY_TIMEOUT).await?;
-        self.feed.respawn().await?;
-        self.feed.wait_ready().await
+        self.feed.restart().await
     }
 
     /// Makes one of the graph's databases unreadable.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
+use tokio::time::sleep;
 
 use super::{Member, READY_TIMEOUT, REAP_TIMEOUT, spec};
 use crate::client::Client;
@@ -82,10 +83,7 @@ struct Node {
 
 impl RegistryCluster {
     /// Starts the nodes and waits until all are voters.
-    pub(in crate::scenario) async fn start(
-        ctx: &RunContext,
-        nodes: usize,
-    ) -> Result<RegistryCluster, DrillError> {
+    pub(in crate::scenario) async fn start(ctx: &RunContext, nodes: usize) -> Result<Self, DrillError> {
         RegistryCluster::start_with(ctx, nodes, ClusterOptions::default()).await
     }
 
@@ -99,10 +97,12 @@ impl RegistryCluster {
         let (listen, peer) = ports.split_at(nodes);
         let mut proxies = Vec::new();
         for (client, peer) in listen.iter().zip(peer) {
-            let start = |to| Proxy::start(to, ctx.seed, ctx.clock.clone());
-            let both = (start(at(*client)).await, start(at(*peer)).await);
-            let started = both.0.and_then(|clients| Ok((clients, both.1?)));
-            proxies.push(started.map_err(DrillError::setup("start a proxy"))?);
+            let start = async |port| {
+                Proxy::start(at(port), ctx.seed, ctx.clock.clone())
+                    .await
+                    .map_err(DrillError::setup("start a proxy"))
+            };
+            proxies.push((start(*client).await?, start(*peer).await?));
         }
         let peer_addresses: Vec<SocketAddr> = proxies.iter().map(|(_, peers)| peers.address()).collect();
         // A long election timeout. A leader whose connections close is still detected at once, so this only
@@ -160,13 +160,15 @@ impl RegistryCluster {
                     .and_then(|it| Some(it.as_array()?.len()))
                     != Some(count)
                 {
-                    tokio::time::sleep(POLL_INTERVAL).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             };
             let waited = tokio::time::timeout(READY_TIMEOUT, waiting).await;
-            waited.map_err(|_| DrillError::NotServing {
-                problem: format!("{count} registry nodes did not form a cluster"),
-                timeout: READY_TIMEOUT,
+            waited.map_err(|_| {
+                DrillError::not_serving(
+                    format!("{count} registry nodes did not form a cluster"),
+                    READY_TIMEOUT,
+                )
             })?;
         }
         Ok(())
@@ -200,7 +202,7 @@ impl RegistryCluster {
     pub(in crate::scenario) async fn wait_for_leader(&self, timeout: Duration) {
         let waiting = async {
             while self.leader().await.is_none() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         // Ignore a timeout: the next step that needs a leader will fail.
@@ -261,7 +263,7 @@ impl RegistryCluster {
             for node in &mut self.nodes {
                 node.member.process.resume()?;
             }
-            tokio::time::sleep(UNSYNCED_WINDOW).await;
+            sleep(UNSYNCED_WINDOW).await;
         }
         for node in &mut self.nodes {
             node.member.process.kill()?;

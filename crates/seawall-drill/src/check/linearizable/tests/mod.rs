@@ -2,17 +2,18 @@
 
 mod reference;
 
+use super::key::Operation::{Cas, Read};
 use super::key::{Key, KeyResponse, KeyValue, Operation};
 use super::{Call, CheckResult, History, Model, Outcome};
 use reference::{HistoryOptions, brute_force, generate_history};
 use seawall_policy::Rng;
 
 /// Start, end, operation and outcome.
-type CallSpec<M> = (u64, u64, <M as Model>::Operation, Outcome<<M as Model>::Response>);
+type CallSpec = (u64, u64, Operation, Outcome<KeyResponse>);
 
 /// Checks calls on one key, each from a different client.
-fn check<M: Model>(calls: &[CallSpec<M>]) -> CheckResult {
-    let mut history = History::<M>::default();
+fn check(calls: &[CallSpec]) -> CheckResult {
+    let mut history = History::<Key>::default();
     for (client, (start, end, operation, outcome)) in calls.iter().cloned().enumerate() {
         history.push("k", Call { client: client as u64, operation, outcome, start, end });
     }
@@ -32,27 +33,22 @@ fn read_result(value: u64, index: u64) -> Outcome<KeyResponse> {
 }
 
 fn locked_read_result(value: u64, index: u64, lock_index: u64, session: u64) -> Outcome<KeyResponse> {
-    Outcome::Completed(KeyResponse::Value(Some(KeyValue {
-        value,
-        index,
-        lock_index,
-        session: Some(session),
-    })))
+    let session = Some(session);
+    Outcome::Completed(KeyResponse::Value(Some(KeyValue { value, index, lock_index, session })))
 }
 
 #[test]
 fn concurrent_read_may_see_old_or_new_value() {
     for observed in [read_result(1, 5), read_result(2, 6)] {
-        let calls = [(0, 10, write(1), DONE), (20, 50, write(2), DONE), (30, 40, Operation::Read, observed)];
-        assert!(check::<Key>(&calls).is_linearizable());
+        let calls = [(0, 10, write(1), DONE), (20, 50, write(2), DONE), (30, 40, Read, observed)];
+        assert!(check(&calls).is_linearizable());
     }
 }
 
 #[test]
 fn stale_read_after_write_is_a_violation() {
-    let calls =
-        [(0, 10, write(1), DONE), (20, 30, write(2), DONE), (40, 50, Operation::Read, read_result(1, 5))];
-    let result = check::<Key>(&calls);
+    let calls = [(0, 10, write(1), DONE), (20, 30, write(2), DONE), (40, 50, Read, read_result(1, 5))];
+    let result = check(&calls);
     assert_eq!(
         result.to_string(),
         "\
@@ -72,10 +68,10 @@ fn reads_cannot_go_back_in_time() {
     let calls = [
         (0, 10, write(1), DONE),
         (20, 90, write(2), DONE),
-        (30, 40, Operation::Read, read_result(2, 6)),
-        (50, 60, Operation::Read, read_result(1, 5)),
+        (30, 40, Read, read_result(2, 6)),
+        (50, 60, Read, read_result(1, 5)),
     ];
-    let result = check::<Key>(&calls);
+    let result = check(&calls);
     assert_eq!(result.violations[0].unexplained, "client 3, 50 to 60: read -> 1 (index 5)");
     assert_eq!(result.violations[0].states, ["2 (index 6)"]);
 }
@@ -83,27 +79,24 @@ fn reads_cannot_go_back_in_time() {
 #[test]
 fn only_one_concurrent_cas_may_succeed() {
     let both = |second| {
-        check::<Key>(&[
+        check(&[
             (0, 10, write(1), DONE),
-            (20, 30, Operation::Read, read_result(1, 5)),
-            (40, 60, Operation::Cas { value: 2, index: 5 }, DONE),
-            (40, 60, Operation::Cas { value: 3, index: 5 }, second),
+            (20, 30, Read, read_result(1, 5)),
+            (40, 60, Cas { value: 2, index: 5 }, DONE),
+            (40, 60, Cas { value: 3, index: 5 }, second),
         ])
     };
     assert!(both(REJECTED).is_linearizable());
     assert!(!both(DONE).is_linearizable());
-    let twice = [
-        (0, 10, Operation::Cas { value: 1, index: 0 }, DONE),
-        (5, 15, Operation::Cas { value: 2, index: 0 }, DONE),
-    ];
-    assert!(!check::<Key>(&twice).is_linearizable());
+    let twice = [(0, 10, Cas { value: 1, index: 0 }, DONE), (5, 15, Cas { value: 2, index: 0 }, DONE)];
+    assert!(!check(&twice).is_linearizable());
 }
 
 #[test]
 fn unknown_write_may_apply_late_or_never() {
     let prefix = [(0, 10, write(1), DONE), (20, 0, write(2), Outcome::Unknown)];
-    let with = |rest: &[CallSpec<Key>]| check::<Key>(&[&prefix, rest].concat()).is_linearizable();
-    let read = |start, observed| (start, start + 5, Operation::Read, observed);
+    let with = |rest: &[CallSpec]| check(&[&prefix, rest].concat()).is_linearizable();
+    let read = |start, observed| (start, start + 5, Read, observed);
     assert!(with(&[read(900, read_result(1, 5))]), "never takes effect");
     assert!(with(&[read(800, read_result(1, 5)), read(900, read_result(2, 9))]), "takes effect late");
     assert!(!with(&[read(800, read_result(2, 9)), read(900, read_result(1, 5))]), "is undone");
@@ -116,43 +109,43 @@ fn unknown_write_may_apply_late_or_never() {
 
 #[test]
 fn failed_write_must_have_no_effect() {
-    let calls = [(0, 10, write(1), Outcome::Failed), (20, 30, Operation::Read, read_result(1, 5))];
-    assert!(!check::<Key>(&calls).is_linearizable());
-    let calls = [(0, 10, write(1), Outcome::Failed), (20, 30, Operation::Read, ABSENT)];
-    assert!(check::<Key>(&calls).is_linearizable());
+    let calls = [(0, 10, write(1), Outcome::Failed), (20, 30, Read, read_result(1, 5))];
+    assert!(!check(&calls).is_linearizable());
+    let calls = [(0, 10, write(1), Outcome::Failed), (20, 30, Read, ABSENT)];
+    assert!(check(&calls).is_linearizable());
 }
 
 #[test]
 fn lost_acknowledged_write_is_a_violation() {
-    let calls = [(0, 10, write(1), DONE), (500, 510, Operation::Read, ABSENT)];
-    assert!(!check::<Key>(&calls).is_linearizable());
+    let calls = [(0, 10, write(1), DONE), (500, 510, Read, ABSENT)];
+    assert!(!check(&calls).is_linearizable());
 }
 
 #[test]
 fn decreasing_index_is_a_violation() {
     let calls = [
         (0, 10, write(1), DONE),
-        (20, 30, Operation::Read, read_result(1, 9)),
+        (20, 30, Read, read_result(1, 9)),
         (40, 50, write(2), DONE),
-        (60, 70, Operation::Read, read_result(2, 8)),
+        (60, 70, Read, read_result(2, 8)),
     ];
-    assert!(!check::<Key>(&calls).is_linearizable());
+    assert!(!check(&calls).is_linearizable());
 }
 
 #[test]
 fn only_one_session_may_hold_a_key() {
     let acquire = |value, session| Operation::Acquire { value, session };
     let first = (0, 10, acquire(1, 71), DONE);
-    assert!(!check::<Key>(&[first.clone(), (20, 30, acquire(2, 72), DONE)]).is_linearizable());
-    assert!(check::<Key>(&[first.clone(), (20, 30, acquire(2, 72), REJECTED)]).is_linearizable());
+    assert!(!check(&[first.clone(), (20, 30, acquire(2, 72), DONE)]).is_linearizable());
+    assert!(check(&[first.clone(), (20, 30, acquire(2, 72), REJECTED)]).is_linearizable());
 
     let ended = (5, 0, Operation::EndSession { session: 71 }, Outcome::Unknown);
     let second = (20, 30, acquire(2, 72), DONE);
-    let observed = (40, 50, Operation::Read, locked_read_result(2, 9, 2, 72));
-    assert!(check::<Key>(&[first.clone(), ended.clone(), second.clone(), observed]).is_linearizable());
-    let unfenced = (40, 50, Operation::Read, locked_read_result(2, 9, 1, 72));
+    let observed = (40, 50, Read, locked_read_result(2, 9, 2, 72));
+    assert!(check(&[first.clone(), ended.clone(), second.clone(), observed]).is_linearizable());
+    let unfenced = (40, 50, Read, locked_read_result(2, 9, 1, 72));
     assert!(
-        !check::<Key>(&[first, ended, second, unfenced]).is_linearizable(),
+        !check(&[first, ended, second, unfenced]).is_linearizable(),
         "new holder with the old lock index"
     );
 }
@@ -160,7 +153,7 @@ fn only_one_session_may_hold_a_key() {
 #[test]
 fn step_limit_gives_undecided_not_linearizable() {
     let mut calls: Vec<_> = (1..=20).map(|n| (0, 100, write(n), DONE)).collect();
-    calls.push((200, 210, Operation::Read, read_result(99, 30)));
+    calls.push((200, 210, Read, read_result(99, 30)));
     let mut history = History::<Key>::default();
     for (start, end, operation, outcome) in calls {
         history.push("k", Call { client: 0, operation, outcome, start, end });
