@@ -12,7 +12,7 @@ use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::priority::Priority;
 use seawall_policy::retry::Class;
 use seawall_policy::{breaker, duration, inflight, probe, rate, retry};
-use serde::de::{DeserializeOwned, Error};
+use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -357,17 +357,9 @@ fn is_service_name(name: &str) -> bool {
 /// Merges the configured keys over the balancer's default breaker, which differs from the policy's own
 /// default.
 fn deserialize_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<breaker::Policy, D::Error> {
-    merge_over_default(breaker::Policy::failure_ratio(), Value::deserialize(deserializer)?)
-        .map_err(D::Error::custom)
-}
-
-fn merge_over_default<T: Serialize + DeserializeOwned>(
-    default: T,
-    overrides: Value,
-) -> Result<T, serde_json::Error> {
-    let mut merged = serde_json::to_value(default)?;
-    merge_json(&mut merged, overrides);
-    serde_json::from_value(merged)
+    let mut merged = serde_json::to_value(breaker::Policy::failure_ratio()).map_err(D::Error::custom)?;
+    merge_json(&mut merged, Value::deserialize(deserializer)?);
+    serde_json::from_value(merged).map_err(D::Error::custom)
 }
 
 fn merge_json(base: &mut Value, overrides: Value) {

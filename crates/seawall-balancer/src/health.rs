@@ -99,18 +99,16 @@ impl HealthChecker {
         self.due.retain(|addr, _| backends.contains_key(addr));
         let mut next = now + SCAN_INTERVAL_MAX;
         for (addr, backend) in backends {
-            let due = self.due.get(&addr).copied().unwrap_or(now);
+            let mut due = self.due.get(&addr).copied().unwrap_or(now);
             if due <= now {
                 // No permit is free; the backend stays due for the next scan.
                 let Ok(permit) = self.permits.clone().try_acquire_owned() else { break };
                 self.spawn_check(table, backend.clone(), permit);
                 let jitter = 0.9 + 0.2 * self.rng.unit();
-                let due = now + interval.mul_f64(jitter);
+                due = now + interval.mul_f64(jitter);
                 self.due.insert(addr, due);
-                next = next.min(due);
-            } else {
-                next = next.min(due);
             }
+            next = next.min(due);
         }
         next.since(now).max(SCAN_INTERVAL_MIN)
     }

@@ -90,7 +90,6 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         let requests: Family<RequestLabels, Counter> =

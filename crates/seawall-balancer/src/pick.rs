@@ -116,9 +116,7 @@ pub enum Exclusion {
     /// It has not passed its first check, and other backends have.
     Unchecked,
     /// It recently refused a connection.
-    Ejected {
-        until: Mono,
-    },
+    Ejected { until: Mono },
 }
 
 /// The kind of attempt that a backend is picked for.
@@ -187,7 +185,7 @@ pub(crate) fn exclusion_reason(backend: &Backend, health: &PoolHealth, now: Mono
     let seconds_until = |until: Mono| until.since(now).as_secs_f64();
     match health.exclusion(backend, now) {
         Some(Exclusion::Down) => {
-            let error = backend.last_error().map_or_else(|| "recovering".to_owned(), |f| f.to_string());
+            let error = backend.last_error().unwrap_or_else(|| "recovering".to_owned());
             return Some(format!("down: {error}"));
         }
         Some(Exclusion::Unchecked) => return Some("its first check has not passed yet".to_owned()),

@@ -14,7 +14,9 @@
 //! or if `fail-closed` dropped an expired one.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,8 +61,8 @@ impl HostPattern {
     }
 }
 
-impl std::fmt::Display for HostPattern {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for HostPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             HostPattern::Exact(host) => f.write_str(host),
             HostPattern::Suffix(suffix) => write!(f, "*{suffix}"),
@@ -94,8 +96,8 @@ impl Source {
     }
 }
 
-impl std::fmt::Display for Source {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Source::Service(name) => f.write_str(name),
             Source::Static(addrs) => {
@@ -133,10 +135,10 @@ pub struct Table {
     pub routes: Vec<RouteEntry>,
     /// All distinct pools.
     pub pools: Vec<Arc<Pool>>,
-    exact: HashMap<String, std::ops::Range<usize>>,
+    exact: HashMap<String, Range<usize>>,
     /// Longest suffix first.
-    suffixes: Vec<(String, std::ops::Range<usize>)>,
-    any: std::ops::Range<usize>,
+    suffixes: Vec<(String, Range<usize>)>,
+    any: Range<usize>,
 }
 
 impl Table {
@@ -145,10 +147,7 @@ impl Table {
     pub fn route(&self, host: &str, path: &str) -> Option<&RouteEntry> {
         let lower;
         let host = host.strip_suffix('.').unwrap_or(host);
-        let host = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
-            Some(v6) => v6,
-            None => host,
-        };
+        let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
         let host = if host.bytes().any(|b| b.is_ascii_uppercase()) {
             lower = host.to_ascii_lowercase();
             lower.as_str()
@@ -181,6 +180,7 @@ fn has_path_prefix(path: &str, prefix: &str) -> bool {
 }
 
 /// Builds tables and holds the state that survives a rebuild.
+#[derive(Default)]
 pub struct TableBuilder {
     backends: HashMap<SocketAddr, BackendEntry>,
     budgets: HashMap<Source, Arc<Budget>>,
@@ -207,14 +207,7 @@ struct InstanceList {
 impl TableBuilder {
     #[must_use]
     pub fn new() -> TableBuilder {
-        TableBuilder {
-            backends: HashMap::new(),
-            budgets: HashMap::new(),
-            admissions: HashMap::new(),
-            seed: 0,
-            services: HashMap::new(),
-            last_config: None,
-        }
+        TableBuilder::default()
     }
 
     /// Sets the hash seed. It must be secret, or clients could choose addresses that share a rate limit
@@ -244,7 +237,7 @@ impl TableBuilder {
 
     /// Builds the table for `config` and the recorded instance lists.
     pub fn build(&mut self, config: &Arc<Config>, now: Mono) -> Table {
-        if self.last_config.as_ref().is_some_and(|last_config| last_config.probe != config.probe) {
+        if self.last_config.as_ref().is_some_and(|last| last.probe != config.probe) {
             let policy = config.probe.policy();
             self.backends.values().for_each(|r| r.backend.set_probe(&policy));
         }
@@ -252,11 +245,7 @@ impl TableBuilder {
         for entry in self.backends.values_mut().filter(|r| r.is_listed) {
             (entry.is_listed, entry.last_listed) = (false, now);
         }
-        if self
-            .last_config
-            .as_ref()
-            .is_some_and(|last_config| last_config.retry_budget != config.retry_budget)
-        {
+        if self.last_config.as_ref().is_some_and(|last| last.retry_budget != config.retry_budget) {
             self.budgets.clear();
         }
         let breaker = Arc::new(config.breaker.clone());
@@ -268,15 +257,11 @@ impl TableBuilder {
             // `Config::check` has already rejected invalid hosts.
             let Some(host) = HostPattern::parse(&route.host) else { continue };
             let source = Source::of(route);
-            let pool = match pools.get(&source) {
-                Some(pool) => pool.clone(),
-                None => {
-                    let pool = Arc::new(self.build_pool(source.clone(), config, &breaker, now));
-                    order.push(pool.clone());
-                    pools.insert(source, pool.clone());
-                    pool
-                }
-            };
+            let pool = pools.entry(source).or_insert_with_key(|source| {
+                let pool = Arc::new(self.build_pool(source.clone(), config, &breaker, now));
+                order.push(pool.clone());
+                pool
+            });
             let path_prefix = route.path_prefix.clone().unwrap_or_default();
             let key = (host.clone(), path_prefix.clone());
             let admission =
@@ -285,7 +270,7 @@ impl TableBuilder {
                     None => Arc::new(RouteAdmission::new(route, self.seed)),
                 };
             admissions.insert(key, admission.clone());
-            routes.push(RouteEntry { host, path_prefix, admission, pool });
+            routes.push(RouteEntry { host, path_prefix, admission, pool: pool.clone() });
         }
         self.admissions = admissions;
         self.prune(&pools, now);
@@ -337,12 +322,6 @@ fn is_authoritative(freshness: Freshness) -> bool {
     match freshness {
         Freshness::Fresh | Freshness::Expired => true,
         Freshness::Cached { .. } | Freshness::Static | Freshness::Unknown => false,
-    }
-}
-
-impl Default for TableBuilder {
-    fn default() -> TableBuilder {
-        TableBuilder::new()
     }
 }
 

@@ -64,11 +64,8 @@ pub(crate) async fn import(
                 (Some(_), None) => Err(LinkError::AliasTaken),
                 (Some(_), Some(probe)) => match derive_code(service, &link.url, probe + 1) {
                     Ok((name, probe)) => {
-                        pending.push(Pending {
-                            index,
-                            link: StoredLink { name, ..link },
-                            probe: Some(probe),
-                        });
+                        let link = StoredLink { name, ..link };
+                        pending.push(Pending { index, link, probe: Some(probe) });
                         continue;
                     }
                     Err(error) => Err(error),

@@ -88,7 +88,6 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         let redirects: Family<RedirectLabels, Counter> =

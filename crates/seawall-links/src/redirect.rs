@@ -115,11 +115,8 @@ pub(crate) async fn slow_path(
             count(labels);
             let mut out = InlineResponse::default();
             // A stale link may have been deleted since, so it must not be cached.
-            let cache_control = if labels.outcome == RedirectOutcome::Stale {
-                NO_STORE
-            } else {
-                redirects.cache_control.clone()
-            };
+            let is_stale = labels.outcome == RedirectOutcome::Stale;
+            let cache_control = if is_stale { NO_STORE } else { redirects.cache_control.clone() };
             write_response(&resolution, cache_control, &mut out);
             out.into()
         }

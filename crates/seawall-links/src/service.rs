@@ -95,7 +95,11 @@ impl Service {
         request: ShortenRequest<'_>,
         deadline: Deadline,
     ) -> Result<Shortened, LinkError> {
-        let result = self.try_shorten(request, deadline).await;
+        let result = match (self.rules.check(request.url), request.alias) {
+            (Err(error), _) => Err(LinkError::Url(error)),
+            (Ok(url), Some(alias)) => self.shorten_with_alias(alias, url, request.key, deadline).await,
+            (Ok(url), None) => self.shorten_with_generated_code(url, request.key, deadline).await,
+        };
         self.metrics.record_create(match &result {
             Ok(shortened) if shortened.replayed => CreateOutcome::Replayed,
             Ok(_) => CreateOutcome::Created,
@@ -103,18 +107,6 @@ impl Service {
             Err(_) => CreateOutcome::Refused,
         });
         result
-    }
-
-    async fn try_shorten(
-        &self,
-        request: ShortenRequest<'_>,
-        deadline: Deadline,
-    ) -> Result<Shortened, LinkError> {
-        let url = self.rules.check(request.url).map_err(LinkError::Url)?;
-        match request.alias {
-            Some(alias) => self.shorten_with_alias(alias, url, request.key, deadline).await,
-            None => self.shorten_with_generated_code(url, request.key, deadline).await,
-        }
     }
 
     async fn shorten_with_alias(
@@ -253,10 +245,8 @@ impl Service {
     /// [`LinkError::Store`] if the store fails and nothing is cached.
     pub async fn resolve(&self, text: &str) -> Result<(Resolution, RedirectLabels), LinkError> {
         let Some(name) = Name::parse(text).filter(|n| !name::is_reserved(n.as_str())) else {
-            return Ok((
-                Resolution::NotFound,
-                RedirectLabels { outcome: RedirectOutcome::NotFound, tier: None },
-            ));
+            let labels = RedirectLabels { outcome: RedirectOutcome::NotFound, tier: None };
+            return Ok((Resolution::NotFound, labels));
         };
         let shard = self.shard_of(&name);
         let cache_trusted = self.degradation.trusts_cache(shard);

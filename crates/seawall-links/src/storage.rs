@@ -220,11 +220,8 @@ impl Storage {
         if let Some(secret) = self.find_secret(shard).await? {
             return Ok(secret);
         }
-        let insert = Op {
-            sql: &INSERT_SECRET,
-            args: vec![shard.hk_min().into(), candidate.into()],
-            expect: Expect::Any,
-        };
+        let args = vec![shard.hk_min().into(), candidate.into()];
+        let insert = Op { sql: &INSERT_SECRET, args, expect: Expect::Any };
         self.write(shard, &batch(shard.hk_min(), None, insert, None), deadline).await?;
         self.find_secret(shard)
             .await?

@@ -54,10 +54,10 @@ async fn queue_overflow_drops_and_counts_excess_lines() {
     }
     assert_eq!(dropped.get(), 5);
     let writing = write_loop(lines, Writer::default(), host, dropped.clone());
-    let closing = async { log.close().await };
+
     tokio::select! {
         () = writing => panic!("the writer exited"),
-        () = closing => {}
+        () = log.close() => {}
     }
     let text = std::fs::read_to_string(&config.access_log.path).unwrap();
     assert_eq!(paths(&text), (0..QUEUE_MAX).map(|n| format!("/{n}")).collect::<Vec<_>>());

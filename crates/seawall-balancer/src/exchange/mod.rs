@@ -167,28 +167,21 @@ impl Balancer {
         }
         let choice = choice?;
         // No backoff for a different backend; one that was already tried gets time to recover.
-        let backoff = match state.tried.contains(&choice.index) {
-            false => Some(Duration::ZERO),
-            true => {
-                match config.retry.next(
-                    state.attempts,
-                    Outcome::Failed,
-                    true,
-                    elapsed,
-                    remaining,
-                    &mut state.rng,
-                ) {
-                    retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => {
-                        Some(after.max(min_backoff))
-                    }
-                    retry::Next::Stop(_) => None,
+        let backoff = if state.tried.contains(&choice.index) {
+            let rng = &mut state.rng;
+            match config.retry.next(state.attempts, Outcome::Failed, true, elapsed, remaining, rng) {
+                retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => {
+                    after.max(min_backoff)
+                }
+                retry::Next::Stop(_) => {
+                    choice.release(now);
+                    return None;
                 }
             }
+        } else {
+            Duration::ZERO
         };
-        let Some(backoff) = backoff else {
-            choice.release(now);
-            return None;
-        };
+
         if !state.pool.budget.withdraw(now, cost) {
             self.metrics.budget_exhausted.inc();
             choice.release(now);
@@ -385,11 +378,8 @@ impl Exchange for Balancer {
             let status = state.local_outcome.map(|result| problem(result).status).or(state.status);
             let (outcome, latency) = (Some(state.last_outcome), now.since(state.started));
             let backend = state.tried.last().map(|index| &*state.pool.members[*index]);
-            log.record(
-                *log_info,
-                &Completion { status, outcome, attempts: state.attempts, latency },
-                backend,
-            );
+            let completion = Completion { status, outcome, attempts: state.attempts, latency };
+            log.record(*log_info, &completion, backend);
         }
     }
 }
@@ -405,17 +395,16 @@ impl Balancer {
         log_info: Option<Box<RequestInfo>>,
         now: Mono,
     ) -> Next<RequestState> {
-        let (result, problem) = match rejection {
-            RouteRejection::RateLimited(retry_at) => (
-                RequestOutcome::RateLimited,
-                problem(RequestOutcome::RateLimited).retry_in(retry_at.since(now)),
-            ),
-            RouteRejection::Full => (
-                RequestOutcome::RouteFull,
-                problem(RequestOutcome::RouteFull).retry_after(RETRY_AFTER_SECONDS),
-            ),
-        };
-        self.reject_with(result, problem, log_info)
+        match rejection {
+            RouteRejection::RateLimited(retry_at) => {
+                let result = RequestOutcome::RateLimited;
+                self.reject_with(result, problem(result).retry_in(retry_at.since(now)), log_info)
+            }
+            RouteRejection::Full => {
+                let result = RequestOutcome::RouteFull;
+                self.reject_with(result, problem(result).retry_after(RETRY_AFTER_SECONDS), log_info)
+            }
+        }
     }
 
     fn reject_with(
@@ -427,11 +416,8 @@ impl Balancer {
         self.metrics.record_request(result);
         if let (Some(log), Some(log_info)) = (&self.log, log_info) {
             let status = Some(problem.status);
-            log.record(
-                *log_info,
-                &Completion { status, outcome: None, attempts: 0, latency: Duration::ZERO },
-                None,
-            );
+            let completion = Completion { status, outcome: None, attempts: 0, latency: Duration::ZERO };
+            log.record(*log_info, &completion, None);
         }
         Next::Refuse(problem)
     }

@@ -110,6 +110,17 @@ impl TestRequest {
         b.on_head(&head, now, &mut InlineResponse::default())
     }
 
+    fn forward(&self, b: &Balancer) -> (Target, RequestState) {
+        let Next::Forward(target, state) = self.begin(b, NOW) else { panic!("refused") };
+        (target, state)
+    }
+
+    /// Fails the current attempt, and returns the retry's target and backoff.
+    fn expect_retry(&self, b: &Balancer, state: &mut RequestState, failure: Scripted) -> (Target, Duration) {
+        let (Step::Retry(target, backoff), _) = self.step(b, state, failure) else { panic!("no retry") };
+        (target, backoff)
+    }
+
     /// Runs the request against the scripted results. Returns the response and the ports tried, in order.
     fn run(&self, b: &Balancer, script: &[Scripted]) -> (Reply, Vec<u16>) {
         let mut script = script.iter();
@@ -177,24 +188,28 @@ fn in_flight(b: &Balancer) -> usize {
 fn response_and_attempt_count_by_failure_sequence() {
     use Reply::{Problem, Status};
     use Scripted::{Broken, ConnectTimeout, Refused, TimedOut, WithHeader};
+    let get = TestRequest::get;
+    let extension_method = TestRequest::new(Method::from_bytes(b"BREW").unwrap());
+    const BAD_GATEWAY: Reply = Problem(502, "bad_gateway");
+    const TIMEOUT: Reply = Problem(504, "upstream_timeout");
     let post = || TestRequest::new(Method::POST);
-    let unreplayable = || TestRequest { replayable: false, ..TestRequest::get() };
+    let unreplayable = || TestRequest { replayable: false, ..get() };
     let ok = Scripted::Status(200);
     let s = Scripted::Status;
     for (n, request, script, expected, attempts) in [
-        (3, TestRequest::get(), &[ok][..], Status(200), 1),
+        (3, get(), &[ok][..], Status(200), 1),
         // A 4xx or 500 is forwarded without a retry.
-        (3, TestRequest::get(), &[s(404)], Status(404), 1),
-        (3, TestRequest::get(), &[s(429)], Status(429), 1),
-        (3, TestRequest::get(), &[s(500)], Status(500), 1),
+        (3, get(), &[s(404)], Status(404), 1),
+        (3, get(), &[s(429)], Status(429), 1),
+        (3, get(), &[s(500)], Status(500), 1),
         // Retried on another backend.
-        (3, TestRequest::get(), &[s(502), ok], Status(200), 2),
-        (3, TestRequest::get(), &[s(503), s(504), ok], Status(200), 3),
-        (3, TestRequest::get(), &[WithHeader(503, "retry-after"), ok], Status(200), 2),
-        (3, TestRequest::get(), &[Refused, ok], Status(200), 2),
-        (3, TestRequest::get(), &[ConnectTimeout, ok], Status(200), 2),
-        (3, TestRequest::get(), &[Broken, ok], Status(200), 2),
-        (3, TestRequest::get(), &[TimedOut, ok], Status(200), 2),
+        (3, get(), &[s(502), ok], Status(200), 2),
+        (3, get(), &[s(503), s(504), ok], Status(200), 3),
+        (3, get(), &[WithHeader(503, "retry-after"), ok], Status(200), 2),
+        (3, get(), &[Refused, ok], Status(200), 2),
+        (3, get(), &[ConnectTimeout, ok], Status(200), 2),
+        (3, get(), &[Broken, ok], Status(200), 2),
+        (3, get(), &[TimedOut, ok], Status(200), 2),
         (3, TestRequest::new(Method::HEAD), &[Broken, ok], Status(200), 2),
         (3, TestRequest::new(Method::OPTIONS), &[Broken, ok], Status(200), 2),
         (3, TestRequest::new(Method::PUT), &[Broken, ok], Status(200), 2),
@@ -202,52 +217,40 @@ fn response_and_attempt_count_by_failure_sequence() {
         (3, TestRequest::keyed(Method::POST), &[Broken, ok], Status(200), 2),
         (3, TestRequest::keyed(Method::PATCH), &[s(503), ok], Status(200), 2),
         // A POST without a key is retried only if no connection was established.
-        (3, post(), &[Broken], Problem(502, "bad_gateway"), 1),
-        (3, post(), &[TimedOut], Problem(504, "upstream_timeout"), 1),
+        (3, post(), &[Broken], BAD_GATEWAY, 1),
+        (3, post(), &[TimedOut], TIMEOUT, 1),
         (3, post(), &[s(503)], Status(503), 1),
         (3, post(), &[Refused, ok], Status(200), 2),
-        (3, post(), &[ConnectTimeout, Broken], Problem(502, "bad_gateway"), 2),
-        (
-            3,
-            TestRequest::new(Method::from_bytes(b"BREW").unwrap()),
-            &[Broken],
-            Problem(502, "bad_gateway"),
-            1,
-        ),
+        (3, post(), &[ConnectTimeout, Broken], BAD_GATEWAY, 2),
+        (3, extension_method, &[Broken], BAD_GATEWAY, 1),
         // A body that was not buffered cannot be replayed.
-        (3, unreplayable(), &[Broken], Problem(502, "bad_gateway"), 1),
-        (3, unreplayable(), &[Refused], Problem(502, "bad_gateway"), 1),
+        (3, unreplayable(), &[Broken], BAD_GATEWAY, 1),
+        (3, unreplayable(), &[Refused], BAD_GATEWAY, 1),
         (3, unreplayable(), &[s(503)], Status(503), 1),
         // The backend forbids retries.
-        (3, TestRequest::get(), &[WithHeader(503, NO_RETRY)], Status(503), 1),
+        (3, get(), &[WithHeader(503, NO_RETRY)], Status(503), 1),
         // Three retries for connection failures, two for bad responses, one for timeouts, each counted
         // separately.
-        (9, TestRequest::get(), &[Refused, Refused, Refused, Refused], Problem(502, "bad_gateway"), 4),
-        (9, TestRequest::get(), &[s(502), s(503), s(504)], Status(504), 3),
-        (9, TestRequest::get(), &[TimedOut, TimedOut], Problem(504, "upstream_timeout"), 2),
-        (9, TestRequest::get(), &[Refused, TimedOut, s(503), Refused, s(503), ok], Status(200), 6),
+        (9, get(), &[Refused, Refused, Refused, Refused], BAD_GATEWAY, 4),
+        (9, get(), &[s(502), s(503), s(504)], Status(504), 3),
+        (9, get(), &[TimedOut, TimedOut], TIMEOUT, 2),
+        (9, get(), &[Refused, TimedOut, s(503), Refused, s(503), ok], Status(200), 6),
         // The last failure decides, and a backend's response is preferred to a generated error.
-        (9, TestRequest::get(), &[Broken, TimedOut, s(503), s(503)], Status(503), 4),
-        (9, TestRequest::get(), &[s(503), s(503), Broken], Problem(502, "bad_gateway"), 3),
-        (9, TestRequest::get(), &[Refused, TimedOut, TimedOut], Problem(504, "upstream_timeout"), 3),
-        (
-            9,
-            TestRequest::get(),
-            &[Refused, Refused, Refused, ConnectTimeout],
-            Problem(504, "upstream_timeout"),
-            4,
-        ),
+        (9, get(), &[Broken, TimedOut, s(503), s(503)], Status(503), 4),
+        (9, get(), &[s(503), s(503), Broken], BAD_GATEWAY, 3),
+        (9, get(), &[Refused, TimedOut, TimedOut], TIMEOUT, 3),
+        (9, get(), &[Refused, Refused, Refused, ConnectTimeout], TIMEOUT, 4),
         // The caller already retries.
-        (9, TestRequest::retry(), &[Broken], Problem(502, "bad_gateway"), 1),
-        (9, TestRequest::retry(), &[Refused], Problem(502, "bad_gateway"), 1),
+        (9, TestRequest::retry(), &[Broken], BAD_GATEWAY, 1),
+        (9, TestRequest::retry(), &[Refused], BAD_GATEWAY, 1),
         (9, TestRequest::retry(), &[s(503)], Status(503), 1),
         // No backend is tried twice, except for one last attempt after connection failures.
-        (1, TestRequest::get(), &[Broken], Problem(502, "bad_gateway"), 1),
-        (1, TestRequest::get(), &[s(503)], Status(503), 1),
-        (2, TestRequest::get(), &[Broken, Broken], Problem(502, "bad_gateway"), 2),
-        (1, TestRequest::get(), &[Refused, ok], Status(200), 2),
-        (1, TestRequest::get(), &[Refused, Refused], Problem(502, "bad_gateway"), 2),
-        (2, TestRequest::get(), &[Refused, Refused, ok], Status(200), 3),
+        (1, get(), &[Broken], BAD_GATEWAY, 1),
+        (1, get(), &[s(503)], Status(503), 1),
+        (2, get(), &[Broken, Broken], BAD_GATEWAY, 2),
+        (1, get(), &[Refused, ok], Status(200), 2),
+        (1, get(), &[Refused, Refused], BAD_GATEWAY, 2),
+        (2, get(), &[Refused, Refused, ok], Status(200), 3),
         (2, post(), &[Refused, Refused, ok], Status(200), 3),
     ] {
         let (b, _) = balancer(n);
@@ -291,15 +294,11 @@ fn host_matching_is_case_insensitive() {
 fn backoff_applies_only_when_retrying_same_backend() {
     let (b, _) = balancer_with(2, |c| c.retry.jitter = retry::Jitter::None);
     let request = TestRequest::get();
-    let Next::Forward(first, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    let (first, mut state) = request.forward(&b);
     assert_eq!((first.connect.as_secs(), first.respond.as_secs(), first.keep_body), (1, 3, true));
-    let (Step::Retry(second, backoff), _) = request.step(&b, &mut state, Scripted::Refused) else {
-        panic!("no retry")
-    };
+    let (second, backoff) = request.expect_retry(&b, &mut state, Scripted::Refused);
     assert!(second.addr != first.addr && backoff.is_zero());
-    let (Step::Retry(_, backoff), _) = request.step(&b, &mut state, Scripted::Refused) else {
-        panic!("no retry")
-    };
+    let (_, backoff) = request.expect_retry(&b, &mut state, Scripted::Refused);
     assert_eq!(backoff, Duration::from_millis(200), "second backoff step: 100 ms doubled");
     b.on_end(state, Finish::Abandoned, NOW);
 }
@@ -308,13 +307,9 @@ fn backoff_applies_only_when_retrying_same_backend() {
 fn timeout_grows_by_half_after_a_timeout() {
     let (b, _) = balancer(3);
     let request = TestRequest::get();
-    let Next::Forward(first, mut state) = request.begin(&b, NOW) else { panic!("refused") };
-    let (Step::Retry(refused, _), _) = request.step(&b, &mut state, Scripted::Refused) else {
-        panic!("no retry")
-    };
-    let (Step::Retry(second, _), _) = request.step(&b, &mut state, Scripted::TimedOut) else {
-        panic!("no retry")
-    };
+    let (first, mut state) = request.forward(&b);
+    let (refused, _) = request.expect_retry(&b, &mut state, Scripted::Refused);
+    let (second, _) = request.expect_retry(&b, &mut state, Scripted::TimedOut);
     assert_eq!([first, refused, second].map(|target| target.respond.as_millis()), [3_000, 3_000, 4_500]);
     b.on_end(state, Finish::Abandoned, NOW);
 }
@@ -324,7 +319,7 @@ fn no_attempt_starts_after_the_deadline() {
     let (b, _) = balancer(3);
     let request = TestRequest::get();
     for (now, expect_retry) in [(after(9_000), true), (after(10_000), false)] {
-        let Next::Forward(_, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+        let (_, mut state) = request.forward(&b);
         let timed_out = Upstream::Failed { outcome: Outcome::Timeout, reached: true, replayable: true };
         let step = b.on_upstream(&mut state, timed_out, now);
         assert_eq!(matches!(step, Step::Retry(..)), expect_retry, "{step:?}");
@@ -336,7 +331,7 @@ fn no_attempt_starts_after_the_deadline() {
 fn no_retry_header_holds_when_response_is_cut_off() {
     let (b, _) = balancer(2);
     let request = TestRequest::get();
-    let Next::Forward(_, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    let (_, mut state) = request.forward(&b);
     assert!(matches!(request.step(&b, &mut state, Scripted::WithHeader(503, NO_RETRY)).0, Step::Go));
     assert!(matches!(request.step(&b, &mut state, Scripted::Broken).0, Step::Give(_)));
     b.on_end(state, Finish::Abandoned, NOW);
@@ -347,9 +342,7 @@ fn body_is_not_buffered_without_retries() {
     let (b, _) = balancer_with(2, |c| {
         (c.retry.attempts, c.retry_connect.attempts, c.retry_timeout.attempts) = (1, 1, 1);
     });
-    let Next::Forward(target, state) = TestRequest::keyed(Method::POST).begin(&b, NOW) else {
-        panic!("refused")
-    };
+    let (target, state) = TestRequest::keyed(Method::POST).forward(&b);
     assert!(!target.keep_body);
     b.on_end(state, Finish::Abandoned, NOW);
     assert_eq!(TestRequest::get().run(&b, &[Scripted::Broken]).0, Reply::Problem(502, "bad_gateway"));
@@ -359,11 +352,9 @@ fn body_is_not_buffered_without_retries() {
 fn broken_body_after_good_head_is_retried() {
     let (b, _) = balancer(2);
     let request = TestRequest::get();
-    let Next::Forward(first, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    let (first, mut state) = request.forward(&b);
     assert!(matches!(request.step(&b, &mut state, Scripted::Status(200)).0, Step::Go));
-    let (Step::Retry(second, _), _) = request.step(&b, &mut state, Scripted::Broken) else {
-        panic!("no retry")
-    };
+    let (second, _) = request.expect_retry(&b, &mut state, Scripted::Broken);
     assert_ne!(first.addr, second.addr);
     assert_eq!(in_flight(&b), 1);
     b.on_end(state, Finish::Done(StatusCode::OK), NOW);
@@ -375,7 +366,7 @@ fn broken_body_after_good_head_is_retried() {
 fn client_disconnect_releases_in_flight_count_and_probe() {
     let (b, scope) = balancer(1);
     for _ in 0..100 {
-        let Next::Forward(_, state) = TestRequest::get().begin(&b, NOW) else { panic!("refused") };
+        let (_, state) = TestRequest::get().forward(&b);
         assert_eq!(in_flight(&b), 1);
         b.on_end(state, Finish::Abandoned, NOW);
     }
@@ -456,7 +447,7 @@ fn open_breakers_stop_retries() {
 fn request_keeps_the_table_it_started_with() {
     let (b, _) = balancer(2);
     let request = TestRequest::get();
-    let Next::Forward(_, mut state) = request.begin(&b, NOW) else { panic!("refused") };
+    let (_, mut state) = request.forward(&b);
     b.replace_table(
         TableBuilder::new().build(&Arc::new(Config { route: Vec::new(), ..Config::default() }), NOW),
     );
@@ -468,12 +459,7 @@ fn request_keeps_the_table_it_started_with() {
 #[test]
 fn concurrent_requests_spread_evenly() {
     let (b, _) = balancer(4);
-    let states: Vec<RequestState> = (0..64)
-        .map(|_| match TestRequest::get().begin(&b, NOW) {
-            Next::Forward(_, state) => state,
-            _ => panic!("refused"),
-        })
-        .collect();
+    let states: Vec<RequestState> = (0..64).map(|_| TestRequest::get().forward(&b).1).collect();
     let loads: Vec<usize> = b.table().pools[0].members.iter().map(|m| m.in_flight()).collect();
     assert!(loads.iter().all(|n| (14..=18).contains(n)), "{loads:?}");
     states.into_iter().for_each(|h| b.on_end(h, Finish::Abandoned, NOW));

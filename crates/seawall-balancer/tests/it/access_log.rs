@@ -1,15 +1,22 @@
 //! Access log tests: one line per request, with the client's status and the backend's outcome.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use seawall_balancer::config::Route;
 use seawall_cluster::discovery;
 use seawall_net::host::End;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, route, wait_until};
+
+fn log_file() -> (TempDir, PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("access.log");
+    (dir, file)
+}
 
 fn lines(file: &Path) -> Vec<Value> {
     let text = std::fs::read_to_string(file).unwrap();
@@ -29,15 +36,9 @@ fn fields(line: &Value, keys: &[&str]) -> Value {
     Value::Array(keys.iter().map(|key| line[key].clone()).collect())
 }
 
-fn stop_and_wait(fixture: Fixture) {
-    fixture.stop(Duration::from_secs(5));
-    assert!(matches!(fixture.wait_for_exit(), End::Stopped(_)));
-}
-
 #[test]
 fn request_is_logged_with_all_fields_except_query() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("access.log");
+    let (_dir, file) = log_file();
     let backend = Backend::start(Behavior::Slow(Duration::from_millis(30)));
     let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
     assert_eq!(fixture.client().call("PUT", "/a%20b?token=secret", "", b"x").unwrap().status, 200);
@@ -57,19 +58,12 @@ fn request_is_logged_with_all_fields_except_query() {
 
 #[test]
 fn rejected_requests_are_logged_without_a_backend() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("access.log");
+    let (_dir, file) = log_file();
     let backend = Backend::start(Behavior::Respond);
     let fixture = Fixture::configured(&[&backend], |c| {
         c.access_log.path.clone_from(&file);
-        let unknown_service = Some("nobody".to_owned());
-        c.route.push(Route {
-            host: "empty.test".to_owned(),
-            path_prefix: Some("/x".to_owned()),
-            service: unknown_service,
-            backends: vec![],
-            ..Route::default()
-        });
+        let (path_prefix, service) = (Some("/x".to_owned()), Some("nobody".to_owned()));
+        c.route.push(Route { path_prefix, service, ..route("empty.test", &[]) });
     });
     let mut client = fixture.client();
     for (method, host, status) in
@@ -88,8 +82,7 @@ fn rejected_requests_are_logged_without_a_backend() {
 
 #[test]
 fn line_reports_outcome_of_last_attempt() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("access.log");
+    let (_dir, file) = log_file();
     let [mut good, bad] = [Behavior::Respond, Behavior::BadGateway].map(Backend::start);
     let fixture = Fixture::configured(&[&good, &bad], |c| {
         c.access_log.path.clone_from(&file);
@@ -123,8 +116,7 @@ fn line_reports_outcome_of_last_attempt() {
 
 #[test]
 fn client_disconnect_is_logged_as_abandoned() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("access.log");
+    let (_dir, file) = log_file();
     let backend = Backend::start(Behavior::Slow(Duration::from_secs(5)));
     let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
     let mut client = fixture.client();
@@ -137,8 +129,7 @@ fn client_disconnect_is_logged_as_abandoned() {
 
 #[test]
 fn shutdown_flushes_and_restart_appends() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("access.log");
+    let (_dir, file) = log_file();
     let backend = Backend::start(Behavior::Respond);
     for incarnation in 1..=2 {
         let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
@@ -146,7 +137,8 @@ fn shutdown_flushes_and_restart_appends() {
         for _ in 0..50 {
             assert_eq!(client.get("/").unwrap().status, 200);
         }
-        stop_and_wait(fixture);
+        fixture.stop(Duration::from_secs(5));
+        assert!(matches!(fixture.wait_for_exit(), End::Stopped(_)));
         assert_eq!(lines(&file).len(), 50 * incarnation);
     }
 }

@@ -14,8 +14,7 @@ fn explain(fixture: &Fixture, query: &str) -> Explanation {
 
 #[test]
 fn data_port_serves_no_admin_endpoints() {
-    let backend = Backend::start(Behavior::Respond);
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Respond);
     for path in ["/-/healthy", "/-/ready", "/metrics", "/backends"] {
         assert_eq!(
             fixture.get(path).text(),

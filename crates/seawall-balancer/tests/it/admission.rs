@@ -11,6 +11,10 @@ use seawall_testkit::http::Response;
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, route, wait_until};
 
+fn request_from(fixture: &Fixture, client: &str) -> Response {
+    fixture.client().call("GET", "/", &format!("X-Forwarded-For: {client}\r\n"), b"").unwrap()
+}
+
 fn get_host(fixture: &Fixture, host: &str) -> io::Result<Response> {
     fixture.client().call("GET", "/", &format!("Host: {host}\r\n"), b"")
 }
@@ -43,23 +47,21 @@ fn per_client_rate_limit_survives_reload() {
     let backend = Backend::start(Behavior::Respond);
     let limit = rate::Policy { rate: "1/h".parse().unwrap(), burst: 3, keys_max: 1_000 };
     let fixture = Fixture::configured(&[&backend], |c| c.route[0].rate = Some(limit));
-    let request_from = |client: &str| {
-        fixture.client().call("GET", "/", &format!("X-Forwarded-For: {client}\r\n"), b"").unwrap()
-    };
+
     for _ in 0..3 {
-        assert_eq!(request_from("203.0.113.9").status, 200);
+        assert_eq!(request_from(&fixture, "203.0.113.9").status, 200);
     }
-    let rejected = request_from("203.0.113.9");
+    let rejected = request_from(&fixture, "203.0.113.9");
     assert_eq!(rejected.status, 429);
     assert!(rejected.error_code() == "rate_limited");
     let seconds: u32 = rejected.header("retry-after").unwrap().parse().unwrap();
     assert!((3_000..=3_600).contains(&seconds), "{seconds}");
-    assert_eq!(request_from("203.0.113.10").status, 200);
+    assert_eq!(request_from(&fixture, "203.0.113.10").status, 200);
     assert!(fixture.metrics().contains(r#"outcome="RateLimited"} 1"#), "{}", fixture.metrics());
 
     fixture.reconfigure(|c| c.try_timeout = Duration::from_secs(2));
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(request_from("203.0.113.9").status, 429, "the reload did not reset the limit");
+    assert_eq!(request_from(&fixture, "203.0.113.9").status, 429, "the reload did not reset the limit");
 }
 
 #[test]
@@ -67,14 +69,8 @@ fn zero_keys_max_shares_one_rate_limit() {
     let backend = Backend::start(Behavior::Respond);
     let limit = rate::Policy { rate: "1/h".parse().unwrap(), burst: 3, keys_max: 0 };
     let fixture = Fixture::configured(&[&backend], |c| c.route[0].rate = Some(limit));
-    let request_from = |client: u8| {
-        fixture
-            .client()
-            .call("GET", "/", &format!("X-Forwarded-For: 203.0.113.{client}\r\n"), b"")
-            .unwrap()
-            .status
-    };
-    assert_eq!([1, 2, 3, 4, 5].map(request_from), [200, 200, 200, 429, 429]);
+    let status = |client: u8| request_from(&fixture, &format!("203.0.113.{client}")).status;
+    assert_eq!([1, 2, 3, 4, 5].map(status), [200, 200, 200, 429, 429]);
 }
 
 #[test]

@@ -35,6 +35,7 @@ pub(crate) enum Behavior {
     Hang,
 }
 
+#[derive(Default)]
 pub(crate) struct ReceivedRequest {
     /// The request line and headers, as received.
     pub(crate) head: String,
@@ -154,11 +155,7 @@ fn serve(mut stream: &TcpStream, state: &State) -> std::io::Result<()> {
                 return Ok(());
             }
             if &start != b"GET /-" {
-                state
-                    .received
-                    .lock()
-                    .unwrap()
-                    .push(ReceivedRequest { head: String::new(), body: Vec::new() });
+                state.received.lock().unwrap().push(ReceivedRequest::default());
                 return Ok(());
             }
         }

@@ -85,8 +85,7 @@ fn delivered_post_without_key_is_not_retried() {
 #[test]
 fn post_without_key_is_not_retried_on_reused_connection() {
     for body in [&b""[..], b"body"] {
-        let backend = Backend::start(Behavior::Respond);
-        let fixture = Fixture::with(&[&backend]);
+        let (backend, fixture) = Fixture::single(Behavior::Respond);
         assert_eq!(fixture.get("/").status, 200);
         backend.set_behavior(Behavior::Close);
         let response = fixture.client().call("POST", "/", "", body).unwrap();
@@ -142,8 +141,7 @@ fn failed_get_is_retried_on_healthy_backend() {
 
 #[test]
 fn truncated_response_is_truncated_for_the_client() {
-    let backend = Backend::start(Behavior::Truncated(1_000_000));
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Truncated(1_000_000));
     let error = fixture.client().get("/").unwrap_err();
     assert!(matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset), "{error}");
     wait_until("the broken response is counted", || {

@@ -16,7 +16,7 @@ use seawall_testkit::http::blocking::Connection;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Behavior};
 
 /// Timeout for conditions that should hold almost immediately.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,6 +45,13 @@ impl Fixture {
     /// Starts a balancer that routes `one.test` to `backends`.
     pub(crate) fn with(backends: &[&Backend]) -> Fixture {
         Fixture::configured(backends, |_| {})
+    }
+
+    /// Starts one backend and a balancer in front of it.
+    pub(crate) fn single(behavior: Behavior) -> (Backend, Fixture) {
+        let backend = Backend::start(behavior);
+        let fixture = Fixture::with(&[&backend]);
+        (backend, fixture)
     }
 
     pub(crate) fn configured(backends: &[&Backend], configure: impl FnOnce(&mut Config)) -> Fixture {

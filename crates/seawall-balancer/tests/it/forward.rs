@@ -15,8 +15,7 @@ use crate::fixture::{Fixture, wait_until};
 fn hop_by_hop_headers_are_stripped_both_ways() {
     let raw_response = "HTTP/1.1 201 Created\r\ncontent-length: 2\r\nx-kept: yes\r\nconnection: x-hop\r\nx-hop: 1\r\n\
                 keep-alive: timeout=9\r\nserver: theirs\r\n\r\nok";
-    let backend = Backend::start(Behavior::Raw(raw_response.to_owned()));
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Raw(raw_response.to_owned()));
     let headers = "Connection: keep-alive, X-Secret\r\nX-Secret: 1\r\nTE: trailers\r\nX-Forwarded-For: 10.0.0.1\r\n\
                    Upgrade: h2c\r\nProxy-Connection: keep-alive\r\nX-Seen: yes\r\n";
     let response = fixture.client().call("PUT", "/a%2Fb?q=1", headers, b"hello").unwrap();
@@ -45,8 +44,7 @@ fn hop_by_hop_headers_are_stripped_both_ways() {
 
 #[test]
 fn head_response_has_length_and_keeps_connection() {
-    let backend = Backend::start(Behavior::Respond);
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Respond);
     let mut client = fixture.client();
     for _ in 0..3 {
         let head = client.call("HEAD", "/", "", b"").unwrap();
@@ -59,8 +57,7 @@ fn head_response_has_length_and_keeps_connection() {
 
 #[test]
 fn backend_connection_is_reused() {
-    let backend = Backend::start(Behavior::Respond);
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Respond);
     let mut client = fixture.client();
     for _ in 0..100 {
         assert_eq!(client.get("/").unwrap().status, 200);
@@ -72,8 +69,7 @@ fn backend_connection_is_reused() {
 
 #[test]
 fn backend_connection_is_reused_after_chunked_response() {
-    let backend = Backend::start(Behavior::Chunked(100));
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Chunked(100));
     let mut client = fixture.client();
     for _ in 0..20 {
         assert_eq!(client.get("/").unwrap().body.len(), 100);
@@ -83,8 +79,7 @@ fn backend_connection_is_reused_after_chunked_response() {
 
 #[test]
 fn large_bodies_are_forwarded_both_ways() {
-    let backend = Backend::start(Behavior::Chunked(3_000_000));
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Chunked(3_000_000));
     let body = vec![b'u'; 2_000_000];
     let mut client = fixture.client();
     let response = client.call("POST", "/", "", &body).unwrap();
@@ -126,8 +121,7 @@ fn concurrent_clients_are_served_without_leaks() {
 
 #[test]
 fn disconnect_mid_response_releases_in_flight_count() {
-    let backend = Backend::start(Behavior::Trickle);
-    let fixture = Fixture::with(&[&backend]);
+    let (_backend, fixture) = Fixture::single(Behavior::Trickle);
     let mut clients: Vec<Connection> = (0..8).map(|_| fixture.client()).collect();
     for client in &mut clients {
         client.send("GET", "/", "", b"").unwrap();
@@ -159,8 +153,7 @@ fn disconnect_from_hung_backend_releases_in_flight_count() {
     reason = "the test measures that the balancer does not wait for the backend"
 )]
 fn client_disconnect_cancels_backend_request() {
-    let backend = Backend::start(Behavior::Slow(Duration::from_secs(5)));
-    let fixture = Fixture::with(&[&backend]);
+    let (_backend, fixture) = Fixture::single(Behavior::Slow(Duration::from_secs(5)));
     let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
     wait_until("the request is in flight", || fixture.in_flight() == 1);
@@ -172,8 +165,7 @@ fn client_disconnect_cancels_backend_request() {
 
 #[test]
 fn shutdown_drains_in_flight_requests() {
-    let backend = Backend::start(Behavior::Slow(Duration::from_millis(300)));
-    let fixture = Fixture::with(&[&backend]);
+    let (backend, fixture) = Fixture::single(Behavior::Slow(Duration::from_millis(300)));
     let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
     wait_until("the backend receives the request", || backend.requests() == 1);

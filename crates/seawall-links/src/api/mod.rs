@@ -142,13 +142,8 @@ pub(crate) async fn list(
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(problems::bad_query(format!("limit: use 1 to {LIMIT_MAX}, not {limit}")));
     }
-    let after = match paging.after {
-        None => None,
-        Some(text) => match Name::parse(&text) {
-            Some(name) => Some(name),
-            None => return Err(problems::bad_query("after: use the `next` of an earlier page")),
-        },
-    };
+    let bad_cursor = || problems::bad_query("after: use the `next` of an earlier page");
+    let after = paging.after.map(|text| Name::parse(&text).ok_or_else(bad_cursor)).transpose()?;
     let (links, has_more) = api.service.list(after.as_ref(), limit).await.map_err(problem)?;
     let next = links.last().filter(|_| has_more).map(|last| last.name.to_string());
     Ok(Json(ListPage { links: links.into_iter().map(|link| api.link(link)).collect(), next }))

@@ -13,15 +13,13 @@ use seawall_policy::deadline::Deadline;
 use seawall_policy::retry::Attempt;
 use tempfile::{TempDir, tempdir};
 
-use crate::support::{config, files, host};
+use crate::support::{config, open_service};
 
 const URL: &str = "https://example.org/";
 
 /// A service with the links `abc` (cached) and `gone` (deleted).
 async fn service(data: &TempDir) -> Arc<Service> {
-    let host = host();
-    let files = files(data.path(), &host.clock, 1);
-    let service = seawall_links::open(&config(), &host, files).await.unwrap();
+    let service = open_service(&config(), data.path()).await;
     service.degradation.mark_started();
     for alias in ["abc", "gone"] {
         let request = ShortenRequest { url: URL, alias: Some(alias), key: None };

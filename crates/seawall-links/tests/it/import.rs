@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use seawall_links::Config;
 use seawall_links::codes::Codes;
-use seawall_links::{Config, open};
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
 use crate::client::{all_codes, call, create_code, get};
-use crate::support::{config, files, host, start, start_with};
+use crate::support::{config, open_service, start_fresh, start_with};
 
 /// Returns each link's status (or error code, if rejected) and each link's code.
 async fn import(addr: SocketAddr, body: &Value) -> (Vec<String>, Vec<String>) {
@@ -24,8 +24,7 @@ async fn import(addr: SocketAddr, body: &Value) -> (Vec<String>, Vec<String>) {
 
 #[tokio::test]
 async fn import_keeps_codes_and_dates_and_is_idempotent() {
-    let data = tempdir().unwrap();
-    let p = start_with(Config { shards: 3, ..config() }, data.path()).await;
+    let (_data, p) = start_fresh(Config { shards: 3, ..config() }).await;
     let links = json!([
         {"url": "https://example.org/z", "code": "z", "created_at_ms": 1_557_126_489_000_i64},
         {"url": "https://example.org/no-code"},
@@ -62,8 +61,7 @@ async fn import_keeps_codes_and_dates_and_is_idempotent() {
 
 #[tokio::test]
 async fn taken_derived_code_falls_back_deterministically() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let links = json!([{"url": "https://example.org/"}]);
     let (_, planned) = import(p.addr, &json!({"links": links, "dry_run": true})).await;
     import(p.addr, &json!({"links": [{"url": "https://example.org/other", "code": planned[0]}]})).await;
@@ -77,9 +75,9 @@ async fn taken_derived_code_falls_back_deterministically() {
 /// The state after restoring a backup and importing a newer export: the same secret, and an older counter.
 #[tokio::test]
 async fn generated_codes_skip_a_run_of_imported_ones() {
-    let (data, host) = (tempdir().unwrap(), host());
+    let data = tempdir().unwrap();
     let config = Config { shards: 2, block_size: 10, ..config() };
-    let secret = open(&config, &host, files(data.path(), &host.clock, 1)).await.unwrap().secret;
+    let secret = open_service(&config, data.path()).await.secret;
     let p = start_with(config, data.path()).await;
     let codes = Codes::new(&secret);
     let mut taken: BTreeSet<String> = (0..500).map(|id| codes.code(id).unwrap().to_string()).collect();
@@ -97,8 +95,7 @@ async fn generated_codes_skip_a_run_of_imported_ones() {
 
 #[tokio::test]
 async fn invalid_import_request_stores_nothing() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let link = json!({"url": "https://example.org/"});
     for (links, cause) in [
         (json!(vec![&link; 101]), "at most 100"),

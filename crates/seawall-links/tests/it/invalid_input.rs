@@ -2,10 +2,9 @@
 
 use seawall_testkit::http::Response;
 use seawall_testkit::http::send;
-use tempfile::tempdir;
 
 use crate::client::{all_codes, call, shorten};
-use crate::support::{Process, start};
+use crate::support::{Process, config, start_fresh};
 
 async fn assert_rejected(p: &Process, response: Response, status: u16, code: &str) {
     assert_eq!((response.status, response.error_code().as_str()), (status, code), "{response:?}");
@@ -14,8 +13,7 @@ async fn assert_rejected(p: &Process, response: Response, status: u16, code: &st
 
 #[tokio::test]
 async fn invalid_bodies_urls_and_aliases_get_error_codes() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let long = format!(r#"{{"url":"https://example.org/{}"}}"#, "a".repeat(2048));
     for (body, code) in [
         ("", "bad_json"),
@@ -53,8 +51,7 @@ async fn invalid_bodies_urls_and_aliases_get_error_codes() {
 
 #[tokio::test]
 async fn oversized_body_is_rejected_with_413() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let body = format!(r#"{{"url":"https://example.org/{}"}}"#, "a".repeat(1 << 20));
     assert_rejected(&p, shorten(p.addr, &body).await, 413, "body_too_large").await;
     let head =
@@ -71,8 +68,7 @@ async fn oversized_body_is_rejected_with_413() {
 
 #[tokio::test]
 async fn half_closed_connection_gets_a_response() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     for partial in [
         "POST /api/v1/links HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n{\"url\":\"https://exam",
         "POST /api/v1/links HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nff\r\n{\"url\":",
@@ -87,8 +83,7 @@ async fn half_closed_connection_gets_a_response() {
 
 #[tokio::test]
 async fn too_many_headers_are_rejected_with_431() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let headers: String = (0..10_000).map(|i| format!("x-{i}: y\r\n")).collect();
     let response = call(p.addr, "POST", "/api/v1/links", &headers, r#"{"url":"https://example.org/"}"#).await;
     assert_rejected(&p, response, 431, "head_too_large").await;

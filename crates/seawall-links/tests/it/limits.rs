@@ -5,10 +5,9 @@ use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::rate;
 use seawall_policy::shed::{self, Shares, Step};
 use seawall_testkit::http::Response;
-use tempfile::tempdir;
 
 use crate::client::{call, create_code, get};
-use crate::support::{Process, config, start, start_with};
+use crate::support::{Process, config, start_fresh};
 
 async fn create_from(p: &Process, client: &str) -> Response {
     let headers = format!("X-Forwarded-For: {client}\r\n");
@@ -17,9 +16,8 @@ async fn create_from(p: &Process, client: &str) -> Response {
 
 #[tokio::test]
 async fn creates_are_rate_limited_after_burst_of_forty() {
-    let data = tempdir().unwrap();
     let limit = rate::Policy { rate: "20/h".parse().unwrap(), ..rate::Policy::create_link() };
-    let p = start_with(Config { create_rate: limit, ..config() }, data.path()).await;
+    let (_data, p) = start_fresh(Config { create_rate: limit, ..config() }).await;
     for created in 0..40 {
         assert_eq!(create_from(&p, "203.0.113.9").await.status, 201, "after {created}");
     }
@@ -38,15 +36,11 @@ async fn creates_are_rate_limited_after_burst_of_forty() {
 
 #[tokio::test]
 async fn redirects_are_served_while_lists_are_shed() {
-    let data = tempdir().unwrap();
     // Overloaded at any load.
     let always = Step { drop: Shares { p3: 1.0, p4: 1.0, ..Shares::default() }, ..Step::default() };
     let shed = shed::Policy { steps: vec![always], ..shed::Policy::priority_default() };
-    let p = start_with(
-        Config { listener: ListenerConfig { shed, ..config().listener }, ..config() },
-        data.path(),
-    )
-    .await;
+    let listener = ListenerConfig { shed, ..config().listener };
+    let (_data, p) = start_fresh(Config { listener, ..config() }).await;
     let code = create_code(p.addr, "https://example.org/").await;
     assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
     let list = get(p.addr, "/api/v1/links").await;
@@ -60,8 +54,7 @@ async fn redirects_are_served_while_lists_are_shed() {
 
 #[tokio::test]
 async fn single_store_permit_serves_sequential_requests() {
-    let data = tempdir().unwrap();
-    let p = start_with(Config { store_in_flight_max: 1, ..config() }, data.path()).await;
+    let (_data, p) = start_fresh(Config { store_in_flight_max: 1, ..config() }).await;
     for _ in 0..5 {
         let code = create_code(p.addr, "https://example.org/").await;
         assert_eq!(get(p.addr, &format!("/{code}")).await.status, 302);
@@ -71,8 +64,7 @@ async fn single_store_permit_serves_sequential_requests() {
 
 #[tokio::test]
 async fn nothing_is_shed_when_idle() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     assert_eq!(get(p.addr, "/api/v1/links").await.status, 200);
     p.stop().await;
 }

@@ -7,14 +7,13 @@ use seawall_store::{Freshness, Spread, Sql};
 use tempfile::tempdir;
 
 use crate::client::{all_codes, call, create_code, get, shorten};
-use crate::support::{config, files, start, start_with};
+use crate::support::{config, files, start, start_fresh, start_with};
 
 const CODES: Sql = Sql { name: "all codes", text: "SELECT code FROM links" };
 
 #[tokio::test]
 async fn link_can_be_created_read_followed_listed_and_deleted() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let created = shorten(p.addr, r#"{"url":"https://Example.org/a?b"}"#).await;
     assert_eq!(created.status, 201);
     let link = created.json();
@@ -46,8 +45,7 @@ async fn link_can_be_created_read_followed_listed_and_deleted() {
 
 #[tokio::test]
 async fn unknown_link_is_404_cacheable_for_ten_seconds() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     for path in ["/nothere", "/nothere", "/no%74here"] {
         let response = get(p.addr, path).await;
         assert_eq!((response.status, response.error_code().as_str()), (404, "link_not_found"), "{path}");
@@ -67,8 +65,7 @@ async fn unknown_link_is_404_cacheable_for_ten_seconds() {
 
 #[tokio::test]
 async fn head_has_no_body_and_counts_no_visit() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let code = create_code(p.addr, "https://example.org/").await;
     let head = call(p.addr, "HEAD", &format!("/{code}"), "", "").await;
     assert_eq!((head.status, head.header("location")), (302, Some("https://example.org/")));
@@ -83,8 +80,7 @@ async fn head_has_no_body_and_counts_no_visit() {
 
 #[tokio::test]
 async fn alias_is_unique_and_never_reused() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     assert_eq!(get(p.addr, "/launch-1").await.status, 404, "requested before it exists");
     let body = r#"{"url":"https://example.org/","alias":"launch-1"}"#;
     let created = shorten(p.addr, body).await;
@@ -127,8 +123,7 @@ async fn idempotency_key_creates_exactly_one_link() {
 
 #[tokio::test]
 async fn pagination_lists_every_link_once_across_shards() {
-    let data = tempdir().unwrap();
-    let p = start_with(Config { shards: 3, ..config() }, data.path()).await;
+    let (_data, p) = start_fresh(Config { shards: 3, ..config() }).await;
     let mut created = BTreeSet::new();
     for i in 0..25 {
         created.insert(create_code(p.addr, &format!("https://example.org/{i}")).await);
@@ -147,9 +142,8 @@ async fn pagination_lists_every_link_once_across_shards() {
 
 #[tokio::test]
 async fn ring_spread_places_links_by_crc32_ring() {
-    let data = tempdir().unwrap();
     let ring = Config { shards: 4, spread: Spread::RingCrc32, ..config() };
-    let p = start_with(ring, data.path()).await;
+    let (data, p) = start_fresh(ring).await;
     let mut created = BTreeSet::from(["aB7x3K".to_owned()]);
     assert_eq!(shorten(p.addr, r#"{"url":"https://example.org/","alias":"aB7x3K"}"#).await.status, 201);
     for i in 0..15 {
@@ -195,8 +189,7 @@ async fn only_first_redirect_reads_the_store() {
 
 #[tokio::test]
 async fn most_visited_link_is_listed_first() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     let (hot, cold) =
         (create_code(p.addr, "https://a.org/").await, create_code(p.addr, "https://b.org/").await);
     // One visit in 64 is sampled.

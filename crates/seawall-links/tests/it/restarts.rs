@@ -1,18 +1,19 @@
 //! Restarts, crashes and multiple processes: links persist and codes never repeat.
 
 use std::collections::HashSet;
+use std::path::Path;
 use std::time::Duration;
 
 use seawall_links::Config;
 use seawall_links::service::ShortenRequest;
-use seawall_net::host::{End, Failpoints};
+use seawall_net::host::{End, Failpoints, Host, chain};
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::deadline::Deadline;
 use seawall_testkit::wait::eventually;
 use tempfile::tempdir;
 
-use crate::client::{call, create_code, get};
-use crate::support::{config, files, host, start, start_with, try_start};
+use crate::client::{call, create_code, get, shorten};
+use crate::support::{config, files, host, open_service, start, start_fresh, start_with, try_start};
 
 #[tokio::test]
 async fn links_survive_restarts_and_codes_stay_unique() {
@@ -76,7 +77,6 @@ async fn delete_invalidates_other_process_cache() {
 
 #[tokio::test]
 async fn replayed_create_does_not_restore_deleted_link() {
-    let data = tempdir().unwrap();
     let create = async |addr| {
         let response =
             call(addr, "POST", "/api/v1/links", "Idempotency-Key: k\r\n", r#"{"url":"https://x.org/"}"#)
@@ -84,7 +84,7 @@ async fn replayed_create_does_not_restore_deleted_link() {
         assert_eq!(response.status, 201, "{response:?}");
         response.json()["code"].as_str().unwrap().to_owned()
     };
-    let p = start(data.path()).await;
+    let (data, p) = start_fresh(config()).await;
     let code = create(p.addr).await;
     assert_eq!(call(p.addr, "DELETE", &format!("/api/v1/links/{code}"), "", "").await.status, 204);
     p.stop().await;
@@ -101,7 +101,7 @@ async fn new_alias_invalidates_other_process_negative_entry() {
     let (a, b) = (start(data.path()).await, start(data.path()).await);
     assert_eq!(get(b.addr, "/launch").await.status, 404);
     let body = r#"{"url":"https://example.org/","alias":"launch"}"#;
-    assert_eq!(crate::client::shorten(a.addr, body).await.status, 201);
+    assert_eq!(shorten(a.addr, body).await.status, 201);
     // Without the change event this would take the negative entry's 10 s TTL.
     eventually("the alias", async || get(b.addr, "/launch").await.status == 302).await;
     a.stop().await;
@@ -112,8 +112,7 @@ async fn new_alias_invalidates_other_process_negative_entry() {
 async fn restart_after_panic_keeps_socket_and_links() {
     let data = tempdir().unwrap();
     let first = host();
-    let with_failpoint =
-        seawall_net::host::Host { plants: Failpoints::new(&["panic".to_owned()]).unwrap(), ..first.clone() };
+    let with_failpoint = Host { plants: Failpoints::new(&["panic".to_owned()]).unwrap(), ..first.clone() };
     let files = files(data.path(), &first.clock, 1);
     let p = try_start(config(), with_failpoint, files.clone(), data.path()).await.unwrap();
     let code = create_code(p.addr, "https://example.org/").await;
@@ -122,7 +121,7 @@ async fn restart_after_panic_keeps_socket_and_links() {
     assert_eq!(task, "failpoint");
 
     // Like the supervisor: keep the process-wide resources, with a new task set.
-    let restarted = seawall_net::host::Host { tasks: host().tasks, ..first };
+    let restarted = Host { tasks: host().tasks, ..first };
     p.host.tasks.stop(Duration::ZERO);
     let q = try_start(config(), restarted, files, data.path()).await.unwrap();
     assert_eq!(q.addr, p.addr);
@@ -135,35 +134,31 @@ async fn restart_after_panic_keeps_socket_and_links() {
 /// Needs two threads: the port's owner must be able to respond while it is probed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn startup_errors_suggest_a_fix() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
-    let chain = |e: &seawall_net::host::Fault| seawall_net::host::chain(e);
+    let (data, p) = start_fresh(config()).await;
+    let startup_error = async |config, store: &Path| {
+        let host = host();
+        let files = files(store, &host.clock, 1);
+        chain(&try_start(config, host, files, data.path()).await.err().unwrap())
+    };
     let taken = Config { listener: ListenerConfig { listen: p.addr, ..config().listener }, ..config() };
-    let h = host();
-    let f = files(data.path(), &h.clock, 1);
-    let message = chain(&try_start(taken, h, f, data.path()).await.err().unwrap());
+    let message = startup_error(taken, data.path()).await;
     assert!(message.contains("links.listen") && message.contains("another seawall"), "{message}");
 
-    let h = host();
-    let f = files(data.path(), &h.clock, 1);
-    let message = chain(&try_start(Config { shards: 2, ..config() }, h, f, data.path()).await.err().unwrap());
+    let message = startup_error(Config { shards: 2, ..config() }, data.path()).await;
     assert!(message.contains("set the number back to 1"), "{message}");
     p.stop().await;
 
     let file = data.path().join("a-file");
     std::fs::write(&file, "").unwrap();
-    let h = host();
-    let f = files(&file, &h.clock, 1);
-    let message = chain(&try_start(config(), h, f, data.path()).await.err().unwrap());
+    let message = startup_error(config(), &file).await;
     assert!(message.contains("--data"), "{message}");
 }
 
 #[tokio::test]
 async fn concurrent_creates_share_blocks_and_get_unique_codes() {
     let data = tempdir().unwrap();
-    let host = host();
     let config = Config { shards: 3, block_size: 50, ..config() };
-    let service = seawall_links::open(&config, &host, files(data.path(), &host.clock, 1)).await.unwrap();
+    let service = open_service(&config, data.path()).await;
     let mut creates = tokio::task::JoinSet::new();
     for i in 0..400 {
         let service = service.clone();

@@ -12,9 +12,10 @@ use seawall_store::{Batch, Epoch, Expect, Op, Position, Scope, Shard, Sql, Write
 use tempfile::tempdir;
 
 use crate::client::{call, create_code, get, shorten};
-use crate::support::{config, files, host, start, start_with};
+use crate::support::{config, files, host, open_service, start, start_fresh};
 
 const BODY: &str = r#"{"url":"https://example.org/"}"#;
+const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
 
 /// Opens the first shard as another process would.
 fn shard(data: &Path) -> Shard {
@@ -42,8 +43,7 @@ async fn wait_for_state(p: &crate::support::Process, expected: &str) {
 
 #[tokio::test]
 async fn write_failures_open_breaker_while_redirects_continue() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (data, p) = start_fresh(config()).await;
     let code = create_code(p.addr, "https://example.org/").await;
     let other = start(data.path()).await;
     let uncached = create_code(other.addr, "https://example.com/").await;
@@ -72,8 +72,7 @@ async fn unresolved_write_returns_outcome_unknown() {
     // Every write with an idempotency key now fails in the middle of its transaction.
     const NO_KEYS: Sql =
         Sql { name: "lose the keys", text: "ALTER TABLE sw_idem RENAME COLUMN answer TO lost" };
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (data, p) = start_fresh(config()).await;
     create_code(p.addr, "https://example.org/").await;
     inject_fault(&shard(data.path()), &NO_KEYS).await;
     // Two attempts per request. The third request's retry hits the open breaker, so its outcome stays
@@ -94,8 +93,7 @@ async fn process_starts_and_redirects_on_full_disk() {
         name: "refuse the secret",
         text: "CREATE TRIGGER full BEFORE INSERT ON links_secret BEGIN SELECT RAISE(ABORT, 'full'); END",
     };
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (data, p) = start_fresh(config()).await;
     let code = create_code(p.addr, "https://example.org/").await;
     p.stop().await;
     inject_fault(&shard(data.path()), &FULL).await;
@@ -106,8 +104,7 @@ async fn process_starts_and_redirects_on_full_disk() {
 
 #[tokio::test]
 async fn expired_deadlines_do_not_open_the_breaker() {
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (_data, p) = start_fresh(config()).await;
     for _ in 0..8 {
         let response = call(p.addr, "POST", "/api/v1/links", "x-seawall-deadline-ms: 0\r\n", BODY).await;
         assert_eq!((response.status, response.error_code().as_str()), (504, "deadline_exceeded"));
@@ -122,8 +119,7 @@ async fn lost_change_stream_degrades_and_reads_the_store() {
         Sql { name: "break the change stream", text: "ALTER TABLE sw_shard RENAME COLUMN trimmed TO lost" };
     const RESTORE_STREAM: Sql =
         Sql { name: "restore the change stream", text: "ALTER TABLE sw_shard RENAME COLUMN lost TO trimmed" };
-    let data = tempdir().unwrap();
-    let p = start(data.path()).await;
+    let (data, p) = start_fresh(config()).await;
     let code = create_code(p.addr, "https://example.org/").await;
     let shard = shard(data.path());
     inject_fault(&shard, &BREAK_STREAM).await;
@@ -140,11 +136,8 @@ async fn lost_change_stream_degrades_and_reads_the_store() {
 
 #[tokio::test]
 async fn unreadable_store_serves_stale_cache_entries() {
-    const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
     let data = tempdir().unwrap();
-    let host = host();
-    let files = files(data.path(), &host.clock, 1);
-    let service = seawall_links::open(&config(), &host, files).await.unwrap();
+    let service = open_service(&config(), data.path()).await;
     let name = Name::parse("abc").unwrap();
     let link = Resolution::Link("https://example.org/".into());
     assert!(service.cache.insert(0, name.key(), link.clone().into(), Position(1_000)));
@@ -156,10 +149,8 @@ async fn unreadable_store_serves_stale_cache_entries() {
 
 #[tokio::test]
 async fn cdn_may_cache_fresh_redirects_but_not_stale() {
-    const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
-    let data = tempdir().unwrap();
     let (cdn_ttl, cache_ttl) = (Duration::from_secs(3600), Duration::from_nanos(1));
-    let p = start_with(Config { cdn_ttl, cache_ttl, ..config() }, data.path()).await;
+    let (data, p) = start_fresh(Config { cdn_ttl, cache_ttl, ..config() }).await;
     let path = format!("/{}", create_code(p.addr, "https://example.org/").await);
     assert_eq!(get(p.addr, &path).await.header("cache-control"), Some("public, max-age=0, s-maxage=3600"));
     inject_fault(&shard(data.path()), &NO_LINKS).await;
@@ -173,9 +164,7 @@ async fn missed_change_events_clear_the_cache() {
     const TRIM: Sql =
         Sql { name: "trim undelivered events", text: "UPDATE sw_shard SET seq = seq + 5, trimmed = seq + 5" };
     let data = tempdir().unwrap();
-    let host = host();
-    let files = files(data.path(), &host.clock, 1);
-    let service = seawall_links::open(&config(), &host, files).await.unwrap();
+    let service = open_service(&config(), data.path()).await;
     let name = Name::parse("abc").unwrap();
     let link = Resolution::Link("https://example.org/".into());
     assert!(service.cache.insert(0, name.key(), link.into(), Position(1_000)));

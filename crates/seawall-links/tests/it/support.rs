@@ -8,10 +8,12 @@ use std::time::Duration;
 use seawall_cluster::Deps;
 use seawall_cluster::discovery::{self, Settings};
 use seawall_links::Config;
+use seawall_links::service::Service;
 use seawall_net::host::{End, Fault, Host, Running};
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::Clock;
 use seawall_store::{Files, Options};
+use tempfile::{TempDir, tempdir};
 use tokio::sync::watch;
 
 pub(crate) struct Process {
@@ -84,4 +86,17 @@ pub(crate) async fn start_with(config: Config, data: &Path) -> Process {
 
 pub(crate) async fn start(data: &Path) -> Process {
     start_with(config(), data).await
+}
+
+/// Starts a process on a new data directory.
+pub(crate) async fn start_fresh(config: Config) -> (TempDir, Process) {
+    let data = tempdir().unwrap();
+    let process = start_with(config, data.path()).await;
+    (data, process)
+}
+
+/// Opens the service without a listener.
+pub(crate) async fn open_service(config: &Config, data: &Path) -> Arc<Service> {
+    let host = host();
+    seawall_links::open(config, &host, files(data, &host.clock, 1)).await.unwrap()
 }
