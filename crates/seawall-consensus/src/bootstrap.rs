@@ -23,7 +23,6 @@ pub struct SeedPeer {
 /// What a peer reported about itself in its handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// The peer's id.
     pub id: NodeId,
     /// Its advertised address. Unlike a configured address, this is spelled the same on every node.
     pub address: String,
@@ -36,7 +35,6 @@ pub struct PeerInfo {
 /// What a node should do next to become a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapAction {
-    /// Bootstrap a new cluster.
     Bootstrap,
     /// Replicate from this node, which has a cluster.
     Follow(NodeId),

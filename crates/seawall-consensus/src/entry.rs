@@ -28,9 +28,7 @@ pub struct LogId {
 /// A voting member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The node's id.
     pub id: NodeId,
-    /// Human-readable name.
     pub name: String,
     /// `host:port` of its peer listener.
     pub address: String,
@@ -47,7 +45,6 @@ impl Members {
         self.get(id).is_some()
     }
 
-    /// The voter with this id.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<&Member> {
         self.0.iter().find(|member| member.id == id)
@@ -75,7 +72,6 @@ impl Members {
     }
 }
 
-/// The type of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum EntryKind {
@@ -94,13 +90,11 @@ pub const ENTRY_HEADER_BYTES: usize = 9;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry(Bytes);
 
-/// The bytes are not a valid log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid log entry: {0}")]
 pub struct InvalidEntry(pub &'static str);
 
 impl Entry {
-    /// Creates a command entry.
     #[must_use]
     pub fn command(term: u64, command: &[u8]) -> Entry {
         Entry::new(term, EntryKind::Command, command)
@@ -112,7 +106,6 @@ impl Entry {
         Entry::new(term, EntryKind::Noop, &[])
     }
 
-    /// Creates a membership change entry.
     #[must_use]
     pub fn members(term: u64, members: &Members) -> Entry {
         // Serializing strings and numbers cannot fail.
@@ -128,9 +121,6 @@ impl Entry {
     }
 
     /// Validates the output of [`Entry::as_bytes`], read from disk or from a peer.
-    ///
-    /// # Errors
-    /// When the record is malformed.
     pub fn decode(record: Bytes) -> Result<Entry, InvalidEntry> {
         match record.get(ENTRY_HEADER_BYTES - 1) {
             None => return Err(InvalidEntry("too short")),
@@ -155,7 +145,6 @@ impl Entry {
         u64::from_le_bytes(term)
     }
 
-    /// The entry's type.
     #[must_use]
     pub fn kind(&self) -> EntryKind {
         match self.0[ENTRY_HEADER_BYTES - 1] {

@@ -1,6 +1,5 @@
 //! Failpoints: bugs that real systems have had, injected to check that the simulator detects them.
 
-/// A bug to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failpoint {
     /// Acknowledges entries before they are synced, so a crash loses an acknowledged write.

@@ -10,11 +10,9 @@ use crate::entry::{Entry, LogId, Member, NodeId};
 pub enum Message {
     /// Replicates entries; a heartbeat if it has none.
     AppendEntries(AppendEntries),
-    /// The response to AppendEntries.
     AppendEntriesResponse(AppendEntriesResponse),
     /// Requests a vote or a pre-vote.
     RequestVote(RequestVote),
-    /// The response to RequestVote.
     RequestVoteResponse(RequestVoteResponse),
     /// Leadership transfer: the receiver's log is up to date and it should start an election now.
     TimeoutNow {
@@ -39,19 +37,15 @@ pub enum Message {
     Request {
         /// Matches the response to this request.
         request_id: u64,
-        /// The operation.
         request: Request,
     },
     /// The leader's response to a forwarded request.
     Response {
-        /// The id of the request.
         request_id: u64,
-        /// The result.
         response: Response,
     },
 }
 
-/// The AppendEntries RPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendEntries {
     /// The sender's term.
@@ -77,7 +71,6 @@ pub struct RelayInfo {
     pub last_contact_ms: u32,
 }
 
-/// The response to [`AppendEntries`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendEntriesResponse {
     /// The responder's term.
@@ -120,11 +113,9 @@ pub struct RequestVote {
     pub term: u64,
     /// The candidate's last entry. Voters reject a log that is less up to date than their own.
     pub last_log: LogId,
-    /// Pre-vote, vote or transfer vote.
     pub kind: VoteKind,
 }
 
-/// The response to [`RequestVote`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestVoteResponse {
     /// The responder's term.
@@ -133,7 +124,6 @@ pub struct RequestVoteResponse {
     pub requested_term: u64,
     /// The kind in the request.
     pub kind: VoteKind,
-    /// Whether the vote was granted.
     pub granted: bool,
 }
 
@@ -150,7 +140,6 @@ pub struct InstallSnapshot {
     pub offset: u64,
     /// The size of the whole snapshot in bytes.
     pub total: u64,
-    /// The chunk.
     pub data: Bytes,
 }
 
@@ -192,25 +181,19 @@ pub enum Rejection {
     /// There is no leader, or the receiver is not the leader.
     #[error("no leader")]
     NoLeader,
-    /// The limit on pending requests is reached.
     #[error("too many pending proposals")]
     Busy,
-    /// Only one membership change may be in progress at a time.
     #[error("another membership change is in progress")]
     ChangeInProgress,
-    /// The request would remove the current leader.
     #[error("cannot remove the leader; transfer leadership first")]
     IsLeader,
     /// The node is not a voter.
     #[error("no such member")]
     UnknownMember,
-    /// The command exceeds the maximum entry size.
     #[error("command exceeds the maximum entry size")]
     TooLarge,
-    /// The node to be replaced is still responding.
     #[error("cannot replace the node at this address: it is still responding")]
     StillAlive,
-    /// The remaining voters that respond would not form a quorum.
     #[error("cannot remove this node: too many of the others are silent to form a quorum without it")]
     WouldLoseQuorum,
 }

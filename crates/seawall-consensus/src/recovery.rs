@@ -41,7 +41,7 @@ pub fn is_empty(dir: &Path) -> bool {
 /// after replaying the whole log, which may include entries that were never committed.
 ///
 /// # Errors
-/// [`ReplicaError::NoState`] if the disk is empty; otherwise see [`ReplicaError`].
+/// [`ReplicaError::NoState`] if the disk is empty.
 pub fn force_new_cluster<M: StateMachine, D: Disk>(
     disk: D,
     mut machine: M,
@@ -72,7 +72,7 @@ pub fn force_new_cluster<M: StateMachine, D: Disk>(
 /// Creates a single-node cluster on the empty `disk` from a snapshot.
 ///
 /// # Errors
-/// [`ReplicaError::NotEmpty`] if the disk already has a cluster; otherwise see [`ReplicaError`].
+/// [`ReplicaError::NotEmpty`] if the disk already has a cluster.
 pub fn restore<M: StateMachine, D: Disk>(
     disk: D,
     mut machine: M,
@@ -91,9 +91,6 @@ pub fn restore<M: StateMachine, D: Disk>(
 }
 
 /// Checks a snapshot by restoring it into `machine`. Also returns the serialized state that it contains.
-///
-/// # Errors
-/// See [`ReplicaError`].
 pub fn verify<'a, M: StateMachine>(
     snapshot: &'a [u8],
     machine: &mut M,

@@ -20,19 +20,16 @@ pub const ENTRY_MAX: usize = 8 * 1024 * 1024;
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum entries per message.
 pub const APPEND_ENTRIES_MAX: usize = 4096;
-/// Size of a snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum bytes of a name or an address.
 const TEXT_MAX: usize = 255;
 
-/// The bytes are not a valid message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid message: {0}")]
 pub struct DecodeError(pub &'static str);
 
 type DecodeResult<T> = Result<T, DecodeError>;
 
-/// Estimates the encoded size of a message.
 #[must_use]
 pub fn encoded_size_hint(message: &Message) -> usize {
     const FIXED_FIELDS_BYTES: usize = 96;

@@ -108,7 +108,6 @@ impl Registry {
         }
     }
 
-    /// Writes a backup, if one is due.
     async fn backup_if_due(&self, settings: &BackupConfig) -> Result<Option<PathBuf>, String> {
         let (now, dir) = (self.wall(), settings.dir.clone());
         let is_due = {

@@ -43,11 +43,8 @@ pub(crate) enum ForwardedRequest {
         /// That server's Raft id.
         #[serde(default)]
         server: String,
-        /// The check's id.
         id: String,
-        /// The reported status.
         status: Status,
-        /// The reported output.
         output: String,
     },
     /// Transfers leadership to the given id, name or address, or else to the most up-to-date voter.
@@ -55,17 +52,14 @@ pub(crate) enum ForwardedRequest {
     TransferLeadership(Option<String>),
     /// Renews a session's TTL.
     RenewSession {
-        /// The session's id.
         id: String,
     },
-    /// A server's heartbeat.
     Heartbeat(ServerInfo),
     /// A command that acquires locks.
     Lock(Box<Command>),
 }
 
 impl Registry {
-    /// Waits until the Raft node has stopped.
     pub(crate) async fn stopped(&self) {
         self.log.node.stopped().await;
     }
@@ -309,12 +303,10 @@ impl Registry {
         found.ok_or_else(|| RegistryError::NoMember(peer.to_owned()))
     }
 
-    /// The servers in the catalog.
     pub(crate) fn server_records(&self) -> Vec<servers::ServerRecord> {
         servers::server_records(&self.state.machine())
     }
 
-    /// Whether this node knows of a leader.
     #[must_use]
     pub fn has_leader(&self) -> bool {
         self.log.node.status.borrow().leader.is_some()

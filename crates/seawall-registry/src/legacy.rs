@@ -44,13 +44,10 @@ const SNAPSHOT_PAGE: Sql = Sql {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LegacyError {
-    /// The files could not be opened.
     #[error("cannot open the registry's legacy database")]
     Files(#[from] OpenError),
-    /// A read failed.
     #[error("cannot read the registry's legacy database")]
     Read(#[from] ReadError),
-    /// A row has unexpected column types.
     #[error("the registry's legacy database has a row with unexpected columns")]
     Row(#[from] Mismatch),
     /// A log row or snapshot could not be decoded.
@@ -58,15 +55,12 @@ pub enum LegacyError {
     Corrupt {
         /// The log row or snapshot concerned.
         location: String,
-        /// The decoder's error message.
         reason: String,
     },
 }
 
 /// Loads the legacy state, if there is any.
-///
-/// # Errors
-/// See [`LegacyError`]. Start-up must fail rather than continue with an empty state.
+/// After an error, start-up must fail rather than continue with an empty state.
 pub(crate) async fn load(files: &Files, tasks: &Tasks) -> Result<Option<Machine>, LegacyError> {
     if !files.data_dir().join("registry-0.db").exists() {
         return Ok(None);

@@ -53,11 +53,9 @@ const KEY_BYTES_MIN: usize = 16;
 /// The leader counts as lost after this long without contact, or two election rounds if that is longer.
 const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// Why the registry failed to start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A port could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
     /// The data directory could not be opened.
@@ -72,9 +70,6 @@ pub enum StartError {
 }
 
 /// Starts the registry; returns once it accepts connections.
-///
-/// # Errors
-/// See [`StartError`].
 pub fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
     Box::pin(start_system(config, deps))
 }
@@ -165,7 +160,6 @@ async fn prepare_raft(
     Ok((raft_config, bound, secret))
 }
 
-/// Reads the shared cluster secret.
 async fn read_secret(path: &Path, host: &Host) -> Result<Secret, String> {
     let (file, display_path) = (path.to_owned(), path.display().to_string());
     let result =

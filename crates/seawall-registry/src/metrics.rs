@@ -2,47 +2,30 @@
 
 use seawall_net::telemetry::{Counter, Gauge, Histogram, Scope};
 
-/// Metric handles, created at start-up.
+/// Metric handles. The help texts in [`Metrics::new`] describe them.
 #[derive(Clone)]
 pub struct Metrics {
-    /// Commands committed and applied.
     pub commands: Counter,
     /// Batches applied; commands per batch shows the gain from group commit.
     pub batches: Counter,
-    /// Snapshots written.
     pub snapshots: Counter,
-    /// Scheduled backups written.
     pub backups: Counter,
-    /// Scheduled backups that failed.
     pub backups_failed: Counter,
-    /// Heartbeats that renewed a lease without a log command.
     pub heartbeats: Counter,
-    /// Checks whose TTL expired.
     pub expired: Counter,
-    /// Sessions whose TTL expired.
     pub sessions_expired: Counter,
-    /// Services deregistered for having been critical too long.
     pub reaped: Counter,
-    /// Responses evaluated and encoded.
     pub responses_encoded: Counter,
-    /// Responses served from the response cache.
     pub responses_shared: Counter,
-    /// Blocking queries currently waiting.
     pub watchers: Gauge,
-    /// Blocking queries rejected at `watchers_max`.
     pub watchers_rejected: Counter,
-    /// Learners replicating from this node.
     pub learners: Gauge,
-    /// Service instances registered.
     pub instances: Gauge,
-    /// Active sessions.
     pub sessions: Gauge,
-    /// Time from proposing a command to applying it.
     pub propose_seconds: Histogram,
 }
 
 impl Metrics {
-    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
@@ -71,7 +54,6 @@ impl Metrics {
         }
     }
 
-    /// Records one applied batch of `commands` commands.
     pub fn record_batch(&self, commands: usize) {
         self.batches.inc();
         self.commands.inc_by(commands as u64);

@@ -20,22 +20,16 @@ use crate::storage::{RAFT_DIR, decode, snapshot_writer};
 /// The highest index accepted from a backup: JSON numbers are exact up to here, and it leaves room to grow.
 const INDEX_MAX: u64 = 1 << 53;
 
-/// A summary of a backup's contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct BackupSummary {
     /// Index of the last change; for a new cluster, the index it continues from.
     pub index: u64,
     /// The voters' names and addresses.
     pub voters: Vec<(String, String)>,
-    /// Nodes in the catalog.
     pub nodes: usize,
-    /// Service instances.
     pub instances: usize,
-    /// Checks.
     pub checks: usize,
-    /// Keys.
     pub keys: usize,
-    /// Sessions.
     pub sessions: usize,
 }
 
@@ -54,9 +48,6 @@ impl BackupSummary {
 }
 
 /// Verifies that a backup is complete and in a format this build supports.
-///
-/// # Errors
-/// See [`ReplicaError`].
 pub fn verify(backup: &[u8]) -> Result<BackupSummary, ReplicaError> {
     parse_backup(backup).map(|(summary, _)| summary)
 }
@@ -76,7 +67,7 @@ pub(crate) fn parse_backup(backup: &[u8]) -> Result<(BackupSummary, &[u8]), Repl
 /// Bootstraps a single-node cluster from a backup. The directory `data` must not contain a registry yet.
 ///
 /// # Errors
-/// See [`ReplicaError`]; nothing is written unless the backup is valid.
+/// Nothing is written unless the backup is valid.
 pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSummary, ReplicaError> {
     let summary = verify(backup)?;
     let (name, address) = config.member_identity(config.cluster.listen.port());
@@ -94,7 +85,7 @@ pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSumm
 /// quorum is permanently lost. The summary describes the cluster before the change.
 ///
 /// # Errors
-/// See [`ReplicaError`]; for example if a node is running on the directory, or it is empty.
+/// If, for example, a node is running on the directory, or it is empty.
 pub fn force_new_cluster(data: &Path, config: &Config) -> Result<BackupSummary, ReplicaError> {
     if !data.join(RAFT_DIR).exists() {
         return Err(ReplicaError::NoState);

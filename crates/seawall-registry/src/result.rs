@@ -14,7 +14,6 @@ pub type NodeMeta = Vec<(String, String)>;
 /// A read-only query on the state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ReadQuery {
-    /// All nodes.
     Nodes(NodeMeta),
     /// All service names with their tags.
     Services(NodeMeta),
@@ -32,24 +31,19 @@ pub enum ReadQuery {
     ChecksIn(Option<Status>, NodeMeta),
     /// Checks in state `unknown`, which Consul's API accepts but no check has.
     NoChecks,
-    /// One key.
     Key(String),
     /// All keys with a prefix, with values.
     Tree(String),
     /// Key names with a prefix, truncated after the first separator that follows it.
     Keys(String, String),
-    /// Every session.
     Sessions,
-    /// The sessions of a node.
     SessionsOn(String),
-    /// One session.
     Session(String),
 }
 
 /// Selects instances of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct InstanceFilter {
-    /// The service name.
     pub name: String,
     /// Required tags; all must be present.
     pub tags: Vec<String>,
@@ -106,7 +100,6 @@ impl ReadQuery {
     }
 }
 
-/// Evaluates a query against the current state.
 #[must_use]
 pub fn evaluate(machine: &Machine, read: &ReadQuery) -> ReadResult {
     match read {

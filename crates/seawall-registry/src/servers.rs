@@ -50,7 +50,6 @@ pub struct ServerInfo {
     pub port: u16,
     /// `registry.datacenter`.
     pub datacenter: String,
-    /// Its build version.
     pub version: String,
 }
 

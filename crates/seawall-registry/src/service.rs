@@ -45,14 +45,10 @@ pub struct CapacityLimits {
     pub kv_bytes_max: u64,
 }
 
-/// Why a registry operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistryError {
-    /// There is no service with this id.
     NoService(String),
-    /// There is no check with this id.
     NoCheck(String),
-    /// The check is not a TTL check.
     NotTtl(String),
     /// A check refers to a service that is not registered.
     #[serde(rename = "Orphan")]
@@ -60,7 +56,6 @@ pub enum RegistryError {
     /// The target is the registry's own node, service or check.
     #[serde(rename = "Own")]
     Reserved,
-    /// There is no session with this id.
     NoSession(String),
     /// The request is invalid; the message follows Consul's.
     Invalid(String),
@@ -71,7 +66,6 @@ pub enum RegistryError {
     /// The uploaded data is not a restorable backup.
     #[serde(rename = "NoSnapshot")]
     InvalidSnapshot(String),
-    /// The Raft request failed.
     #[serde(rename = "Refused")]
     Raft(RaftError),
 }
@@ -100,9 +94,7 @@ pub struct Registry {
     pub(crate) has_caught_up: AtomicBool,
     /// True while there has been no leader contact for longer than an election should take.
     leader_lost: watch::Sender<bool>,
-    /// This server's identity.
     pub me: ServerInfo,
-    /// The registry's metrics.
     pub metrics: Metrics,
 }
 
@@ -139,9 +131,6 @@ impl Registry {
     }
 
     /// Registers a node, service or checks in the catalog.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn register(&self, mut registration: Registration) -> Result<(), RegistryError> {
         registration.node.name = self.canonical_node_name(registration.node.name);
         if self.is_registry_node(&self.state.machine(), &registration.node.name) {
@@ -161,9 +150,6 @@ impl Registry {
     }
 
     /// Deregisters a node, service or check. Succeeds if it does not exist.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn deregister(&self, mut command: Command) -> Result<(), RegistryError> {
         let (node, is_reserved) = match &mut command {
             Command::DeregisterNode { node } => (node, true),
@@ -190,9 +176,6 @@ impl Registry {
     }
 
     /// Writes a key. Returns false if the `cas` index did not match.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn put(
         &self,
         key: String,
@@ -205,17 +188,10 @@ impl Registry {
     }
 
     /// Deletes a key. Returns false if the `cas` index did not match.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn delete(&self, key: String, cas: Option<u64>) -> Result<bool, RegistryError> {
         Ok(self.propose(Command::Delete { key, cas }).await? == Reply::Done)
     }
 
-    /// Deletes all keys with a prefix.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn delete_tree(&self, prefix: String) -> Result<(), RegistryError> {
         self.propose(Command::DeleteTree { prefix }).await.map(drop)
     }
@@ -227,7 +203,6 @@ impl Registry {
         (machine.index_of(topic), machine.index())
     }
 
-    /// The latest index.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.state.machine().index()
@@ -274,19 +249,16 @@ impl Registry {
         !self.has_leader() || *self.leader_lost.borrow()
     }
 
-    /// The current monotonic time.
     #[must_use]
     pub fn now(&self) -> Mono {
         self.clock.now()
     }
 
-    /// The current wall-clock time.
     #[must_use]
     pub fn wall(&self) -> Wall {
         self.clock.wall()
     }
 
-    /// Whether shutdown has begun.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.tasks.is_stopping()

@@ -20,7 +20,6 @@ use tokio::sync::watch;
 use crate::api::Api;
 use crate::config::Config;
 
-/// Builds the registry's HTTP server.
 #[must_use]
 pub fn server(config: &Config, api: Arc<Api>, state: watch::Receiver<State>, host: &Host) -> Server<Api> {
     Server {

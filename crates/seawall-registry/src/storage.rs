@@ -38,10 +38,8 @@ const WITHHELD_MAX: usize = 8;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The Raft log could not be opened.
     #[error(transparent)]
     Log(#[from] ReplicaError),
-    /// The legacy database could not be imported.
     #[error(transparent)]
     Legacy(#[from] LegacyError),
 }
@@ -49,13 +47,11 @@ pub enum OpenError {
 /// Why a Raft request failed or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum RaftError {
-    /// Too many requests are pending.
     #[error("too many pending writes; try again")]
     Busy,
     /// There is no leader, because no quorum is reachable. Nothing was written.
     #[error("No cluster leader")]
     NoLeader,
-    /// The command exceeds the maximum entry size.
     #[error("the write exceeds the maximum log entry size")]
     TooLarge,
     /// The leader was lost during the write, which may or may not have been applied.
@@ -78,7 +74,6 @@ impl From<RequestError> for RaftError {
 /// A handle to the Raft log. Cheap to clone.
 #[derive(Clone)]
 pub struct RaftLog {
-    /// The local Raft node.
     pub node: Node<Reply>,
     /// Failpoint: writes acknowledged but not yet submitted.
     withheld: Option<Arc<Mutex<Vec<Bytes>>>>,
@@ -92,7 +87,7 @@ impl Proposal {
     /// Waits until the command is committed and applied on this node.
     ///
     /// # Errors
-    /// See [`RaftError`]; only [`RaftError::OutcomeUnknown`] leaves open whether it was applied.
+    /// Only [`RaftError::OutcomeUnknown`] leaves open whether it was applied.
     pub async fn applied(self) -> Result<Reply, RaftError> {
         match self.0 {
             Some(pending) => Ok(pending.applied().await?),
@@ -133,9 +128,6 @@ impl RaftLog {
     }
 
     /// Submits a command and waits until it is committed and applied on this node.
-    ///
-    /// # Errors
-    /// See [`RaftError`].
     pub async fn propose(&self, command: &Command) -> Result<Reply, RaftError> {
         self.submit(command)?.applied().await
     }
@@ -143,9 +135,6 @@ impl RaftLog {
 
 /// Starts the Raft node from the data directory. Requests forwarded by other nodes arrive on the returned
 /// channel; dropping it stops the node.
-///
-/// # Errors
-/// See [`OpenError`].
 pub async fn open(
     state: &Arc<State>,
     files: &Files,
@@ -170,9 +159,7 @@ pub async fn open(
 
 /// Adapts [`State`] to the Raft state machine trait.
 pub struct RaftStateMachine {
-    /// The state that commands are applied to.
     pub state: Arc<State>,
-    /// The registry's metrics.
     pub metrics: Metrics,
 }
 

@@ -96,7 +96,6 @@ impl WatchHub {
         }
     }
 
-    /// The current number of watchers.
     #[must_use]
     pub fn watcher_count(&self) -> usize {
         self.permits.in_flight()

@@ -110,7 +110,6 @@ impl Clients {
         }
     }
 
-    /// Handles the nodes' responses.
     pub(crate) fn handle_responses(&mut self, cluster: &mut SimCluster) {
         for (request_id, node, outcome) in std::mem::take(&mut cluster.responses) {
             let (id, sequence) = ((request_id >> 32) as usize, request_id & u64::from(u32::MAX));

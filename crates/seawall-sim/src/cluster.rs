@@ -36,18 +36,31 @@ impl Clock for FakeClock {
     }
 }
 
-/// A scheduled event.
 pub(crate) enum Event {
-    /// A message reaches a node.
-    Deliver { to: usize, from: NodeId, message: Message },
+    Deliver {
+        to: usize,
+        from: NodeId,
+        message: Message,
+    },
     /// A node runs one iteration.
-    Run { node: usize, incarnation: u64 },
-    /// A node writes a snapshot.
-    WriteSnapshot { node: usize, incarnation: u64, job: SnapshotJob },
+    Run {
+        node: usize,
+        incarnation: u64,
+    },
+    WriteSnapshot {
+        node: usize,
+        incarnation: u64,
+        job: SnapshotJob,
+    },
     /// A node that was down starts.
-    Start { node: usize },
+    Start {
+        node: usize,
+    },
     /// A client acts, unless it has sent a newer request since.
-    Client { id: usize, sequence: u64 },
+    Client {
+        id: usize,
+        sequence: u64,
+    },
     /// Responses for clients are ready.
     Responses,
     /// A fault starts or ends.

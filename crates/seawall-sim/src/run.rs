@@ -11,18 +11,15 @@ use crate::network::MS;
 /// Fault-free time at the end, for the cluster to converge.
 const SETTLE_TIME: u64 = 10_000 * MS;
 
-/// The parameters of a simulation.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
     /// Determines every random choice.
     pub seed: u64,
     /// Number of voters.
     pub nodes: usize,
-    /// Number of concurrent clients.
     pub clients: usize,
     /// Simulated milliseconds of fault injection.
     pub millis: u64,
-    /// A bug to inject.
     pub fault: Option<Fault>,
 }
 
@@ -40,24 +37,18 @@ impl Options {
     }
 }
 
-/// The result of a simulation.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// The seed that was simulated.
     pub seed: u64,
     /// A hash of all messages and events with their times. Equal seeds must give equal hashes.
     pub trace: u64,
-    /// Requests that completed.
     pub completed: usize,
-    /// Requests with an unknown outcome.
     pub unknown: usize,
-    /// Faults injected.
     pub faults: usize,
     /// The first violated invariant, if any.
     pub violation: Option<String>,
 }
 
-/// Runs one simulation.
 #[must_use]
 pub fn run(options: Options) -> Report {
     let Options { seed, nodes, clients, millis, fault } = options;

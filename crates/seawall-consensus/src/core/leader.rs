@@ -27,7 +27,6 @@ pub(super) struct LeaderState {
 pub enum Outgoing {
     /// Send an [`AppendEntries`](crate::message::AppendEntries).
     AppendEntries {
-        /// The receiver.
         to: NodeId,
         /// The entry before the first one to send.
         prev_log: LogId,
@@ -41,10 +40,7 @@ pub enum Outgoing {
         is_learner: bool,
     },
     /// Send a snapshot: the receiver needs entries that were compacted.
-    Snapshot {
-        /// The receiver.
-        to: NodeId,
-    },
+    Snapshot { to: NodeId },
 }
 
 impl LeaderState {

@@ -50,7 +50,6 @@ use membership::MembershipHistory;
 use progress::Progress;
 use terms::LogTerms;
 
-/// Raft's timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// The interval between heartbeats.
@@ -105,7 +104,6 @@ enum Role {
 pub struct Output {
     /// Delete the entries after this index before appending.
     pub truncate_after: Option<u64>,
-    /// Entries to append.
     pub entries: Vec<Entry>,
     /// The term and vote to save.
     pub hard_state: Option<HardState>,
@@ -165,7 +163,6 @@ impl Core {
         core
     }
 
-    /// Handles a message from a peer.
     pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) {
         match message {
             Message::AppendEntries(request) => self.on_append_entries(now, from, request),
@@ -258,13 +255,11 @@ impl Core {
         self.commit_index
     }
 
-    /// The current term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.hard_state.term
     }
 
-    /// This node's id.
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.me
@@ -288,7 +283,6 @@ impl Core {
         &self.terms
     }
 
-    /// The current leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
@@ -298,7 +292,6 @@ impl Core {
         }
     }
 
-    /// Whether this node is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))

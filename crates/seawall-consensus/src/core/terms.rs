@@ -22,7 +22,6 @@ impl LogTerms {
         LogTerms { base, runs: Vec::new(), last: base.index }
     }
 
-    /// The last entry.
     #[must_use]
     pub fn last(&self) -> LogId {
         self.runs.last().map_or(self.base, |run| LogId { index: self.last, term: run.term })

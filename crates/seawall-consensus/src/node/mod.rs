@@ -39,10 +39,8 @@ const QUEUED_INPUTS_MAX: usize = 100_000;
 /// How long a caller waits for the thread, which responds within 7 s unless its disk hangs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The configuration of one node.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
-    /// Human-readable name.
     pub name: String,
     /// The `host:port` advertised to peers.
     pub address: String,
@@ -52,7 +50,6 @@ pub struct NodeConfig {
     pub wants_vote: bool,
     /// Bootstrap a cluster immediately, because the state machine already has data. Other nodes join it.
     pub force_bootstrap: bool,
-    /// Raft's timeouts.
     pub timing: Timing,
     /// Log size in bytes that triggers a snapshot and compaction.
     pub log_bytes_max: u64,
@@ -61,24 +58,19 @@ pub struct NodeConfig {
 /// A node's view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// This node's id.
     pub me: NodeId,
     /// The cluster id, once the node has bootstrapped or joined one.
     pub cluster: Option<u64>,
-    /// The current leader, if known.
     pub leader: Option<NodeId>,
     /// Whether this node is the leader and has applied all earlier terms; see [`Replica::is_active_leader`].
     pub is_active_leader: bool,
-    /// The current term.
     pub term: u64,
-    /// The voters.
     pub members: Arc<Members>,
     /// The other voters to which this node has no connection.
     pub unreachable: Vec<NodeId>,
 }
 
 impl Status {
-    /// Whether this node is a voter.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.members.contains(self.me)
@@ -111,14 +103,12 @@ enum Input<R> {
 
 /// An application request to the leader, from this node or another.
 pub struct IncomingCall {
-    /// The request body.
     pub body: Bytes,
     caller: Caller,
     reply_to: Arc<dyn Fn(Caller, Bytes) + Send + Sync>,
 }
 
 impl IncomingCall {
-    /// Sends the reply to the caller.
     pub fn reply(self, body: Bytes) {
         (self.reply_to)(self.caller, body);
     }
@@ -130,7 +120,6 @@ pub struct Node<R> {
     clock: Arc<dyn Clock>,
     /// After this long without an iteration, another node may have been elected.
     stall_timeout: Duration,
-    /// The node's view of the cluster.
     pub status: watch::Receiver<Status>,
 }
 
@@ -158,9 +147,6 @@ pub enum RequestError {
 }
 
 /// Starts a node with its data in `dir`, accepting peers on `listener`.
-///
-/// # Errors
-/// See [`ReplicaError`].
 pub async fn start<M: StateMachine>(
     dir: &Path,
     machine: M,
@@ -264,9 +250,6 @@ pub struct Pending<R>(oneshot::Receiver<Outcome<R>>);
 
 impl<R> Pending<R> {
     /// Waits until the command is committed and applied on this node.
-    ///
-    /// # Errors
-    /// See [`RequestError`].
     pub async fn applied(self) -> Result<R, RequestError> {
         match await_outcome(self.0, RESPONSE_TIMEOUT).await {
             Outcome::Applied(reply) => Ok(reply),
@@ -312,9 +295,6 @@ impl<R: Send + 'static> Node<R> {
     }
 
     /// Waits until this node has applied everything that was committed before the call (ReadIndex).
-    ///
-    /// # Errors
-    /// See [`RequestError`].
     pub async fn read_barrier(&self) -> Result<(), RequestError> {
         match await_outcome(self.send_request(Request::ReadIndex)?, RESPONSE_TIMEOUT).await {
             Outcome::ReadReady => Ok(()),
@@ -323,9 +303,6 @@ impl<R: Send + 'static> Node<R> {
     }
 
     /// Sends a request to the application on the leader and returns its reply.
-    ///
-    /// # Errors
-    /// See [`RequestError`].
     pub async fn call(&self, body: Bytes) -> Result<Bytes, RequestError> {
         match await_outcome(self.send_request(Request::Call(body))?, RESPONSE_TIMEOUT).await {
             Outcome::CallReply(reply) => Ok(reply),
@@ -334,9 +311,6 @@ impl<R: Send + 'static> Node<R> {
     }
 
     /// Removes a voter. To remove the leader, transfer leadership first.
-    ///
-    /// # Errors
-    /// See [`RequestError`].
     pub async fn remove(&self, id: NodeId) -> Result<(), RequestError> {
         match await_outcome(self.send_request(Request::RemoveVoter(id))?, RESPONSE_TIMEOUT).await {
             Outcome::MembershipChanged => Ok(()),
@@ -345,9 +319,6 @@ impl<R: Send + 'static> Node<R> {
     }
 
     /// Starts a leadership transfer from this node to `to`, or to the most up-to-date voter.
-    ///
-    /// # Errors
-    /// See [`RequestError`].
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RequestError> {
         let (done, response) = oneshot::channel();
         self.inbox.push(Input::TransferLeadership(to, done));

@@ -16,9 +16,7 @@ const PROTOCOL_VERSION: u32 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     protocol: u32,
-    /// The node's id.
     pub id: NodeId,
-    /// Human-readable name.
     pub name: String,
     /// Its advertised `host:port`.
     pub address: String,

@@ -58,18 +58,14 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// An event from the peer connections.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// A message arrived.
     Message {
-        /// The sender.
         from: NodeId,
-        /// The decoded message.
         message: crate::message::Message,
     },
     /// An outbound connection is ready, or its peer sent a new [`Hello`].
     Connected {
         /// The address that was dialed.
         address: String,
-        /// The peer's identity.
         hello: Hello,
         /// Accepts complete frames for the peer.
         queue: mpsc::Sender<Bytes>,
@@ -87,7 +83,6 @@ pub enum PeerEvent {
 
 /// Receives [`PeerEvent`]s. An implementation may drop messages under load.
 pub trait PeerEventHandler: Send + Sync + 'static {
-    /// Handles one event.
     fn on_event(&self, event: PeerEvent);
 }
 
@@ -97,9 +92,7 @@ pub struct Peers {
     pub me: watch::Receiver<Hello>,
     /// The cluster's shared secret. Without it, every connection is trusted.
     pub secret: Option<Secret>,
-    /// Receives messages and connection events.
     pub handler: Arc<dyn PeerEventHandler>,
-    /// Runs the connection tasks.
     pub tasks: Tasks,
     /// The addresses being dialed. Notifying one cuts its reconnect delay short.
     dialed: Mutex<BTreeMap<String, Arc<Notify>>>,
@@ -110,7 +103,6 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Creates a transport with no connections.
     #[must_use]
     pub fn new(
         me: watch::Receiver<Hello>,
@@ -401,7 +393,6 @@ fn set_socket_options(stream: &TcpStream) {
 pub struct SendQueues(BTreeMap<NodeId, mpsc::Sender<Bytes>>);
 
 impl SendQueues {
-    /// Registers a peer's send queue.
     pub fn open(&mut self, to: NodeId, queue: mpsc::Sender<Bytes>) {
         self.0.insert(to, queue);
     }

@@ -87,7 +87,6 @@ pub trait Transport {
 /// Tuning parameters of a replica.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Raft's timeouts.
     pub timing: Timing,
     /// Log size in bytes that triggers a snapshot and compaction.
     pub snapshot_bytes: u64,
@@ -122,7 +121,6 @@ impl Default for Settings {
 pub struct Call {
     /// Where the reply goes.
     pub caller: Caller,
-    /// The request body.
     pub body: Bytes,
 }
 
@@ -160,9 +158,6 @@ pub struct Replica<M: StateMachine, D: Disk> {
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// Loads the replica from disk.
-    ///
-    /// # Errors
-    /// See [`ReplicaError`].
     pub fn open(
         disk: D,
         mut machine: M,
@@ -204,9 +199,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     /// Bootstraps a cluster with this node as the only voter, starting from the state machine's current
     /// state.
-    ///
-    /// # Errors
-    /// See [`ReplicaError`].
     pub fn bootstrap(
         &mut self,
         now: Mono,
@@ -224,10 +216,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         Ok(())
     }
 
-    /// Handles a message from a peer.
-    ///
-    /// # Errors
-    /// See [`ReplicaError`].
     pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) -> Result<(), ReplicaError> {
         match message {
             Message::InstallSnapshot(chunk) => self.on_install_snapshot(from, chunk),
@@ -249,10 +237,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         self.pending.disconnected(node);
     }
 
-    /// Starts a leadership transfer.
-    ///
-    /// # Errors
-    /// See [`Rejection`].
     pub fn transfer_leadership(&mut self, now: Mono, to: Option<NodeId>) -> Result<(), Rejection> {
         self.core.transfer_leadership(now, to)
     }
@@ -266,7 +250,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// messages or requests arrive, and at [`Replica::next_deadline`].
     ///
     /// # Errors
-    /// See [`ReplicaError`]. The replica must then be reopened.
+    /// After an error the replica must be reopened.
     pub fn run_once(
         &mut self,
         now: Mono,
@@ -328,9 +312,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     }
 
     /// Handles the result of a snapshot job and compacts the log.
-    ///
-    /// # Errors
-    /// See [`ReplicaError`].
     pub fn finish_snapshot(
         &mut self,
         result: Result<SavedSnapshot, ReplicaError>,
@@ -363,7 +344,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         if has_more { now } else { self.core.next_deadline(now).min(now + self.settings.timing.heartbeat) }
     }
 
-    /// The Raft core.
     #[must_use]
     pub fn core(&self) -> &Core {
         &self.core
@@ -376,7 +356,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         self.core.is_leader() && self.applied.term == self.core.term()
     }
 
-    /// The state machine.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine

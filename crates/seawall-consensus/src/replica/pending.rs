@@ -18,7 +18,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Maximum pending requests per node.
 const PENDING_MAX: usize = 100_000;
 
-/// The result of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome<R> {
     /// The command was committed; this is the reply of the local state machine.

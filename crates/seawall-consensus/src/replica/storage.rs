@@ -40,10 +40,8 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Sen
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
-    /// The data directory cannot be opened.
     #[error("cannot use {}", path.display())]
     DataDir {
-        /// The directory.
         path: std::path::PathBuf,
         /// The OS error; "busy" if another process has locked the directory.
         #[source]
@@ -54,56 +52,36 @@ pub enum ReplicaError {
         "the node at {address} runs on a copy of this node's data; remove the registry directory of \
              one of them and restart it"
     )]
-    DuplicateId {
-        /// The other node's address.
-        address: String,
-    },
+    DuplicateId { address: String },
     /// The log or a file could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// A log operation failed. Reopening the log shows what was stored.
     #[error("cannot read or write the Raft log")]
     Log(#[from] seawall_store::log::Error),
-    /// A file could not be written.
     #[error("cannot write {file}")]
     Write {
-        /// The file.
         file: &'static str,
-        /// The OS error.
         #[source]
         source: io::Error,
     },
     /// A file is corrupt, or was written by a newer build or another program.
     #[error("cannot read the {file}: {reason}")]
-    Corrupt {
-        /// The file.
-        file: &'static str,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Corrupt { file: &'static str, reason: String },
     /// Entries are missing between the snapshot and the log.
     #[error(
         "the log starts at index {first} but the snapshot ends at {snapshot_index}; remove the data \
              directory and rejoin the cluster"
     )]
-    LogGap {
-        /// The first index in the log.
-        first: u64,
-        /// The last index in the snapshot.
-        snapshot_index: u64,
-    },
-    /// The directory has no state to recover from.
+    LogGap { first: u64, snapshot_index: u64 },
     #[error("there is no state in this directory")]
     NoState,
-    /// The directory already has a cluster.
     #[error("the directory already belongs to a cluster; restore into an empty one")]
     NotEmpty,
-    /// The state machine rejected a snapshot or a command.
     #[error("the state machine rejected the data at index {index}: {reason}")]
     StateMachine {
         /// The last index of the snapshot, or the first of the batch of commands.
         index: u64,
-        /// The state machine's error.
         reason: String,
     },
 }
@@ -121,7 +99,6 @@ struct VoteFile {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHeader {
     format: u32,
-    /// The cluster id.
     pub(crate) cluster: u64,
     /// The last entry the snapshot covers.
     pub(crate) last: LogId,
@@ -213,7 +190,6 @@ impl<D: Disk> Storage<D> {
         Ok(Some(parse_snapshot(name, &bytes)?.1.to_vec()))
     }
 
-    /// Opens the newest snapshot for reading.
     pub(super) fn open_newest_snapshot(&self) -> Result<Option<NewestSnapshot<D>>, ReplicaError> {
         let Some((header, name)) = &self.newest else { return Ok(None) };
         Ok(atomic_file::open_unchecked(&self.disk, name)?.map(|file| (header.last, file)))

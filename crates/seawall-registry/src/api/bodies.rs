@@ -81,9 +81,6 @@ pub fn truncate_output(output: String) -> String {
 }
 
 /// Parses the body of `/v1/agent/service/register`.
-///
-/// # Errors
-/// 400 for an invalid body.
 pub fn service_register(body: &[u8]) -> Result<(ServiceSpec, Vec<CheckSpec>)> {
     let mut fields = Fields::parse(body)?;
     let mut service = service(&mut fields, "name")?;
@@ -121,9 +118,6 @@ pub fn service_register(body: &[u8]) -> Result<(ServiceSpec, Vec<CheckSpec>)> {
 }
 
 /// Parses the body of `/v1/agent/check/register`.
-///
-/// # Errors
-/// 400 for an invalid body.
 pub fn check_register(body: &[u8]) -> Result<CheckSpec> {
     let mut fields = Fields::parse(body)?;
     let mut check = agent_check(&mut fields)?;
@@ -140,9 +134,6 @@ pub fn check_register(body: &[u8]) -> Result<CheckSpec> {
 }
 
 /// Parses the body of `/v1/agent/check/update/:id`.
-///
-/// # Errors
-/// 400 for an invalid body.
 pub fn check_update(body: &[u8]) -> Result<(Status, String)> {
     let mut fields = Fields::parse(body)?;
     let (status_text, output) = (fields.string("status")?, fields.string("output")?);

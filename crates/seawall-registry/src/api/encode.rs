@@ -21,23 +21,19 @@ use crate::servers::{ServerInfo, node_id};
 /// The Consul version reported to clients, some of which check for a known API version.
 pub(super) const VERSION: &str = "1.15.4";
 
-/// An encoded response body and its status.
 #[derive(Debug, Clone)]
 pub struct Encoded {
     /// 200, or 404 for keys that do not exist.
     pub status: StatusCode,
-    /// The body.
     pub body: Bytes,
 }
 
-/// Encodes a value as JSON.
 #[must_use]
 pub fn json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> Bytes {
     let result = if pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
     Bytes::from(result.expect("responses have only string keys, so they always serialize"))
 }
 
-/// Encodes a query result.
 #[must_use]
 pub fn read_result(result: &ReadResult, pretty: bool) -> Encoded {
     let found = |body| Encoded { status: StatusCode::OK, body };

@@ -8,31 +8,25 @@ use http::StatusCode;
 use crate::service::RegistryError;
 use crate::storage::RaftError;
 
-/// An error response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
-    /// The HTTP status.
     pub status: StatusCode,
-    /// The response body.
     pub message: String,
     /// For 405: the allowed methods.
     pub allow: Option<&'static str>,
 }
 
 impl ApiError {
-    /// An error with this status and message.
     #[must_use]
     pub fn new(status: StatusCode, message: impl Into<String>) -> ApiError {
         ApiError { status, message: message.into(), allow: None }
     }
 
-    /// A 400 Bad Request.
     #[must_use]
     pub fn bad_request(message: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// A 405 listing the allowed methods.
     #[must_use]
     pub fn method_not_allowed(method: &str, allow: &'static str) -> ApiError {
         let message = format!("method {method} not allowed");

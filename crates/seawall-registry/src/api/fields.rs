@@ -3,7 +3,7 @@
 //! One stock client sends `{"Name":…,"TaggedAddresses":…}`, another `{"name":…,"tagged_addresses":…}`. Names
 //! are compared in lower case without underscores; the *keys* of maps (`Meta`) are user data and stay
 //! unchanged. `null` means absent. Each getter removes its field, and [`Fields::finish`] rejects unknown
-//! ones.
+//! ones. Every error is a 400 that names the field.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,6 @@ use super::error::ApiError;
 #[derive(Debug, Default)]
 pub struct Fields(BTreeMap<String, (String, Value)>);
 
-/// The result of decoding; the error names the field.
 pub type Result<T> = std::result::Result<T, ApiError>;
 
 fn decode_error(reason: impl std::fmt::Display) -> ApiError {
@@ -27,9 +26,6 @@ fn decode_error(reason: impl std::fmt::Display) -> ApiError {
 
 impl Fields {
     /// Reads a body that must be one JSON object.
-    ///
-    /// # Errors
-    /// 400 for anything else.
     pub fn parse(body: &[u8]) -> Result<Fields> {
         if body.is_empty() {
             return Err(decode_error("EOF"));
@@ -41,9 +37,6 @@ impl Fields {
     }
 
     /// Reads a body that must be a list of JSON objects.
-    ///
-    /// # Errors
-    /// 400 for anything else.
     pub fn parse_list(body: &[u8]) -> Result<Vec<Fields>> {
         match serde_json::from_slice(body).map_err(decode_error)? {
             Value::Array(list) => list.into_iter().map(|value| match value {
@@ -80,9 +73,6 @@ impl Fields {
     }
 
     /// Rejects any unread field, unless it is empty (Go clients send every field) or listed in `ignored`.
-    ///
-    /// # Errors
-    /// 400 naming the field.
     pub fn finish(&self, ignored: &[&str]) -> Result<()> {
         let is_accepted = |name: &str, value: &Value| match name {
             "token" | "writerequest" | "createindex" | "modifyindex" => true,
@@ -110,9 +100,6 @@ impl Fields {
     }
 
     /// A string; empty if absent.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn string(&mut self, name: &str) -> Result<String> {
         let text = self.take(name, "a string", |value| match value {
             Value::String(s) => Ok(s),
@@ -122,52 +109,34 @@ impl Fields {
     }
 
     /// The first non-empty string of two alternative fields.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn either_string(&mut self, first: &str, second: &str) -> Result<String> {
         let (a, b) = (self.string(first)?, self.string(second)?);
         Ok(if a.is_empty() { b } else { a })
     }
 
     /// A boolean; false if absent.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn flag(&mut self, name: &str) -> Result<bool> {
         let flag = self.take(name, "true or false", |value| value.as_bool().ok_or(value));
         flag.map(Option::unwrap_or_default)
     }
 
     /// An integer from 0 to `max`, if present.
-    ///
-    /// # Errors
-    /// 400 for another type or range.
     pub fn number(&mut self, name: &str, max: u64) -> Result<Option<u64>> {
         let expected = format!("an integer from 0 to {max}");
         self.take(name, &expected, |value| value.as_u64().filter(|n| *n <= max).ok_or(value))
     }
 
     /// A list of strings; empty if absent.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn strings(&mut self, name: &str) -> Result<Vec<String>> {
         self.optional_strings(name).map(Option::unwrap_or_default)
     }
 
     /// A list of strings, distinguishing absent from empty.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn optional_strings(&mut self, name: &str) -> Result<Option<Vec<String>>> {
         self.take(name, "a list of strings", |value| serde_json::from_value(value.clone()).map_err(|_| value))
     }
 
     /// Base64-encoded bytes; empty if absent.
-    ///
-    /// # Errors
-    /// 400 for another type or encoding.
     pub fn bytes(&mut self, name: &str) -> Result<Vec<u8>> {
         let bytes = self.take(name, "bytes in base64", |value| {
             value.as_str().and_then(|text| STANDARD.decode(text).ok()).ok_or(value)
@@ -176,9 +145,6 @@ impl Fields {
     }
 
     /// A map of strings; empty if absent.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>> {
         let map = self.take(name, "an object of strings", |value| {
             serde_json::from_value(value.clone()).map_err(|_| value)
@@ -187,9 +153,6 @@ impl Fields {
     }
 
     /// An object, if present.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn object(&mut self, name: &str) -> Result<Option<Fields>> {
         self.take(name, "an object", |value| match value {
             Value::Object(map) => Ok(Fields::from_map(map)),
@@ -198,9 +161,6 @@ impl Fields {
     }
 
     /// A map of objects; empty if absent.
-    ///
-    /// # Errors
-    /// 400 if the field or one of its values has another type.
     pub fn object_map(&mut self, name: &str) -> Result<Vec<(String, Fields)>> {
         let all = self.take(name, "an object of objects", |value| match value {
             Value::Object(map) if map.values().all(Value::is_object) => Ok(map),
@@ -214,9 +174,6 @@ impl Fields {
     }
 
     /// A list of objects; empty if absent.
-    ///
-    /// # Errors
-    /// 400 if the field or one of its items has another type.
     pub fn objects(&mut self, name: &str) -> Result<Vec<Fields>> {
         let all = self.take(name, "a list of objects", |value| match value {
             Value::Array(list) if list.iter().all(Value::is_object) => Ok(list),
@@ -230,9 +187,6 @@ impl Fields {
     }
 
     /// A duration in Go's syntax, or as integer nanoseconds.
-    ///
-    /// # Errors
-    /// 400 for another type or syntax.
     pub fn duration(&mut self, name: &str) -> Result<Option<Duration>> {
         let expected = "a duration like \"10s\"";
         self.take(name, expected, |value| match &value {
@@ -244,9 +198,6 @@ impl Fields {
     }
 
     /// An unparsed JSON object, if present.
-    ///
-    /// # Errors
-    /// 400 for another type.
     pub fn raw_object(&mut self, name: &str) -> Result<Option<Value>> {
         self.take(name, "an object", |value| if value.is_object() { Ok(value) } else { Err(value) })
     }

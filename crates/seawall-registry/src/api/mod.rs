@@ -137,7 +137,6 @@ async fn handle(State(api): State<Arc<Api>>, request: axum::extract::Request) ->
 }
 
 impl Api {
-    /// Creates the API for a registry.
     pub fn new(registry: Arc<Registry>, options: ParseOptions) -> Arc<Api> {
         Arc::new(Api {
             registry,

@@ -144,16 +144,11 @@ pub enum Call {
 /// A parsed request: the operation and its output format.
 #[derive(Debug, PartialEq)]
 pub struct Request {
-    /// The call.
     pub call: Call,
     /// Whether to indent the JSON (`?pretty`).
     pub pretty: bool,
 }
 
-/// Parses a request.
-///
-/// # Errors
-/// The error response to send.
 pub fn parse(
     method: &str,
     path: &str,

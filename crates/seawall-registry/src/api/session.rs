@@ -103,7 +103,6 @@ pub fn created(id: &str, pretty: bool) -> Bytes {
     json(&serde_json::json!({ "ID": id }), pretty)
 }
 
-/// Encodes a list of sessions.
 #[must_use]
 pub fn list(sessions: &[Shared<Session>], pretty: bool) -> Bytes {
     json(&sessions.iter().map(|session| session_json(session)).collect::<Vec<_>>(), pretty)

@@ -43,9 +43,7 @@ pub(super) struct ServiceEntry {
 /// An instance with its node and the checks that determine its health.
 #[derive(Debug, Clone)]
 pub struct InstanceView {
-    /// The node it runs on.
     pub node: Shared<Node>,
-    /// The instance.
     pub service: Shared<Service>,
     /// The node's checks, then the instance's.
     pub checks: Vec<Shared<Check>>,
@@ -58,7 +56,6 @@ impl Machine {
         self.nodes.values().map(|entry| &entry.node)
     }
 
-    /// One node.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&Shared<Node>> {
         self.nodes.get(name).map(|entry| &entry.node)
@@ -81,7 +78,6 @@ impl Machine {
         self.nodes.get(node).into_iter().flat_map(|entry| entry.services.values().map(|i| &i.service))
     }
 
-    /// One service of a node.
     #[must_use]
     pub fn service(&self, node: &str, id: &str) -> Option<&Shared<Service>> {
         Some(&self.nodes.get(node)?.services.get(id)?.service)
@@ -92,7 +88,6 @@ impl Machine {
         self.nodes.get(node).into_iter().flat_map(|entry| entry.checks.values())
     }
 
-    /// One check.
     #[must_use]
     pub fn check(&self, node: &str, id: &str) -> Option<&Shared<Check>> {
         self.nodes.get(node)?.checks.get(id)

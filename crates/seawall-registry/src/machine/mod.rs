@@ -84,7 +84,6 @@ pub struct Machine {
 /// Something a client can query and watch. Node and service names match ignoring ASCII case.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Topic {
-    /// The list of nodes.
     Nodes,
     /// One node with everything on it.
     Node(String),
@@ -94,17 +93,12 @@ pub enum Topic {
     Instances,
     /// The instances of one service, their nodes and checks.
     Service(String),
-    /// Every check.
     Checks,
-    /// One key.
     Key(String),
     /// All keys with a prefix.
     Prefix(String),
-    /// Every session.
     Sessions,
-    /// The sessions of one node.
     SessionsOn(String),
-    /// One session.
     Session(String),
 }
 
@@ -126,7 +120,6 @@ pub enum ChangedTopic {
 /// A command's side effects outside the machine: watchers to wake and leases to update.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Effects {
-    /// The topics that changed.
     pub changed: BTreeSet<ChangedTopic>,
     /// Checks registered, updated or removed, by node and id.
     pub checks: BTreeSet<(String, String)>,
@@ -166,7 +159,6 @@ impl Default for Machine {
 }
 
 impl Machine {
-    /// An empty registry.
     #[must_use]
     pub fn new() -> Machine {
         Machine {
@@ -290,25 +282,21 @@ impl Machine {
         xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(self).unwrap_or_default())
     }
 
-    /// Number of service instances.
     #[must_use]
     pub fn instances_count(&self) -> usize {
         self.instances
     }
 
-    /// Number of nodes.
     #[must_use]
     pub fn nodes_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Number of sessions.
     #[must_use]
     pub fn sessions_count(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Number of checks.
     #[must_use]
     pub fn checks_count(&self) -> usize {
         self.checks_count
@@ -320,7 +308,6 @@ impl Machine {
         (self.kv.len(), self.kv.bytes())
     }
 
-    /// One key.
     #[must_use]
     pub fn key(&self, key: &str) -> Option<Shared<Entry>> {
         self.kv.get(key).cloned()

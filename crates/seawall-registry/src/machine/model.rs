@@ -2,6 +2,8 @@
 //!
 //! Records are reference-counted. A reader clones references under a short lock and encodes JSON after
 //! releasing it, so encoding ten thousand instances delays no registration.
+//!
+//! `created` and `modified` are the indexes of the commands that created a record and last changed it.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -51,11 +53,9 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Shared<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Healthy.
     Passing,
     /// Degraded; `?passing` excludes it, unlike Consul's DNS.
     Warning,
-    /// Unhealthy.
     Critical,
 }
 
@@ -86,19 +86,14 @@ pub struct Node {
     pub id: String,
     /// Also used for services without their own address.
     pub address: String,
-    /// The datacenter it was registered in.
     pub datacenter: String,
     /// Addresses by name (`lan`, `wan`, …).
     pub tagged: BTreeMap<String, String>,
-    /// User-defined metadata.
     pub meta: BTreeMap<String, String>,
-    /// Index of the command that created it.
     pub created: u64,
-    /// Index of the command that last changed it.
     pub modified: u64,
 }
 
-/// An address with its port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
     /// Host name or IP address.
@@ -123,7 +118,6 @@ pub struct Service {
     pub id: String,
     /// What clients look up.
     pub name: String,
-    /// Tags to filter instances by.
     pub tags: Vec<String>,
     /// Empty means the node's address.
     pub address: String,
@@ -131,7 +125,6 @@ pub struct Service {
     pub port: u16,
     /// A Unix socket instead of address and port.
     pub socket_path: String,
-    /// User-defined metadata.
     pub meta: BTreeMap<String, String>,
     /// Further addresses by name (`lan_ipv4`, …).
     pub tagged: BTreeMap<String, Address>,
@@ -141,32 +134,24 @@ pub struct Service {
     pub enable_tag_override: bool,
     /// Consul's service kind; empty for an ordinary service.
     pub kind: String,
-    /// Index of the command that created it.
     pub created: u64,
-    /// Index of the command that last changed it.
     pub modified: u64,
 }
 
 /// One health check, of a service or (with an empty `service_id`) of a whole node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// The node it belongs to.
     pub node: String,
     /// Unique on its node.
     pub id: String,
-    /// A human-readable name.
     pub name: String,
-    /// The current status.
     pub status: Status,
-    /// Human-readable notes.
     pub notes: String,
     /// The output of the last update.
     pub output: String,
     /// The id of its service, or empty for a node check.
     pub service_id: String,
-    /// That service's name.
     pub service_name: String,
-    /// That service's tags.
     pub service_tags: Vec<String>,
     /// `ttl`, `maintenance`, or the type given by an external monitor.
     pub kind: String,
@@ -176,23 +161,18 @@ pub struct Check {
     pub deregister_after_ms: Option<u64>,
     /// An external check's definition, stored verbatim.
     pub definition: serde_json::Value,
-    /// Index of the command that created it.
     pub created: u64,
-    /// Index of the command that last changed it.
     pub modified: u64,
 }
 
-/// A key's value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The value.
     #[serde(with = "plain_bytes")]
     pub value: Vec<u8>,
     /// Opaque client flags.
     pub flags: u64,
-    /// Index of the command that created it.
     pub created: u64,
-    /// Index of the command that last changed it; what `cas` compares.
+    /// What `cas` compares.
     pub modified: u64,
     /// Number of times the lock was acquired since the key was created.
     #[serde(default)]
@@ -215,9 +195,8 @@ pub enum Behavior {
 /// A client's session, which may hold locks until it is invalidated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// The parameters it was created with.
     pub spec: SessionSpec,
-    /// Index of the command that created it. It never changes afterwards.
+    /// A session never changes afterwards.
     pub created: u64,
 }
 

@@ -125,7 +125,6 @@ impl Machine {
         ids.filter_map(|id| self.sessions.by_id.get(id))
     }
 
-    /// One session.
     #[must_use]
     pub fn session(&self, id: &str) -> Option<&Shared<Session>> {
         self.sessions.by_id.get(id)

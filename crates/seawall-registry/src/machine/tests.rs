@@ -481,7 +481,6 @@ proptest! {
     }
 }
 
-/// Counts instances by scanning.
 fn count_instances(m: &Machine) -> usize {
     m.nodes().map(|n| m.services_on(&n.name).count()).sum()
 }

@@ -17,13 +17,10 @@ pub const RESULT_BYTES_MAX: usize = 8 << 20;
 /// An entry's size in a response, besides its key and value.
 const ENTRY_BYTES: usize = 128;
 
-/// One operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Operation {
-    /// A read or precondition.
     #[serde(rename = "Ask")]
     Read(ReadOp),
-    /// A write.
     #[serde(rename = "Change")]
     Write(WriteOp),
 }
@@ -47,10 +44,8 @@ pub enum ReadOp {
     Record(Box<Record>),
 }
 
-/// A write in a transaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WriteOp {
-    /// Writes a key.
     Put {
         key: String,
         #[serde(with = "plain_bytes")]
@@ -68,14 +63,23 @@ pub enum WriteOp {
         #[serde(rename = "take")]
         acquire: bool,
     },
-    /// Deletes a key.
-    Delete { key: String, cas: Option<u64> },
-    /// Deletes all keys with a prefix.
-    DeleteTree { prefix: String },
+    Delete {
+        key: String,
+        cas: Option<u64>,
+    },
+    DeleteTree {
+        prefix: String,
+    },
     /// Registers a node, service or check. With `cas`, only at that modify index; 0 means only if absent.
-    Set { record: Box<Record>, cas: Option<u64> },
+    Set {
+        record: Box<Record>,
+        cas: Option<u64>,
+    },
     /// Deregisters a record. With `cas`, only at that modify index.
-    Remove { record: Box<Record>, cas: Option<u64> },
+    Remove {
+        record: Box<Record>,
+        cas: Option<u64>,
+    },
 }
 
 /// A catalog record. Reads and deletes use only its identifying fields.

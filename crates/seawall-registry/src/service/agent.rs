@@ -126,10 +126,6 @@ impl Registry {
         }
     }
 
-    /// Registers a service.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn register_service(
         &self,
         service: ServiceSpec,
@@ -153,9 +149,6 @@ impl Registry {
     }
 
     /// Registers a service check or a node check.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn register_check(&self, check: CheckSpec) -> Result<(), RegistryError> {
         let (service, shared) = (&check.service_id, &self.me.node_name);
         let node = if service.is_empty() {
@@ -171,10 +164,6 @@ impl Registry {
         self.register(self.registration(&node, None, vec![check])).await
     }
 
-    /// Deregisters a service.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn deregister_service(&self, id: &str) -> Result<(), RegistryError> {
         let unknown = || RegistryError::NoService(id.to_owned());
         let node = self.locate(&|scope, machine| scope.service(machine, id)).await?.ok_or_else(unknown)?;
@@ -184,10 +173,6 @@ impl Registry {
         }
     }
 
-    /// Deregisters a check.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn deregister_check(&self, id: &str) -> Result<(), RegistryError> {
         self.catch_up().await?;
         let nodes = {
@@ -223,9 +208,6 @@ impl Registry {
 
     /// Enables or disables a service's maintenance mode, which is an extra critical check. Enabling it again
     /// keeps the first reason.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn set_maintenance(
         &self,
         service: &str,
@@ -259,9 +241,6 @@ impl Registry {
     }
 
     /// Updates a TTL check; this is the client's heartbeat.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn update_check(&self, id: &str, status: Status, output: String) -> Result<(), RegistryError> {
         let (node, server) = (self.me.node_name.clone(), self.me.id.clone());
         self.run_on_leader(ForwardedRequest::Report { node, server, id: id.to_owned(), status, output }).await

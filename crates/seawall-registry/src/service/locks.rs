@@ -17,7 +17,7 @@ impl Registry {
     /// Creates a session and returns its id.
     ///
     /// # Errors
-    /// See [`RegistryError`]; [`RegistryError::Invalid`] if its node or a check is missing, or a check is
+    /// [`RegistryError::Invalid`] if its node or a check is missing, or a check is
     /// critical.
     pub async fn create_session(&self, mut spec: SessionSpec) -> Result<String, RegistryError> {
         let max = self.limits.instances_max;
@@ -34,9 +34,6 @@ impl Registry {
     }
 
     /// Destroys a session. Succeeds if it does not exist.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn destroy_session(&self, id: String) -> Result<(), RegistryError> {
         self.propose(Command::DestroySession { id }).await.map(drop)
     }
@@ -70,7 +67,7 @@ impl Registry {
     /// is active.
     ///
     /// # Errors
-    /// See [`RegistryError`]; [`RegistryError::Invalid`] if the session does not exist.
+    /// [`RegistryError::Invalid`] if the session does not exist.
     pub async fn acquire(
         &self,
         key: String,
@@ -83,9 +80,6 @@ impl Registry {
     }
 
     /// Writes a key and releases its lock. Returns false if the session does not hold it.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn release(
         &self,
         key: String,
@@ -98,9 +92,6 @@ impl Registry {
     }
 
     /// Runs several operations atomically. A read-only transaction bypasses the log.
-    ///
-    /// # Errors
-    /// See [`RegistryError`].
     pub async fn transact(&self, operations: Vec<Operation>) -> Result<TransactionResult, RegistryError> {
         let reads = operations.iter().map(|operation| match operation {
             Operation::Read(read) => Some(read),

@@ -25,7 +25,6 @@ pub(crate) struct TestRegistry {
     _dir: Option<TempDir>,
 }
 
-/// Accessors for Consul's response headers.
 pub(crate) trait ConsulResponse {
     /// `X-Consul-Index`.
     fn index(&self) -> u64;
