@@ -76,6 +76,7 @@ pub fn next_action(
 
 #[cfg(test)]
 mod tests {
+    use super::BootstrapAction::*;
     use super::*;
 
     fn member(id: u64, address: &str) -> Member {
@@ -95,10 +96,7 @@ mod tests {
 
     #[test]
     fn single_node_bootstraps_immediately() {
-        assert_eq!(
-            next_action(&member(1, "a"), true, None, &Members::default(), &[]),
-            BootstrapAction::Bootstrap
-        );
+        assert_eq!(next_action(&member(1, "a"), true, None, &Members::default(), &[]), Bootstrap);
     }
 
     #[test]
@@ -107,27 +105,24 @@ mod tests {
         let action =
             |me: &str, others: &[SeedPeer]| next_action(&member(1, me), true, None, &no_members, others);
         let (unreachable, empty) = (seed_peer("b", None), seed_peer("b", Some((2, None))));
-        assert_eq!(action("a", &[unreachable, seed_peer("c", Some((3, None)))]), BootstrapAction::Wait);
-        assert_eq!(action("a", std::slice::from_ref(&empty)), BootstrapAction::Bootstrap);
-        assert_eq!(action("c", std::slice::from_ref(&empty)), BootstrapAction::Wait);
+        assert_eq!(action("a", &[unreachable, seed_peer("c", Some((3, None)))]), Wait);
+        assert_eq!(action("a", std::slice::from_ref(&empty)), Bootstrap);
+        assert_eq!(action("c", std::slice::from_ref(&empty)), Wait);
         let mut learner = empty;
         learner.info.iter_mut().for_each(|info| info.wants_vote = false);
-        assert_eq!(action("c", &[learner]), BootstrapAction::Bootstrap);
+        assert_eq!(action("c", &[learner]), Bootstrap);
         // The lowest address lost its disk: it must rejoin, not bootstrap again.
-        assert_eq!(action("a", &[seed_peer("b", Some((2, Some(7))))]), BootstrapAction::Follow(NodeId(2)));
+        assert_eq!(action("a", &[seed_peer("b", Some((2, Some(7))))]), Follow(NodeId(2)));
     }
 
     #[test]
     fn wiped_node_replaces_its_old_id() {
         let members = Members(vec![member(1, "a"), member(2, "b"), member(3, "c")]);
         let wiped = member(9, "c");
-        assert_eq!(next_action(&wiped, true, Some(7), &members, &[]), BootstrapAction::Replace(NodeId(3)));
-        assert_eq!(
-            next_action(&wiped, true, Some(7), &members.without(NodeId(3)), &[]),
-            BootstrapAction::Join
-        );
-        assert_eq!(next_action(&wiped, false, Some(7), &members, &[]), BootstrapAction::Wait);
+        assert_eq!(next_action(&wiped, true, Some(7), &members, &[]), Replace(NodeId(3)));
+        assert_eq!(next_action(&wiped, true, Some(7), &members.without(NodeId(3)), &[]), Join);
+        assert_eq!(next_action(&wiped, false, Some(7), &members, &[]), Wait);
         let moved = member(3, "d");
-        assert_eq!(next_action(&moved, true, Some(7), &members, &[]), BootstrapAction::Join);
+        assert_eq!(next_action(&moved, true, Some(7), &members, &[]), Join);
     }
 }

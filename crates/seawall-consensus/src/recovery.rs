@@ -10,7 +10,7 @@ use std::path::Path;
 
 use seawall_store::log::disk::Disk;
 
-use crate::entry::{EntryKind, LogId, Member, Members};
+use crate::entry::{LogId, Member, Members};
 use crate::replica::{
     RECEIVED_FILE, ReplicaError, SNAPSHOT_FILE, SnapshotHeader, StateMachine, Storage, parse_snapshot,
 };
@@ -46,26 +46,22 @@ pub fn force_new_cluster<M: StateMachine, D: Disk>(
     disk: D,
     mut machine: M,
     cluster: u64,
-    (name, address): (&str, &str),
+    identity: (&str, &str),
 ) -> Result<(RecoveryPoint, M), ReplicaError> {
     let (mut storage, recovered) = Storage::open(disk, u64::MAX, cluster)?;
     let state = storage.state()?.ok_or(ReplicaError::NoState)?;
-    machine
-        .restore(&state)
-        .map_err(|reason| ReplicaError::StateMachine { index: recovered.snapshot.index, reason })?;
+    machine.restore(&state).map_err(ReplicaError::machine(recovered.snapshot.index))?;
     let (mut applied, last) = (recovered.snapshot.index, recovered.terms.last());
     while applied < last.index {
         let entries = storage.read(applied + 1, REPLAY_ENTRIES_MAX, REPLAY_BYTES_MAX)?;
-        let commands = (applied + 1..).zip(&entries).filter(|(_, entry)| entry.kind() == EntryKind::Command);
+        let indexed = (applied + 1..).zip(&entries);
         let commands: Vec<_> =
-            commands.filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
-        machine
-            .apply(&commands)
-            .map_err(|reason| ReplicaError::StateMachine { index: applied + 1, reason })?;
+            indexed.filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
+        machine.apply(&commands).map_err(ReplicaError::machine(applied + 1))?;
         applied += entries.len() as u64;
     }
     let members = recovered.members.last().map(|(_, members)| members.clone()).unwrap_or_default();
-    start_new_cluster(&mut storage, &mut machine, cluster, last, (name, address))?;
+    start_new_cluster(&mut storage, &mut machine, cluster, last, identity)?;
     Ok((RecoveryPoint { last, members }, machine))
 }
 
@@ -78,15 +74,15 @@ pub fn restore<M: StateMachine, D: Disk>(
     mut machine: M,
     snapshot: &[u8],
     cluster: u64,
-    (name, address): (&str, &str),
+    identity: (&str, &str),
 ) -> Result<RecoveryPoint, ReplicaError> {
     let (SnapshotHeader { last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
     let (mut storage, _) = Storage::open(disk, u64::MAX, cluster)?;
     if storage.cluster().is_some() {
         return Err(ReplicaError::NotEmpty);
     }
-    machine.restore(state).map_err(|reason| ReplicaError::StateMachine { index: last.index, reason })?;
-    start_new_cluster(&mut storage, &mut machine, cluster, last, (name, address))?;
+    machine.restore(state).map_err(ReplicaError::machine(last.index))?;
+    start_new_cluster(&mut storage, &mut machine, cluster, last, identity)?;
     Ok(RecoveryPoint { last, members })
 }
 
@@ -96,7 +92,7 @@ pub fn verify<'a, M: StateMachine>(
     machine: &mut M,
 ) -> Result<(RecoveryPoint, &'a [u8]), ReplicaError> {
     let (SnapshotHeader { last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
-    machine.restore(state).map_err(|reason| ReplicaError::StateMachine { index: last.index, reason })?;
+    machine.restore(state).map_err(ReplicaError::machine(last.index))?;
     Ok((RecoveryPoint { last, members }, state))
 }
 

@@ -53,55 +53,38 @@ pub fn encode(message: &Message, out: &mut BytesMut) {
             put_append(append, out);
         }
         Message::AppendEntriesResponse(AppendEntriesResponse { term, read_round, result }) => {
-            out.put_u8(1);
-            put_u64s(out, &[*term, *read_round]);
+            put_tagged(out, 1, &[*term, *read_round]);
             match result {
-                AppendResult::Matched(index) => {
-                    out.put_u8(0);
-                    put_u64s(out, &[*index]);
-                }
+                AppendResult::Matched(index) => put_tagged(out, 0, &[*index]),
                 AppendResult::Conflict { rejected_index, hint } => {
-                    out.put_u8(1);
-                    put_u64s(out, &[*rejected_index, hint.term, hint.index]);
+                    put_tagged(out, 1, &[*rejected_index, hint.term, hint.index])
                 }
             }
         }
         Message::RequestVote(RequestVote { term, last_log, kind }) => {
-            out.put_u8(2);
-            put_u64s(out, &[*term, last_log.term, last_log.index]);
+            put_tagged(out, 2, &[*term, last_log.term, last_log.index]);
             out.put_u8(*kind as u8);
         }
         Message::RequestVoteResponse(RequestVoteResponse { term, requested_term, kind, granted }) => {
-            out.put_u8(3);
-            put_u64s(out, &[*term, *requested_term]);
+            put_tagged(out, 3, &[*term, *requested_term]);
             out.put_u8(*kind as u8);
             out.put_u8(u8::from(*granted));
         }
-        Message::TimeoutNow { term } => {
-            out.put_u8(4);
-            put_u64s(out, &[*term]);
-        }
+        Message::TimeoutNow { term } => put_tagged(out, 4, &[*term]),
         Message::InstallSnapshot(InstallSnapshot { term, last_included, offset, total, data }) => {
-            out.put_u8(5);
-            put_u64s(out, &[*term, last_included.term, last_included.index, *offset, *total]);
+            put_tagged(out, 5, &[*term, last_included.term, last_included.index, *offset, *total]);
             put_bytes(out, data);
         }
         Message::InstallSnapshotResponse { last_included, received } => {
-            out.put_u8(6);
-            put_u64s(out, &[last_included.term, last_included.index, *received]);
+            put_tagged(out, 6, &[last_included.term, last_included.index, *received])
         }
-        Message::Follow { last_log } => {
-            out.put_u8(7);
-            put_u64s(out, &[last_log.term, last_log.index]);
-        }
+        Message::Follow { last_log } => put_tagged(out, 7, &[last_log.term, last_log.index]),
         Message::Request { request_id, request } => {
-            out.put_u8(8);
-            put_u64s(out, &[*request_id]);
+            put_tagged(out, 8, &[*request_id]);
             put_request(request, out);
         }
         Message::Response { request_id, response } => {
-            out.put_u8(9);
-            put_u64s(out, &[*request_id]);
+            put_tagged(out, 9, &[*request_id]);
             put_response(response, out);
         }
     }
@@ -200,29 +183,16 @@ fn get_append(buf: &mut Bytes) -> DecodeResult<AppendEntries> {
 
 fn put_request(request: &Request, out: &mut BytesMut) {
     match request {
-        Request::Propose(command) => {
-            out.put_u8(0);
-            put_bytes(out, command);
-        }
+        Request::Propose(command) => put_tagged_bytes(out, 0, command),
         Request::ReadIndex => out.put_u8(1),
-        Request::Call(body) => {
-            out.put_u8(2);
-            put_bytes(out, body);
-        }
+        Request::Call(body) => put_tagged_bytes(out, 2, body),
         Request::AddVoter(Member { id, name, address }) => {
-            out.put_u8(3);
-            put_u64s(out, &[id.0]);
+            put_tagged(out, 3, &[id.0]);
             put_bytes(out, name.as_bytes());
             put_bytes(out, address.as_bytes());
         }
-        Request::RemoveVoter(id) => {
-            out.put_u8(4);
-            put_u64s(out, &[id.0]);
-        }
-        Request::ReplaceVoter(id) => {
-            out.put_u8(5);
-            put_u64s(out, &[id.0]);
-        }
+        Request::RemoveVoter(id) => put_tagged(out, 4, &[id.0]),
+        Request::ReplaceVoter(id) => put_tagged(out, 5, &[id.0]),
     }
 }
 
@@ -244,22 +214,10 @@ fn get_request(buf: &mut Bytes) -> DecodeResult<Request> {
 
 fn put_response(response: &Response, out: &mut BytesMut) {
     match response {
-        Response::Proposed(log_id) => {
-            out.put_u8(0);
-            put_u64s(out, &[log_id.term, log_id.index]);
-        }
-        Response::ReadIndex(index) => {
-            out.put_u8(1);
-            put_u64s(out, &[*index]);
-        }
-        Response::CallReply(body) => {
-            out.put_u8(2);
-            put_bytes(out, body);
-        }
-        Response::MembershipProposed(log_id) => {
-            out.put_u8(3);
-            put_u64s(out, &[log_id.term, log_id.index]);
-        }
+        Response::Proposed(log_id) => put_tagged(out, 0, &[log_id.term, log_id.index]),
+        Response::ReadIndex(index) => put_tagged(out, 1, &[*index]),
+        Response::CallReply(body) => put_tagged_bytes(out, 2, body),
+        Response::MembershipProposed(log_id) => put_tagged(out, 3, &[log_id.term, log_id.index]),
         Response::Rejected(rejection) => {
             out.put_u8(4);
             out.put_u8(REJECTIONS.iter().position(|candidate| candidate == rejection).unwrap_or(0) as u8);
@@ -292,6 +250,17 @@ const REJECTIONS: [Rejection; 8] = [
     Rejection::StillAlive,
     Rejection::WouldLoseQuorum,
 ];
+
+/// Writes a variant's tag and its leading integers.
+fn put_tagged(out: &mut BytesMut, tag: u8, numbers: &[u64]) {
+    out.put_u8(tag);
+    put_u64s(out, numbers);
+}
+
+fn put_tagged_bytes(out: &mut BytesMut, tag: u8, bytes: &[u8]) {
+    out.put_u8(tag);
+    put_bytes(out, bytes);
+}
 
 fn put_u64s(out: &mut BytesMut, numbers: &[u64]) {
     numbers.iter().for_each(|number| out.put_u64_le(*number));
@@ -374,14 +343,9 @@ mod tests {
                 let entries = commands.iter().map(|command| Entry::command(term, command)).collect();
                 let relay = relay.map(|(leader, last_contact_ms)| RelayInfo { leader, last_contact_ms });
                 let prev_log = LogId { term: term / 2, index };
-                Message::AppendEntries(AppendEntries {
-                    term,
-                    prev_log,
-                    entries,
-                    leader_commit,
-                    read_round: leader_commit,
-                    relay,
-                })
+                let read_round = leader_commit;
+                let append = AppendEntries { term, prev_log, entries, leader_commit, read_round, relay };
+                Message::AppendEntries(append)
             },
         )
     }
@@ -418,22 +382,15 @@ mod tests {
                 RequestVote { term, last_log, kind }
             )),
             (any::<u64>(), any::<u64>(), vote_kinds(), any::<bool>()).prop_map(
-                |(term, requested_term, kind, granted)| Message::RequestVoteResponse(RequestVoteResponse {
-                    term,
-                    requested_term,
-                    kind,
-                    granted
-                })
+                |(term, requested_term, kind, granted)| {
+                    Message::RequestVoteResponse(RequestVoteResponse { term, requested_term, kind, granted })
+                }
             ),
             any::<u64>().prop_map(|term| Message::TimeoutNow { term }),
             (any::<u64>(), log_ids(), any::<u64>(), any::<u64>(), blobs()).prop_map(
-                |(term, last_included, offset, total, data)| Message::InstallSnapshot(InstallSnapshot {
-                    term,
-                    last_included,
-                    offset,
-                    total,
-                    data
-                })
+                |(term, last_included, offset, total, data)| {
+                    Message::InstallSnapshot(InstallSnapshot { term, last_included, offset, total, data })
+                }
             ),
             (log_ids(), any::<u64>()).prop_map(|(last_included, received)| {
                 Message::InstallSnapshotResponse { last_included, received }

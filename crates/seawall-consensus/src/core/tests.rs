@@ -25,23 +25,29 @@ fn members(count: u64) -> Members {
     Members((1..=count).map(member).collect())
 }
 
+/// A node that has not voted yet and has committed only its snapshot.
+fn initial_state(terms: LogTerms, voters: u64) -> InitialState {
+    let commit_index = terms.base().index;
+    let members = vec![(commit_index, members(voters))];
+    InitialState { hard_state: HardState::default(), terms, members, commit_index }
+}
+
 impl TestCluster {
-    fn all_members(nodes: u64, voters: u64) -> TestCluster {
-        let initial = InitialState {
-            hard_state: HardState::default(),
-            terms: LogTerms::starting_after(LogId::default()),
-            members: vec![(0, members(voters))],
-            commit_index: 0,
-        };
+    /// Starts `nodes` cores, of which the first `voters` vote. Returns the cluster and its elected leader.
+    fn elect(nodes: u64, voters: u64) -> (TestCluster, usize) {
+        let initial = initial_state(LogTerms::starting_after(LogId::default()), voters);
         let core = |id| Core::new(NodeId(id), Timing::default(), initial.clone(), id, Mono(0));
-        TestCluster {
+        let mut cluster = TestCluster {
             cores: (1..=nodes).map(core).collect(),
             logs: vec![Vec::new(); nodes as usize],
             now: Mono(0),
             in_flight: Vec::new(),
             partitioned: BTreeSet::new(),
             reads: Vec::new(),
-        }
+        };
+        cluster.run(Duration::from_secs(1));
+        let leader = cluster.leader();
+        (cluster, leader)
     }
 
     fn run(&mut self, duration: Duration) {
@@ -74,14 +80,8 @@ impl TestCluster {
             let end = (limit as usize).max(prev_log.index as usize);
             let entries = log[prev_log.index as usize..end].to_vec();
             core.on_sent(self.now, to, end as u64, read_round);
-            let append = AppendEntries {
-                term: core.term(),
-                prev_log,
-                entries,
-                leader_commit,
-                read_round,
-                relay: None,
-            };
+            let term = core.term();
+            let append = AppendEntries { term, prev_log, entries, leader_commit, read_round, relay: None };
             self.in_flight.push((me, to, Message::AppendEntries(append)));
         }
         core.on_synced();
@@ -94,31 +94,22 @@ impl TestCluster {
         let newest = leaders.iter().max_by_key(|core| core.term()).expect("no leader was elected");
         newest.me().0 as usize - 1
     }
-
-    fn elect(&mut self) -> usize {
-        self.run(Duration::from_secs(1));
-        self.leader()
-    }
 }
 
 #[test]
 fn three_nodes_elect_a_leader_and_commit() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     let log_id = cluster.cores[leader].propose(b"x").unwrap();
     cluster.run(Duration::from_millis(50));
     for (core, log) in cluster.cores.iter().zip(&cluster.logs) {
-        assert!(
-            core.commit_index() >= log_id.index
-                && log[log_id.index as usize - 1].as_command().unwrap() == "x"
-        );
+        assert!(core.commit_index() >= log_id.index);
+        assert_eq!(log[log_id.index as usize - 1].as_command().unwrap(), "x");
     }
 }
 
 #[test]
 fn rejoining_node_does_not_depose_the_leader() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     let term = cluster.cores[leader].term();
     let flapping = cluster.cores[(leader + 1) % 3].me();
     for _ in 0..20 {
@@ -132,8 +123,7 @@ fn rejoining_node_does_not_depose_the_leader() {
 
 #[test]
 fn entries_lost_from_a_follower_disk_are_resent() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     for _ in 0..10 {
         cluster.cores[leader].propose(b"x").unwrap();
         cluster.run(STEP * 3);
@@ -160,8 +150,7 @@ fn entries_lost_from_a_follower_disk_are_resent() {
 
 #[test]
 fn partitioned_leader_steps_down_and_fails_reads() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let old = cluster.elect();
+    let (mut cluster, old) = TestCluster::elect(3, 3);
     cluster.partitioned.insert(cluster.cores[old].me());
     cluster.cores[old].read_index(7).unwrap();
     cluster.run(Duration::from_secs(1));
@@ -171,8 +160,7 @@ fn partitioned_leader_steps_down_and_fails_reads() {
 
 #[test]
 fn one_round_confirms_all_queued_reads() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     (0..1000).for_each(|request_id| cluster.cores[leader].read_index(request_id).unwrap());
     let before = cluster.in_flight.len();
     cluster.run_once(leader);
@@ -183,8 +171,7 @@ fn one_round_confirms_all_queued_reads() {
 
 #[test]
 fn leadership_transfer_needs_no_election_timeout() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     let target = cluster.cores[(leader + 1) % 3].me();
     cluster.cores[leader].transfer_leadership(cluster.now, Some(target)).unwrap();
     assert_eq!(cluster.cores[leader].propose(b"x"), Err(Rejection::NoLeader));
@@ -195,23 +182,18 @@ fn leadership_transfer_needs_no_election_timeout() {
 
 #[test]
 fn voters_change_one_at_a_time() {
-    let mut cluster = TestCluster::all_members(5, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(5, 3);
     let all_members = members(5).0;
     let now = cluster.now;
     cluster.cores[leader].add_voter(now, all_members[3].clone()).unwrap();
-    assert_eq!(
-        cluster.cores[leader].add_voter(now, all_members[4].clone()),
-        Err(Rejection::ChangeInProgress)
-    );
+    let added = cluster.cores[leader].add_voter(now, all_members[4].clone());
+    assert_eq!(added, Err(Rejection::ChangeInProgress));
     cluster.run(Duration::from_millis(200));
     cluster.cores[leader].add_voter(cluster.now, all_members[4].clone()).unwrap();
     cluster.run(Duration::from_millis(200));
+    let commit_index = cluster.cores[0].commit_index();
     assert!(
-        cluster
-            .cores
-            .iter()
-            .all(|core| core.members().0.len() == 5 && core.commit_index() == cluster.cores[0].commit_index())
+        cluster.cores.iter().all(|core| core.members().0.len() == 5 && core.commit_index() == commit_index)
     );
     let me = cluster.cores[leader].me();
     assert_eq!(cluster.cores[leader].remove_voter(cluster.now, me), Err(Rejection::IsLeader));
@@ -219,30 +201,24 @@ fn voters_change_one_at_a_time() {
 
 #[test]
 fn responsive_voter_cannot_be_replaced() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     let other = cluster.cores[(leader + 1) % 3].me();
     assert_eq!(cluster.cores[leader].replace_voter(cluster.now, other), Err(Rejection::StillAlive));
     cluster.partitioned.insert(other);
     cluster.run(Duration::from_secs(2));
     let replacement = Member { id: NodeId(9), ..cluster.cores[leader].members().get(other).unwrap().clone() };
-    assert_eq!(
-        cluster.cores[leader].add_voter(cluster.now, replacement.clone()),
-        Err(Rejection::ChangeInProgress)
-    );
+    let added = cluster.cores[leader].add_voter(cluster.now, replacement.clone());
+    assert_eq!(added, Err(Rejection::ChangeInProgress));
     cluster.cores[leader].replace_voter(cluster.now, other).unwrap();
     cluster.run(Duration::from_millis(50));
     cluster.cores[leader].add_voter(cluster.now, replacement).unwrap();
-    assert!(
-        !cluster.cores[leader].members().contains(other)
-            && cluster.cores[leader].members().contains(NodeId(9))
-    );
+    let voters = cluster.cores[leader].members();
+    assert!(!voters.contains(other) && voters.contains(NodeId(9)));
 }
 
 #[test]
 fn two_voters_can_swap_addresses() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     let all = members(3).0;
     let [one, other] = [1, 2].map(|offset| (leader + offset) % 3);
     for (node, address_of) in [(one, other), (other, one)] {
@@ -257,8 +233,7 @@ fn two_voters_can_swap_addresses() {
 
 #[test]
 fn removal_that_would_lose_quorum_is_rejected() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     let [other, silent] = [1, 2].map(|offset| cluster.cores[(leader + offset) % 3].me());
     cluster.partitioned.insert(silent);
     cluster.run(Duration::from_secs(1));
@@ -268,8 +243,7 @@ fn removal_that_would_lose_quorum_is_rejected() {
 
 #[test]
 fn stale_term_rejection_does_not_echo_read_round() {
-    let mut cluster = TestCluster::all_members(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(3, 3);
     let (old, other) = (cluster.cores[leader].me(), &mut cluster.cores[(leader + 1) % 3]);
     let (prev_log, entries) = (LogId::default(), Vec::new());
     let stale = AppendEntries { term: 0, prev_log, entries, leader_commit: 0, read_round: 57, relay: None };
@@ -286,8 +260,7 @@ fn stale_term_rejection_does_not_echo_read_round() {
 
 #[test]
 fn learner_forgets_a_silent_leader() {
-    let mut cluster = TestCluster::all_members(4, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(4, 3);
     let leader = cluster.cores[leader].me();
     let relay = Some(RelayInfo { leader: Some(leader), last_contact_ms: 0 });
     let (prev_log, entries) = (LogId::default(), Vec::new());
@@ -300,8 +273,7 @@ fn learner_forgets_a_silent_leader() {
 
 #[test]
 fn learner_receives_committed_entries_from_a_follower() {
-    let mut cluster = TestCluster::all_members(4, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = TestCluster::elect(4, 3);
     let upstream = (leader + 1) % 3;
     let log_id = cluster.cores[leader].propose(b"x").unwrap();
     cluster.run(Duration::from_millis(50));
@@ -318,8 +290,8 @@ fn learner_receives_committed_entries_from_a_follower() {
 
 #[test]
 fn learner_ahead_of_its_upstream_gets_no_snapshot() {
-    let mut cluster = TestCluster::all_members(4, 3);
-    let upstream = (cluster.elect() + 1) % 3;
+    let (mut cluster, leader) = TestCluster::elect(4, 3);
+    let upstream = (leader + 1) % 3;
     let last = cluster.cores[upstream].terms().last();
     let last_log = LogId { index: last.index + 5, ..last };
     let (term, result) = (cluster.cores[upstream].term(), AppendResult::Matched(last_log.index));
@@ -341,12 +313,7 @@ fn learner_ahead_of_its_upstream_gets_no_snapshot() {
 fn new_term_exceeds_every_term_in_the_log() {
     let mut terms = LogTerms::starting_after(LogId { term: 7, index: 100 });
     terms.push(9);
-    let initial = InitialState {
-        hard_state: HardState::default(),
-        terms,
-        members: vec![(100, members(1))],
-        commit_index: 100,
-    };
+    let initial = initial_state(terms, 1);
     let mut core = Core::new(NodeId(1), Timing::default(), initial, 1, Mono(0));
     core.tick(Mono(0));
     assert!(core.is_leader() && core.term() == 10);
@@ -354,16 +321,10 @@ fn new_term_exceeds_every_term_in_the_log() {
 
 #[test]
 fn divergence_before_log_start_triggers_a_snapshot() {
-    let base = LogId { term: 7, index: 100 };
-    let initial = InitialState {
-        hard_state: HardState::default(),
-        terms: LogTerms::starting_after(base),
-        members: vec![(100, members(1))],
-        commit_index: 100,
-    };
+    let initial = initial_state(LogTerms::starting_after(LogId { term: 7, index: 100 }), 1);
     let timing = Timing::default();
-    let (mut core, now, other) =
-        (Core::new(NodeId(1), timing, initial, 1, Mono(0)), Mono(0) + timing.heartbeat, NodeId(2));
+    let mut core = Core::new(NodeId(1), timing, initial, 1, Mono(0));
+    let (now, other) = (Mono(0) + timing.heartbeat, NodeId(2));
     core.tick(Mono(0));
     core.on_synced();
     core.add_voter(Mono(0), members(2).0[1].clone()).unwrap();
@@ -375,10 +336,7 @@ fn divergence_before_log_start_triggers_a_snapshot() {
     // The new voter's entry at that index was never committed.
     let result =
         AppendResult::Conflict { rejected_index: prev_log.index, hint: LogId { term: 5, index: 100 } };
-    core.receive(
-        now,
-        other,
-        Message::AppendEntriesResponse(AppendEntriesResponse { term: core.term(), read_round, result }),
-    );
+    let response = AppendEntriesResponse { term: core.term(), read_round, result };
+    core.receive(now, other, Message::AppendEntriesResponse(response));
     assert_eq!(core.next_outgoing(now), Some(Outgoing::Snapshot { to: other }));
 }

@@ -125,13 +125,7 @@ pub struct Node<R> {
 
 impl<R> Clone for Node<R> {
     fn clone(&self) -> Node<R> {
-        let Node { inbox, clock, stall_timeout, status } = self;
-        Node {
-            inbox: inbox.clone(),
-            clock: clock.clone(),
-            stall_timeout: *stall_timeout,
-            status: status.clone(),
-        }
+        Node { inbox: self.inbox.clone(), clock: self.clock.clone(), status: self.status.clone(), ..*self }
     }
 }
 
@@ -265,7 +259,7 @@ impl<R: Send + 'static> Node<R> {
     /// # Errors
     /// [`Rejection::Busy`] if the queue is full.
     pub fn submit(&self, command: Bytes) -> Result<Pending<R>, Rejection> {
-        self.send_request(Request::Propose(command)).map(Pending)
+        self.send(|done| Input::Request(Request::Propose(command), done)).map(Pending)
     }
 
     /// Queues a proposal based on leader-only state. It is appended only if this node is the leader in
@@ -274,12 +268,7 @@ impl<R: Send + 'static> Node<R> {
     /// # Errors
     /// [`Rejection::Busy`] if the queue is full.
     pub fn propose_in_term(&self, command: Bytes, term: u64) -> Result<Pending<R>, Rejection> {
-        if self.inbox.is_full() {
-            return Err(Rejection::Busy);
-        }
-        let (done, response) = oneshot::channel();
-        let is_queued = self.inbox.push(Input::ProposeInTerm { command, term, done });
-        if is_queued { Ok(Pending(response)) } else { Err(Rejection::NoLeader) }
+        self.send(|done| Input::ProposeInTerm { command, term, done }).map(Pending)
     }
 
     /// The term in which this node is the leader. Also `None` while the Raft thread is stalled, for example
@@ -296,7 +285,7 @@ impl<R: Send + 'static> Node<R> {
 
     /// Waits until this node has applied everything that was committed before the call (ReadIndex).
     pub async fn read_barrier(&self) -> Result<(), RequestError> {
-        match await_outcome(self.send_request(Request::ReadIndex)?, RESPONSE_TIMEOUT).await {
+        match self.request(Request::ReadIndex).await? {
             Outcome::ReadReady => Ok(()),
             other => Err(to_error(&other)),
         }
@@ -304,7 +293,7 @@ impl<R: Send + 'static> Node<R> {
 
     /// Sends a request to the application on the leader and returns its reply.
     pub async fn call(&self, body: Bytes) -> Result<Bytes, RequestError> {
-        match await_outcome(self.send_request(Request::Call(body))?, RESPONSE_TIMEOUT).await {
+        match self.request(Request::Call(body)).await? {
             Outcome::CallReply(reply) => Ok(reply),
             other => Err(to_error(&other)),
         }
@@ -312,7 +301,7 @@ impl<R: Send + 'static> Node<R> {
 
     /// Removes a voter. To remove the leader, transfer leadership first.
     pub async fn remove(&self, id: NodeId) -> Result<(), RequestError> {
-        match await_outcome(self.send_request(Request::RemoveVoter(id))?, RESPONSE_TIMEOUT).await {
+        match self.request(Request::RemoveVoter(id)).await? {
             Outcome::MembershipChanged => Ok(()),
             other => Err(to_error(&other)),
         }
@@ -371,12 +360,20 @@ impl<R: Send + 'static> Node<R> {
         (last_contact > 0).then(|| self.clock.now().since(Mono(last_contact)))
     }
 
-    fn send_request(&self, request: Request) -> Result<oneshot::Receiver<Outcome<R>>, Rejection> {
+    async fn request(&self, request: Request) -> Result<Outcome<R>, Rejection> {
+        let response = self.send(|done| Input::Request(request, done))?;
+        Ok(await_outcome(response, RESPONSE_TIMEOUT).await)
+    }
+
+    fn send<T>(
+        &self,
+        input: impl FnOnce(oneshot::Sender<T>) -> Input<R>,
+    ) -> Result<oneshot::Receiver<T>, Rejection> {
         if self.inbox.is_full() {
             return Err(Rejection::Busy);
         }
         let (done, response) = oneshot::channel();
-        if self.inbox.push(Input::Request(request, done)) { Ok(response) } else { Err(Rejection::NoLeader) }
+        if self.inbox.push(input(done)) { Ok(response) } else { Err(Rejection::NoLeader) }
     }
 }
 

@@ -171,15 +171,8 @@ impl<M: StateMachine> RaftThread<M> {
                 self.queues.open(hello.id, queue);
                 // Forget the peer's previous address.
                 self.peer_info.retain(|_, info| info.id != hello.id || info.address == hello.address);
-                self.peer_info.insert(
-                    address,
-                    PeerInfo {
-                        id: hello.id,
-                        address: hello.address,
-                        cluster: hello.cluster,
-                        wants_vote: hello.wants_vote,
-                    },
-                );
+                let Hello { id, cluster, wants_vote, .. } = hello;
+                self.peer_info.insert(address, PeerInfo { id, address: hello.address, cluster, wants_vote });
             }
             Input::Peer(PeerEvent::DuplicateId { address, is_copy }) => {
                 if is_copy {
@@ -225,11 +218,8 @@ impl<M: StateMachine> RaftThread<M> {
     fn dispatch_calls(&mut self) {
         for Call { caller, body } in self.replica.take_calls() {
             // If the queue is full, the call is dropped and its caller gets an unknown outcome.
-            drop(self.handles.calls.try_send(IncomingCall {
-                body,
-                caller,
-                reply_to: self.handles.reply_to.clone(),
-            }));
+            let reply_to = self.handles.reply_to.clone();
+            drop(self.handles.calls.try_send(IncomingCall { body, caller, reply_to }));
         }
     }
 
@@ -306,12 +296,11 @@ impl<M: StateMachine> RaftThread<M> {
         let now = self.clock.now();
         let last_contact =
             core.last_contact(now).map_or(0, |ago| now.0.saturating_sub(ago.as_nanos() as u64).max(1));
-        self.handles.gauges.last_contact.store(last_contact, Ordering::Relaxed);
-        self.handles.gauges.log_bytes.store(self.replica.log_bytes(), Ordering::Relaxed);
-        self.handles.gauges.learners.store(core.learner_count(), Ordering::Relaxed);
-        self.handles
-            .hello_tx
-            .send_if_modified(|hello| std::mem::replace(&mut hello.cluster, cluster) != cluster);
+        let Handles { gauges, hello_tx, .. } = &self.handles;
+        gauges.last_contact.store(last_contact, Ordering::Relaxed);
+        gauges.log_bytes.store(self.replica.log_bytes(), Ordering::Relaxed);
+        gauges.learners.store(core.learner_count(), Ordering::Relaxed);
+        hello_tx.send_if_modified(|hello| std::mem::replace(&mut hello.cluster, cluster) != cluster);
         let (leader, is_active_leader, term) = (core.leader(), self.replica.is_active_leader(), core.term());
         let voters = core.members().0.iter().map(|member| member.id);
         let unreachable: Vec<NodeId> =
@@ -346,11 +335,8 @@ impl<M: StateMachine> RaftThread<M> {
     /// Stops dialing addresses that are not members, seeds or connected.
     fn prune_addresses(&self) {
         let members = self.replica.core().members().0.iter().map(|member| &member.address);
-        let connected = self
-            .peer_info
-            .iter()
-            .filter(|(_, info)| self.queues.is_open(info.id))
-            .map(|(address, _)| address);
+        let is_connected = |(_, info): &(&String, &PeerInfo)| self.queues.is_open(info.id);
+        let connected = self.peer_info.iter().filter(is_connected).map(|(address, _)| address);
         let needed = members.chain(&self.config.seeds).chain(connected).cloned().collect();
         self.handles.peers.retain_addresses(&needed);
     }

@@ -61,6 +61,12 @@ pub(super) enum ConnectionError {
     DuplicateId,
 }
 
+impl From<snow::Error> for ConnectionError {
+    fn from(_: snow::Error) -> ConnectionError {
+        ConnectionError::Authentication
+    }
+}
+
 /// A framed connection to a peer.
 pub(super) struct Channel {
     stream: TcpStream,
@@ -95,20 +101,14 @@ impl Channel {
             stream.write_all(PLAINTEXT_MAGIC).await?;
             return Ok(Channel::new(stream, None));
         };
-        let mut handshake = builder(secret).build_initiator().map_err(|_| ConnectionError::Authentication)?;
+        let mut handshake = builder(secret).build_initiator()?;
         let mut message = [0; 96];
-        let length =
-            handshake.write_message(&[], &mut message).map_err(|_| ConnectionError::Authentication)?;
+        let length = handshake.write_message(&[], &mut message)?;
         stream.write_all(&[&ENCRYPTED_MAGIC[..], &message[..length]].concat()).await?;
-        stream
-            .read_exact(&mut message[..HANDSHAKE_BYTES])
-            .await
-            .map_err(|_| ConnectionError::Authentication)?;
-        handshake
-            .read_message(&message[..HANDSHAKE_BYTES], &mut [])
-            .map_err(|_| ConnectionError::Authentication)?;
-        let state = handshake.into_stateless_transport_mode().map_err(|_| ConnectionError::Authentication)?;
-        Ok(Channel::new(stream, Some(state)))
+        let read = stream.read_exact(&mut message[..HANDSHAKE_BYTES]).await;
+        read.map_err(|_| ConnectionError::Authentication)?;
+        handshake.read_message(&message[..HANDSHAKE_BYTES], &mut [])?;
+        Ok(Channel::new(stream, Some(handshake.into_stateless_transport_mode()?)))
     }
 
     pub(super) async fn accept(
@@ -117,26 +117,19 @@ impl Channel {
     ) -> Result<Channel, ConnectionError> {
         let mut greeting = [0; 8];
         stream.read_exact(&mut greeting).await?;
-        match (&greeting, secret) {
+        let secret = match (&greeting, secret) {
             (PLAINTEXT_MAGIC, None) => return Ok(Channel::new(stream, None)),
-            (PLAINTEXT_MAGIC, Some(_)) | (ENCRYPTED_MAGIC, None) => {
-                return Err(ConnectionError::Authentication);
-            }
-            (ENCRYPTED_MAGIC, Some(_)) => {}
+            (ENCRYPTED_MAGIC, Some(secret)) => secret,
+            (PLAINTEXT_MAGIC | ENCRYPTED_MAGIC, _) => return Err(ConnectionError::Authentication),
             _ => return Err(ConnectionError::Malformed("not a registry peer greeting")),
-        }
-        let secret = secret.ok_or(ConnectionError::Authentication)?;
-        let mut handshake = builder(secret).build_responder().map_err(|_| ConnectionError::Authentication)?;
+        };
+        let mut handshake = builder(secret).build_responder()?;
         let mut message = [0; 96];
         stream.read_exact(&mut message[..HANDSHAKE_BYTES]).await?;
-        handshake
-            .read_message(&message[..HANDSHAKE_BYTES], &mut [])
-            .map_err(|_| ConnectionError::Authentication)?;
-        let length =
-            handshake.write_message(&[], &mut message).map_err(|_| ConnectionError::Authentication)?;
+        handshake.read_message(&message[..HANDSHAKE_BYTES], &mut [])?;
+        let length = handshake.write_message(&[], &mut message)?;
         stream.write_all(&message[..length]).await?;
-        let state = handshake.into_stateless_transport_mode().map_err(|_| ConnectionError::Authentication)?;
-        Ok(Channel::new(stream, Some(state)))
+        Ok(Channel::new(stream, Some(handshake.into_stateless_transport_mode()?)))
     }
 
     fn new(stream: TcpStream, state: Option<StatelessTransportState>) -> Channel {
@@ -153,8 +146,7 @@ impl Channel {
             let start = encrypted.len() + 2;
             encrypted.extend_from_slice(&((record.len() + TAG_BYTES) as u16).to_le_bytes());
             encrypted.resize(start + record.len() + TAG_BYTES, 0);
-            let written = cipher.state.write_message(cipher.send_nonce, record, &mut encrypted[start..]);
-            written.map_err(|_| ConnectionError::Authentication)?;
+            cipher.state.write_message(cipher.send_nonce, record, &mut encrypted[start..])?;
             cipher.send_nonce += 1;
         }
         Ok(self.stream.write_all(&encrypted).await?)
@@ -192,12 +184,9 @@ impl Channel {
             }
             let start = self.plaintext.len();
             self.plaintext.resize(start + length, 0);
-            let read = cipher.state.read_message(
-                cipher.receive_nonce,
-                &self.ciphertext[2..2 + length],
-                &mut self.plaintext[start..],
-            );
-            let read = read.map_err(|_| ConnectionError::Authentication)?;
+            let record = &self.ciphertext[2..2 + length];
+            let read =
+                cipher.state.read_message(cipher.receive_nonce, record, &mut self.plaintext[start..])?;
             self.plaintext.truncate(start + read);
             self.ciphertext.advance(2 + length);
             cipher.receive_nonce += 1;

@@ -56,11 +56,8 @@ impl Hello {
         if self.protocol != other.protocol {
             Err(ConnectionError::VersionMismatch { ours: self.protocol, theirs: other.protocol })
         } else if self.id == other.id {
-            Err(if self.address == other.address {
-                ConnectionError::SelfConnection
-            } else {
-                ConnectionError::DuplicateId
-            })
+            let is_self = self.address == other.address;
+            Err(if is_self { ConnectionError::SelfConnection } else { ConnectionError::DuplicateId })
         } else if matches!(clusters, (Some(ours), Some(theirs)) if ours != theirs) {
             Err(ConnectionError::OtherCluster)
         } else {

@@ -22,6 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::entry::NodeId;
+use crate::message::Message;
 use crate::wire;
 
 mod channel;
@@ -60,7 +61,7 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum PeerEvent {
     Message {
         from: NodeId,
-        message: crate::message::Message,
+        message: Message,
     },
     /// An outbound connection is ready, or its peer sent a new [`Hello`].
     Connected {
@@ -382,9 +383,8 @@ fn reconnect_policy() -> retry::Policy {
 fn set_socket_options(stream: &TcpStream) {
     let socket = socket2::SockRef::from(stream);
     drop(socket.set_tcp_nodelay(true));
-    drop(socket.set_tcp_keepalive(
-        &TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL),
-    ));
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
+    drop(socket.set_tcp_keepalive(&keepalive));
     drop(socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT)));
 }
 
@@ -412,11 +412,10 @@ impl SendQueues {
 }
 
 impl crate::Transport for SendQueues {
-    fn send(&mut self, to: NodeId, message: crate::message::Message) -> bool {
+    fn send(&mut self, to: NodeId, message: Message) -> bool {
         // A full queue means a slow peer and a closed one a lost peer. Raft recovers from both.
         let Some(queue) = self.0.get(&to).filter(|queue| queue.capacity() > 0) else { return false };
-        queue
-            .try_send(channel::frame(wire::encoded_size_hint(&message), |out| wire::encode(&message, out)))
-            .is_ok()
+        let frame = channel::frame(wire::encoded_size_hint(&message), |out| wire::encode(&message, out));
+        queue.try_send(frame).is_ok()
     }
 }

@@ -158,18 +158,11 @@ pub struct Replica<M: StateMachine, D: Disk> {
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// Loads the replica from disk.
-    pub fn open(
-        disk: D,
-        mut machine: M,
-        settings: Settings,
-        now: Mono,
-    ) -> Result<Replica<M, D>, ReplicaError> {
+    pub fn open(disk: D, mut machine: M, settings: Settings, now: Mono) -> Result<Self, ReplicaError> {
         let (storage, recovered) = Storage::open(disk, settings.segment_bytes, settings.seed)?;
         let applied = recovered.snapshot;
         if let Some(state) = storage.state()? {
-            machine
-                .restore(&state)
-                .map_err(|reason| ReplicaError::StateMachine { index: applied.index, reason })?;
+            machine.restore(&state).map_err(ReplicaError::machine(applied.index))?;
         }
         let initial = InitialState {
             hard_state: recovered.hard_state,
@@ -248,8 +241,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     /// Runs one iteration and reports finished local requests to `on_outcome` by request id. Call it after
     /// messages or requests arrive, and at [`Replica::next_deadline`].
-    ///
-    /// # Errors
     /// After an error the replica must be reopened.
     pub fn run_once(
         &mut self,
@@ -270,10 +261,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         self.send_outgoing(now, transport)?;
         // Respond for entries that others have already committed, before blocking on the local sync.
         self.apply()?;
-        self.pending
-            .take_outcomes()
-            .into_iter()
-            .for_each(|(request_id, outcome)| on_outcome(request_id, outcome));
+        self.pending.report_outcomes(on_outcome);
         if self.settings.failpoint != Some(Failpoint::AckBeforeSync) || output.hard_state.is_some() {
             self.storage.sync(output.hard_state)?;
         }
@@ -288,10 +276,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         self.follow_upstream(now, transport);
         self.snapshot_sender.send(now, &self.settings, &mut self.core, &self.storage, transport)?;
         self.pending.expire(now);
-        self.pending
-            .take_outcomes()
-            .into_iter()
-            .for_each(|(request_id, outcome)| on_outcome(request_id, outcome));
+        self.pending.report_outcomes(on_outcome);
         Ok(())
     }
 
@@ -410,10 +395,8 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             self.core.on_sent(now, to, prev_log.index + entries.len() as u64, read_round);
             let relay = is_learner.then(|| {
                 let ago = self.core.last_contact(now).unwrap_or(Duration::MAX).as_millis();
-                RelayInfo {
-                    leader: self.core.leader(),
-                    last_contact_ms: u32::try_from(ago).unwrap_or(u32::MAX),
-                }
+                let last_contact_ms = u32::try_from(ago).unwrap_or(u32::MAX);
+                RelayInfo { leader: self.core.leader(), last_contact_ms }
             });
             let append =
                 AppendEntries { term: self.core.term(), prev_log, entries, leader_commit, read_round, relay };
@@ -432,9 +415,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             (from..).zip(&entries).filter_map(|(index, entry)| Some((index, entry.as_command()?))).collect();
         let mut replies = Vec::new().into_iter();
         if !commands.is_empty() {
-            let applied = self.machine.apply(&commands);
-            replies =
-                applied.map_err(|reason| ReplicaError::StateMachine { index: from, reason })?.into_iter();
+            replies = self.machine.apply(&commands).map_err(ReplicaError::machine(from))?.into_iter();
         }
         for (index, entry) in (from..).zip(&entries) {
             self.applied = LogId { index, term: entry.term() };

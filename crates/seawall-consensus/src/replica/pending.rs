@@ -118,10 +118,8 @@ impl<R> PendingRequests<R> {
         if self.requests.len() >= PENDING_MAX {
             return self.outcomes.push((request_id, Outcome::Rejected(Rejection::Busy)));
         }
-        self.requests.insert(
-            request_id,
-            PendingRequest { request, term, stage: Stage::Queued, deadline: now + REQUEST_TIMEOUT },
-        );
+        let deadline = now + REQUEST_TIMEOUT;
+        self.requests.insert(request_id, PendingRequest { request, term, stage: Stage::Queued, deadline });
         self.term_bound += u64::from(term.is_some());
         self.queued.push(request_id);
     }
@@ -135,11 +133,9 @@ impl<R> PendingRequests<R> {
             pending.stage == Stage::Queued
                 && pending.term.is_some_and(|bound_term| !is_leader || bound_term != term)
         };
-        let stale: Vec<u64> =
-            self.requests.iter().filter(|(_, q)| is_stale(q)).map(|(request_id, _)| *request_id).collect();
-        stale
-            .into_iter()
-            .for_each(|request_id| self.finish(request_id, Outcome::Rejected(Rejection::NoLeader)));
+        for request_id in self.ids_where(is_stale) {
+            self.finish(request_id, Outcome::Rejected(Rejection::NoLeader));
+        }
     }
 
     /// Returns the requests that are ready to send, and marks them as sent to `leader`.
@@ -188,10 +184,9 @@ impl<R> PendingRequests<R> {
         if request_id >= READ_BATCH_ID_BASE {
             let is_match = |batch: &mut ReadBatch| batch.request_id == request_id && batch.leader == from;
             if let Some(batch) = self.read_batch.take_if(is_match) {
-                batch
-                    .reads
-                    .into_iter()
-                    .for_each(|read_id| self.handle_response(retry_at, read_id, response.clone(), applied));
+                for read_id in batch.reads {
+                    self.handle_response(retry_at, read_id, response.clone(), applied);
+                }
             }
         } else if self.requests.get(&request_id).is_some_and(|pending| pending.stage == Stage::Sent(from)) {
             self.handle_response(retry_at, request_id, response, applied);
@@ -267,6 +262,10 @@ impl<R> PendingRequests<R> {
         }
     }
 
+    fn ids_where(&self, matches: impl Fn(&PendingRequest) -> bool) -> Vec<u64> {
+        self.requests.iter().filter(|(_, pending)| matches(pending)).map(|(id, _)| *id).collect()
+    }
+
     fn requeue(&mut self, request_id: u64) {
         if let Some(pending) = self.requests.get_mut(&request_id) {
             pending.stage = Stage::Queued;
@@ -279,10 +278,7 @@ impl<R> PendingRequests<R> {
         if let Some(lost) = self.read_batch.take_if(|batch| batch.leader == node) {
             lost.reads.into_iter().for_each(|request_id| self.requeue(request_id));
         }
-        let was_sent = |pending: &PendingRequest| pending.stage == Stage::Sent(node);
-        let sent: Vec<u64> =
-            self.requests.iter().filter(|(_, q)| was_sent(q)).map(|(request_id, _)| *request_id).collect();
-        for request_id in sent {
+        for request_id in self.ids_where(|pending| pending.stage == Stage::Sent(node)) {
             match self.requests.get(&request_id).map(|pending| &pending.request) {
                 Some(Request::ReadIndex) => self.requeue(request_id),
                 _ => self.finish(request_id, Outcome::Unknown),
@@ -312,7 +308,7 @@ impl<R> PendingRequests<R> {
         }
     }
 
-    pub(super) fn take_outcomes(&mut self) -> Vec<(u64, Outcome<R>)> {
-        std::mem::take(&mut self.outcomes)
+    pub(super) fn report_outcomes(&mut self, on_outcome: &mut impl FnMut(u64, Outcome<R>)) {
+        std::mem::take(&mut self.outcomes).into_iter().for_each(|(id, outcome)| on_outcome(id, outcome));
     }
 }

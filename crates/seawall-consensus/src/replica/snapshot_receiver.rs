@@ -33,17 +33,14 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             // Acknowledge the whole snapshot, so that the sender stops.
             total
         } else {
-            if offset == 0
-                && self
-                    .incoming_snapshot
-                    .as_ref()
-                    .is_none_or(|other| (other.from, other.last_included) != (from, last_included))
-            {
+            let is_same =
+                |other: &IncomingSnapshot| (other.from, other.last_included) == (from, last_included);
+            if offset == 0 && !self.incoming_snapshot.as_ref().is_some_and(is_same) {
                 self.incoming_snapshot =
                     Some(IncomingSnapshot { from, last_included, total, bytes: Vec::new() });
             }
             match &mut self.incoming_snapshot {
-                Some(incoming) if (incoming.from, incoming.last_included) == (from, last_included) => {
+                Some(incoming) if is_same(incoming) => {
                     if incoming.bytes.len() as u64 == offset && offset + bytes.len() as u64 <= total {
                         incoming.bytes.extend_from_slice(&bytes);
                     }
@@ -80,11 +77,8 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             return Ok(());
         }
         let (last_included, members) = (header.last, header.members.clone());
-        let restore = |machine: &mut M| {
-            machine
-                .restore(state)
-                .map_err(|reason| ReplicaError::StateMachine { index: last_included.index, reason })
-        };
+        let restore =
+            |machine: &mut M| machine.restore(state).map_err(ReplicaError::machine(last_included.index));
         if last_included.index <= self.applied.index {
             // Another snapshot, or the log, got here first.
             let has_failpoint = self.settings.failpoint == Some(Failpoint::InstallStaleSnapshot);
@@ -102,11 +96,8 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             bytes = snapshot.total,
             "installed a snapshot from a peer"
         );
-        let response = AppendEntriesResponse {
-            term: self.core.term(),
-            read_round: 0,
-            result: AppendResult::Matched(last_included.index),
-        };
+        let result = AppendResult::Matched(last_included.index);
+        let response = AppendEntriesResponse { term: self.core.term(), read_round: 0, result };
         self.responses.push((snapshot.from, Message::AppendEntriesResponse(response)));
         Ok(())
     }

@@ -49,12 +49,8 @@ impl<D: Disk> Default for SnapshotSender<D> {
 
 impl<D: Disk> SnapshotSender<D> {
     pub(super) fn start(&mut self, now: Mono, to: NodeId) {
-        self.0.entry(to).or_insert(Transfer {
-            snapshot: None,
-            last_ack: now,
-            is_complete: false,
-            last_sent: None,
-        });
+        let transfer = Transfer { snapshot: None, last_ack: now, is_complete: false, last_sent: None };
+        self.0.entry(to).or_insert(transfer);
     }
 
     /// Handles an acknowledgement: `from` has `received` bytes of the snapshot ending at `last_included`.
@@ -111,10 +107,8 @@ impl<D: Disk> SnapshotSender<D> {
             core.on_snapshot_finished(to);
         }
         for (to, transfer) in &mut self.0 {
-            if transfer
-                .last_sent
-                .is_some_and(|sent| now < sent + settings.timing.election * RESEND_TIMEOUT_FACTOR)
-            {
+            let resend_after = settings.timing.election * RESEND_TIMEOUT_FACTOR;
+            if transfer.last_sent.is_some_and(|sent| now < sent + resend_after) {
                 continue;
             }
             if transfer.snapshot.is_none() {
@@ -122,16 +116,10 @@ impl<D: Disk> SnapshotSender<D> {
                 let (total, chunk) = (file.length(), read_chunk(&mut file, settings.chunk_bytes)?);
                 transfer.snapshot = Some(OpenSnapshot { last_included, total, file, offset: 0, chunk });
             }
-            if let Some(OpenSnapshot { last_included, total, offset, chunk, .. }) = &transfer.snapshot {
+            if let Some(OpenSnapshot { last_included, total, offset, ref chunk, .. }) = transfer.snapshot {
                 transfer.last_sent = Some(now);
-                let (term, data) = (core.term(), chunk.clone());
-                let chunk = InstallSnapshot {
-                    term,
-                    last_included: *last_included,
-                    offset: *offset,
-                    total: *total,
-                    data,
-                };
+                let chunk =
+                    InstallSnapshot { term: core.term(), last_included, offset, total, data: chunk.clone() };
                 transport.send(*to, Message::InstallSnapshot(chunk));
             }
         }

@@ -86,6 +86,13 @@ pub enum ReplicaError {
     },
 }
 
+impl ReplicaError {
+    /// For `map_err` on the result of a state machine call at `index`.
+    pub(crate) fn machine(index: u64) -> impl FnOnce(String) -> ReplicaError {
+        move |reason| ReplicaError::StateMachine { index, reason }
+    }
+}
+
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct VoteFile {
     format: u32,
@@ -142,7 +149,7 @@ impl<D: Disk> Storage<D> {
         disk: D,
         segment_bytes: u64,
         seed: u64,
-    ) -> Result<(Storage<D>, RecoveredState), ReplicaError> {
+    ) -> Result<(Self, RecoveredState), ReplicaError> {
         let saved = match read_file(&disk, VOTE_FILE)? {
             Some(bytes) => parse_versioned::<VoteFile>(VOTE_FILE, &bytes)?,
             None => {
@@ -152,8 +159,7 @@ impl<D: Disk> Storage<D> {
                 saved
             }
         };
-        let headers = [SNAPSHOT_FILE, RECEIVED_FILE].map(|name| read_header(&disk, name));
-        let [local, received] = headers;
+        let [local, received] = [SNAPSHOT_FILE, RECEIVED_FILE].map(|name| read_header(&disk, name));
         let snapshots = [local?, received?].into_iter().flatten();
         let newest = snapshots.max_by_key(|(header, _, _)| header.last.index);
         let mut log = Log::open(disk.clone(), Options { segment_bytes, ..Options::default() })?;
@@ -271,12 +277,8 @@ impl<D: Disk> Storage<D> {
         members: &Members,
         state: SnapshotWriter,
     ) -> Option<SnapshotWriter> {
-        let header = SnapshotHeader {
-            format: FORMAT_VERSION,
-            cluster: self.cluster()?,
-            last,
-            members: members.clone(),
-        };
+        let cluster = self.cluster()?;
+        let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
         Some(Box::new(move |out| encode_snapshot(out, &header, state).map(drop)))
     }
 
@@ -288,12 +290,8 @@ impl<D: Disk> Storage<D> {
         state: SnapshotWriter,
     ) -> impl FnOnce() -> Result<SavedSnapshot, ReplicaError> + Send + use<D> {
         (self.is_snapshotting, self.bytes_since_snapshot) = (true, 0);
-        let header = SnapshotHeader {
-            format: FORMAT_VERSION,
-            cluster: self.cluster().unwrap_or(0),
-            last,
-            members: members.clone(),
-        };
+        let cluster = self.cluster().unwrap_or(0);
+        let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
         let disk = self.disk.clone();
         move || save_snapshot(&disk, header, state)
     }
@@ -363,12 +361,11 @@ fn scan_log<D: Disk>(
     while from < next {
         for record in log.read(from, SCAN_RECORDS_MAX, WRITE_BYTES_MAX)? {
             let entry = decode_entry(record)?;
-            match from {
+            if from == first && from <= snapshot.index {
                 // The term before the first entry is unknown, so that entry becomes the base.
-                _ if from == first && from <= snapshot.index => {
-                    terms = LogTerms::starting_after(LogId { index: from, term: entry.term() });
-                }
-                _ => terms.push(entry.term()),
+                terms = LogTerms::starting_after(LogId { index: from, term: entry.term() });
+            } else {
+                terms.push(entry.term());
             }
             if from > snapshot.index {
                 members.extend(entry.as_members().map(|members| (from, members)));
