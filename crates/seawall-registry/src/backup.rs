@@ -61,12 +61,8 @@ impl Registry {
         let id = uuid(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         let mut chunks = 0;
         for chunk in state.chunks(RESTORE_CHUNK_BYTES) {
-            self.restore_step(&Command::RestorePart {
-                id: id.clone(),
-                sequence: chunks,
-                bytes: chunk.to_vec(),
-            })
-            .await?;
+            let part = Command::RestorePart { id: id.clone(), sequence: chunks, bytes: chunk.to_vec() };
+            self.restore_step(&part).await?;
             chunks += 1;
         }
         self.restore_step(&Command::Restore { id, parts: chunks }).await?;
@@ -157,10 +153,8 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
 fn write_verified(temp: &Path, file: &Path, writer: SnapshotWriter) -> Result<(), String> {
     let write_error = |error: io::Error| format!("cannot write {}: {error}", file.display());
     let mut out = BufWriter::new(File::create(temp).map_err(write_error)?);
-    writer(&mut out)
-        .and_then(|()| out.flush())
-        .and_then(|()| out.get_ref().sync_all())
-        .map_err(write_error)?;
+    writer(&mut out).and_then(|()| out.flush()).map_err(write_error)?;
+    out.get_ref().sync_all().map_err(write_error)?;
     let written = fs::read(temp).map_err(write_error)?;
     recovery::verify(&written).map_err(|error| format!("backup verification failed: {}", chain(&error)))?;
     fs::rename(temp, file).map_err(write_error)?;

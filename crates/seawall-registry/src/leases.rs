@@ -112,12 +112,11 @@ impl Leases {
             return;
         };
         match check.ttl_ms {
-            // Already expired; only an update revives it.
-            Some(_) if check.status == Status::Critical && check.output == TTL_EXPIRED => {
-                self.table.remove(key);
+            Some(ms) if check.status != Status::Critical || check.output != TTL_EXPIRED => {
+                self.table.grant(key.clone(), Duration::from_millis(ms), now);
             }
-            Some(ms) => self.table.grant(key.clone(), Duration::from_millis(ms), now),
-            None => {
+            // No TTL, or expired until an update revives it.
+            _ => {
                 self.table.remove(key);
             }
         }
@@ -239,26 +238,38 @@ impl Leases {
 
 #[cfg(test)]
 mod tests {
+    use super::HeartbeatOutcome::{Changed, Renewed};
+    use super::Status::{Critical, Passing, Warning};
     use super::*;
-    use crate::machine::tests::{check, node, register, web};
+    use crate::machine::tests::{check, node, register, report, web};
 
     const fn at(ms: u64) -> Mono {
         Mono(ms * 1_000_000)
     }
 
     /// `web` with a passing 10 s TTL check, deregistered after 60 s critical.
-    fn machine() -> Machine {
+    fn fixture() -> (Machine, Leases) {
         let mut machine = Machine::new();
         let mut check = check("service:web", "web");
-        (check.ttl_ms, check.deregister_after_ms, check.status) =
-            (Some(10_000), Some(60_000), Status::Passing);
+        (check.ttl_ms, check.deregister_after_ms, check.status) = (Some(10_000), Some(60_000), Passing);
         machine.apply(2, &register(node("n1"), Some(web("web")), vec![check]));
-        machine
+        let leases = Leases::new(&machine, at(0));
+        (machine, leases)
     }
 
     fn apply(machine: &mut Machine, leases: &mut Leases, command: &Command, now: Mono) {
         let (_, effects) = machine.apply(machine.index() + 1, command);
         leases.on_applied(machine, &effects, now);
+    }
+
+    fn heartbeat(
+        m: &Machine,
+        leases: &mut Leases,
+        status: Status,
+        output: &str,
+        ms: u64,
+    ) -> HeartbeatOutcome {
+        leases.heartbeat(m.check("n1", "service:web").unwrap(), status, output, at(ms))
     }
 
     fn ticks(leases: &mut Leases, machine: &Machine, ms: std::ops::Range<u64>) -> Vec<(u64, Command)> {
@@ -268,47 +279,37 @@ mod tests {
 
     #[test]
     fn expired_check_turns_critical_once() {
-        let (mut m, mut now) = (machine(), 0);
-        let mut leases = Leases::new(&m, at(now));
+        let (mut m, mut leases) = fixture();
         let due = ticks(&mut leases, &m, 0..20_000);
-        let [(10_000, Command::UpdateCheck { status: Status::Critical, output, .. })] = due.as_slice() else {
+        let [(10_000, Command::UpdateCheck { status: Critical, output, .. })] = due.as_slice() else {
             panic!("{due:?}")
         };
         assert_eq!(output, "TTL expired");
-        now = 20_000;
-        apply(&mut m, &mut leases, &due[0].1.clone(), at(now));
+        apply(&mut m, &mut leases, &due[0].1, at(20_000));
         assert_eq!(ticks(&mut leases, &m, 20_000..60_000), []);
         assert!(leases.is_empty());
     }
 
     #[test]
     fn unchanged_heartbeat_produces_no_command() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         for s in 0..100 {
             assert_eq!(ticks(&mut leases, &m, s * 1000..(s + 1) * 1000), []);
-            let check = m.check("n1", "service:web").unwrap();
-            assert_eq!(
-                leases.heartbeat(check, Status::Passing, "", at(s * 1000 + 900)),
-                HeartbeatOutcome::Renewed
-            );
+            assert_eq!(heartbeat(&m, &mut leases, Passing, "", s * 1000 + 900), Renewed);
         }
     }
 
     #[test]
     fn update_after_proposed_expiry_undoes_it() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         assert_eq!(ticks(&mut leases, &m, 0..10_100).len(), 1);
         // The expiry is proposed but not applied: the check is still passing.
-        let check = m.check("n1", "service:web").unwrap();
-        assert_eq!(leases.heartbeat(check, Status::Passing, "", at(10_100)), HeartbeatOutcome::Changed);
+        assert_eq!(heartbeat(&m, &mut leases, Passing, "", 10_100), Changed);
     }
 
     #[test]
     fn process_pause_expires_no_checks() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         assert_eq!(ticks(&mut leases, &m, 0..5_000), []);
         assert_eq!(leases.due(&m, at(120_000)), []);
         assert_eq!(ticks(&mut leases, &m, 120_100..131_000)[0].0, 130_000, "a full fresh TTL");
@@ -316,22 +317,18 @@ mod tests {
 
     #[test]
     fn output_only_updates_are_throttled_and_latest_wins() {
-        let mut m = machine();
-        let mut leases = Leases::new(&m, at(0));
-        let heartbeat = |m: &Machine, leases: &mut Leases, output: &str, ms| {
-            leases.heartbeat(m.check("n1", "service:web").unwrap(), Status::Passing, output, at(ms))
-        };
-        assert_eq!(heartbeat(&m, &mut leases, "one", 0), HeartbeatOutcome::Changed);
+        let (mut m, mut leases) = fixture();
+        assert_eq!(heartbeat(&m, &mut leases, Passing, "one", 0), Changed);
         let one = Command::UpdateCheck {
             node: "n1".into(),
             id: "service:web".into(),
-            status: Status::Passing,
+            status: Passing,
             output: "one".into(),
         };
         apply(&mut m, &mut leases, &one, at(0));
         for (ms, output) in [(5_000, "two"), (14_000, "three"), (23_000, "four")] {
             assert_eq!(ticks(&mut leases, &m, ms - 5_000..ms), []);
-            assert_eq!(heartbeat(&m, &mut leases, output, ms), HeartbeatOutcome::Renewed);
+            assert_eq!(heartbeat(&m, &mut leases, Passing, output, ms), Renewed);
         }
         let due = ticks(&mut leases, &m, 23_000..32_000);
         assert!(
@@ -342,19 +339,12 @@ mod tests {
 
     #[test]
     fn critical_service_is_reaped_unless_it_recovers() {
-        let mut m = machine();
-        let mut leases = Leases::new(&m, at(0));
-        let report = |status| Command::UpdateCheck {
-            node: "n1".into(),
-            id: "service:web".into(),
-            status,
-            output: String::new(),
-        };
-        apply(&mut m, &mut leases, &report(Status::Critical), at(1_000));
+        let (mut m, mut leases) = fixture();
+        apply(&mut m, &mut leases, &report("service:web", Critical), at(1_000));
         assert_eq!(leases.reap(&m, at(60_000)), []);
         let reap = leases.reap(&m, at(61_000));
         assert!(matches!(&reap[..], [Command::Reap { service, .. }] if service == "web"), "{reap:?}");
-        apply(&mut m, &mut leases, &report(Status::Passing), at(61_000));
+        apply(&mut m, &mut leases, &report("service:web", Passing), at(61_000));
         assert_eq!(leases.reap(&m, at(900_000)), []);
         apply(&mut m, &mut leases, &reap[0], at(61_001));
         assert_eq!(m.instances_count(), 1, "it recovered before the reap command was applied");
@@ -362,8 +352,7 @@ mod tests {
 
     #[test]
     fn requeued_expiry_is_due_again() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         for tick in [10_000, 10_100, 10_200] {
             let due = ticks(&mut leases, &m, if tick == 10_000 { 0 } else { tick }..tick + 100);
             assert_eq!(due.len(), 1, "at {tick}");
@@ -373,31 +362,26 @@ mod tests {
 
     #[test]
     fn unapplied_expiry_is_proposed_again() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         let due = ticks(&mut leases, &m, 0..20_100);
         assert!(matches!(&due[..], [(10_000, _), (20_000, _)]), "{due:?}");
     }
 
     #[test]
     fn status_change_renews_lease_before_it_is_applied() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         assert_eq!(ticks(&mut leases, &m, 0..9_900), []);
-        let check = m.check("n1", "service:web").unwrap();
-        assert_eq!(leases.heartbeat(check, Status::Warning, "", at(9_900)), HeartbeatOutcome::Changed);
+        assert_eq!(heartbeat(&m, &mut leases, Warning, "", 9_900), Changed);
         // The update is waiting for a slow disk; an expiry now would be applied after it.
         assert_eq!(ticks(&mut leases, &m, 10_000..19_900), []);
     }
 
     #[test]
     fn heartbeat_cancels_requeued_expiry() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         let due = ticks(&mut leases, &m, 0..10_100);
         leases.requeue(due[0].1.clone(), at(10_000));
-        let check = m.check("n1", "service:web").unwrap();
-        assert_eq!(leases.heartbeat(check, Status::Passing, "", at(10_050)), HeartbeatOutcome::Changed);
+        assert_eq!(heartbeat(&m, &mut leases, Passing, "", 10_050), Changed);
         assert_eq!(ticks(&mut leases, &m, 10_100..20_000), []);
         // The check keeps a deadline even if the update was rejected.
         assert_eq!(ticks(&mut leases, &m, 20_000..20_200).len(), 1);
@@ -405,8 +389,7 @@ mod tests {
 
     #[test]
     fn new_leader_resets_all_ttls() {
-        let m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (m, mut leases) = fixture();
         // The expiry was proposed but lost in a leader change.
         assert_eq!(ticks(&mut leases, &m, 0..10_100).len(), 1);
         leases.reset_all(&m, at(10_100));
@@ -415,8 +398,7 @@ mod tests {
 
     #[test]
     fn deregistration_removes_the_lease() {
-        let mut m = machine();
-        let mut leases = Leases::new(&m, at(0));
+        let (mut m, mut leases) = fixture();
         let deregister = Command::DeregisterService { node: "n1".into(), id: "web".into() };
         apply(&mut m, &mut leases, &deregister, at(1));
         assert!(leases.is_empty() && leases.critical_since.is_empty());

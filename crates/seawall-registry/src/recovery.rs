@@ -65,19 +65,12 @@ pub(crate) fn parse_backup(backup: &[u8]) -> Result<(BackupSummary, &[u8]), Repl
 }
 
 /// Bootstraps a single-node cluster from a backup. The directory `data` must not contain a registry yet.
-///
-/// # Errors
 /// Nothing is written unless the backup is valid.
 pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSummary, ReplicaError> {
     let summary = verify(backup)?;
     let (name, address) = config.member_identity(config.cluster.listen.port());
-    recovery::restore(
-        open_dir(data)?,
-        OfflineMachine::default(),
-        backup,
-        new_cluster_id(data),
-        (&name, &address),
-    )?;
+    let machine = OfflineMachine::default();
+    recovery::restore(open_dir(data)?, machine, backup, new_cluster_id(data), (&name, &address))?;
     Ok(summary)
 }
 
@@ -85,18 +78,15 @@ pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSumm
 /// quorum is permanently lost. The summary describes the cluster before the change.
 ///
 /// # Errors
-/// If, for example, a node is running on the directory, or it is empty.
+/// Among others, if a node is running on the directory or it is empty.
 pub fn force_new_cluster(data: &Path, config: &Config) -> Result<BackupSummary, ReplicaError> {
     if !data.join(RAFT_DIR).exists() {
         return Err(ReplicaError::NoState);
     }
     let (name, address) = config.member_identity(config.cluster.listen.port());
-    let (point, offline) = recovery::force_new_cluster(
-        open_dir(data)?,
-        OfflineMachine::default(),
-        new_cluster_id(data),
-        (&name, &address),
-    )?;
+    let (disk, machine) = (open_dir(data)?, OfflineMachine::default());
+    let (point, offline) =
+        recovery::force_new_cluster(disk, machine, new_cluster_id(data), (&name, &address))?;
     Ok(BackupSummary::new(&offline.0, &point))
 }
 

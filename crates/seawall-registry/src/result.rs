@@ -166,10 +166,8 @@ fn matches_meta(node: &Node, meta: &NodeMeta) -> bool {
 
 fn select(machine: &Machine, filter: &InstanceFilter) -> Vec<InstanceView> {
     let is_match = |i: &InstanceView| {
-        filter
-            .tags
-            .iter()
-            .all(|tag| i.service.tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag)))
+        let has_tag = |tag: &String| i.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
+        filter.tags.iter().all(has_tag)
             && (!filter.passing || worst_status(&i.checks) == Status::Passing)
             && matches_meta(&i.node, &filter.node_meta)
     };

@@ -92,12 +92,8 @@ pub(crate) fn server_records(machine: &Machine) -> Vec<ServerRecord> {
 
 /// The node of the server with this Raft id.
 pub(crate) fn node_of<'a>(machine: &'a Machine, id: &str) -> Option<&'a str> {
-    let has_id = |node: &&str| {
-        machine
-            .service(node, OWN_SERVICE)
-            .is_some_and(|service| service.meta.get(ID).is_some_and(|own| own == id))
-    };
-    machine.nodes_with(OWN_SERVICE).find(has_id)
+    let id_on = |node: &str| machine.service(node, OWN_SERVICE)?.meta.get(ID);
+    machine.nodes_with(OWN_SERVICE).find(|node| id_on(node).is_some_and(|own| own == id))
 }
 
 /// Derives a server's node id from its name, so the id survives the loss of its disk.
@@ -185,13 +181,9 @@ fn register(node: NodeSpec, service: Option<ServiceSpec>, is_alive: bool) -> Com
         keep_status: false,
     };
     let skip_node_update = service.is_none();
-    Command::Register(Box::new(Registration {
-        node,
-        skip_node_update,
-        service,
-        checks: vec![check],
-        replace_checks: false,
-    }))
+    let checks = vec![check];
+    let registration = Registration { node, skip_node_update, service, checks, replace_checks: false };
+    Command::Register(Box::new(registration))
 }
 
 fn deregister(node: &str) -> Command {
@@ -231,9 +223,8 @@ fn plan_registration(
         if let Some(first) =
             records.iter().find(|first| first.node == *name && !server.is_same_as(&first.server))
         {
-            commands.push(
-                ServerRecord { node: first.server.alias(&records).to_owned(), ..first.clone() }.register(),
-            );
+            let node = first.server.alias(&records).to_owned();
+            commands.push(ServerRecord { node, ..first.clone() }.register());
         }
         commands.extend([deregister(name), register(server.node(name), None, true)]);
     }

@@ -23,8 +23,6 @@ mod agent;
 mod lock_delay;
 mod locks;
 
-pub use locks::TransactionResult;
-
 /// The name and id of the registry's own service.
 pub const OWN_SERVICE: &str = "consul";
 /// The check on the registry's own nodes; sessions refer to it by name.
@@ -227,9 +225,7 @@ impl Registry {
         needs_leader: bool,
         is_unchanged: impl Fn() -> bool,
     ) -> Result<(), Full> {
-        let count_rejection = |_: &Full| {
-            self.metrics.watchers_rejected.inc();
-        };
+        let count_rejection = |_: &Full| _ = self.metrics.watchers_rejected.inc();
         let mut watcher = self.state.hub.subscribe(topic).inspect_err(count_rejection)?;
         let mut timer = std::pin::pin!(self.tasks.sleep(timeout));
         let mut leader_lost = self.leader_lost.subscribe();

@@ -103,10 +103,7 @@ impl RaftLog {
     /// [`RaftError::Busy`]; the command was not submitted.
     pub fn submit(&self, command: &Command) -> Result<Proposal, RaftError> {
         let Some(withheld) = &self.withheld else {
-            let submitted = self.node.submit(encode(command));
-            return Ok(Proposal(Some(
-                submitted.map_err(|rejection| RaftError::from(RequestError::from(rejection)))?,
-            )));
+            return Ok(Proposal(Some(self.node.submit(encode(command)).map_err(RequestError::from)?)));
         };
         let mut withheld = withheld.lock().unwrap_or_else(PoisonError::into_inner);
         withheld.push(encode(command));
@@ -124,7 +121,7 @@ impl RaftLog {
     pub fn submit_as_leader(&self, command: &Command) -> Result<Proposal, RaftError> {
         let term = self.node.leader_term().ok_or(RaftError::NoLeader)?;
         let submitted = self.node.propose_in_term(encode(command), term);
-        Ok(Proposal(Some(submitted.map_err(|rejection| RaftError::from(RequestError::from(rejection)))?)))
+        Ok(Proposal(Some(submitted.map_err(RequestError::from)?)))
     }
 
     /// Submits a command and waits until it is committed and applied on this node.

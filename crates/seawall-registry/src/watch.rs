@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use seawall_policy::inflight::{Full, Limit, OwnedPermit};
 use tokio::sync::watch;
 
-use crate::machine::{ChangedTopic, Topic};
+use crate::machine::Topic;
 
 /// All watchers, indexed by topic.
 pub struct WatchHub {
@@ -68,16 +68,16 @@ impl WatchHub {
     }
 
     /// Wakes the watchers of the topics changed by the command at `index`.
-    pub fn wake(&self, changes: &BTreeSet<ChangedTopic>, index: u64) {
+    pub fn wake(&self, changes: &BTreeSet<Topic>, index: u64) {
         if self.drops_wakeups && index.is_multiple_of(8) {
             return;
         }
         let topics = self.topics();
         for change in changes {
-            if let Some(channel) = topics.exact.get(&fold_case(topic_of(change))) {
+            if let Some(channel) = topics.exact.get(&fold_case(change.clone())) {
                 channel.sender.send_replace(index);
             }
-            if let ChangedTopic::Key(key) = change
+            if let Topic::Key(key) = change
                 && !topics.prefixes.is_empty()
             {
                 let ends = key.char_indices().map(|(at, _)| at).chain([key.len()]);
@@ -152,21 +152,6 @@ fn fold_case(mut topic: Topic) -> Topic {
     topic
 }
 
-fn topic_of(change: &ChangedTopic) -> Topic {
-    match change {
-        ChangedTopic::Nodes => Topic::Nodes,
-        ChangedTopic::Node(name) => Topic::Node(name.clone()),
-        ChangedTopic::Services => Topic::Services,
-        ChangedTopic::Instances => Topic::Instances,
-        ChangedTopic::Service(name) => Topic::Service(name.clone()),
-        ChangedTopic::Checks => Topic::Checks,
-        ChangedTopic::Key(key) => Topic::Key(key.clone()),
-        ChangedTopic::Sessions => Topic::Sessions,
-        ChangedTopic::SessionsOn(node) => Topic::SessionsOn(node.clone()),
-        ChangedTopic::Session(id) => Topic::Session(id.clone()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -179,7 +164,7 @@ mod tests {
     fn change_wakes_only_watchers_of_its_topic() {
         let hub = WatchHub::new(10, false);
         let (web, db) = (hub.subscribe(&service("web")).unwrap(), hub.subscribe(&service("db")).unwrap());
-        hub.wake(&[ChangedTopic::Service("web".into())].into(), 7);
+        hub.wake(&[Topic::Service("web".into())].into(), 7);
         assert!(web.has_changed() && !db.has_changed());
     }
 
@@ -189,7 +174,7 @@ mod tests {
         let subscribe = |prefix: &str| hub.subscribe(&Topic::Prefix(prefix.into())).unwrap();
         let matching = [subscribe(""), subscribe("é/"), subscribe("é/ab")];
         let unrelated = [subscribe("é/abc"), subscribe("b")];
-        hub.wake(&[ChangedTopic::Key("é/ab".into())].into(), 7);
+        hub.wake(&[Topic::Key("é/ab".into())].into(), 7);
         assert!(matching.iter().all(Watcher::has_changed) && !unrelated.iter().any(Watcher::has_changed));
     }
 

@@ -59,10 +59,8 @@ const ACTIVE_OPTIONS: [&str; 14] = [
 /// 400, naming `field`.
 pub fn limit_len(field: &str, name: String) -> Result<String> {
     if name.len() > NAME_MAX {
-        return Err(ApiError::bad_request(format!(
-            "{field} is {} bytes long; the maximum is {NAME_MAX}",
-            name.len()
-        )));
+        let message = format!("{field} is {} bytes long; the maximum is {NAME_MAX}", name.len());
+        return Err(ApiError::bad_request(message));
     }
     Ok(name)
 }
@@ -88,16 +86,10 @@ pub fn service_register(body: &[u8]) -> Result<(ServiceSpec, Vec<CheckSpec>)> {
         return Err(ApiError::bad_request("Missing service name"));
     }
     default_addresses(&mut service);
-    let mut bodies = Vec::new();
-    bodies.extend(fields.object("check")?.filter(|check| !check.is_empty()));
+    let mut bodies = Vec::from_iter(fields.object("check")?.filter(|check| !check.is_empty()));
     bodies.extend(fields.objects("checks")?);
     fields.finish(&[])?;
-    if bodies.len() > CHECKS_MAX {
-        return Err(ApiError::bad_request(format!(
-            "Too many checks ({}); the maximum is {CHECKS_MAX}",
-            bodies.len()
-        )));
-    }
+    limit_checks(bodies.len())?;
     let has_several = bodies.len() > 1;
     let mut checks = Vec::new();
     for (number, mut body) in (1..).zip(bodies) {
@@ -157,35 +149,22 @@ pub fn catalog_register(body: &[u8], options: &ParseOptions) -> Result<Registrat
     if node.address.is_empty() && !skip_node_update {
         return Err(ApiError::bad_request("Must provide address if SkipNodeUpdate is not set"));
     }
-    let service = match fields.object("service")? {
-        None => None,
-        Some(mut body) => {
-            let service = catalog_service(&mut body)?;
-            if service.name.is_empty() {
-                return Err(ApiError::bad_request(
-                    "Must provide service name (Service.Service) when Service is given",
-                ));
-            }
-            Some(service)
-        }
-    };
+    let service = fields.object("service")?.map(|mut body| catalog_service(&mut body)).transpose()?;
+    if service.as_ref().is_some_and(|service| service.name.is_empty()) {
+        return Err(ApiError::bad_request(
+            "Must provide service name (Service.Service) when Service is given",
+        ));
+    }
     let mut checks = Vec::new();
     let mut bodies = fields.objects("checks")?;
     bodies.extend(fields.object("check")?.filter(|check| !check.is_empty()));
     fields.finish(&[])?;
-    if bodies.len() > CHECKS_MAX {
-        return Err(ApiError::bad_request(format!(
-            "Too many checks ({}); the maximum is {CHECKS_MAX}",
-            bodies.len()
-        )));
-    }
+    limit_checks(bodies.len())?;
     for mut body in bodies {
         let check_node = body.string("node")?;
         if !check_node.is_empty() && check_node != node.name {
-            return Err(ApiError::bad_request(format!(
-                "Check node {check_node:?} does not match node {:?}",
-                node.name
-            )));
+            let message = format!("Check node {check_node:?} does not match node {:?}", node.name);
+            return Err(ApiError::bad_request(message));
         }
         checks.push(catalog_check(&mut body)?);
     }
@@ -228,13 +207,9 @@ pub(super) fn service(fields: &mut Fields, name: &str) -> Result<ServiceSpec> {
     let id = limit_len("Service ID", fields.string("id")?)?;
     let mut tagged = BTreeMap::new();
     for (key, mut entry) in fields.object_map("taggedaddresses")? {
-        tagged.insert(
-            limit_len("The name of a tagged address", key)?,
-            Address {
-                address: limit_len("A tagged address", entry.string("address")?)?,
-                port: port(&mut entry)?,
-            },
-        );
+        let key = limit_len("The name of a tagged address", key)?;
+        let address = limit_len("A tagged address", entry.string("address")?)?;
+        tagged.insert(key, Address { address, port: port(&mut entry)? });
         entry.finish(&[])?;
     }
     let tags = fields.strings("tags")?;
@@ -284,12 +259,17 @@ fn reject_service_mesh(fields: &mut Fields) -> Result<()> {
     }
 }
 
+fn limit_checks(count: usize) -> Result<()> {
+    if count > CHECKS_MAX {
+        return Err(ApiError::bad_request(format!("Too many checks ({count}); the maximum is {CHECKS_MAX}")));
+    }
+    Ok(())
+}
+
 fn limit_entries<V>(field: &str, map: BTreeMap<String, V>) -> Result<BTreeMap<String, V>> {
     if map.len() > PAIRS_MAX {
-        return Err(ApiError::bad_request(format!(
-            "{field} has {} entries; the maximum is {PAIRS_MAX}",
-            map.len()
-        )));
+        let message = format!("{field} has {} entries; the maximum is {PAIRS_MAX}", map.len());
+        return Err(ApiError::bad_request(message));
     }
     Ok(map)
 }

@@ -64,13 +64,8 @@ pub(super) fn members(registry: &Registry) -> Vec<Value> {
 pub(super) fn member(registry: &Registry) -> Value {
     let (me, records) = (&registry.me, registry.server_records());
     let record = records.iter().find(|record| record.server.id == me.id);
-    member_json(
-        &me.id,
-        display_name(&me.member_name, &me.peer_address, record),
-        &me.peer_address,
-        &me.datacenter,
-        true,
-    )
+    let name = display_name(&me.member_name, &me.peer_address, record);
+    member_json(&me.id, name, &me.peer_address, &me.datacenter, true)
 }
 
 fn find_record<'a>(records: &'a [ServerRecord], member: &Member) -> Option<&'a ServerRecord> {

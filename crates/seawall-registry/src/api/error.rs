@@ -28,6 +28,11 @@ impl ApiError {
     }
 
     #[must_use]
+    pub fn internal(message: impl Into<String>) -> ApiError {
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    }
+
+    #[must_use]
     pub fn method_not_allowed(method: &str, allow: &'static str) -> ApiError {
         let message = format!("method {method} not allowed");
         ApiError { allow: Some(allow), ..ApiError::new(StatusCode::METHOD_NOT_ALLOWED, message) }
@@ -36,36 +41,29 @@ impl ApiError {
 
 impl From<RegistryError> for ApiError {
     fn from(error: RegistryError) -> ApiError {
-        let (status, message) = match error {
-            RegistryError::NoService(id) => (
-                StatusCode::NOT_FOUND,
-                format!(
-                    "Unknown service ID {id:?}. Ensure that the service ID is passed, not the service name."
-                ),
-            ),
-            RegistryError::NoCheck(id) => (
-                StatusCode::NOT_FOUND,
-                format!("Unknown check ID {id:?}. Ensure that the check ID is passed, not the check name."),
-            ),
+        let not_found = |message: String| Self::new(StatusCode::NOT_FOUND, message);
+        match error {
+            RegistryError::NoService(id) => not_found(format!(
+                "Unknown service ID {id:?}. Ensure that the service ID is passed, not the service name."
+            )),
+            RegistryError::NoCheck(id) => not_found(format!(
+                "Unknown check ID {id:?}. Ensure that the check ID is passed, not the check name."
+            )),
             RegistryError::NotTtl(id) => {
-                (StatusCode::INTERNAL_SERVER_ERROR, format!("CheckID {id:?} does not have associated TTL"))
+                Self::internal(format!("CheckID {id:?} does not have associated TTL"))
             }
-            RegistryError::OrphanCheck(id) => {
-                (StatusCode::INTERNAL_SERVER_ERROR, format!("ServiceID {id:?} does not exist"))
+            RegistryError::OrphanCheck(id) => Self::internal(format!("ServiceID {id:?} does not exist")),
+            RegistryError::Reserved => Self::bad_request(
+                "This entry describes the registry itself and cannot be changed; use another ID",
+            ),
+            RegistryError::NoSession(id) => not_found(format!("Session id '{id}' not found")),
+            RegistryError::Invalid(message) => Self::internal(message),
+            RegistryError::Full(message) => Self::new(StatusCode::SERVICE_UNAVAILABLE, message),
+            RegistryError::NoMember(peer) => {
+                Self::internal(format!("No such server {peer:?} in the Raft configuration"))
             }
-            RegistryError::Reserved => (
-                StatusCode::BAD_REQUEST,
-                "This entry describes the registry itself and cannot be changed; use another ID".to_owned(),
-            ),
-            RegistryError::NoSession(id) => (StatusCode::NOT_FOUND, format!("Session id '{id}' not found")),
-            RegistryError::Invalid(message) => (StatusCode::INTERNAL_SERVER_ERROR, message),
-            RegistryError::Full(message) => (StatusCode::SERVICE_UNAVAILABLE, message),
-            RegistryError::NoMember(peer) => (
-                StatusCode::INTERNAL_SERVER_ERROR,
-                format!("No such server {peer:?} in the Raft configuration"),
-            ),
             RegistryError::InvalidSnapshot(reason) => {
-                (StatusCode::BAD_REQUEST, format!("Invalid snapshot; nothing was changed: {reason}"))
+                Self::bad_request(format!("Invalid snapshot; nothing was changed: {reason}"))
             }
             RegistryError::Raft(error) => {
                 let status = match error {
@@ -73,9 +71,8 @@ impl From<RegistryError> for ApiError {
                     RaftError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
                     RaftError::NoLeader | RaftError::OutcomeUnknown => StatusCode::INTERNAL_SERVER_ERROR,
                 };
-                (status, error.to_string())
+                Self::new(status, error.to_string())
             }
-        };
-        ApiError::new(status, message)
+        }
     }
 }

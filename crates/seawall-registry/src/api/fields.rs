@@ -30,22 +30,22 @@ impl Fields {
         if body.is_empty() {
             return Err(decode_error("EOF"));
         }
-        match serde_json::from_slice(body).map_err(decode_error)? {
-            Value::Object(map) => Ok(Fields::from_map(map)),
-            other => Err(decode_error(format!("expected an object, got {}", describe(&other)))),
-        }
+        Fields::from_value(serde_json::from_slice(body).map_err(decode_error)?)
     }
 
     /// Reads a body that must be a list of JSON objects.
     pub fn parse_list(body: &[u8]) -> Result<Vec<Fields>> {
         match serde_json::from_slice(body).map_err(decode_error)? {
-            Value::Array(list) => list.into_iter().map(|value| match value {
-                Value::Object(map) => Ok(Fields::from_map(map)),
-                other => Err(decode_error(format!("expected an object, got {}", describe(&other)))),
-            }),
-            other => return Err(decode_error(format!("expected a list, got {}", describe(&other)))),
+            Value::Array(list) => list.into_iter().map(Fields::from_value).collect(),
+            other => Err(decode_error(format!("expected a list, got {}", describe(&other)))),
         }
-        .collect()
+    }
+
+    fn from_value(value: Value) -> Result<Fields> {
+        match value {
+            Value::Object(map) => Ok(Fields::from_map(map)),
+            other => Err(decode_error(format!("expected an object, got {}", describe(&other)))),
+        }
     }
 
     fn from_map(map: Map<String, Value>) -> Fields {
@@ -166,11 +166,7 @@ impl Fields {
             Value::Object(map) if map.values().all(Value::is_object) => Ok(map),
             other => Err(other),
         })?;
-        let pairs = all.unwrap_or_default().into_iter().filter_map(|(key, value)| match value {
-            Value::Object(map) => Some((key, Fields::from_map(map))),
-            _ => None,
-        });
-        Ok(pairs.collect())
+        all.into_iter().flatten().map(|(key, value)| Ok((key, Fields::from_value(value)?))).collect()
     }
 
     /// A list of objects; empty if absent.
@@ -179,11 +175,7 @@ impl Fields {
             Value::Array(list) if list.iter().all(Value::is_object) => Ok(list),
             other => Err(other),
         })?;
-        let objects = all.unwrap_or_default().into_iter().filter_map(|value| match value {
-            Value::Object(map) => Some(Fields::from_map(map)),
-            _ => None,
-        });
-        Ok(objects.collect())
+        all.into_iter().flatten().map(Fields::from_value).collect()
     }
 
     /// A duration in Go's syntax, or as integer nanoseconds.

@@ -155,7 +155,7 @@ impl Api {
 
     async fn execute(&self, request: Request, permit: Option<&Admitted>) -> Result<InlineResponse, ApiError> {
         let (registry, me, pretty) = (&self.registry, &self.registry.me, request.pretty);
-        let bool_response = |success: bool| Ok(json(encode::json(&success, pretty)));
+        let bool_response = |success: bool| Ok(json_of(&success, pretty));
         match request.call {
             Call::RegisterService { service, checks, replace } => {
                 registry.register_service(service, checks, replace).await?;
@@ -198,17 +198,14 @@ impl Api {
             Call::Transact { operations, consistency } => {
                 return self.transact(operations, consistency, pretty).await;
             }
-            Call::RaftConfiguration => {
-                let configuration = cluster::configuration(registry);
-                return Ok(json(encode::json(&configuration, pretty)));
-            }
+            Call::RaftConfiguration => return Ok(json_of(&cluster::configuration(registry), pretty)),
             Call::RemoveMember(peer) => {
                 let peer = peer.unwrap_or_else(|| registry.cluster().me.to_string());
                 registry.remove_member(&peer).await?;
             }
             Call::TransferLeadership(to) => {
                 registry.transfer_leadership(to).await?;
-                return Ok(json(encode::json(&serde_json::json!({ "Success": true }), pretty)));
+                return Ok(json_of(&serde_json::json!({ "Success": true }), pretty));
             }
             Call::Join(address) => registry.join(&address)?,
             Call::Snapshot { consistency } => {
@@ -229,14 +226,12 @@ impl Api {
             }
             Call::AgentSelf => {
                 let agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
-                return Ok(json(encode::json(&agent, pretty)));
+                return Ok(json_of(&agent, pretty));
             }
-            Call::AgentMembers => {
-                return Ok(json(encode::json(&cluster::members(registry), pretty)));
-            }
-            Call::Datacenters => return Ok(json(encode::json(&[&me.datacenter], pretty))),
-            Call::Leader => return Ok(json(encode::json(&cluster::leader(&registry.cluster()), pretty))),
-            Call::Peers => return Ok(json(encode::json(&cluster::peers(&registry.cluster()), pretty))),
+            Call::AgentMembers => return Ok(json_of(&cluster::members(registry), pretty)),
+            Call::Datacenters => return Ok(json_of(&[&me.datacenter], pretty)),
+            Call::Leader => return Ok(json_of(&cluster::leader(&registry.cluster()), pretty)),
+            Call::Peers => return Ok(json_of(&cluster::peers(&registry.cluster()), pretty)),
             Call::AgentService { id, hash, wait } => {
                 registry.catch_up().await?;
                 return self.agent_service(&id, hash.as_deref(), wait, pretty, permit).await;
@@ -315,10 +310,8 @@ impl Api {
             let message = "Too many clients are waiting for changes; try again, or use another registry node";
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
         };
-        registry
-            .wait_while(topic, registry.jittered(wait), needs_leader, is_unchanged)
-            .await
-            .map_err(too_many)?;
+        let timeout = registry.jittered(wait);
+        registry.wait_while(topic, timeout, needs_leader, is_unchanged).await.map_err(too_many)?;
         if needs_leader && registry.has_lost_leader() {
             registry.catch_up_briefly().await?;
         }
@@ -431,10 +424,8 @@ fn severity(status: StatusCode) -> u8 {
 
 fn health_response(status: StatusCode, status_text: String, as_text: bool, body: Bytes) -> InlineResponse {
     let reason = HeaderValue::from_str(&status_text);
-    let mut response = InlineResponse {
-        status,
-        ..if as_text { with_content_type(TEXT, status_text.into()) } else { json(body) }
-    };
+    let mut response = if as_text { with_content_type(TEXT, status_text.into()) } else { json(body) };
+    response.status = status;
     if let Ok(reason) = reason {
         response.headers.insert(REASON, reason);
     }
@@ -450,6 +441,10 @@ fn with_content_type(content_type: &'static str, body: Bytes) -> InlineResponse 
 /// A JSON response; an empty body gets no content type.
 fn json(body: Bytes) -> InlineResponse {
     if body.is_empty() { InlineResponse::default() } else { with_content_type(JSON, body) }
+}
+
+fn json_of(value: &impl serde::Serialize, pretty: bool) -> InlineResponse {
+    json(encode::json(value, pretty))
 }
 
 /// A raw KV value. It may be untrusted HTML, so browsers must not sniff or execute it.

@@ -7,6 +7,7 @@ use seawall_consensus::SNAPSHOT_BYTES_MAX;
 
 use super::bodies;
 use super::error::ApiError;
+use super::fields::Result;
 use super::query::{Query, parse_bool};
 use super::route::{Endpoint, SNAPSHOT, route};
 use super::{session, transaction};
@@ -36,11 +37,11 @@ impl ParseOptions {
     ///
     /// # Errors
     /// 500, as in Consul.
-    pub fn check_datacenter(&self, name: &str) -> Result<(), ApiError> {
+    pub fn check_datacenter(&self, name: &str) -> Result<()> {
         if name.is_empty() || name == self.datacenter {
             return Ok(());
         }
-        Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "No path to datacenter"))
+        Err(ApiError::internal("No path to datacenter"))
     }
 
     /// The maximum body size for a request to `path`.
@@ -155,7 +156,7 @@ pub fn parse(
     query: &str,
     body: Vec<u8>,
     options: &ParseOptions,
-) -> Result<Request, ApiError> {
+) -> Result<Request> {
     let (endpoint, rest) = route(method, path)?;
     let query = Query::parse(query)?;
     // Agent endpoints are local, whatever datacenter the client is configured for.
@@ -179,10 +180,8 @@ pub fn parse(
         Endpoint::Kv => parse_kv(method, rest, &query, body, options)?,
         Endpoint::Snapshot if method == "PUT" => Call::Restore(body),
         Endpoint::Snapshot => Call::Snapshot { consistency: consistency(&query)? },
-        _ => match method {
-            "PUT" | "POST" => parse_write(endpoint, rest, &query, &body, options)?,
-            _ => parse_read(endpoint, rest, &query)?,
-        },
+        _ if matches!(method, "PUT" | "POST") => parse_write(endpoint, rest, &query, &body, options)?,
+        _ => parse_read(endpoint, rest, &query)?,
     };
     Ok(Request { call, pretty: query.flag("pretty") })
 }
@@ -200,7 +199,7 @@ fn parse_write(
     query: &Query,
     body: &[u8],
     options: &ParseOptions,
-) -> Result<Call, ApiError> {
+) -> Result<Call> {
     let note = || bodies::truncate_output(query.non_empty("note").unwrap_or_default().to_owned());
     let update = |id, status| Call::UpdateCheck { id, status, output: note() };
     Ok(match endpoint {
@@ -252,7 +251,7 @@ fn parse_write(
     })
 }
 
-fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, ApiError> {
+fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
     let as_text = query.get("format") == Some("text");
     let instances = |name: String, passing| InstanceFilter {
         name,
@@ -270,14 +269,12 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call, A
         Endpoint::Peers => return Ok(Call::Peers),
         Endpoint::RaftConfiguration => return Ok(Call::RaftConfiguration),
         Endpoint::RaftPeer => {
-            if query.non_empty("id").is_some() && query.non_empty("address").is_some() {
-                return Err(ApiError::bad_request("Bad request: Must specify only one of ?id or ?address"));
-            }
-            let peer = query.non_empty("id").or_else(|| query.non_empty("address"));
-            let peer = peer.ok_or_else(|| {
-                ApiError::bad_request("Must specify either ?id with the server's ID or ?address")
-            })?;
-            return Ok(Call::RemoveMember(Some(peer.to_owned())));
+            let message = match (query.non_empty("id"), query.non_empty("address")) {
+                (Some(peer), None) | (None, Some(peer)) => return Ok(Call::RemoveMember(Some(peer.into()))),
+                (Some(_), Some(_)) => "Bad request: Must specify only one of ?id or ?address",
+                (None, None) => "Must specify either ?id with the server's ID or ?address",
+            };
+            return Err(ApiError::bad_request(message));
         }
         Endpoint::AgentHealthByName => {
             return Ok(Call::AgentHealthByName { name: required("service Name", rest)?, as_text });
@@ -319,18 +316,21 @@ fn with_default_port(address: String) -> String {
     if has_port { address } else { format!("{address}:{PEER_PORT}") }
 }
 
-fn required(field: &str, name: String) -> Result<String, ApiError> {
+pub(super) fn check_key_len(key: &str) -> Result<()> {
+    if key.len() > KEY_MAX {
+        let message = format!("The key is {} bytes long; the maximum is {KEY_MAX}", key.len());
+        return Err(ApiError::bad_request(message));
+    }
+    Ok(())
+}
+
+fn required(field: &str, name: String) -> Result<String> {
     if name.is_empty() { Err(ApiError::bad_request(format!("Missing {field}"))) } else { Ok(name) }
 }
 
-fn check_state(state: &str) -> Result<Option<Status>, ApiError> {
-    match state {
-        "any" => Ok(None),
-        state => {
-            let invalid = || ApiError::bad_request(format!("Invalid check state: {state:?}"));
-            Status::parse(state).map(Some).ok_or_else(invalid)
-        }
-    }
+fn check_state(state: &str) -> Result<Option<Status>> {
+    let invalid = || ApiError::bad_request(format!("Invalid check state: {state:?}"));
+    if state == "any" { Ok(None) } else { Status::parse(state).map(Some).ok_or_else(invalid) }
 }
 
 fn parse_kv(
@@ -339,13 +339,8 @@ fn parse_kv(
     query: &Query,
     value: Vec<u8>,
     options: &ParseOptions,
-) -> Result<Call, ApiError> {
-    if key.len() > KEY_MAX {
-        return Err(ApiError::bad_request(format!(
-            "The key is {} bytes long; the maximum is {KEY_MAX}",
-            key.len()
-        )));
-    }
+) -> Result<Call> {
+    check_key_len(&key)?;
     let recurse = query.flag("recurse");
     // An empty `cas` is an error: a script with an unset index must not overwrite unconditionally.
     let invalid_cas = || ApiError::bad_request("Invalid cas");
@@ -399,12 +394,12 @@ fn parse_kv(
     }
 }
 
-fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call, ApiError> {
+fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call> {
     let consistency = consistency(query)?;
     Ok(Call::Read { read, watch: query.blocking()?, consistency, raw })
 }
 
-fn consistency(query: &Query) -> Result<&'static str, ApiError> {
+fn consistency(query: &Query) -> Result<&'static str> {
     let (stale, consistent) = (query.flag("stale"), query.flag("consistent"));
     if stale && consistent {
         return Err(ApiError::bad_request("Cannot specify ?stale with ?consistent, conflicting semantics."));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::StatusCode;
 use serde::Serialize;
 
 use super::bodies::{CHECKS_MAX, limit_len};
@@ -37,11 +36,8 @@ pub fn create(body: &[u8]) -> Result<SessionSpec> {
         None => fields.optional_strings("checks")?,
     };
     let node_checks = requested.unwrap_or_else(|| vec![OWN_CHECK.to_owned()]);
-    let service_checks = fields
-        .objects("servicechecks")?
-        .into_iter()
-        .map(|mut check| check.string("id"))
-        .collect::<Result<Vec<_>>>()?;
+    let mut bodies = fields.objects("servicechecks")?;
+    let service_checks = bodies.iter_mut().map(|check| check.string("id")).collect::<Result<Vec<_>>>()?;
     if node_checks.len() + service_checks.len() > CHECKS_MAX {
         return Err(ApiError::bad_request(format!(
             "Too many checks for a session; the maximum is {CHECKS_MAX}"
@@ -64,15 +60,14 @@ fn ttl(text: String) -> Result<(String, Option<u64>)> {
     if text.is_empty() {
         return Ok((text, None));
     }
-    let invalid = |reason: String| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, reason);
     let ttl = seawall_policy::duration::parse(&text)
-        .map_err(|reason| invalid(format!("Session TTL '{text}' invalid: {reason}")))?;
+        .map_err(|reason| ApiError::internal(format!("Session TTL '{text}' invalid: {reason}")))?;
     if ttl.is_zero() {
         return Ok((text, None));
     }
     if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
         let ns = ttl.as_nanos();
-        return Err(invalid(format!("Invalid Session TTL '{ns}', must be between [10s=24h0m0s]")));
+        return Err(ApiError::internal(format!("Invalid Session TTL '{ns}', must be between [10s=24h0m0s]")));
     }
     Ok((text, Some(ttl.as_millis() as u64)))
 }
@@ -90,10 +85,7 @@ fn behavior(value: &str) -> Result<Behavior> {
     match value {
         "" | "release" => Ok(Behavior::Release),
         "delete" => Ok(Behavior::Delete),
-        other => {
-            let text = format!("Invalid Behavior setting '{other}'");
-            Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, text))
-        }
+        other => Err(ApiError::internal(format!("Invalid Behavior setting '{other}'"))),
     }
 }
 

@@ -8,9 +8,8 @@ use super::bodies::{catalog_check, catalog_service, limit_len, node};
 use super::encode::{self, CheckJson, EntryJson, NodeJson, ServiceJson, json};
 use super::error::ApiError;
 use super::fields::{Fields, Result};
-use super::parse::{KEY_MAX, ParseOptions};
-use crate::machine::transaction::{Operation, Outcome, ReadOp, Record, WriteOp};
-use crate::service::TransactionResult;
+use super::parse::{ParseOptions, check_key_len};
+use crate::machine::transaction::{Operation, Outcome, ReadOp, Record, TransactionResult, WriteOp};
 
 /// Maximum operations per transaction (Consul's limit).
 pub const OPERATIONS_MAX: usize = 128;
@@ -105,10 +104,7 @@ fn key_operation(mut body: Fields, options: &ParseOptions) -> Result<Operation> 
     if key.is_empty() && !matches!(verb.as_str(), "get-tree" | "delete-tree") {
         return Err(ApiError::bad_request("Must provide key"));
     }
-    if key.len() > KEY_MAX {
-        let message = format!("The key is {} bytes long; the maximum is {KEY_MAX}", key.len());
-        return Err(ApiError::bad_request(message));
-    }
+    check_key_len(&key)?;
     let (value, flags) = (body.bytes("value")?, body.number("flags", u64::MAX)?.unwrap_or(0));
     if value.len() > options.kv_value_max {
         let message =

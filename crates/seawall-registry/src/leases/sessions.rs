@@ -141,7 +141,7 @@ mod tests {
     }
 
     /// A session `s` with a TTL of 10 s and a lock delay of 15 s, holding `lock`.
-    fn machine() -> Machine {
+    fn fixture() -> (Machine, SessionLeases) {
         let mut machine = Machine::new();
         machine.apply(2, &register(node("n1"), None, vec![]));
         let mut spec = session("s");
@@ -149,7 +149,8 @@ mod tests {
         machine.apply(3, &Command::CreateSession(Box::new(spec)));
         machine.apply(4, &acquire("lock", "s"));
         machine.apply(5, &Command::CreateSession(Box::new(session("other"))));
-        machine
+        let sessions = SessionLeases::new(&machine, at(0));
+        (machine, sessions)
     }
 
     fn ticks(
@@ -167,15 +168,13 @@ mod tests {
 
     #[test]
     fn session_expires_after_twice_its_ttl() {
-        let m = machine();
-        let mut sessions = SessionLeases::new(&m, at(0));
+        let (m, mut sessions) = fixture();
         assert_eq!(ticks(&mut sessions, &m, 0..20_100), [(20_000, destroy())]);
     }
 
     #[test]
     fn timely_renewals_produce_no_commands() {
-        let m = machine();
-        let mut sessions = SessionLeases::new(&m, at(0));
+        let (m, mut sessions) = fixture();
         for s in 0..20 {
             assert_eq!(ticks(&mut sessions, &m, s * 15_000..(s + 1) * 15_000), []);
             assert!(sessions.renew(m.session("s").unwrap(), at((s + 1) * 15_000)));
@@ -184,21 +183,14 @@ mod tests {
 
     #[test]
     fn renewal_fails_once_expiry_is_proposed() {
-        let mut m = machine();
-        let mut sessions = SessionLeases::new(&m, at(0));
+        let (mut m, mut sessions) = fixture();
         assert_eq!(ticks(&mut sessions, &m, 0..20_100).len(), 1);
         assert!(!sessions.renew(m.session("s").unwrap(), at(20_100)));
-        assert_eq!(
-            ticks(&mut sessions, &m, 20_100..30_100),
-            [(30_000, destroy())],
-            "the expiry is proposed again"
-        );
+        let due = ticks(&mut sessions, &m, 20_100..30_100);
+        assert_eq!(due, [(30_000, destroy())], "the expiry is proposed again");
         sessions.requeue("s".into(), at(30_050));
-        assert_eq!(
-            ticks(&mut sessions, &m, 30_100..30_200),
-            [(30_100, destroy())],
-            "a requeued expiry is due immediately"
-        );
+        let due = ticks(&mut sessions, &m, 30_100..30_200);
+        assert_eq!(due, [(30_100, destroy())], "a requeued expiry is due immediately");
         let (_, effects) = m.apply(6, &destroy());
         sessions.on_applied(&m, &effects, at(30_200));
         assert_eq!(ticks(&mut sessions, &m, 30_200..60_000), []);
@@ -206,8 +198,7 @@ mod tests {
 
     #[test]
     fn process_pause_expires_no_sessions() {
-        let m = machine();
-        let mut sessions = SessionLeases::new(&m, at(0));
+        let (m, mut sessions) = fixture();
         assert_eq!(ticks(&mut sessions, &m, 0..5_000), []);
         assert_eq!(sessions.due(&m, at(120_000)), []);
         assert_eq!(ticks(&mut sessions, &m, 120_100..141_000)[0].0, 140_000, "the TTL restarts in full");
@@ -215,8 +206,7 @@ mod tests {
 
     #[test]
     fn lost_lock_is_blocked_for_its_delay() {
-        let mut m = machine();
-        let mut sessions = SessionLeases::new(&m, at(0));
+        let (mut m, mut sessions) = fixture();
         assert!(!sessions.is_lock_delayed(&m, "lock", "other", at(0)), "a held lock has no delay");
         assert_eq!(ticks(&mut sessions, &m, 0..20_100).len(), 1);
         assert!(sessions.is_lock_delayed(&m, "lock", "other", at(20_000)), "its holder is expiring");

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::command::{CheckSpec, NodeSpec, Registration, Reply, ServiceSpec};
 use super::map::{Map, Set};
 use super::model::{Check, Node, Service, Shared, Status};
-use super::{ChangedTopic, Effects, Machine};
+use super::{Effects, Machine, Topic};
 
 /// A node with its services and checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -431,33 +431,33 @@ impl Machine {
 
     fn touch_nodes(&mut self, index: u64, effects: &mut Effects) {
         self.nodes_index = index;
-        effects.touch(ChangedTopic::Nodes);
+        effects.touch(Topic::Nodes);
         self.touch_instances(index, effects);
         // Check queries can filter on node metadata.
         self.checks_index = index;
-        effects.touch(ChangedTopic::Checks);
+        effects.touch(Topic::Checks);
     }
 
     fn touch_instances(&mut self, index: u64, effects: &mut Effects) {
         self.instances_index = index;
-        effects.touch(ChangedTopic::Instances);
+        effects.touch(Topic::Instances);
     }
 
     fn touch_node(&mut self, index: u64, node: &str, effects: &mut Effects) {
         if let Some(entry) = self.nodes.get_mut(node) {
             entry.index = index;
         }
-        effects.touch(ChangedTopic::Node(node.to_owned()));
+        effects.touch(Topic::Node(node.to_owned()));
     }
 
     fn touch_name(&mut self, index: u64, name: &str, list_changed: bool, effects: &mut Effects) {
         if let Some(entry) = self.names.get_mut(name) {
             entry.index = index;
         }
-        effects.touch(ChangedTopic::Service(name.to_owned()));
+        effects.touch(Topic::Service(name.to_owned()));
         if list_changed {
             self.services_index = index;
-            effects.touch(ChangedTopic::Services);
+            effects.touch(Topic::Services);
         }
     }
 
@@ -471,7 +471,7 @@ impl Machine {
 
     fn touch_check(&mut self, index: u64, check: &Check, effects: &mut Effects) {
         self.checks_index = index;
-        effects.touch(ChangedTopic::Checks);
+        effects.touch(Topic::Checks);
         self.touch_node(index, &check.node, effects);
         if check.service_id.is_empty() {
             self.touch_services_on(index, &check.node, effects);

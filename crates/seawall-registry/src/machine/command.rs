@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::model::{Address, Behavior, Status, Weights, plain_bytes};
-use super::transaction::{Failure, Operation, Outcome};
+use super::transaction::{Operation, TransactionResult};
 
 /// One change to the state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -209,8 +209,7 @@ pub enum Reply {
     NoCheck,
     /// The command is invalid; nothing changed. The message is Consul's, which some clients match on.
     Invalid(String),
-    /// A transaction's results, or all the errors that rolled it back.
-    Transaction(Result<Vec<Outcome>, Vec<Failure>>),
+    Transaction(TransactionResult),
     /// This build cannot decode a restored state that the proposing node could. Continuing without it would
     /// diverge from the other replicas.
     Unreadable(String),

@@ -19,7 +19,10 @@ use super::command::Reply;
 use super::map::{Map, Set};
 use super::model::{Behavior, Entry, Shared};
 use super::tombstones::Tombstones;
-use super::{ChangedTopic, Effects};
+use super::{Effects, Topic};
+
+/// A key, its new value and its flags.
+pub(super) type KeyWrite<'a> = (&'a str, &'a [u8], u64);
 
 /// All keys, in order, so that a prefix is a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +73,7 @@ impl Kv {
     pub(super) fn put(
         &mut self,
         index: u64,
-        (key, value, flags): (&str, &[u8], u64),
+        (key, value, flags): KeyWrite<'_>,
         cas: Option<u64>,
         effects: &mut Effects,
     ) -> Reply {
@@ -87,7 +90,7 @@ impl Kv {
     pub(super) fn acquire(
         &mut self,
         index: u64,
-        (key, value, flags): (&str, &[u8], u64),
+        (key, value, flags): KeyWrite<'_>,
         session: &str,
         effects: &mut Effects,
     ) -> Reply {
@@ -106,7 +109,7 @@ impl Kv {
     pub(super) fn release(
         &mut self,
         index: u64,
-        (key, value, flags): (&str, &[u8], u64),
+        (key, value, flags): KeyWrite<'_>,
         session: &str,
         effects: &mut Effects,
     ) -> Reply {
@@ -143,7 +146,7 @@ impl Kv {
         }
         self.remove_entry(key);
         self.tombstones.insert(key, index);
-        effects.touch(ChangedTopic::Key(key.to_owned()));
+        effects.touch(Topic::Key(key.to_owned()));
         Reply::Done
     }
 
@@ -158,7 +161,7 @@ impl Kv {
     fn store(
         &mut self,
         index: u64,
-        (key, value, flags): (&str, &[u8], u64),
+        (key, value, flags): KeyWrite<'_>,
         (lock_index, session): (u64, Option<String>),
         effects: &mut Effects,
     ) {
@@ -177,7 +180,7 @@ impl Kv {
         }
         let entry = Entry { value: value.to_vec(), flags, created, modified: index, lock_index, session };
         self.entries.insert(key.to_owned(), Shared::new(entry));
-        effects.touch(ChangedTopic::Key(key.to_owned()));
+        effects.touch(Topic::Key(key.to_owned()));
     }
 
     fn remove_entry(&mut self, key: &str) {

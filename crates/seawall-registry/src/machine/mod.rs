@@ -53,12 +53,10 @@ pub struct Machine {
     #[serde(default)]
     floor: u64,
     /// Offset of our indexes from the log's, added by restoring a backup with later indexes.
-    #[serde(default)]
-    #[serde(rename = "ahead")]
+    #[serde(default, rename = "ahead")]
     index_offset: u64,
     /// The restore in progress, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "incoming")]
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "incoming")]
     pending_restore: Option<PendingRestore>,
     nodes: Map<NodeEntry>,
     names: Map<ServiceEntry>,
@@ -82,7 +80,7 @@ pub struct Machine {
 }
 
 /// Something a client can query and watch. Node and service names match ignoring ASCII case.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Topic {
     Nodes,
     /// One node with everything on it.
@@ -102,25 +100,11 @@ pub enum Topic {
     Session(String),
 }
 
-/// A topic that a command changed.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ChangedTopic {
-    Nodes,
-    Node(String),
-    Services,
-    Instances,
-    Service(String),
-    Checks,
-    Key(String),
-    Sessions,
-    SessionsOn(String),
-    Session(String),
-}
-
 /// A command's side effects outside the machine: watchers to wake and leases to update.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Effects {
-    pub changed: BTreeSet<ChangedTopic>,
+    /// Never a [`Topic::Prefix`]: a changed key implies all its prefixes.
+    pub changed: BTreeSet<Topic>,
     /// Checks registered, updated or removed, by node and id.
     pub checks: BTreeSet<(String, String)>,
     /// Sessions created or destroyed.
@@ -132,8 +116,8 @@ pub struct Effects {
 }
 
 impl Effects {
-    fn touch(&mut self, touch: ChangedTopic) {
-        self.changed.insert(touch);
+    fn touch(&mut self, topic: Topic) {
+        self.changed.insert(topic);
     }
 
     /// Whether any lease must be updated.
@@ -191,47 +175,51 @@ impl Machine {
         self.index = index;
         self.drop_abandoned_restore(index);
         let mut effects = Effects::default();
-        let reply = match command {
-            Command::Register(registration) => self.register(index, registration, &mut effects),
-            Command::DeregisterNode { node } => self.deregister_node(index, node, &mut effects),
-            Command::DeregisterService { node, id } => self.deregister_service(index, node, id, &mut effects),
-            Command::DeregisterCheck { node, id } => self.deregister_check(index, node, id, &mut effects),
+        let reply = self.execute(index, command, &mut effects);
+        (reply, effects)
+    }
+
+    fn execute(&mut self, index: u64, command: &Command, effects: &mut Effects) -> Reply {
+        match command {
+            Command::Register(registration) => self.register(index, registration, effects),
+            Command::DeregisterNode { node } => self.deregister_node(index, node, effects),
+            Command::DeregisterService { node, id } => self.deregister_service(index, node, id, effects),
+            Command::DeregisterCheck { node, id } => self.deregister_check(index, node, id, effects),
             Command::UpdateCheck { node, id, status, output } => {
-                self.update_check(index, (node, id), *status, output, &mut effects)
+                self.update_check(index, (node, id), *status, output, effects)
             }
             Command::Reap { node, service, check, modified } => {
                 let is_still_critical = self.check(node, check).is_some_and(|c| {
                     c.modified == *modified && c.status == Status::Critical && c.service_id == *service
                 });
                 if is_still_critical {
-                    self.deregister_service(index, node, service, &mut effects)
+                    self.deregister_service(index, node, service, effects)
                 } else {
                     Reply::Conflict
                 }
             }
             Command::Put { key, value, flags, cas } => {
-                self.kv.put(index, (key, value, *flags), *cas, &mut effects)
+                self.kv.put(index, (key, value, *flags), *cas, effects)
             }
-            Command::Delete { key, cas } => self.kv.delete(index, key, *cas, &mut effects),
-            Command::DeleteTree { prefix } => self.kv.delete_tree(index, prefix, &mut effects),
-            Command::CreateSession(spec) => self.create_session(index, spec, &mut effects),
+            Command::Delete { key, cas } => self.kv.delete(index, key, *cas, effects),
+            Command::DeleteTree { prefix } => self.kv.delete_tree(index, prefix, effects),
+            Command::CreateSession(spec) => self.create_session(index, spec, effects),
             Command::DestroySession { id } => {
-                self.invalidate_session(index, id, &mut effects);
+                self.invalidate_session(index, id, effects);
                 Reply::Done
             }
             Command::Acquire { key, value, flags, session } => {
-                self.lock(index, (key, value, *flags), (session, true), &mut effects)
+                self.lock(index, (key, value, *flags), (session, true), effects)
             }
             Command::Release { key, value, flags, session } => {
-                self.lock(index, (key, value, *flags), (session, false), &mut effects)
+                self.lock(index, (key, value, *flags), (session, false), effects)
             }
-            Command::Transaction(operations) => {
-                Reply::Transaction(self.transact(index, operations, &mut effects))
+            Command::Transaction(operations) => Reply::Transaction(self.transact(index, operations, effects)),
+            Command::RestorePart { id, sequence, bytes } => {
+                self.add_restore_chunk(index, id, *sequence, bytes)
             }
-            Command::RestorePart { id, sequence: at, bytes } => self.add_restore_chunk(index, id, *at, bytes),
-            Command::Restore { id, parts } => self.finish_restore(index, id, *parts, &mut effects),
-        };
-        (reply, effects)
+            Command::Restore { id, parts } => self.finish_restore(index, id, *parts, effects),
+        }
     }
 
     /// The index of the last applied command.

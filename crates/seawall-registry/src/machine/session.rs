@@ -15,10 +15,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::command::{Reply, SessionSpec};
+use super::kv::KeyWrite;
 use super::map::{Map, Set};
 use super::model::{Session, Shared, Status};
 use super::tombstones::Tombstones;
-use super::{ChangedTopic, Effects, INDEX_EMPTY, Machine};
+use super::{Effects, INDEX_EMPTY, Machine, Topic};
 
 /// All sessions, indexed by id and by node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,7 +191,7 @@ impl Machine {
     pub(super) fn lock(
         &mut self,
         index: u64,
-        entry: (&str, &[u8], u64),
+        entry: KeyWrite<'_>,
         (session, acquire): (&str, bool),
         effects: &mut Effects,
     ) -> Reply {
@@ -207,16 +208,16 @@ impl Machine {
 
 fn touch(id: &str, node: &str, effects: &mut Effects) {
     effects.sessions.insert(id.to_owned());
-    effects.touch(ChangedTopic::Sessions);
-    effects.touch(ChangedTopic::SessionsOn(node.to_owned()));
-    effects.touch(ChangedTopic::Session(id.to_owned()));
+    effects.touch(Topic::Sessions);
+    effects.touch(Topic::SessionsOn(node.to_owned()));
+    effects.touch(Topic::Session(id.to_owned()));
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{acquire, check, node, register, session, web};
+    use super::super::tests::{acquire, check, node, register, report, session, web};
     use super::*;
-    use crate::machine::{Behavior, Command};
+    use crate::machine::{Behavior, CheckSpec, Command};
 
     /// Applies commands in order and returns the last result.
     fn apply_all(m: &mut Machine, commands: impl IntoIterator<Item = Command>) -> (Reply, Effects) {
@@ -231,7 +232,7 @@ mod tests {
     /// A node with a passing check `alive` and a passing check `web:up` of its service.
     fn machine() -> Machine {
         let mut m = Machine::new();
-        let passing = |id, service| super::super::CheckSpec { status: Status::Passing, ..check(id, service) };
+        let passing = |id, service| CheckSpec { status: Status::Passing, ..check(id, service) };
         let checks = vec![passing("alive", ""), passing("web:up", "web")];
         m.apply(2, &register(node("n1"), Some(web("web")), checks));
         m
@@ -260,20 +261,12 @@ mod tests {
             assert_eq!(apply_all(&mut m, [create(spec)]).0, Reply::Invalid(expected.into()));
         }
         assert_eq!(apply_all(&mut m, [create(on("n1", "alive"))]).0, Reply::Done);
-        assert!(
-            matches!(apply_all(&mut m, [create(on("n1", "alive"))]).0, Reply::Invalid(_)),
-            "duplicate id"
-        );
+        let (duplicate, _) = apply_all(&mut m, [create(on("n1", "alive"))]);
+        assert!(matches!(duplicate, Reply::Invalid(_)), "duplicate id");
     }
 
     #[test]
     fn every_invalidation_releases_locks_atomically() {
-        let report = |id: &str, status| Command::UpdateCheck {
-            node: "n1".into(),
-            id: id.into(),
-            status,
-            output: String::new(),
-        };
         let mut replace_checks = register(node("n1"), Some(web("web")), vec![]);
         if let Command::Register(registration) = &mut replace_checks {
             registration.replace_checks = true;
@@ -294,14 +287,14 @@ mod tests {
             let (_, effects) = apply_all(&mut m, [command.clone()]);
             assert_eq!((m.sessions_count(), &m.key("lock").unwrap().session), (0, &None), "{command:?}");
             assert_eq!(effects.lock_delays, [("lock".to_owned(), 7)].into(), "{command:?}");
-            assert!(effects.changed.contains(&ChangedTopic::Key("lock".into())));
+            assert!(effects.changed.contains(&Topic::Key("lock".into())));
         }
     }
 
     #[test]
     fn moving_a_check_keeps_its_sessions() {
         let mut m = machine();
-        let passing = super::super::CheckSpec { status: Status::Passing, ..check("web:up", "") };
+        let passing = CheckSpec { status: Status::Passing, ..check("web:up", "") };
         apply_all(&mut m, [create(session_with_checks("s")), register(node("n1"), None, vec![passing])]);
         assert!(m.session("s").is_some());
     }

@@ -1,5 +1,6 @@
 //! Tests of the state machine's invariants: determinism, indexes and atomicity.
 
+use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -77,7 +78,7 @@ fn service_topic() -> Topic {
     Topic::Service("web".into())
 }
 
-fn report(id: &str, status: Status) -> Command {
+pub(crate) fn report(id: &str, status: Status) -> Command {
     Command::UpdateCheck { node: "n1".into(), id: id.into(), status, output: String::new() }
 }
 
@@ -94,7 +95,7 @@ fn service_index_starts_at_one_and_grows() {
     for (index, command) in (2..).zip(&steps) {
         let (_, effects) = m.apply(index, command);
         assert_eq!(m.index_of(&service_topic()), index);
-        assert!(effects.changed.contains(&ChangedTopic::Service("web".into())));
+        assert!(effects.changed.contains(&Topic::Service("web".into())));
     }
 }
 
@@ -238,7 +239,7 @@ fn arb_status() -> impl Strategy<Value = Status> + Clone {
 }
 
 fn arb_service() -> impl Strategy<Value = ServiceSpec> {
-    let service = (small(), small(), proptest::collection::vec(small(), 0..3), small());
+    let service = (small(), small(), vec(small(), 0..3), small());
     service.prop_map(|(id, name, tags, port)| ServiceSpec {
         name: format!("s{name}"),
         tags: tags.iter().map(|t| format!("t{t}")).collect(),
@@ -267,7 +268,7 @@ fn arb_key() -> impl Strategy<Value = String> {
 }
 
 fn arb_session() -> impl Strategy<Value = SessionSpec> {
-    let checks = proptest::collection::vec(small(), 0..2);
+    let checks = vec(small(), 0..2);
     (small(), small(), any::<bool>(), checks).prop_map(|(id, node, deletes, checks)| SessionSpec {
         node: format!("n{node}"),
         behavior: if deletes { Behavior::Delete } else { Behavior::Release },
@@ -310,12 +311,12 @@ fn arb_operation() -> impl Strategy<Value = Operation> {
 }
 
 fn arb_transaction() -> impl Strategy<Value = Vec<Operation>> {
-    proptest::collection::vec(arb_operation(), 1..5)
+    vec(arb_operation(), 1..5)
 }
 
 /// Commands over a small set of names, so they collide often.
 fn arb_command() -> impl Strategy<Value = Command> {
-    let checks = proptest::collection::vec(arb_check(), 0..3);
+    let checks = vec(arb_check(), 0..3);
     let registration =
         (arb_node(), any::<bool>(), proptest::option::of(arb_service()), checks, any::<bool>());
     let register = registration.prop_map(|(node, skip_node_update, service, checks, replace_checks)| {
@@ -389,7 +390,7 @@ proptest! {
     /// The invariant that blocking queries depend on.
     #[test]
     fn changed_result_raises_index_and_wakes_watchers(
-        commands in proptest::collection::vec(arb_command(), 1..60)
+        commands in vec(arb_command(), 1..60)
     ) {
         let queries = queries();
         let mut m = Machine::new();
@@ -415,7 +416,7 @@ proptest! {
     }
 
     #[test]
-    fn replay_is_deterministic(commands in proptest::collection::vec(arb_command(), 1..80)) {
+    fn replay_is_deterministic(commands in vec(arb_command(), 1..80)) {
         let replay = || {
             let mut m = Machine::new();
             for (index, command) in (2..).zip(&commands) {
@@ -435,7 +436,7 @@ proptest! {
 
     #[test]
     fn lock_holders_exist_and_session_checks_are_healthy(
-        commands in proptest::collection::vec(arb_command(), 1..80)
+        commands in vec(arb_command(), 1..80)
     ) {
         let mut m = Machine::new();
         let mut tokens = BTreeMap::new();
@@ -463,7 +464,7 @@ proptest! {
 
     #[test]
     fn failed_transaction_changes_nothing(
-        commands in proptest::collection::vec(arb_command(), 0..40),
+        commands in vec(arb_command(), 0..40),
         mut operations in arb_transaction(),
     ) {
         let mut m = Machine::new();

@@ -109,6 +109,9 @@ pub struct Failure {
     pub message: String,
 }
 
+/// A transaction's results, or all the errors that rolled it back.
+pub type TransactionResult = Result<Vec<Outcome>, Vec<Failure>>;
+
 type OpResult = Result<Vec<Outcome>, String>;
 
 impl fmt::Display for Record {
@@ -122,7 +125,7 @@ impl fmt::Display for Record {
 }
 
 impl Record {
-    fn find(&self, m: &Machine) -> Option<Outcome> {
+    pub(crate) fn find(&self, m: &Machine) -> Option<Outcome> {
         match self {
             Record::Node(spec) => m.node(&spec.name).cloned().map(Outcome::Node),
             Record::Service { node, spec } => m.service(node, &spec.id).cloned().map(Outcome::Service),
@@ -171,7 +174,7 @@ impl Results {
         }
     }
 
-    fn result(self) -> Result<Vec<Outcome>, Vec<Failure>> {
+    fn result(self) -> TransactionResult {
         if self.failures.is_empty() { Ok(self.outcomes) } else { Err(self.failures) }
     }
 }
@@ -181,14 +184,7 @@ fn too_large_message() -> String {
 }
 
 impl Machine {
-    /// Runs a read-only transaction.
-    ///
-    /// # Errors
-    /// The errors of all failed operations.
-    pub fn transact_read_only<'a>(
-        &self,
-        reads: impl IntoIterator<Item = &'a ReadOp>,
-    ) -> Result<Vec<Outcome>, Vec<Failure>> {
+    pub fn transact_read_only<'a>(&self, reads: impl IntoIterator<Item = &'a ReadOp>) -> TransactionResult {
         let mut results = Results::default();
         for (position, read) in (0..).zip(reads) {
             results.add(position, self.eval_read(read));
@@ -201,13 +197,13 @@ impl Machine {
         index: u64,
         operations: &[Operation],
         effects: &mut Effects,
-    ) -> Result<Vec<Outcome>, Vec<Failure>> {
+    ) -> TransactionResult {
         let before = self.clone();
         let mut results = Results::default();
         for (position, operation) in (0..).zip(operations) {
             let result = match operation {
                 Operation::Read(read) => self.eval_read(read),
-                Operation::Write(write) => self.change(index, write, effects),
+                Operation::Write(write) => self.eval_write(index, write, effects),
             };
             results.add(position, result);
         }
@@ -269,8 +265,8 @@ impl Machine {
         Ok(outcomes)
     }
 
-    fn change(&mut self, index: u64, change: &WriteOp, effects: &mut Effects) -> OpResult {
-        match change {
+    fn eval_write(&mut self, index: u64, write: &WriteOp, effects: &mut Effects) -> OpResult {
+        match write {
             WriteOp::Put { key, value, flags, cas } => {
                 match self.kv.put(index, (key, value, *flags), *cas, effects) {
                     Reply::Conflict => Err(format!("failed to set key {key:?}, index is stale")),
@@ -357,14 +353,15 @@ fn empty_entry(key: &str) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{acquire, check, node, register, session, web};
+    use super::Operation::{Read, Write};
     use super::*;
-    use crate::machine::Command;
+    use crate::machine::{Command, SessionSpec, Status};
 
     fn put(key: &str, value: usize, cas: Option<u64>) -> Operation {
-        Operation::Write(WriteOp::Put { key: key.into(), value: vec![b'x'; value], flags: 0, cas })
+        Write(WriteOp::Put { key: key.into(), value: vec![b'x'; value], flags: 0, cas })
     }
 
-    fn transact(m: &mut Machine, operations: Vec<Operation>) -> Result<Vec<Outcome>, Vec<Failure>> {
+    fn transact(m: &mut Machine, operations: Vec<Operation>) -> TransactionResult {
         match m.apply(m.index() + 1, &Command::Transaction(operations)).0 {
             Reply::Transaction(result) => result,
             other => panic!("{other:?}"),
@@ -385,20 +382,18 @@ mod tests {
         let mut m = machine();
         let operations = vec![
             put("a", 1, Some(0)),
-            Operation::Read(ReadOp::Modified { key: "a".into(), modified: 6 }),
+            Read(ReadOp::Modified { key: "a".into(), modified: 6 }),
             put("a", 2, Some(6)),
-            Operation::Read(ReadOp::Key { key: "a".into() }),
-            Operation::Write(WriteOp::Delete { key: "a".into(), cas: None }),
-            Operation::Read(ReadOp::Absent { key: "a".into() }),
+            Read(ReadOp::Key { key: "a".into() }),
+            Write(WriteOp::Delete { key: "a".into(), cas: None }),
+            Read(ReadOp::Absent { key: "a".into() }),
         ];
         let outcomes = transact(&mut m, operations).unwrap();
-        let lens: Vec<_> = outcomes
-            .iter()
-            .map(|outcome| match outcome {
-                Outcome::Key(_, entry) => entry.value.len(),
-                other => panic!("{other:?}"),
-            })
-            .collect();
+        let value_len = |outcome: &Outcome| match outcome {
+            Outcome::Key(_, entry) => entry.value.len(),
+            other => panic!("{other:?}"),
+        };
+        let lens: Vec<_> = outcomes.iter().map(value_len).collect();
         assert_eq!(lens, [0, 0, 0, 2], "only a get returns the value");
         assert!(m.key("a").is_none());
     }
@@ -408,7 +403,7 @@ mod tests {
         let mut m = machine();
         let lock = |session: &str, acquire| {
             let (key, session) = ("held".into(), session.into());
-            Operation::Write(WriteOp::Lock { key, value: vec![], flags: 0, session, acquire })
+            Write(WriteOp::Lock { key, value: vec![], flags: 0, session, acquire })
         };
         let spec = check("c", "web");
         let on = |node: &str| Box::new(Record::Check { node: node.into(), spec: spec.clone() });
@@ -422,33 +417,30 @@ mod tests {
                 lock("rival", false),
                 r#"failed to unlock key "held", lock isn't held, or is held by another session"#,
             ),
-            (Operation::Read(ReadOp::Key { key: "x".into() }), r#"key "x" doesn't exist"#),
-            (Operation::Read(ReadOp::Absent { key: key() }), r#"key "held" exists"#),
+            (Read(ReadOp::Key { key: "x".into() }), r#"key "x" doesn't exist"#),
+            (Read(ReadOp::Absent { key: key() }), r#"key "held" exists"#),
             (
-                Operation::Read(ReadOp::Modified { key: key(), modified: 1 }),
+                Read(ReadOp::Modified { key: key(), modified: 1 }),
                 r#"failed index check for key "held", current modify index 5 != 1"#,
             ),
             (
-                Operation::Read(ReadOp::Held { key: key(), session: "rival".into() }),
+                Read(ReadOp::Held { key: key(), session: "rival".into() }),
                 r#"failed session check for key "held", current session "s" != "rival""#,
             ),
             (
-                Operation::Write(WriteOp::Delete { key: key(), cas: Some(1) }),
+                Write(WriteOp::Delete { key: key(), cas: Some(1) }),
                 r#"failed to delete key "held", index is stale"#,
             ),
-            (Operation::Read(ReadOp::Record(on("n2"))), r#"check "c" on node "n2" doesn't exist"#),
+            (Read(ReadOp::Record(on("n2"))), r#"check "c" on node "n2" doesn't exist"#),
             (
-                Operation::Write(WriteOp::Set { record: on("n1"), cas: Some(9) }),
+                Write(WriteOp::Set { record: on("n1"), cas: Some(9) }),
                 r#"failed to set check "c" on node "n1", index is stale"#,
             ),
             (
-                Operation::Write(WriteOp::Remove { record: on("n2"), cas: Some(0) }),
+                Write(WriteOp::Remove { record: on("n2"), cas: Some(0) }),
                 r#"failed to delete check "c" on node "n2", index is stale"#,
             ),
-            (
-                Operation::Write(WriteOp::Set { record: on_missing_node, cas: None }),
-                "Missing node registration",
-            ),
+            (Write(WriteOp::Set { record: on_missing_node, cas: None }), "Missing node registration"),
         ];
         let (operations, expected): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
         let failures = transact(&mut m, operations).unwrap_err();
@@ -460,10 +452,9 @@ mod tests {
     #[test]
     fn critical_check_frees_lock_for_next_operation() {
         let mut m = machine();
-        let passing =
-            CheckSpec { status: super::super::Status::Passing, keep_status: false, ..check("c", "web") };
+        let passing = CheckSpec { status: Status::Passing, keep_status: false, ..check("c", "web") };
         m.apply(6, &register(node("n1"), None, vec![passing]));
-        let guarded = super::super::SessionSpec { node_checks: vec!["c".into()], ..session("guarded") };
+        let guarded = SessionSpec { node_checks: vec!["c".into()], ..session("guarded") };
         m.apply(7, &Command::CreateSession(Box::new(guarded)));
         m.apply(8, &acquire("lock", "guarded"));
         let critical =
@@ -476,7 +467,7 @@ mod tests {
             acquire: true,
         };
         let set = WriteOp::Set { record: Box::new(critical), cas: None };
-        assert!(transact(&mut m, vec![Operation::Write(set), Operation::Write(lock)]).is_ok());
+        assert!(transact(&mut m, vec![Write(set), Write(lock)]).is_ok());
         assert_eq!(m.key("lock").unwrap().session.as_deref(), Some("rival"));
     }
 

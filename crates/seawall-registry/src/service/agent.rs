@@ -117,13 +117,8 @@ impl Registry {
     }
 
     fn registration(&self, node: &str, service: Option<ServiceSpec>, checks: Vec<CheckSpec>) -> Registration {
-        Registration {
-            node: self.me.node(node),
-            skip_node_update: true,
-            service,
-            checks,
-            replace_checks: false,
-        }
+        let node = self.me.node(node);
+        Registration { node, skip_node_update: true, service, checks, replace_checks: false }
     }
 
     pub async fn register_service(

@@ -6,19 +6,15 @@ use crate::cluster::ForwardedRequest;
 
 use super::lock_delay::acquisitions;
 use super::{CatalogGrowth, OWN_CHECK, OWN_SERVICE, Registry, RegistryError, capacity_error};
-use crate::machine::transaction::{Failure, Operation, Outcome, ReadOp, Record, WriteOp};
+use crate::machine::transaction::{Operation, ReadOp, Record, TransactionResult, WriteOp};
 use crate::machine::{Command, Reply, Session, SessionSpec, Shared};
 use crate::uuid;
-
-/// A transaction's results, or all the errors that rolled it back.
-pub type TransactionResult = Result<Vec<Outcome>, Vec<Failure>>;
 
 impl Registry {
     /// Creates a session and returns its id.
     ///
     /// # Errors
-    /// [`RegistryError::Invalid`] if its node or a check is missing, or a check is
-    /// critical.
+    /// [`RegistryError::Invalid`] if its node or a check is missing, or a check is critical.
     pub async fn create_session(&self, mut spec: SessionSpec) -> Result<String, RegistryError> {
         let max = self.limits.instances_max;
         if self.state.machine().sessions_count() >= max {
@@ -133,29 +129,15 @@ impl Registry {
                 WriteOp::Remove { record, .. } => (&**record, false),
                 _ => continue,
             };
-            let (is_reserved, count, exists) = match record {
-                Record::Node(spec) => (
-                    self.is_registry_node(&machine, &spec.name),
-                    &mut added.nodes,
-                    machine.node(&spec.name).is_some(),
-                ),
-                Record::Service { node, spec } => {
-                    let exists = machine.service(node, &spec.id).is_some();
-                    (
-                        self.is_registry_node(&machine, node) && spec.id == OWN_SERVICE,
-                        &mut added.instances,
-                        exists,
-                    )
-                }
-                Record::Check { node, spec } => {
-                    let exists = machine.check(node, &spec.id).is_some();
-                    (self.is_registry_node(&machine, node) && spec.id == OWN_CHECK, &mut added.checks, exists)
-                }
+            let (node, is_own, count) = match record {
+                Record::Node(spec) => (&spec.name, true, &mut added.nodes),
+                Record::Service { node, spec } => (node, spec.id == OWN_SERVICE, &mut added.instances),
+                Record::Check { node, spec } => (node, spec.id == OWN_CHECK, &mut added.checks),
             };
-            if is_reserved {
+            if is_own && self.is_registry_node(&machine, node) {
                 return Err(RegistryError::Reserved);
             }
-            *count += usize::from(is_set && !exists);
+            *count += usize::from(is_set && record.find(&machine).is_none());
         }
         self.check_growth(&machine, &added)
     }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use seawall_net::host::chain;
-use seawall_registry::config::{BackupConfig, ClusterConfig};
+use seawall_registry::config::BackupConfig;
 use seawall_registry::{Config, recovery};
 use seawall_testkit::wait::eventually;
 
-use crate::cluster::{TestCluster, has_len, start_voters, wait_until};
+use crate::cluster::{TestCluster, has_len, start_cluster, wait_until};
 use crate::harness::{ConsulResponse, TestRegistry, registry, registry_in, registry_with};
 
 async fn backup(registry: &TestRegistry) -> Vec<u8> {
@@ -21,12 +21,10 @@ async fn backup(registry: &TestRegistry) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_applies_on_all_nodes_and_wakes_watchers() {
-    let fixture = TestCluster::new(3);
-    let nodes = start_voters(&fixture).await;
+    let (_fixture, nodes) = start_cluster(3).await;
     nodes[0].put_ok("/v1/kv/a", "before").await;
     nodes[0].register_web("web", "10s").await;
-    let session = nodes[0].put("/v1/session/create", r#"{"TTL":"10s"}"#).await.json()["ID"].clone();
-    let session = session.as_str().unwrap();
+    let session = nodes[0].session(r#"{"TTL":"10s"}"#).await;
     nodes[0].put_ok(&format!("/v1/kv/lock?acquire={session}"), "").await;
     let backup = backup(&nodes[1]).await;
     let summary = recovery::verify(&backup).unwrap();
@@ -44,12 +42,12 @@ async fn restore_applies_on_all_nodes_and_wakes_watchers() {
     for node in &nodes {
         assert_eq!(node.get("/v1/kv/a?raw").await.text(), "before");
         assert_eq!(node.get("/v1/kv/b").await.status, 404);
-        assert_eq!(node.get("/v1/health/service/web?passing").await.json().as_array().unwrap().len(), 1);
+        assert_eq!(node.count("/v1/health/service/web?passing").await, 1);
         // A client with an old index must not block.
         assert!(node.get(&watch).await.index() > seen_index);
         assert_eq!(node.put(&format!("/v1/session/renew/{session}"), "").await.status, 200);
     }
-    assert!(nodes[0].get("/v1/kv/lock").await.text().contains(session));
+    assert!(nodes[0].get("/v1/kv/lock").await.text().contains(&session));
     nodes[2].put_ok("/v1/kv/a", "and on").await;
     assert_eq!(nodes[0].get("/v1/kv/a?raw").await.text(), "and on");
 }
@@ -111,8 +109,7 @@ async fn offline_restore_requires_an_empty_directory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn survivor_forces_new_cluster_and_others_rejoin_empty() {
-    let fixture = TestCluster::new(3);
-    let nodes = start_voters(&fixture).await;
+    let (fixture, nodes) = start_cluster(3).await;
     for n in 0..50 {
         nodes[n % 3].put_ok(&format!("/v1/kv/k{n}"), "x").await;
     }
@@ -127,7 +124,7 @@ async fn survivor_forces_new_cluster_and_others_rejoin_empty() {
     let summary = recovery::force_new_cluster(fixture.dirs[2].path(), &fixture.config(2)).unwrap();
     assert_eq!((summary.keys, summary.voters.len()), (50, 3));
     let survivor = fixture.start(2).await;
-    assert_eq!(survivor.get("/v1/kv/?keys").await.json().as_array().unwrap().len(), 50);
+    assert_eq!(survivor.count("/v1/kv/?keys").await, 50);
     survivor.put_ok("/v1/kv/new", "x").await;
 
     // A recovered disk belongs to the old cluster and must not join this one.
@@ -135,7 +132,7 @@ async fn survivor_forces_new_cluster_and_others_rejoin_empty() {
     let old = fixture.start(1).await;
     let response = old.put("/v1/kv/a", "x").await;
     assert_eq!((response.status, response.text()), (500, "No cluster leader"));
-    assert_eq!(survivor.get("/v1/status/peers").await.json().as_array().unwrap().len(), 1);
+    assert_eq!(survivor.count("/v1/status/peers").await, 1);
     old.stop().await;
     fs::remove_dir_all(raft_dir(1)).unwrap();
     let (zero, one) = (fixture.start(0).await, fixture.start(1).await);
@@ -146,15 +143,14 @@ async fn survivor_forces_new_cluster_and_others_rejoin_empty() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_recovers_a_prefix_of_all_writes() {
-    let fixture = TestCluster::new(4);
-    let nodes = start_voters(&fixture).await;
+    let (fixture, nodes) = start_cluster(4).await;
     let learner = fixture.start(3).await;
     nodes[0].put_ok("/v1/kv/k000", "x").await;
     wait_until(&learner, "/v1/kv/?keys&stale", |keys| keys.is_array()).await;
     for n in 1..200 {
         nodes[0].put_ok(&format!("/v1/kv/k{n:03}"), "x").await;
     }
-    let seen = learner.get("/v1/kv/?keys&stale").await.json().as_array().unwrap().len();
+    let seen = learner.count("/v1/kv/?keys&stale").await;
     for node in nodes {
         node.stop().await;
     }
@@ -206,27 +202,17 @@ async fn failed_backup_is_counted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn join_works_only_for_node_without_a_cluster() {
     let fixture = TestCluster::new(3);
-    let first = registry_in(
-        fixture.dirs[0].path(),
-        Config {
-            cluster: ClusterConfig { join: Vec::new(), ..fixture.config(0).cluster },
-            ..Config::default()
-        },
-    );
-    let first = first.await.unwrap();
-    // Its only seed never starts.
-    let config = Config {
-        cluster: ClusterConfig { join: vec![fixture.ports[2].to_string()], ..fixture.config(1).cluster },
-        ..Config::default()
+    let start = async |node: usize, join: Vec<String>| {
+        let mut config = fixture.config(node);
+        config.cluster.join = join;
+        registry_in(fixture.dirs[node].path(), config).await.unwrap()
     };
-    let second = registry_in(fixture.dirs[1].path(), config).await.unwrap();
+    let first = start(0, Vec::new()).await;
+    // Its only seed never starts.
+    let second = start(1, vec![fixture.ports[2].to_string()]).await;
     second.put_ok(&format!("/v1/agent/join/{}", fixture.ports[0]), "").await;
     wait_until(&first, "/v1/status/peers", has_len(2)).await;
     let response = first.put("/v1/agent/join/127.0.0.1", "").await;
-    assert!(
-        response.status == 500 && response.text().contains("registry.cluster.join"),
-        "{}",
-        response.text()
-    );
+    assert!(response.status == 500 && response.text().contains("registry.cluster.join"), "{response:?}");
     first.put_ok(&format!("/v1/agent/join/{}", fixture.ports[1]), "").await;
 }

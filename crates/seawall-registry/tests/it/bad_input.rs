@@ -72,7 +72,7 @@ async fn invalid_bodies_get_descriptive_errors() {
     let deep = "[".repeat(100_000);
     let many = format!(r#"{{"Name":"a","Tags":[{}"t"]}}"#, r#""t","#.repeat(32_768));
     let meta = format!(r#"{{"Name":"a","Meta":{{"k":"{}"}}}}"#, "x".repeat(513));
-    let service = "/v1/agent/service/register";
+    let (service, catalog) = ("/v1/agent/service/register", "/v1/catalog/register");
     for (path, body, expected) in [
         (service, "", "Request decode failed: EOF"),
         (service, "{", "Request decode failed: EOF"),
@@ -108,20 +108,12 @@ async fn invalid_bodies_get_descriptive_errors() {
         ("/v1/agent/check/register", r#"{"TTL":"1s"}"#, "Missing check name"),
         ("/v1/agent/check/register", r#"{"Name":"a"}"#, "TTL must be > 0 for TTL checks"),
         ("/v1/agent/check/update/x", r#"{"Status":"ok"}"#, "Invalid check status: 'ok'"),
-        ("/v1/catalog/register", r#"{"Address":"1.2.3.4"}"#, "Must provide node"),
-        ("/v1/catalog/register", r#"{"Node":"a"}"#, "Must provide address"),
+        (catalog, r#"{"Address":"1.2.3.4"}"#, "Must provide node"),
+        (catalog, r#"{"Node":"a"}"#, "Must provide address"),
+        (catalog, r#"{"Node":"a","Address":"b","Service":{"ID":"x"}}"#, "Must provide service name"),
+        (catalog, r#"{"Node":"a","Address":"b","Check":{"Name":"c","Node":"z"}}"#, "does not match node"),
         (
-            "/v1/catalog/register",
-            r#"{"Node":"a","Address":"b","Service":{"ID":"x"}}"#,
-            "Must provide service name",
-        ),
-        (
-            "/v1/catalog/register",
-            r#"{"Node":"a","Address":"b","Check":{"Name":"c","Node":"z"}}"#,
-            "does not match node",
-        ),
-        (
-            "/v1/catalog/register",
+            catalog,
             r#"{"Node":"registry-1","Address":"b","Service":{"Service":"consul"}}"#,
             "the registry itself",
         ),
@@ -133,11 +125,7 @@ async fn invalid_bodies_get_descriptive_errors() {
         assert!(response.text().contains(expected), "{path} {body:.80}: {}", response.text());
     }
     for (path, body, expected) in [
-        (
-            "/v1/catalog/register",
-            r#"{"Node":"a","Address":"b","Datacenter":"mars"}"#,
-            "No path to datacenter",
-        ),
+        (catalog, r#"{"Node":"a","Address":"b","Datacenter":"mars"}"#, "No path to datacenter"),
         ("/v1/session/create", r#"{"Node":"a"}"#, "Missing node registration"),
         ("/v1/session/create", r#"{"Checks":["a"]}"#, "Missing check 'a' registration"),
         ("/v1/session/create", r#"{"Behavior":"keep"}"#, "Invalid Behavior setting 'keep'"),
@@ -153,13 +141,13 @@ async fn invalid_bodies_get_descriptive_errors() {
 async fn capacity_limits_get_descriptive_errors() {
     let config = Config { instances_max: 2, kv_value_max: 10, kv_total_max: 150, ..Config::default() };
     let r = registry_with(config).await;
-    r.put_ok("/v1/agent/service/register", r#"{"Name":"a"}"#).await;
+    r.register(r#"{"Name":"a"}"#).await;
     let over_limit = r.put("/v1/agent/service/register", r#"{"Name":"b"}"#).await;
     assert_eq!(
         (over_limit.status, over_limit.text()),
         (503, "the registry has reached its limit of 2 instances")
     );
-    r.put_ok("/v1/agent/service/register", r#"{"Name":"a","Port":1}"#).await;
+    r.register(r#"{"Name":"a","Port":1}"#).await;
     r.put_ok("/v1/catalog/register", r#"{"Node":"n2","Address":"a"}"#).await;
     let node = r.put("/v1/catalog/register", r#"{"Node":"n3","Address":"a"}"#).await;
     assert_eq!((node.status, node.text()), (503, "the registry has reached its limit of 2 nodes"));

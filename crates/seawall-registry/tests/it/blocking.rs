@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use seawall_registry::Config;
+use seawall_testkit::http::Response;
+use seawall_testkit::wait::eventually;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::harness::{ConsulResponse, HANG, TestRegistry, registry, registry_with};
@@ -11,11 +14,7 @@ use crate::harness::{ConsulResponse, HANG, TestRegistry, registry, registry_with
 const QUIET: Duration = Duration::from_millis(300);
 
 /// Asserts that `query` blocks, then applies `change` and returns the response.
-async fn woken_by(
-    r: &TestRegistry,
-    query: &str,
-    change: impl Future<Output = ()>,
-) -> seawall_testkit::http::Response {
+async fn woken_by(r: &TestRegistry, query: &str, change: impl Future<Output = ()>) -> Response {
     let mut pending = std::pin::pin!(r.get(query));
     assert!(timeout(QUIET, &mut pending).await.is_err(), "{query} did not wait");
     change.await;
@@ -42,14 +41,11 @@ async fn unrelated_write_wakes_no_watcher() {
     r.register_web("web", "10m").await;
     let index = r.get("/v1/health/service/web").await.index();
     let query = format!("/v1/health/service/web?wait=1m&index={index}");
-    let unrelated_writes = async {
-        r.put_ok("/v1/agent/service/register", r#"{"Name":"db"}"#).await;
-        r.put_ok("/v1/kv/a", "x").await;
-        r.register_web("web", "10m").await; // An identical re-registration.
-    };
     let mut pending = std::pin::pin!(r.get(&query));
     assert!(timeout(QUIET, &mut pending).await.is_err());
-    unrelated_writes.await;
+    r.register(r#"{"Name":"db"}"#).await;
+    r.put_ok("/v1/kv/a", "x").await;
+    r.register_web("web", "10m").await; // An identical re-registration.
     assert!(timeout(QUIET, &mut pending).await.is_err(), "woken by an unrelated change");
 }
 
@@ -122,7 +118,7 @@ async fn agent_service_blocks_on_content_hash() {
     let mut pending = std::pin::pin!(r.get(&query));
     r.put_ok("/v1/agent/check/warn/service:web", "").await;
     assert!(timeout(QUIET, &mut pending).await.is_err(), "a health change does not change the definition");
-    r.put_ok("/v1/agent/service/register", r#"{"Name":"web","Port":81}"#).await;
+    r.register(r#"{"Name":"web","Port":81}"#).await;
     let after = timeout(HANG, pending).await.unwrap();
     assert_eq!(after.json()["Port"], 81);
 }
@@ -168,11 +164,11 @@ async fn shutdown_ends_blocking_queries() {
     let r = registry().await;
     let query = b"GET /v1/kv/a?index=1&wait=5m HTTP/1.1\r\nHost: r\r\n\r\n";
     let mut stream = tokio::net::TcpStream::connect(r.addr).await.unwrap();
-    tokio::io::AsyncWriteExt::write_all(&mut stream, query).await.unwrap();
+    stream.write_all(query).await.unwrap();
     tokio::time::sleep(QUIET).await;
     r.stop().await;
     let mut received = Vec::new();
-    timeout(HANG, tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut received)).await.unwrap().unwrap();
+    timeout(HANG, stream.read_to_end(&mut received)).await.unwrap().unwrap();
     assert!(received.starts_with(b"HTTP/1.1 404"), "{}", String::from_utf8_lossy(&received));
 }
 
@@ -181,16 +177,8 @@ async fn disconnected_watcher_releases_its_permit() {
     let r = registry().await;
     let mut stream = tokio::net::TcpStream::connect(r.addr).await.unwrap();
     let query = b"GET /v1/kv/a?index=1&wait=5m HTTP/1.1\r\nHost: r\r\n\r\n";
-    tokio::io::AsyncWriteExt::write_all(&mut stream, query).await.unwrap();
-    let watcher_count_is = |n| {
-        let r = &r;
-        async move {
-            while r.metric("watchers") != n {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        }
-    };
-    timeout(HANG, watcher_count_is(1)).await.expect("the watcher is counted");
+    stream.write_all(query).await.unwrap();
+    eventually("the watcher is counted", async || r.metric("watchers") == 1).await;
     drop(stream);
-    timeout(HANG, watcher_count_is(0)).await.expect("the watcher is released");
+    eventually("the watcher is released", async || r.metric("watchers") == 0).await;
 }

@@ -103,7 +103,7 @@ async fn maintenance_mode_adds_and_removes_critical_check() {
     for _ in 0..2 {
         r.put_ok("/v1/agent/service/maintenance/web?enable=false", "").await;
     }
-    assert_eq!(r.get("/v1/health/service/web?passing").await.json().as_array().unwrap().len(), 1);
+    assert_eq!(r.count("/v1/health/service/web?passing").await, 1);
 }
 
 #[tokio::test]
@@ -111,12 +111,9 @@ async fn aggregated_health_maps_to_status_codes() {
     let r = registry().await;
     r.register_web("a", "10m").await;
     r.register_web("b", "10m").await;
-    let health = |path: &'static str| {
-        let r = &r;
-        async move {
-            let response = r.get(&format!("/v1/agent/health/service/{path}?format=text")).await;
-            (response.status, response.text().to_owned())
-        }
+    let health = async |path: &str| {
+        let response = r.get(&format!("/v1/agent/health/service/{path}?format=text")).await;
+        (response.status, response.text().to_owned())
     };
     assert_eq!(health("name/web").await, (200, "passing".into()));
     r.put_ok("/v1/agent/check/warn/service:b", "").await;
@@ -158,7 +155,7 @@ async fn replace_existing_checks_removes_old_ones() {
     let r = registry().await;
     r.register_web("web", "10m").await;
     let body = r#"{"Name":"web","Check":{"CheckID":"new","TTL":"10m"}}"#;
-    r.put_ok("/v1/agent/service/register", body).await;
+    r.register(body).await;
     assert_eq!(r.get("/v1/agent/checks").await.json().as_object().unwrap().len(), 2);
     r.put_ok("/v1/agent/service/register?replace-existing-checks=true", body).await;
     assert_eq!(r.get("/v1/agent/checks").await.json().as_object().unwrap().len(), 1);

@@ -10,10 +10,11 @@ use seawall_policy::Clock;
 use seawall_registry::Config;
 use seawall_registry::config::ClusterConfig;
 use seawall_testkit::clock::TestClock;
-use serde_json::json;
+use seawall_testkit::wait::eventually;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{HANG, TestRegistry, registry, registry_in, registry_with_clock};
+use crate::harness::{TestRegistry, registry, registry_in, registry_with_clock};
 
 pub(crate) struct TestCluster {
     pub(crate) dirs: Vec<TempDir>,
@@ -33,17 +34,12 @@ impl TestCluster {
 
     /// The first three nodes are voters and seeds; the rest are learners.
     pub(crate) fn config(&self, node: usize) -> Config {
+        let seeds = self.ports.iter().take(3).filter(|port| **port != self.ports[node]);
         let cluster = ClusterConfig {
             listen: self.ports[node],
             address: self.ports[node].to_string(),
             name: format!("n{node}"),
-            join: self
-                .ports
-                .iter()
-                .take(3)
-                .filter(|port| **port != self.ports[node])
-                .map(ToString::to_string)
-                .collect(),
+            join: seeds.map(ToString::to_string).collect(),
             votes: node < 3,
             key_file: self.key_file.clone(),
             // With the default of 150 ms, a stall on a busy machine causes an election that the test did not ask for.
@@ -60,32 +56,26 @@ impl TestCluster {
 }
 
 /// Polls `path` until the response satisfies `predicate`.
-pub(crate) async fn wait_until(
-    registry: &TestRegistry,
-    path: &str,
-    predicate: impl Fn(&serde_json::Value) -> bool,
-) {
-    let polling = async {
-        loop {
-            let response = registry.get(path).await;
-            if response.status == 200 && predicate(&response.json()) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(HANG, polling).await.unwrap_or_else(|_| panic!("timed out waiting for {path}"));
+pub(crate) async fn wait_until(registry: &TestRegistry, path: &str, predicate: impl Fn(&Value) -> bool) {
+    eventually(&format!("{path} has the expected response"), async || {
+        let response = registry.get(path).await;
+        response.status == 200 && predicate(&response.json())
+    })
+    .await;
 }
 
-pub(crate) fn has_len(count: usize) -> impl Fn(&serde_json::Value) -> bool {
+pub(crate) fn has_len(count: usize) -> impl Fn(&Value) -> bool {
     move |peers| peers.as_array().is_some_and(|peers| peers.len() == count)
 }
 
-pub(crate) async fn start_voters(fixture: &TestCluster) -> Vec<TestRegistry> {
-    start_voters_with_clock(fixture, Arc::new(SystemClock::new())).await
+/// Prepares `nodes` nodes and starts the three voters. Keep the fixture: it owns their data directories.
+pub(crate) async fn start_cluster(nodes: usize) -> (TestCluster, Vec<TestRegistry>) {
+    let fixture = TestCluster::new(nodes);
+    let voters = start_voters(&fixture, Arc::new(SystemClock::new())).await;
+    (fixture, voters)
 }
 
-async fn start_voters_with_clock(fixture: &TestCluster, clock: Arc<dyn Clock>) -> Vec<TestRegistry> {
+async fn start_voters(fixture: &TestCluster, clock: Arc<dyn Clock>) -> Vec<TestRegistry> {
     let mut nodes = Vec::new();
     for (node, dir) in fixture.dirs.iter().enumerate().take(3) {
         nodes.push(registry_with_clock(dir.path(), fixture.config(node), clock.clone()).await.unwrap());
@@ -99,8 +89,7 @@ async fn start_voters_with_clock(fixture: &TestCluster, clock: Arc<dyn Clock>) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_on_any_node_are_visible_everywhere() {
-    let fixture = TestCluster::new(3);
-    let nodes = start_voters(&fixture).await;
+    let (_fixture, nodes) = start_cluster(3).await;
     for (i, node) in nodes.iter().enumerate() {
         node.put_ok(&format!("/v1/kv/k{i}"), "x").await;
         for other in &nodes {
@@ -119,8 +108,7 @@ async fn writes_on_any_node_are_visible_everywhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_survives_leader_stop_and_restart() {
-    let fixture = TestCluster::new(3);
-    let mut nodes = start_voters(&fixture).await;
+    let (fixture, mut nodes) = start_cluster(3).await;
     nodes[0].put_ok("/v1/kv/a", "1").await;
     let leader = nodes[0].get("/v1/status/leader").await.json();
     let leader = fixture.ports.iter().position(|port| json!(port.to_string()) == leader).unwrap();
@@ -133,8 +121,8 @@ async fn cluster_survives_leader_stop_and_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_node_is_ready_only_after_catching_up() {
-    let fixture = TestCluster::new(3);
-    for node in start_voters(&fixture).await {
+    let (fixture, nodes) = start_cluster(3).await;
+    for node in nodes {
         node.stop().await;
     }
     let restarted = fixture.start(0).await;
@@ -152,10 +140,9 @@ async fn restarted_node_is_ready_only_after_catching_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wall_clock_jumps_affect_neither_leases_nor_leader() {
     let (fixture, clock) = (TestCluster::new(3), TestClock::new());
-    let nodes = start_voters_with_clock(&fixture, clock.clone()).await;
+    let nodes = start_voters(&fixture, clock.clone()).await;
     nodes[0].register_web("w1", "10s").await;
-    let session = nodes[0].put("/v1/session/create", r#"{"TTL":"10s"}"#).await.json()["ID"].clone();
-    let session = session.as_str().unwrap();
+    let session = nodes[0].session(r#"{"TTL":"10s"}"#).await;
     nodes[0].put_ok(&format!("/v1/kv/lock?acquire={session}"), "").await;
     let leader = nodes[0].get("/v1/status/leader").await.json();
     for (jump, days) in [(TestClock::advance_wall as fn(&_, _), 1), (TestClock::rewind_wall, 2)] {
@@ -165,14 +152,13 @@ async fn wall_clock_jumps_affect_neither_leases_nor_leader() {
         nodes[1].put_ok("/v1/kv/a", "x").await;
         assert_eq!(nodes[1].get("/v1/status/leader").await.json(), leader);
         assert_eq!(nodes[1].get("/v1/kv/lock").await.json()[0]["Session"], session);
-        assert!(has_len(1)(&nodes[1].get("/v1/health/service/web?passing").await.json()));
+        assert_eq!(nodes[1].count("/v1/health/service/web?passing").await, 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_serves_requests_and_reports_last_contact() {
-    let fixture = TestCluster::new(4);
-    let nodes = start_voters(&fixture).await;
+    let (fixture, nodes) = start_cluster(4).await;
     nodes[0].put_ok("/v1/kv/a", "1").await;
     let learner = fixture.start(3).await;
     assert_eq!(learner.get("/v1/kv/a?consistent&raw").await.text(), "1");
@@ -186,22 +172,16 @@ async fn learner_serves_requests_and_reports_last_contact() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn force_leave_removes_only_known_members() {
-    let fixture = TestCluster::new(3);
-    let nodes = start_voters(&fixture).await;
+    let (_fixture, nodes) = start_cluster(3).await;
     let unknown = nodes[0].put("/v1/agent/force-leave/n9", "").await;
     assert_eq!((unknown.status, unknown.text()), (500, r#"No such server "n9" in the Raft configuration"#));
-    let removing = async {
-        loop {
-            let removed = nodes[0].put("/v1/agent/force-leave/n2", "").await;
-            if removed.status == 200 {
-                return;
-            }
-            // On a busy machine the third voter may briefly count as unreachable.
-            assert!(removed.text().contains("silent"), "{}", removed.text());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(HANG, removing).await.unwrap();
+    eventually("the voter is removed", async || {
+        let removed = nodes[0].put("/v1/agent/force-leave/n2", "").await;
+        // On a busy machine the third voter may briefly count as unreachable.
+        assert!(removed.status == 200 || removed.text().contains("silent"), "{}", removed.text());
+        removed.status == 200
+    })
+    .await;
     wait_until(&nodes[1], "/v1/operator/raft/configuration", |raft| has_len(2)(&raft["Servers"])).await;
 }
 
@@ -219,13 +199,12 @@ async fn each_node_has_its_own_services_and_identity() {
         node.put_ok("/v1/agent/check/warn/service:w", "").await;
         assert_eq!(node.get("/v1/agent/self").await.json()["Member"]["Name"], format!("n{i}"));
     }
-    assert!(has_len(3)(&nodes[0].get("/v1/health/service/web").await.json()));
+    assert_eq!(nodes[0].count("/v1/health/service/web").await, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_can_request_leadership_transfer() {
-    let fixture = TestCluster::new(3);
-    let nodes = start_voters(&fixture).await;
+    let (_fixture, nodes) = start_cluster(3).await;
     for node in &nodes {
         let before = node.get("/v1/status/leader").await.json();
         let response = node.put("/v1/operator/raft/transfer-leader", "").await;

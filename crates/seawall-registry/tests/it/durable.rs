@@ -10,7 +10,7 @@ use seawall_registry::config::ClusterConfig;
 use seawall_registry::machine::Machine;
 use seawall_store::{Batch, Expect, Files, Migration, Op, Options, Sql, Value, WriteOutcome, hk};
 use seawall_testkit::http;
-use tokio::time::timeout;
+use seawall_testkit::wait::eventually;
 
 use crate::harness::{ConsulResponse, HANG, TestRegistry, registry_in};
 
@@ -35,7 +35,7 @@ async fn restart_keeps_state_and_resets_ttls() {
     assert_eq!(r.get("/v1/kv/a").await.body, key.body);
     assert_eq!(r.get("/v1/agent/self").await.json()["Config"]["NodeID"], node);
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert_eq!(r.get("/v1/health/service/web?passing").await.json().as_array().unwrap().len(), 1);
+    assert_eq!(r.count("/v1/health/service/web?passing").await, 1);
     let index = service_index(&r).await;
     let expired = r.get(&format!("/v1/health/service/web?passing&wait=1m&index={index}")).await;
     assert_eq!(expired.text(), "[]", "the reset TTL still expires");
@@ -51,7 +51,7 @@ async fn tombstone_index_survives_restart() {
     let r = start_in(&dir).await;
     r.register_web("web", "10m").await;
     r.put_ok("/v1/agent/service/deregister/web", "").await;
-    let deleted_index = r.get("/v1/health/service/web").await.index();
+    let deleted_index = service_index(&r).await;
     r.stop().await;
     assert_eq!(start_in(&dir).await.get("/v1/health/service/web").await.index(), deleted_index);
 }
@@ -75,29 +75,19 @@ async fn snapshot_compacts_the_log_without_data_loss() {
     let r = registry_in(dir.path(), Config { cluster, ..Config::default() }).await.unwrap();
     r.register_web("web", "10m").await;
     // 4,160 writes of about 60 bytes.
-    let writes_each = 65;
-    let writer = |n: u64| {
-        let addr = r.addr;
-        async move { write_loop(addr, n, writes_each).await }
-    };
     let mut writers = tokio::task::JoinSet::new();
     for n in 0..64 {
-        writers.spawn(writer(n));
+        writers.spawn(write_loop(r.addr, n, 65));
     }
     writers.join_all().await;
-    let waiting = async {
-        while r.metric("snapshots_total") == 0 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(HANG, waiting).await.expect("a snapshot");
+    eventually("a snapshot is written", async || r.metric("snapshots_total") > 0).await;
     assert!(r.metric("batches_total") < r.metric("commands_total") / 2, "writes share batches");
     r.put_ok("/v1/kv/after", "1").await;
     let before = (r.get("/v1/kv/?recurse").await.body, r.get("/v1/health/service/web").await.body);
     r.stop().await;
     let r = start_in(&dir).await;
     assert!((r.get("/v1/kv/?recurse").await.body, r.get("/v1/health/service/web").await.body) == before);
-    assert_eq!(r.get("/v1/kv/?keys").await.json().as_array().unwrap().len() as u64, 64 * 10 + 1);
+    assert_eq!(r.count("/v1/kv/?keys").await as u64, 64 * 10 + 1);
 }
 
 /// Writes `times` values to ten keys over one connection.

@@ -1,6 +1,8 @@
 //! Fuzzes the request parser: any input yields a call or an error, never a panic.
 
+use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::sample::select;
 use seawall_registry::api::bodies;
 use seawall_registry::api::parse::{ParseOptions, parse};
 use serde_json::{Value, json};
@@ -29,6 +31,10 @@ const PATHS: [&str; 17] = [
     "/",
 ];
 
+const FIELD_NAMES: &str = "Name id Tags tagged_addresses Meta Check Checks TTL Port Weights Passing Node \
+    Address Service Status Output Definition HTTP DeregisterCriticalServiceAfter LockDelay Behavior \
+    NodeChecks ServiceChecks KV Verb Key Value Index Session";
+
 /// Bodies with valid field names and arbitrary values.
 fn body() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
@@ -39,41 +45,11 @@ fn body() -> impl Strategy<Value = Value> {
         "[0-9a-z:.é ]{0,8}".prop_map(Value::from),
         Just(json!("10s")),
     ];
-    let name = prop_oneof![
-        Just("Name"),
-        Just("id"),
-        Just("Tags"),
-        Just("tagged_addresses"),
-        Just("Meta"),
-        Just("Check"),
-        Just("Checks"),
-        Just("TTL"),
-        Just("Port"),
-        Just("Weights"),
-        Just("Passing"),
-        Just("Node"),
-        Just("Address"),
-        Just("Service"),
-        Just("Status"),
-        Just("Output"),
-        Just("Definition"),
-        Just("HTTP"),
-        Just("DeregisterCriticalServiceAfter"),
-        Just("LockDelay"),
-        Just("Behavior"),
-        Just("NodeChecks"),
-        Just("ServiceChecks"),
-        Just("KV"),
-        Just("Verb"),
-        Just("Key"),
-        Just("Value"),
-        Just("Index"),
-        Just("Session"),
-    ];
+    let name = select(FIELD_NAMES.split(' ').collect::<Vec<_>>());
     leaf.prop_recursive(3, 24, 6, move |inner| {
         prop_oneof![
-            proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-            proptest::collection::vec((name.clone(), inner), 0..6)
+            vec(inner.clone(), 0..4).prop_map(Value::from),
+            vec((name.clone(), inner), 0..6)
                 .prop_map(|pairs| Value::Object(pairs.into_iter().map(|(k, v)| (k.to_owned(), v)).collect())),
         ]
     })
@@ -83,9 +59,9 @@ proptest! {
     #[test]
     fn fuzz_arbitrary_bytes_parse_or_fail(
         method in prop_oneof![Just("GET"), Just("PUT"), Just("DELETE"), Just("POST"), Just("é")],
-        path in prop_oneof![proptest::sample::select(&PATHS[..]).prop_map(str::to_owned), "/v1/kv/[%0-9a-fz/é+]{0,12}", ".{0,20}"],
+        path in prop_oneof![select(&PATHS[..]).prop_map(str::to_owned), "/v1/kv/[%0-9a-fz/é+]{0,12}", ".{0,20}"],
         query in "[a-z=&%0-9+.:?-]{0,40}",
-        body in proptest::collection::vec(any::<u8>(), 0..80),
+        body in vec(any::<u8>(), 0..80),
     ) {
         if let Err(error) = parse(method, &path, &query, body, &options()) {
             prop_assert!(!error.message.is_empty());
@@ -94,15 +70,15 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_arbitrary_json_bodies_parse_or_fail(path in proptest::sample::select(&PATHS[..]), body in body()) {
+    fn fuzz_arbitrary_json_bodies_parse_or_fail(path in select(&PATHS[..]), body in body()) {
         let bytes = body.to_string().into_bytes();
         drop(parse("PUT", path, "enable=1", bytes, &options()));
     }
 
     #[test]
     fn fuzz_arbitrary_transactions_parse_or_fail(
-        kinds in proptest::collection::vec(proptest::sample::select(&["KV", "node", "Service", "Check"][..]), 0..4),
-        verb in proptest::sample::select(&["get", "set", "cas", "delete", "delete-cas", "lock", "unlock", "get-tree",
+        kinds in vec(select(&["KV", "node", "Service", "Check"][..]), 0..4),
+        verb in select(&["get", "set", "cas", "delete", "delete-cas", "lock", "unlock", "get-tree",
             "check-index", "check-session", "check-not-exists", "get-or-empty", "delete-tree", "?"][..]),
         record in body(),
     ) {
@@ -122,10 +98,10 @@ proptest! {
 
     #[test]
     fn fuzz_known_parameters_with_arbitrary_values(
-        name in proptest::sample::select(&["index", "wait", "cas", "flags", "passing", "recurse", "keys", "separator",
+        name in select(&["index", "wait", "cas", "flags", "passing", "recurse", "keys", "separator",
             "raw", "tag", "node-meta", "stale", "dc", "pretty", "hash", "acquire"][..]),
         value in "[0-9a-zµ%.-]{0,24}",
-        path in proptest::sample::select(&PATHS[..]),
+        path in select(&PATHS[..]),
     ) {
         drop(parse("GET", path, &format!("{name}={value}"), Vec::new(), &options()));
     }

@@ -99,11 +99,27 @@ impl TestRegistry {
         assert_eq!(response.status, 200, "{path}: {}", response.text());
     }
 
+    /// The length of the JSON list at `path`.
+    pub(crate) async fn count(&self, path: &str) -> usize {
+        self.get(path).await.json().as_array().unwrap().len()
+    }
+
+    pub(crate) async fn register(&self, service: &str) {
+        self.put_ok("/v1/agent/service/register", service).await;
+    }
+
+    /// Creates a session and returns its id.
+    pub(crate) async fn session(&self, body: &str) -> String {
+        let response = self.put("/v1/session/create", body).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()["ID"].as_str().unwrap().to_owned()
+    }
+
     /// Registers an instance of `web` with a passing TTL check.
     pub(crate) async fn register_web(&self, id: &str, ttl: &str) {
         let body =
             format!(r#"{{"Name":"web","ID":"{id}","Port":80,"Check":{{"TTL":"{ttl}","Status":"passing"}}}}"#);
-        self.put_ok("/v1/agent/service/register", &body).await;
+        self.register(&body).await;
     }
 
     pub(crate) async fn stop(self) {

@@ -1,13 +1,9 @@
 //! Chained replication with many learners.
 
-use std::time::Duration;
-
-use seawall_registry::Config;
-use seawall_registry::config::ClusterConfig;
 use seawall_testkit::wait::eventually;
 
-use crate::cluster::{TestCluster, start_voters, wait_until};
-use crate::harness::{HANG, TestRegistry, registry_in};
+use crate::cluster::{TestCluster, start_cluster, wait_until};
+use crate::harness::{TestRegistry, registry_in};
 
 /// Number of learners. The second half has only the first half as seeds, as at a remote site.
 const LEARNERS: usize = 24;
@@ -20,8 +16,7 @@ async fn start_learner(fixture: &TestCluster, number: usize) -> TestRegistry {
     let mut config = fixture.config(3 + number);
     if number >= LEARNERS / 2 {
         let seeds = [number - LEARNERS / 2, (number + 1) % (LEARNERS / 2)];
-        let join = seeds.map(|seed| fixture.ports[3 + seed].to_string()).to_vec();
-        config = Config { cluster: ClusterConfig { join, ..config.cluster }, ..config };
+        config.cluster.join = seeds.map(|seed| fixture.ports[3 + seed].to_string()).to_vec();
     }
     registry_in(fixture.dirs[3 + number].path(), config).await.unwrap()
 }
@@ -42,8 +37,7 @@ async fn wait_for_replication(learners: &[TestRegistry], key: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chained_learners_survive_loss_of_their_upstream() {
-    let fixture = TestCluster::new(3 + LEARNERS);
-    let voters = start_voters(&fixture).await;
+    let (fixture, voters) = start_cluster(3 + LEARNERS).await;
     voters[0].put_ok("/v1/kv/early", "x").await;
     let mut learners = Vec::new();
     for number in 0..LEARNERS {
@@ -56,28 +50,17 @@ async fn chained_learners_survive_loss_of_their_upstream() {
     // Learners add no load to the leader: the other two voters can serve twenty, and each learner ten.
     let leader = voters[0].get("/v1/status/leader").await.json();
     let leader = fixture.ports.iter().position(|port| leader == port.to_string().as_str()).unwrap();
-    let leader_offloaded = async {
-        while voters[leader].metric("followers") > FOLLOW_LEADER_MAX {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(HANG, leader_offloaded).await.expect("learners move off the leader");
+    let is_offloaded = async || voters[leader].metric("followers") <= FOLLOW_LEADER_MAX;
+    eventually("learners move off the leader", is_offloaded).await;
 
     // Stop the learner that relays to the most others.
-    let learner_counts =
-        |learners: &[TestRegistry]| -> Vec<u64> { learners.iter().map(|r| r.metric("followers")).collect() };
-    let busiest = async {
-        loop {
-            let counts = learner_counts(&learners);
-            if let Some(busiest) =
-                (0..LEARNERS).max_by_key(|learner| counts[*learner]).filter(|busiest| counts[*busiest] > 1)
-            {
-                return busiest;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let busiest = tokio::time::timeout(HANG, busiest).await.expect("a learner that relays to others");
+    let mut busiest = 0;
+    eventually("a learner relays to several others", async || {
+        let counts: Vec<u64> = learners.iter().map(|learner| learner.metric("followers")).collect();
+        busiest = (0..LEARNERS).max_by_key(|learner| counts[*learner]).unwrap();
+        counts[busiest] > 1
+    })
+    .await;
     learners.remove(busiest).stop().await;
     voters[1].put_ok("/v1/kv/b", "x").await;
     wait_for_replication(&learners, "b").await;

@@ -10,12 +10,6 @@ use crate::harness::{
     ConsulResponse, HANG, TestRegistry, registry, registry_in, registry_with, registry_with_clock,
 };
 
-async fn session(r: &TestRegistry, body: &str) -> String {
-    let response = r.put("/v1/session/create", body).await;
-    assert_eq!(response.status, 200, "{}", response.text());
-    response.json()["ID"].as_str().unwrap().to_owned()
-}
-
 /// Writes a key and returns the boolean response.
 async fn put_bool(r: &TestRegistry, path: &str, value: &str) -> bool {
     let response = r.put(path, value).await;
@@ -26,7 +20,7 @@ async fn put_bool(r: &TestRegistry, path: &str, value: &str) -> bool {
 #[tokio::test]
 async fn session_response_matches_consul_format() {
     let r = registry().await;
-    let id = session(&r, r#"{"Name":"me","TTL":"30s"}"#).await;
+    let id = r.session(r#"{"Name":"me","TTL":"30s"}"#).await;
     let expected = format!(
         r#"[{{"ID":"{id}","Name":"me","Node":"registry-1","LockDelay":15000000000,"Behavior":"release","TTL":"30s","NodeChecks":["serfHealth"],"ServiceChecks":null,"CreateIndex":4,"ModifyIndex":4}}]"#
     );
@@ -46,7 +40,7 @@ async fn session_response_matches_consul_format() {
 #[tokio::test]
 async fn lock_is_exclusive_and_increments_lock_index() {
     let r = registry().await;
-    let (a, b) = (session(&r, "").await, session(&r, "").await);
+    let (a, b) = (r.session("").await, r.session("").await);
     assert!(put_bool(&r, &format!("/v1/kv/lock?acquire={a}&flags=7"), "a").await);
     assert!(!put_bool(&r, &format!("/v1/kv/lock?acquire={b}"), "b").await);
     assert_eq!(
@@ -66,9 +60,9 @@ async fn lock_is_exclusive_and_increments_lock_index() {
 #[tokio::test]
 async fn lock_delay_blocks_acquisition_after_invalidation() {
     let r = registry().await;
-    let rival = session(&r, "").await;
+    let rival = r.session("").await;
     for (delay, is_delayed) in [("0s", false), ("10m", true)] {
-        let holder = session(&r, &format!(r#"{{"LockDelay":"{delay}"}}"#)).await;
+        let holder = r.session(&format!(r#"{{"LockDelay":"{delay}"}}"#)).await;
         assert!(put_bool(&r, &format!("/v1/kv/{delay}?acquire={holder}"), "").await);
         r.put_ok(&format!("/v1/session/destroy/{holder}"), "").await;
         assert_eq!(
@@ -93,7 +87,7 @@ async fn expired_check_invalidates_its_session() {
     let r = registry().await;
     r.register_web("web", "3s").await;
     let body = r#"{"ServiceChecks":[{"ID":"service:web"}],"Behavior":"delete"}"#;
-    let id = session(&r, body).await;
+    let id = r.session(body).await;
     let info = r.get(&format!("/v1/session/info/{id}")).await.json();
     assert_eq!(info[0]["ServiceChecks"].to_string(), r#"[{"ID":"service:web","Namespace":""}]"#);
     assert!(put_bool(&r, &format!("/v1/kv/leader?acquire={id}"), "me").await);
@@ -111,7 +105,7 @@ async fn expired_session_deletes_its_keys() {
     // Any faster, and an ordinary delay would look like a process pause, which renews every session.
     let clock = TestClock::with_speed(4);
     let r = registry_with_clock(dir.path(), Config::default(), clock).await.unwrap();
-    let id = session(&r, r#"{"TTL":"10s","Behavior":"delete"}"#).await;
+    let id = r.session(r#"{"TTL":"10s","Behavior":"delete"}"#).await;
     assert!(put_bool(&r, &format!("/v1/kv/leader?acquire={id}"), "me").await);
     let index = r.get("/v1/kv/leader").await.index();
     let deleted = r.get(&format!("/v1/kv/leader?wait=1m&index={index}")).await;
@@ -124,22 +118,22 @@ async fn expired_session_deletes_its_keys() {
 async fn sessions_and_locks_survive_restart_with_unique_ids() {
     let dir = tempfile::tempdir().unwrap();
     let r = registry_in(dir.path(), Config::default()).await.unwrap();
-    let id = session(&r, r#"{"TTL":"10s"}"#).await;
+    let id = r.session(r#"{"TTL":"10s"}"#).await;
     assert!(put_bool(&r, &format!("/v1/kv/lock?acquire={id}"), "me").await);
     let before = (r.get("/v1/kv/lock").await.body, r.get("/v1/session/list").await.body);
     r.stop().await;
     let r = registry_in(dir.path(), Config::default()).await.unwrap();
     assert_eq!((r.get("/v1/kv/lock").await.body, r.get("/v1/session/list").await.body), before);
     assert_eq!(r.put(&format!("/v1/session/renew/{id}"), "").await.status, 200);
-    let other = session(&r, "").await;
+    let other = r.session("").await;
     assert!(!put_bool(&r, &format!("/v1/kv/lock?acquire={other}"), "other").await);
 }
 
 #[tokio::test]
 async fn sessions_beyond_instances_max_are_rejected() {
     let r = registry_with(Config { instances_max: 2, ..Config::default() }).await;
-    session(&r, "").await;
-    session(&r, "").await;
+    r.session("").await;
+    r.session("").await;
     let third = r.put("/v1/session/create", "").await;
     assert_eq!((third.status, third.text()), (503, "the registry has reached its limit of 2 sessions"));
 }
@@ -156,7 +150,7 @@ async fn patroni_leader_election_works() {
     };
     let short = r.put("/v1/session/create", &create("a", "5.0")).await;
     assert!(short.status == 500 && short.text().starts_with("Invalid Session TTL"), "{}", short.text());
-    let (a, b) = (session(&r, &create("a", "15.0")).await, session(&r, &create("b", "15.0")).await);
+    let (a, b) = (r.session(&create("a", "15.0")).await, r.session(&create("b", "15.0")).await);
 
     // The cluster is uninitialized; the first server initializes it.
     let empty = r.get("/v1/kv/service/main/?recurse=1").await;

@@ -10,7 +10,7 @@ const REGISTER: &str = r#"{
 
 async fn with_web() -> TestRegistry {
     let r = registry().await;
-    r.put_ok("/v1/agent/service/register", REGISTER).await;
+    r.register(REGISTER).await;
     r.put_ok("/v1/agent/check/pass/service:web-1?note=fine", "").await;
     r
 }
@@ -22,6 +22,7 @@ async fn assert_response(r: &TestRegistry, path: &str, expected: &str) {
     let response = r.get(&format!("{path}{separator}pretty")).await;
     let port = format!("\"Port\": {},", r.addr.port());
     let actual = response.text().replace(&id, "NODE_ID").replace(&port, "\"Port\": HTTP_PORT,");
+    let expected = expected.replace("VERSION", env!("CARGO_PKG_VERSION"));
     assert_eq!(actual, expected.trim_start_matches('\n'), "{path}\n{actual}");
     assert_eq!(response.header("Content-Type"), Some("application/json"));
 }
@@ -128,10 +129,9 @@ async fn health_service_matches_consul_format() {
     ]
   }
 ]"#;
-    let expected = expected.replace("VERSION", env!("CARGO_PKG_VERSION"));
     let r = with_web().await;
-    assert_response(&r, "/v1/health/service/web", &expected).await;
-    assert_response(&r, "/v1/health/service/web?passing&tag=v1&tag=EU", &expected).await;
+    assert_response(&r, "/v1/health/service/web", expected).await;
+    assert_response(&r, "/v1/health/service/web?passing&tag=v1&tag=EU", expected).await;
     for filter in ["?tag=v1&tag=us", "?node-meta=zone:a"] {
         assert_eq!(r.get(&format!("/v1/health/service/web{filter}")).await.text(), "[]");
     }
@@ -194,8 +194,7 @@ async fn catalog_service_is_flat() {
   }
 ]"#;
     let r = with_web().await;
-    assert_response(&r, "/v1/catalog/service/web", &expected.replace("VERSION", env!("CARGO_PKG_VERSION")))
-        .await;
+    assert_response(&r, "/v1/catalog/service/web", expected).await;
 }
 
 #[tokio::test]
@@ -347,7 +346,7 @@ async fn snake_case_fields_are_accepted() {
     let r = registry().await;
     let body = r#"{"name":"web","id":"w","tags":null,"tagged_addresses":{"lan":{"address":"1.2.3.4","port":9}},
         "enable_tag_override":true,"checks":[{"ttl":"10s","deregister_critical_service_after":"30s"},{"TTL":"1m30s"}]}"#;
-    r.put_ok("/v1/agent/service/register", body).await;
+    r.register(body).await;
     let service = r.get("/v1/agent/service/w").await.json();
     assert_eq!(service["TaggedAddresses"]["lan"]["Port"], 9);
     assert_eq!((&service["EnableTagOverride"], &service["Tags"]), (&true.into(), &serde_json::json!([])));

@@ -6,7 +6,7 @@ use seawall_registry::Config;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::{TestCluster, has_len, start_voters, wait_until};
+use crate::cluster::{TestCluster, has_len, start_cluster, wait_until};
 use crate::harness::{ConsulResponse, TestRegistry, registry, registry_in};
 
 /// Server `i` advertises 10.0.0.`i`; nothing connects to that address.
@@ -23,10 +23,6 @@ fn pluck(list: &Value, pointer: &str) -> Value {
     list.as_array().unwrap().iter().map(|item| item.pointer(pointer).unwrap().clone()).collect()
 }
 
-async fn session(server: &TestRegistry, body: &str) -> String {
-    server.put("/v1/session/create", body).await.json()["ID"].as_str().unwrap().to_owned()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn service_without_address_stays_with_its_server() {
     let fixture = TestCluster::new(3);
@@ -35,13 +31,11 @@ async fn service_without_address_stays_with_its_server() {
         wait_ready(server).await;
     }
     for (i, server) in servers.iter().enumerate() {
-        assert!(has_len(3)(&server.get("/v1/catalog/service/consul").await.json()));
+        assert_eq!(server.count("/v1/catalog/service/consul").await, 3);
         assert_eq!(server.get("/v1/agent/self").await.json()["Config"]["NodeName"], format!("n{i}"));
     }
     for server in &servers[..2] {
-        server
-            .put_ok("/v1/agent/service/register", r#"{"ID":"web-80","Name":"web","Check":{"TTL":"10m"}}"#)
-            .await;
+        server.register(r#"{"ID":"web-80","Name":"web","Check":{"TTL":"10m"}}"#).await;
     }
     assert_eq!(servers[2].put("/v1/agent/check/pass/service:web-80", "").await.status, 404);
     assert_eq!(
@@ -57,20 +51,19 @@ async fn service_without_address_stays_with_its_server() {
         json!(["10.0.0.0", "10.0.0.1"])
     );
 
-    restarted.put_ok("/v1/agent/service/register", r#"{"Name":"db"}"#).await;
-    restarted.put_ok("/v1/agent/service/register", r#"{"Name":"db","Address":"10.1.0.1"}"#).await;
+    restarted.register(r#"{"Name":"db"}"#).await;
+    restarted.register(r#"{"Name":"db","Address":"10.1.0.1"}"#).await;
     assert_eq!(pluck(&restarted.get("/v1/catalog/service/db").await.json(), "/Node"), json!(["registry-1"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_server_fails_only_its_own_services() {
-    let fixture = TestCluster::new(3);
-    let mut servers = start_voters(&fixture).await;
+    let (fixture, mut servers) = start_cluster(3).await;
     let stopped = servers.pop().unwrap();
-    stopped.put_ok("/v1/agent/service/register", r#"{"Name":"local"}"#).await;
+    stopped.register(r#"{"Name":"local"}"#).await;
     let remote = r#"{"Name":"remote","Address":"10.1.0.1","Check":{"TTL":"10m","Status":"passing"}}"#;
-    stopped.put_ok("/v1/agent/service/register", remote).await;
-    let session = session(&stopped, "").await;
+    stopped.register(remote).await;
+    let session = stopped.session("").await;
     stopped.stop().await;
 
     let server = &servers[0];
@@ -83,9 +76,9 @@ async fn stopped_server_fails_only_its_own_services() {
         pluck(up, "/Node/Node") == json!(["n0", "n1"])
     })
     .await;
-    assert!(has_len(0)(&server.get("/v1/health/service/local?passing").await.json()));
+    assert_eq!(server.count("/v1/health/service/local?passing").await, 0);
     server.put_ok("/v1/agent/check/pass/service:remote", "").await;
-    assert!(has_len(1)(&server.get("/v1/health/service/remote?passing").await.json()));
+    assert_eq!(server.count("/v1/health/service/remote?passing").await, 1);
     server.put_ok(&format!("/v1/session/renew/{session}"), "").await;
 
     let _restarted = fixture.start(2).await;
@@ -95,21 +88,20 @@ async fn stopped_server_fails_only_its_own_services() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_checks_and_sessions_span_own_and_shared_nodes() {
-    let fixture = TestCluster::new(3);
-    let servers = start_voters(&fixture).await;
+    let (_fixture, servers) = start_cluster(3).await;
     let server = &servers[0];
     let service = |name: &str, address: &str| {
         json!({"Name": name, "Address": address, "Check": {"TTL": "10m", "Status": "passing"}}).to_string()
     };
-    server.put_ok("/v1/agent/service/register", &service("local", "")).await;
-    server.put_ok("/v1/agent/service/register", &service("remote", "10.1.0.1")).await;
+    server.register(&service("local", "")).await;
+    server.register(&service("remote", "10.1.0.1")).await;
     server.put_ok("/v1/agent/check/register", r#"{"Name":"disk","TTL":"10m","Status":"passing"}"#).await;
     for name in ["local", "remote"] {
         let body = json!({"Node": "n0", "Checks": ["serfHealth", "disk", format!("service:{name}")]});
-        let session = session(server, &body.to_string()).await;
+        let session = server.session(&body.to_string()).await;
         server.put_ok(&format!("/v1/kv/{name}?acquire={session}"), "").await;
     }
-    server.put_ok("/v1/agent/service/register", &service("remote", "")).await;
+    server.register(&service("remote", "")).await;
     assert!(
         server.get("/v1/kv/remote").await.json()[0]["Session"].is_string(),
         "registering again keeps the lock"
@@ -118,18 +110,15 @@ async fn node_checks_and_sessions_span_own_and_shared_nodes() {
     for (verb, passing) in [("fail", 0), ("deregister", 1)] {
         server.put_ok(&format!("/v1/agent/check/{verb}/disk"), "").await;
         for name in ["local", "remote"] {
-            assert!(
-                has_len(passing)(&server.get(&format!("/v1/health/service/{name}?passing")).await.json()),
-                "{verb} {name}"
-            );
+            let count = server.count(&format!("/v1/health/service/{name}?passing")).await;
+            assert_eq!(count, passing, "{verb} {name}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_server_without_leader_fails_stale_reads() {
-    let fixture = TestCluster::new(3);
-    let servers = start_voters(&fixture).await;
+    let (fixture, servers) = start_cluster(3).await;
     servers[0].put_ok("/v1/kv/a", "1").await;
     for server in servers {
         server.stop().await;
@@ -152,8 +141,7 @@ async fn restarted_server_without_leader_fails_stale_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_loss_fails_blocking_reads_unless_stale() {
-    let fixture = TestCluster::new(3);
-    let mut servers = start_voters(&fixture).await;
+    let (_fixture, mut servers) = start_cluster(3).await;
     let survivor = servers.pop().unwrap();
     survivor.put_ok("/v1/kv/a", "1").await;
     let index = survivor.get("/v1/kv/a").await.index();
@@ -174,15 +162,14 @@ async fn leader_loss_fails_blocking_reads_unless_stale() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_server_grants_lock_during_lock_delay() {
-    let fixture = TestCluster::new(3);
-    let servers = start_voters(&fixture).await;
+    let (_fixture, servers) = start_cluster(3).await;
     for round in 0..60 {
         let (first, second, key) =
             (&servers[round % 3], &servers[(round + 1 + round / 30) % 3], format!("k{round}"));
-        let holder = session(first, r#"{"LockDelay":"60s"}"#).await;
+        let holder = first.session(r#"{"LockDelay":"60s"}"#).await;
         assert_eq!(second.put(&format!("/v1/kv/{key}?acquire={holder}"), "").await.text(), "true");
         first.put_ok(&format!("/v1/session/destroy/{holder}"), "").await;
-        let rival = session(first, "").await;
+        let rival = first.session("").await;
         if round % 2 == 0 {
             assert_eq!(
                 second.put(&format!("/v1/kv/{key}?acquire={rival}"), "").await.text(),

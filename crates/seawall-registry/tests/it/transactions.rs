@@ -124,5 +124,5 @@ async fn invalid_transactions_are_rejected_and_change_nothing() {
         assert!(response.text().contains(expected), "{body:.120}: {}", response.text());
     }
     assert_eq!(r.get("/v1/kv/?keys").await.text(), "[]");
-    assert_eq!(r.get("/v1/catalog/nodes").await.json().as_array().unwrap().len(), 1);
+    assert_eq!(r.count("/v1/catalog/nodes").await, 1);
 }

@@ -38,15 +38,8 @@ impl Consul {
             ports[0], ports[1], ports[2]
         );
         let mut command = Command::new(binary);
-        command.args([
-            "agent",
-            "-server",
-            "-bootstrap",
-            "-node=registry-1",
-            "-bind=127.0.0.1",
-            "-hcl",
-            &config,
-        ]);
+        command.args(["agent", "-server", "-bootstrap", "-node=registry-1", "-bind=127.0.0.1"]);
+        command.arg("-hcl").arg(config);
         let process = command.arg("-data-dir").arg(data.path()).stdout(Stdio::null()).spawn().unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], ports[0]));
         let consul = Consul { process, address, _data: data };
@@ -88,11 +81,9 @@ fn problems(step: &Step, theirs: &Value, ours: &Value) -> Vec<String> {
         }
     }
     let value_at = |response: &Value, path: &str| response.pointer(path).cloned().unwrap_or_default();
-    problems.extend(
-        found
-            .iter()
-            .map(|path| format!("{path}: Consul {}, we {}", value_at(theirs, path), value_at(ours, path))),
-    );
+    for path in &found {
+        problems.push(format!("{path}: Consul {}, we {}", value_at(theirs, path), value_at(ours, path)));
+    }
     problems.iter().map(|problem| format!("line {}: {}\n    {problem}", step.line, step.request)).collect()
 }
 
