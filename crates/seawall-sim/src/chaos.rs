@@ -3,7 +3,7 @@
 //! One fault is active at a time, usually for longer than an election and briefly enough that every kind
 //! occurs often. This finds more bugs than many simultaneous faults, under which the cluster just stalls.
 
-use crate::cluster::{Event, SimCluster};
+use crate::cluster::{Event, SimCluster, SimHost};
 use crate::network::MS;
 
 /// Injects faults up to the time `until`, then heals everything.
@@ -72,8 +72,6 @@ pub(crate) fn heal(cluster: &mut SimCluster) {
 }
 
 fn leader(cluster: &SimCluster) -> usize {
-    let is_leader = |node: &crate::cluster::SimHost| {
-        node.replica.as_ref().is_some_and(|replica| replica.core().is_leader())
-    };
+    let is_leader = |host: &SimHost| host.replica.as_ref().is_some_and(|replica| replica.core().is_leader());
     cluster.hosts.iter().position(is_leader).unwrap_or(0)
 }

@@ -2,6 +2,7 @@
 
 use seawall_consensus::Outcome;
 use seawall_consensus::message::Request;
+use seawall_drill::check::linearizable::Outcome::{Completed, Failed, Unknown};
 use seawall_drill::check::linearizable::key::{Key, KeyResponse, KeyValue, Operation};
 use seawall_drill::check::linearizable::{self, Call, History};
 use seawall_registry::machine::{Command, Reply, Topic};
@@ -70,7 +71,7 @@ impl Clients {
 
     /// Ends the run: requests still in flight have an unknown outcome.
     pub(crate) fn finish(&mut self, cluster: &SimCluster) {
-        (0..self.clients.len()).for_each(|id| self.complete(cluster, id, linearizable::Outcome::Unknown));
+        (0..self.clients.len()).for_each(|id| self.complete(cluster, id, Unknown));
     }
 
     /// Sends a client's next request, after timing out the previous one if it is still in flight.
@@ -82,7 +83,7 @@ impl Clients {
             return;
         }
         if self.clients[id].in_flight.is_some() {
-            self.complete(cluster, id, linearizable::Outcome::Unknown);
+            self.complete(cluster, id, Unknown);
             self.clients[id].node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
         }
         self.last_value += 1;
@@ -104,7 +105,7 @@ impl Clients {
             self.schedule(cluster, id, REQUEST_TIMEOUT);
         } else {
             // The node is down: connection refused.
-            self.complete(cluster, id, linearizable::Outcome::Failed);
+            self.complete(cluster, id, Failed);
             self.clients[id].node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
             self.schedule(cluster, id, 20 * MS);
         }
@@ -123,13 +124,11 @@ impl Clients {
                 continue;
             }
             let result = match outcome {
-                Outcome::Applied(Reply::Done) => linearizable::Outcome::Completed(KeyResponse::Done),
-                Outcome::Applied(_) => linearizable::Outcome::Completed(KeyResponse::Rejected),
-                Outcome::ReadReady => linearizable::Outcome::Completed(self.read_key(cluster, id, node)),
-                Outcome::Rejected(_) => linearizable::Outcome::Failed,
-                Outcome::Unknown | Outcome::MembershipChanged | Outcome::CallReply(_) => {
-                    linearizable::Outcome::Unknown
-                }
+                Outcome::Applied(Reply::Done) => Completed(KeyResponse::Done),
+                Outcome::Applied(_) => Completed(KeyResponse::Rejected),
+                Outcome::ReadReady => Completed(self.read_key(cluster, id, node)),
+                Outcome::Rejected(_) => Failed,
+                Outcome::Unknown | Outcome::MembershipChanged | Outcome::CallReply(_) => Unknown,
             };
             self.complete(cluster, id, result);
             self.clients[id].sequence += 1;
@@ -161,9 +160,9 @@ impl Clients {
     fn complete(&mut self, cluster: &SimCluster, id: usize, outcome: linearizable::Outcome<KeyResponse>) {
         let Some((key, operation, start)) = self.clients[id].in_flight.take() else { return };
         match outcome {
-            linearizable::Outcome::Completed(_) => self.completed += 1,
-            linearizable::Outcome::Unknown => self.unknown += 1,
-            linearizable::Outcome::Failed => {}
+            Completed(_) => self.completed += 1,
+            Unknown => self.unknown += 1,
+            Failed => {}
         }
         self.history.push(&key, Call { client: id as u64, operation, outcome, start, end: cluster.now() });
     }
@@ -171,60 +170,58 @@ impl Clients {
     /// Checks that a watcher was woken if its key changed, and occasionally moves it to another node.
     fn check_watcher(&mut self, cluster: &mut SimCluster, watcher_id: usize) {
         let pause = 5 * MS + cluster.rng.below(50 * MS);
-        cluster.schedule(
-            cluster.now() + pause,
-            Event::Client { id: FIRST_WATCHER_ID + watcher_id, sequence: 0 },
-        );
+        let id = FIRST_WATCHER_ID + watcher_id;
+        cluster.schedule(cluster.now() + pause, Event::Client { id, sequence: 0 });
         let should_move = cluster.rng.below(20) == 0;
-        let watch_client = &mut self.watchers[watcher_id];
-        let host = &cluster.hosts[watch_client.node];
+        let client = &mut self.watchers[watcher_id];
+        let host = &cluster.hosts[client.node];
         let state = host.replica.as_ref().map(|replica| replica.machine().state().clone());
-        if let (Some((incarnation, watcher)), Some(state)) = (&watch_client.subscription, state)
+        if let (Some((incarnation, watcher)), Some(state)) = (&client.subscription, state)
             && *incarnation == host.incarnation
         {
             let index = state.machine().index_of(&topic(watcher_id));
-            if index > watch_client.last_index && !watcher.has_changed() {
+            if index > client.last_index && !watcher.has_changed() {
                 cluster.violation = Some(format!(
                     "node {}: watcher of {:?} at index {} was not woken for index {index}",
-                    watch_client.node,
+                    client.node,
                     topic(watcher_id),
-                    watch_client.last_index
+                    client.last_index
                 ));
             }
-            if index > watch_client.last_index {
-                watch_client.subscription =
+            if index > client.last_index {
+                client.subscription =
                     state.hub.subscribe(&topic(watcher_id)).ok().map(|watcher| (host.incarnation, watcher));
-                watch_client.last_index = state.machine().index_of(&topic(watcher_id));
+                client.last_index = state.machine().index_of(&topic(watcher_id));
             }
             if !should_move {
                 return;
             }
         }
         // Like a client that repeats a blocking query: the new node must not be behind the index it has seen.
-        watch_client.subscription = None;
-        watch_client.node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
-        watch_client.sequence += 1;
-        let (node, sequence) = (watch_client.node, watch_client.sequence);
+        client.subscription = None;
+        client.node = cluster.rng.below(cluster.hosts.len() as u64) as usize;
+        client.sequence += 1;
+        let (node, sequence) = (client.node, client.sequence);
         if cluster.fault == Some(Fault::StaleWatch) {
             return self.subscribe(cluster, watcher_id, true);
         }
-        cluster.submit(node, make_request_id(FIRST_WATCHER_ID + watcher_id, sequence), Request::ReadIndex);
+        cluster.submit(node, make_request_id(id, sequence), Request::ReadIndex);
     }
 
     fn subscribe(&mut self, cluster: &mut SimCluster, watcher_id: usize, is_caught_up: bool) {
-        let watch_client = &mut self.watchers[watcher_id];
-        let host = &cluster.hosts[watch_client.node];
+        let client = &mut self.watchers[watcher_id];
+        let host = &cluster.hosts[client.node];
         let Some(replica) = host.replica.as_ref().filter(|_| is_caught_up) else { return };
         let state = replica.machine().state();
-        watch_client.subscription =
+        client.subscription =
             state.hub.subscribe(&topic(watcher_id)).ok().map(|watcher| (host.incarnation, watcher));
         let index = state.machine().index_of(&topic(watcher_id));
-        if index < watch_client.last_index {
-            let (node, last_index) = (watch_client.node, watch_client.last_index);
+        if index < client.last_index {
+            let (node, last_index) = (client.node, client.last_index);
             cluster.violation =
                 Some(format!("node {node}: watcher's index went back from {last_index} to {index}"));
         }
-        watch_client.last_index = index;
+        client.last_index = index;
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::BytesMut;
 use seawall_consensus::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};
-use seawall_consensus::entry::{Member, Members, NodeId};
+use seawall_consensus::entry::{Member, NodeId};
 use seawall_consensus::message::{Message, Request};
 use seawall_consensus::{Outcome, Replica, ReplicaError, SavedSnapshot, Settings, Transport, wire};
 use seawall_net::telemetry::Scope;
@@ -380,9 +380,7 @@ impl SimCluster {
         };
         host.next_membership_check = now + 100 * MS;
         let me = Member { id: replica.core().me(), name: address(node), address: address(node) };
-        let no_members = Members::default();
-        let cluster = replica.cluster();
-        let members = if cluster.is_some() { replica.core().members() } else { &no_members };
+        let (cluster, members) = (replica.cluster(), replica.core().members());
         let request = match bootstrap::next_action(&me, true, cluster, members, &seeds) {
             BootstrapAction::Wait => return,
             BootstrapAction::Bootstrap => {

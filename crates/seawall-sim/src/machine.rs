@@ -77,11 +77,10 @@ impl StateMachine for CheckedMachine {
     fn apply(&mut self, commands: &[(u64, Bytes)]) -> Result<Vec<Reply>, String> {
         let mut replies = Vec::with_capacity(commands.len());
         for (index, command) in commands {
-            let divergent_command =
-                self.divergent_value.filter(|_| index % 64 == 0).map(|divergent_command| {
-                    let value = divergent_command.to_le_bytes().to_vec();
-                    storage::encode(&Command::Put { key: "divergent".into(), value, flags: 0, cas: None })
-                });
+            let divergent_command = self.divergent_value.filter(|_| index % 64 == 0).map(|value| {
+                let value = value.to_le_bytes().to_vec();
+                storage::encode(&Command::Put { key: "divergent".into(), value, flags: 0, cas: None })
+            });
             let command = divergent_command.unwrap_or_else(|| command.clone());
             replies.extend(self.inner.apply(&[(*index, command)])?);
             let should_compare = index % COMPARE_INTERVAL == 0;

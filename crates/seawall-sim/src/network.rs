@@ -17,9 +17,6 @@ pub(crate) struct Network {
     pub(crate) loss_per_mille: u64,
 }
 
-/// The delivery times of a message: none, one or two.
-pub(crate) type Arrivals = Vec<u64>;
-
 impl Network {
     pub(crate) fn block(&mut self, from: usize, to: usize) {
         self.blocked.insert((from, to));
@@ -30,13 +27,14 @@ impl Network {
         self.loss_per_mille = 0;
     }
 
+    /// The delivery times of a message: none, one or two.
     pub(crate) fn arrival_times(
         &self,
         now: u64,
         link: (usize, usize),
         message: &Message,
         rng: &mut Rng,
-    ) -> Arrivals {
+    ) -> Vec<u64> {
         // Always draw from the RNG, so that a partition does not shift all later random choices.
         let (loss, duplicate, straggle) = (rng.below(1000), rng.below(100), rng.below(100));
         let delay =

@@ -27,13 +27,8 @@ impl Options {
     /// The defaults: three or five nodes and ten clients. A meaningful history needs at least eight.
     #[must_use]
     pub fn new(seed: u64) -> Options {
-        Options {
-            seed,
-            nodes: if seed.is_multiple_of(4) { 5 } else { 3 },
-            clients: 10,
-            millis: 15_000,
-            fault: None,
-        }
+        let nodes = if seed.is_multiple_of(4) { 5 } else { 3 };
+        Options { seed, nodes, clients: 10, millis: 15_000, fault: None }
     }
 }
 
