@@ -26,7 +26,6 @@ pub struct PeerInfo {
     pub id: NodeId,
     /// Its advertised address. Unlike a configured address, this is spelled the same on every node.
     pub address: String,
-    /// Its cluster, if it has one.
     pub cluster: Option<u64>,
     /// Whether it wants to be a voter. A learner never bootstraps a cluster.
     pub wants_vote: bool,

@@ -39,7 +39,6 @@ pub struct Member {
 pub struct Members(pub Vec<Member>);
 
 impl Members {
-    /// Whether `id` is a voter.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.get(id).is_some()
@@ -65,7 +64,6 @@ impl Members {
         members
     }
 
-    /// Returns a copy without `id`.
     #[must_use]
     pub fn without(&self, id: NodeId) -> Members {
         Members(self.0.iter().filter(|member| member.id != id).cloned().collect())
@@ -137,7 +135,6 @@ impl Entry {
         Ok(entry)
     }
 
-    /// The term in which the entry was created.
     #[must_use]
     pub fn term(&self) -> u64 {
         let mut term = [0; 8];
@@ -162,7 +159,6 @@ impl Entry {
             .flatten()
     }
 
-    /// The payload, if this is a command.
     #[must_use]
     pub fn as_command(&self) -> Option<Bytes> {
         (self.kind() == EntryKind::Command).then(|| self.0.slice(ENTRY_HEADER_BYTES..))

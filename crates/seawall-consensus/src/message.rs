@@ -30,7 +30,6 @@ pub enum Message {
     },
     /// Sent by a learner to any node that has the log, to receive its committed entries.
     Follow {
-        /// The learner's last entry.
         last_log: LogId,
     },
     /// A request forwarded to the leader.
@@ -48,13 +47,11 @@ pub enum Message {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendEntries {
-    /// The sender's term.
     pub term: u64,
     /// The entry immediately before `entries`.
     pub prev_log: LogId,
     /// In log order.
     pub entries: Vec<Entry>,
-    /// The sender's commit index.
     pub leader_commit: u64,
     /// The ReadIndex round. The response echoes it, which confirms leadership for the reads in that round.
     pub read_round: u64,
@@ -65,7 +62,6 @@ pub struct AppendEntries {
 /// Leader information for a learner, which may have no direct contact with the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RelayInfo {
-    /// The leader, if the sender knows one.
     pub leader: Option<NodeId>,
     /// Milliseconds since the sender's last contact with the leader.
     pub last_contact_ms: u32,
@@ -73,11 +69,8 @@ pub struct RelayInfo {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendEntriesResponse {
-    /// The responder's term.
     pub term: u64,
-    /// The ReadIndex round of the request.
     pub read_round: u64,
-    /// The result of the consistency check.
     pub result: AppendResult,
 }
 
@@ -95,7 +88,6 @@ pub enum AppendResult {
     },
 }
 
-/// The kind of vote that a candidate requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VoteKind {
     /// Changes no term, so a node rejoining after a partition cannot depose a healthy leader.
@@ -118,11 +110,8 @@ pub struct RequestVote {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestVoteResponse {
-    /// The responder's term.
     pub term: u64,
-    /// The term in the request.
     pub requested_term: u64,
-    /// The kind in the request.
     pub kind: VoteKind,
     pub granted: bool,
 }
@@ -152,9 +141,7 @@ pub enum Request {
     ReadIndex,
     /// An application request that the leader handles without the log.
     Call(Bytes),
-    /// Add this node as a voter.
     AddVoter(Member),
-    /// Remove this voter.
     RemoveVoter(NodeId),
     /// Remove this voter if it is unresponsive. The sender has taken over its address.
     ReplaceVoter(NodeId),
@@ -167,7 +154,6 @@ pub enum Response {
     Proposed(LogId),
     /// The read may proceed once this index is applied.
     ReadIndex(u64),
-    /// The application's reply to a call.
     CallReply(Bytes),
     /// The membership change was appended with this id.
     MembershipProposed(LogId),

@@ -12,7 +12,7 @@ use seawall_store::log::disk::Disk;
 
 use crate::entry::{LogId, Member, Members};
 use crate::replica::{
-    RECEIVED_FILE, ReplicaError, SNAPSHOT_FILE, SnapshotHeader, StateMachine, Storage, parse_snapshot,
+    RECEIVED_FILE, ReplicaError, Result, SNAPSHOT_FILE, SnapshotHeader, StateMachine, Storage, parse_snapshot,
 };
 
 /// How far the index jumps on recovery: about an hour of writes at 250 per second.
@@ -47,7 +47,7 @@ pub fn force_new_cluster<M: StateMachine, D: Disk>(
     mut machine: M,
     cluster: u64,
     identity: (&str, &str),
-) -> Result<(RecoveryPoint, M), ReplicaError> {
+) -> Result<(RecoveryPoint, M)> {
     let (mut storage, recovered) = Storage::open(disk, u64::MAX, cluster)?;
     let state = storage.state()?.ok_or(ReplicaError::NoState)?;
     machine.restore(&state).map_err(ReplicaError::machine(recovered.snapshot.index))?;
@@ -75,7 +75,7 @@ pub fn restore<M: StateMachine, D: Disk>(
     snapshot: &[u8],
     cluster: u64,
     identity: (&str, &str),
-) -> Result<RecoveryPoint, ReplicaError> {
+) -> Result<RecoveryPoint> {
     let (SnapshotHeader { last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
     let (mut storage, _) = Storage::open(disk, u64::MAX, cluster)?;
     if storage.cluster().is_some() {
@@ -87,10 +87,7 @@ pub fn restore<M: StateMachine, D: Disk>(
 }
 
 /// Checks a snapshot by restoring it into `machine`. Also returns the serialized state that it contains.
-pub fn verify<'a, M: StateMachine>(
-    snapshot: &'a [u8],
-    machine: &mut M,
-) -> Result<(RecoveryPoint, &'a [u8]), ReplicaError> {
+pub fn verify<'a, M: StateMachine>(snapshot: &'a [u8], machine: &mut M) -> Result<(RecoveryPoint, &'a [u8])> {
     let (SnapshotHeader { last, members, .. }, state) = parse_snapshot("backup", snapshot)?;
     machine.restore(state).map_err(ReplicaError::machine(last.index))?;
     Ok((RecoveryPoint { last, members }, state))
@@ -102,7 +99,7 @@ fn start_new_cluster<M: StateMachine, D: Disk>(
     cluster: u64,
     last: LogId,
     (name, address): (&str, &str),
-) -> Result<(), ReplicaError> {
+) -> Result<()> {
     let first = LogId { term: last.term, index: last.index + RECOVERY_INDEX_GAP };
     machine.skip_to(first.index);
     let me = Member { id: storage.me(), name: name.to_owned(), address: address.to_owned() };

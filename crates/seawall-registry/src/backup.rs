@@ -20,7 +20,7 @@ use seawall_policy::Wall;
 use crate::config::BackupConfig;
 use crate::machine::{Command, Reply};
 use crate::recovery;
-use crate::service::{Registry, RegistryError};
+use crate::service::{Registry, RegistryError, Result};
 use crate::storage::RaftError;
 use crate::uuid;
 
@@ -36,7 +36,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError::Raft`] before the cluster is bootstrapped.
-    pub async fn snapshot(&self) -> Result<Bytes, RegistryError> {
+    pub async fn snapshot(&self) -> Result<Bytes> {
         let writer = self.log.node.backup().await.ok_or(RaftError::NoLeader)?;
         let write = move || {
             let mut bytes = Vec::new();
@@ -53,7 +53,7 @@ impl Registry {
     /// # Errors
     /// [`RegistryError::InvalidSnapshot`] if the backup is unusable, [`RegistryError::Invalid`] if another
     /// restore interfered; the state is unchanged in both cases. See [`RaftError`] for the rest.
-    pub async fn restore(&self, backup: Vec<u8>) -> Result<(), RegistryError> {
+    pub async fn restore(&self, backup: Vec<u8>) -> Result<()> {
         let check = move || recovery::parse_backup(&backup).map(|(_, state)| Bytes::copy_from_slice(state));
         let checked =
             self.tasks.blocking(check).await.map_err(|panicked| RegistryError::Invalid(panicked.0))?;
@@ -75,7 +75,7 @@ impl Registry {
         Ok(())
     }
 
-    async fn restore_step(&self, command: &Command) -> Result<(), RegistryError> {
+    async fn restore_step(&self, command: &Command) -> Result<()> {
         match self.log.propose(command).await? {
             Reply::Done => Ok(()),
             _ => Err(RegistryError::Invalid(

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::machine::{Command, Reply, Status};
 use crate::servers::{self, ServerInfo};
-use crate::service::{Registry, RegistryError};
+use crate::service::{Registry, RegistryError, Result};
 use crate::storage::RaftError;
 
 /// The longest duration Consul's client can parse (63 bits of nanoseconds); larger values overflow.
@@ -31,7 +31,7 @@ const CONTACT_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
 const SHORT_BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader's response to a forwarded request; only [`ForwardedRequest::Lock`] has a reply.
-type ForwardedResult = Result<Option<Reply>, RegistryError>;
+type ForwardedResult = Result<Option<Reply>>;
 
 /// A request that only the leader can handle, mostly because it tracks the TTL deadlines.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError::Raft`] if no leader confirms the read index in time.
-    pub async fn catch_up(&self) -> Result<(), RegistryError> {
+    pub async fn catch_up(&self) -> Result<()> {
         if !self.is_sole_voter() {
             self.log.node.read_barrier().await.map_err(RaftError::from)?;
         }
@@ -86,7 +86,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError::Raft`] if no leader confirms the read index within two seconds.
-    pub async fn catch_up_briefly(&self) -> Result<(), RegistryError> {
+    pub async fn catch_up_briefly(&self) -> Result<()> {
         tokio::time::timeout(SHORT_BARRIER_TIMEOUT, self.catch_up())
             .await
             .unwrap_or(Err(RaftError::NoLeader.into()))
@@ -108,7 +108,7 @@ impl Registry {
     }
 
     /// Runs a request on the leader: locally if this node leads, otherwise by forwarding it.
-    pub(crate) async fn run_on_leader(&self, request: ForwardedRequest) -> Result<(), RegistryError> {
+    pub(crate) async fn run_on_leader(&self, request: ForwardedRequest) -> Result<()> {
         let result = if self.sync_leadership() {
             self.handle_forwarded(request).await
         } else {
@@ -238,7 +238,7 @@ impl Registry {
     /// # Errors
     /// [`RegistryError::NoMember`] if it is not a voter; [`RegistryError::Invalid`] if removing it would lose
     /// the quorum.
-    pub async fn remove_member(&self, peer: &str) -> Result<(), RegistryError> {
+    pub async fn remove_member(&self, peer: &str) -> Result<()> {
         let id = self.find_voter(peer)?;
         if self.cluster().leader == Some(id) {
             self.transfer_leadership(None).await?;
@@ -255,7 +255,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError::Invalid`] if it already belongs to a different cluster.
-    pub fn join(&self, address: &str) -> Result<(), RegistryError> {
+    pub fn join(&self, address: &str) -> Result<()> {
         let cluster = self.cluster();
         let is_member = cluster.members.0.iter().any(|member| member.address == address);
         if cluster.cluster.is_none() {
@@ -275,11 +275,11 @@ impl Registry {
     /// # Errors
     /// [`RegistryError::NoMember`]; [`RegistryError::Invalid`] if there is no other voter;
     /// [`RegistryError::Raft`].
-    pub async fn transfer_leadership(&self, to: Option<String>) -> Result<(), RegistryError> {
+    pub async fn transfer_leadership(&self, to: Option<String>) -> Result<()> {
         self.run_on_leader(ForwardedRequest::TransferLeadership(to)).await
     }
 
-    async fn handle_transfer(&self, to: Option<&str>) -> Result<(), RegistryError> {
+    async fn handle_transfer(&self, to: Option<&str>) -> Result<()> {
         let to = to.map(|peer| self.find_voter(peer)).transpose()?;
         self.log.node.transfer_leadership(to).await.map_err(|error| match error {
             RequestError::Rejected(Rejection::UnknownMember) => {
@@ -290,7 +290,7 @@ impl Registry {
     }
 
     /// Finds a voter by id, name or address.
-    fn find_voter(&self, peer: &str) -> Result<NodeId, RegistryError> {
+    fn find_voter(&self, peer: &str) -> Result<NodeId> {
         let (members, machine) = (self.cluster().members, self.state.machine());
         let is_match = |member: &&Member| {
             let id = member.id.to_string();

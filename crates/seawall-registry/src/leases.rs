@@ -55,7 +55,6 @@ struct OutputThrottle {
     pending: Option<String>,
 }
 
-/// The result of a TTL check update.
 #[derive(Debug, PartialEq, Eq)]
 pub enum HeartbeatOutcome {
     /// The lease was renewed; there is nothing to write.
@@ -229,7 +228,6 @@ impl Leases {
         self.table.len()
     }
 
-    /// Whether no check has a running TTL.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()

@@ -40,7 +40,6 @@ const SNAPSHOT_PAGE: Sql = Sql {
     text: "SELECT part, body FROM registry_snapshot WHERE hk = $1 AND idx = $2 AND part >= $3 ORDER BY part LIMIT $4",
 };
 
-/// Why the legacy state could not be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LegacyError {
@@ -50,7 +49,6 @@ pub enum LegacyError {
     Read(#[from] ReadError),
     #[error("the registry's legacy database has a row with unexpected columns")]
     Row(#[from] Mismatch),
-    /// A log row or snapshot could not be decoded.
     #[error("the registry's legacy database is corrupt at {location}: {reason}")]
     Corrupt {
         /// The log row or snapshot concerned.

@@ -58,7 +58,6 @@ const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 pub enum StartError {
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The data directory could not be opened.
     #[error(transparent)]
     Storage(#[from] storage::OpenError),
     /// The cluster key file is unreadable or too short.

@@ -11,7 +11,6 @@ use crate::machine::{Check, Entry, Machine, Node, Service, Session, Shared, Stat
 /// A node metadata filter; every pair must match.
 pub type NodeMeta = Vec<(String, String)>;
 
-/// A read-only query on the state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ReadQuery {
     Nodes(NodeMeta),
@@ -41,7 +40,6 @@ pub enum ReadQuery {
     Session(String),
 }
 
-/// Selects instances of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct InstanceFilter {
     pub name: String,
@@ -49,7 +47,6 @@ pub struct InstanceFilter {
     pub tags: Vec<String>,
     /// Only instances whose checks all pass.
     pub passing: bool,
-    /// Required node metadata.
     pub node_meta: NodeMeta,
 }
 
@@ -69,7 +66,6 @@ pub enum ReadResult {
 }
 
 impl ReadResult {
-    /// Total size of the KV values in the result.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         match self {
@@ -84,18 +80,18 @@ impl ReadQuery {
     #[must_use]
     pub fn topic(&self) -> Topic {
         match self {
-            ReadQuery::Nodes(_) => Topic::Nodes,
-            ReadQuery::Services(meta) if meta.is_empty() => Topic::Services,
-            ReadQuery::Services(_) => Topic::Instances,
-            ReadQuery::CatalogService(i) | ReadQuery::HealthService(i) => Topic::Service(i.name.clone()),
-            ReadQuery::ServiceChecks(name, _) => Topic::Service(name.clone()),
-            ReadQuery::CatalogNode(name) | ReadQuery::NodeChecks(name) => Topic::Node(name.clone()),
-            ReadQuery::ChecksIn(..) | ReadQuery::NoChecks => Topic::Checks,
-            ReadQuery::Key(key) => Topic::Key(key.clone()),
-            ReadQuery::Tree(prefix) | ReadQuery::Keys(prefix, _) => Topic::Prefix(prefix.clone()),
-            ReadQuery::Sessions => Topic::Sessions,
-            ReadQuery::SessionsOn(node) => Topic::SessionsOn(node.clone()),
-            ReadQuery::Session(id) => Topic::Session(id.clone()),
+            Self::Nodes(_) => Topic::Nodes,
+            Self::Services(meta) if meta.is_empty() => Topic::Services,
+            Self::Services(_) => Topic::Instances,
+            Self::CatalogService(i) | Self::HealthService(i) => Topic::Service(i.name.clone()),
+            Self::ServiceChecks(name, _) => Topic::Service(name.clone()),
+            Self::CatalogNode(name) | Self::NodeChecks(name) => Topic::Node(name.clone()),
+            Self::ChecksIn(..) | Self::NoChecks => Topic::Checks,
+            Self::Key(key) => Topic::Key(key.clone()),
+            Self::Tree(prefix) | Self::Keys(prefix, _) => Topic::Prefix(prefix.clone()),
+            Self::Sessions => Topic::Sessions,
+            Self::SessionsOn(node) => Topic::SessionsOn(node.clone()),
+            Self::Session(id) => Topic::Session(id.clone()),
         }
     }
 }

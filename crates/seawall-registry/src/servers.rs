@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::ForwardedRequest;
 use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights};
-use crate::service::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError};
+use crate::service::{OWN_CHECK, OWN_SERVICE, Registry, Result};
 use crate::uuid;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -245,7 +245,7 @@ fn plan_failure(machine: &Machine, record: &ServerRecord, is_voter: bool) -> Vec
 
 impl Registry {
     /// Sends the leader one heartbeat; returns once this server is in the catalog.
-    pub(crate) async fn send_heartbeat(&self) -> Result<(), RegistryError> {
+    pub(crate) async fn send_heartbeat(&self) -> Result<()> {
         self.run_on_leader(ForwardedRequest::Heartbeat(self.me.clone())).await
     }
 
@@ -265,8 +265,7 @@ impl Registry {
         }
     }
 
-    /// Handles a server heartbeat on the leader.
-    pub(crate) async fn handle_heartbeat(&self, server: &ServerInfo) -> Result<(), RegistryError> {
+    pub(crate) async fn handle_heartbeat(&self, server: &ServerInfo) -> Result<()> {
         let mut liveness = self.liveness().await;
         liveness.missed.insert(server.id.clone(), 0);
         let commands = {
@@ -278,7 +277,7 @@ impl Registry {
         self.propose_all(commands).await
     }
 
-    async fn fail_silent_servers(&self) -> Result<(), RegistryError> {
+    async fn fail_silent_servers(&self) -> Result<()> {
         if !self.sync_leadership() {
             return Ok(());
         }
@@ -317,7 +316,7 @@ impl Registry {
         self.cluster().members.0.iter().any(|member| member.id.to_string() == id)
     }
 
-    async fn propose_all(&self, commands: Vec<Command>) -> Result<(), RegistryError> {
+    async fn propose_all(&self, commands: Vec<Command>) -> Result<()> {
         for command in commands {
             self.log.submit_as_leader(&command)?.applied().await?;
         }

@@ -68,6 +68,8 @@ pub enum RegistryError {
     Raft(RaftError),
 }
 
+pub(crate) type Result<T, E = RegistryError> = std::result::Result<T, E>;
+
 impl From<RaftError> for RegistryError {
     fn from(error: RaftError) -> RegistryError {
         RegistryError::Raft(error)
@@ -97,7 +99,6 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Creates the service from the state and the Raft log that updates it.
     #[must_use]
     pub fn new(
         (state, log): (Arc<State>, RaftLog),
@@ -128,8 +129,7 @@ impl Registry {
         })
     }
 
-    /// Registers a node, service or checks in the catalog.
-    pub async fn register(&self, mut registration: Registration) -> Result<(), RegistryError> {
+    pub async fn register(&self, mut registration: Registration) -> Result<()> {
         registration.node.name = self.canonical_node_name(registration.node.name);
         if self.is_registry_node(&self.state.machine(), &registration.node.name) {
             // Only the server itself may update its node.
@@ -148,7 +148,7 @@ impl Registry {
     }
 
     /// Deregisters a node, service or check. Succeeds if it does not exist.
-    pub async fn deregister(&self, mut command: Command) -> Result<(), RegistryError> {
+    pub async fn deregister(&self, mut command: Command) -> Result<()> {
         let (node, is_reserved) = match &mut command {
             Command::DeregisterNode { node } => (node, true),
             Command::DeregisterService { node, id } => (node, id == OWN_SERVICE),
@@ -174,23 +174,17 @@ impl Registry {
     }
 
     /// Writes a key. Returns false if the `cas` index did not match.
-    pub async fn put(
-        &self,
-        key: String,
-        value: Vec<u8>,
-        flags: u64,
-        cas: Option<u64>,
-    ) -> Result<bool, RegistryError> {
+    pub async fn put(&self, key: String, value: Vec<u8>, flags: u64, cas: Option<u64>) -> Result<bool> {
         self.check_kv_capacity([(key.as_str(), value.len())])?;
         Ok(self.propose(Command::Put { key, value, flags, cas }).await? == Reply::Done)
     }
 
     /// Deletes a key. Returns false if the `cas` index did not match.
-    pub async fn delete(&self, key: String, cas: Option<u64>) -> Result<bool, RegistryError> {
+    pub async fn delete(&self, key: String, cas: Option<u64>) -> Result<bool> {
         Ok(self.propose(Command::Delete { key, cas }).await? == Reply::Done)
     }
 
-    pub async fn delete_tree(&self, prefix: String) -> Result<(), RegistryError> {
+    pub async fn delete_tree(&self, prefix: String) -> Result<()> {
         self.propose(Command::DeleteTree { prefix }).await.map(drop)
     }
 
@@ -340,10 +334,7 @@ impl Registry {
     }
 
     /// Rejects writes that exceed the KV size limit. A value no longer than the current one always fits.
-    fn check_kv_capacity<'a>(
-        &self,
-        writes: impl IntoIterator<Item = (&'a str, usize)>,
-    ) -> Result<(), RegistryError> {
+    fn check_kv_capacity<'a>(&self, writes: impl IntoIterator<Item = (&'a str, usize)>) -> Result<()> {
         let (machine, max) = (self.state.machine(), self.limits.kv_bytes_max);
         let growth = |(key, len): (&str, usize)| match machine.key(key) {
             Some(old) => len.saturating_sub(old.value.len()) as u64,
@@ -360,7 +351,7 @@ impl Registry {
     }
 
     /// Rejects a registration that exceeds a catalog limit. Existing records can always be updated.
-    fn check_catalog_capacity(&self, registration: &Registration) -> Result<(), RegistryError> {
+    fn check_catalog_capacity(&self, registration: &Registration) -> Result<()> {
         let machine = self.state.machine();
         let node = &registration.node.name;
         let is_new = |service: &&ServiceSpec| machine.service(node, &service.id).is_none();
@@ -372,7 +363,7 @@ impl Registry {
         self.check_growth(&machine, &added)
     }
 
-    fn check_growth(&self, machine: &Machine, added: &CatalogGrowth) -> Result<(), RegistryError> {
+    fn check_growth(&self, machine: &Machine, added: &CatalogGrowth) -> Result<()> {
         let max = self.limits.instances_max;
         let limits = [
             ("nodes", machine.nodes_count(), added.nodes, max),
@@ -385,7 +376,7 @@ impl Registry {
         }
     }
 
-    async fn propose(&self, command: Command) -> Result<Reply, RegistryError> {
+    async fn propose(&self, command: Command) -> Result<Reply> {
         let start = self.clock.now();
         let reply = self.log.propose(&command).await?;
         self.metrics.propose_seconds.observe(self.clock.now().since(start).as_secs_f64());

@@ -12,7 +12,6 @@ use crate::watch::WatchHub;
 pub struct State {
     machine: RwLock<Machine>,
     leases: Mutex<Leases>,
-    /// The waiting blocking queries.
     pub hub: Arc<WatchHub>,
     clock: Arc<dyn Clock>,
 }

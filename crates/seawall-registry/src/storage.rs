@@ -34,7 +34,6 @@ const FORMAT_JSON: u8 = 1;
 /// How many acknowledged writes the `ack-before-commit` failpoint withholds from the log.
 const WITHHELD_MAX: usize = 8;
 
-/// Why the registry's data could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -195,7 +194,6 @@ impl StateMachine for RaftStateMachine {
     }
 }
 
-/// Returns a writer that encodes `machine` as a snapshot.
 pub(crate) fn snapshot_writer(machine: Machine) -> SnapshotWriter {
     Box::new(move |file| {
         let mut file = BufWriter::new(file);
@@ -205,7 +203,6 @@ pub(crate) fn snapshot_writer(machine: Machine) -> SnapshotWriter {
     })
 }
 
-/// Encodes a command for the log.
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
     let mut bytes = vec![FORMAT];

@@ -10,7 +10,6 @@ use crate::network::MS;
 pub(crate) struct Chaos {
     until: u64,
     is_active: bool,
-    /// Faults injected so far.
     pub(crate) count: usize,
 }
 

@@ -42,7 +42,6 @@ pub(crate) enum Event {
         from: NodeId,
         message: Message,
     },
-    /// A node runs one iteration.
     Run {
         node: usize,
         incarnation: u64,

@@ -8,7 +8,6 @@ use seawall_policy::Rng;
 /// One millisecond in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
 
-/// The state of the links between nodes.
 #[derive(Default)]
 pub(crate) struct Network {
     /// Blocked links, as (from, to).

@@ -32,7 +32,6 @@ pub enum Outgoing {
         prev_log: LogId,
         /// The last index that may be included. If it is not after `prev_log`, send a heartbeat.
         limit: u64,
-        /// The sender's commit index.
         leader_commit: u64,
         /// The ReadIndex round.
         read_round: u64,

@@ -16,7 +16,6 @@ pub struct LogTerms {
 }
 
 impl LogTerms {
-    /// Creates an empty log that starts after `base`.
     #[must_use]
     pub fn starting_after(base: LogId) -> LogTerms {
         LogTerms { base, runs: Vec::new(), last: base.index }
@@ -46,13 +45,11 @@ impl LogTerms {
         self.runs.get(after.checked_sub(1)?).map(|run| run.term)
     }
 
-    /// Whether the log contains this entry.
     #[must_use]
     pub fn contains(&self, log_id: LogId) -> bool {
         self.term_at(log_id.index) == Some(log_id.term)
     }
 
-    /// Appends an entry of `term`.
     pub fn push(&mut self, term: u64) {
         self.last += 1;
         let prev_term = self.runs.last().map_or(0, |run| run.term);
@@ -62,7 +59,6 @@ impl LogTerms {
         }
     }
 
-    /// Discards the entries after `index`.
     pub fn truncate_after(&mut self, index: u64) {
         self.last = self.last.min(index.max(self.base.index));
         while self.runs.last().is_some_and(|run| run.index > self.last) {

@@ -129,7 +129,6 @@ impl<R> Clone for Node<R> {
     }
 }
 
-/// Why a request did not succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The request had no effect.

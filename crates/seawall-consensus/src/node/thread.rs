@@ -16,7 +16,7 @@ use crate::bootstrap::{self, BootstrapAction, PeerInfo, SeedPeer};
 use crate::entry::{Member, NodeId};
 use crate::message::Request;
 use crate::peers::{Hello, PeerEvent, Peers, SendQueues};
-use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, StateMachine};
+use crate::replica::{Call, Caller, Outcome, Replica, ReplicaError, Result, StateMachine};
 
 use super::{Gauges, INPUTS_MAX, Inbox, IncomingCall, Input, NodeConfig, Status, new_cluster_id};
 
@@ -112,7 +112,7 @@ impl<M: StateMachine> RaftThread<M> {
         mut self,
         inputs: mpsc::Receiver<Input<M::Reply>>,
         inbox: Inbox<M::Reply>,
-    ) -> oneshot::Receiver<Result<(), ReplicaError>> {
+    ) -> oneshot::Receiver<Result<()>> {
         let (end, ended) = oneshot::channel();
         let started = std::thread::Builder::new().name("registry-log".into()).spawn(move || {
             drop(end.send(self.run(&inputs, &inbox)));
@@ -123,11 +123,7 @@ impl<M: StateMachine> RaftThread<M> {
         ended
     }
 
-    fn run(
-        &mut self,
-        inputs: &mpsc::Receiver<Input<M::Reply>>,
-        inbox: &Inbox<M::Reply>,
-    ) -> Result<(), ReplicaError> {
+    fn run(&mut self, inputs: &mpsc::Receiver<Input<M::Reply>>, inbox: &Inbox<M::Reply>) -> Result<()> {
         // The application holds the receiver of the calls, and drops it when it shuts down.
         while !self.handles.calls.is_closed() {
             let now = self.clock.now();
@@ -164,7 +160,7 @@ impl<M: StateMachine> RaftThread<M> {
         Ok(())
     }
 
-    fn handle_input(&mut self, now: Mono, input: Input<M::Reply>) -> Result<(), ReplicaError> {
+    fn handle_input(&mut self, now: Mono, input: Input<M::Reply>) -> Result<()> {
         match input {
             Input::Peer(PeerEvent::Message { from, message }) => self.replica.receive(now, from, message)?,
             Input::Peer(PeerEvent::Connected { address, hello, queue }) => {
@@ -224,7 +220,7 @@ impl<M: StateMachine> RaftThread<M> {
     }
 
     /// Takes the next step to bootstrap or join a cluster.
-    fn ensure_membership(&mut self, now: Mono) -> Result<(), ReplicaError> {
+    fn ensure_membership(&mut self, now: Mono) -> Result<()> {
         if now < self.next_membership_check {
             return Ok(());
         }

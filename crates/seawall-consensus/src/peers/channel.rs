@@ -38,7 +38,6 @@ impl Secret {
     }
 }
 
-/// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error("connection closed")]

@@ -20,9 +20,7 @@ pub struct Hello {
     pub name: String,
     /// Its advertised `host:port`.
     pub address: String,
-    /// Its cluster, if it has one.
     pub cluster: Option<u64>,
-    /// Whether it wants to be a voter.
     #[serde(rename = "votes")]
     pub wants_vote: bool,
 }

@@ -56,7 +56,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// for about 15 minutes with growing delays, so recovery from a partition would take minutes.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An event from the peer connections.
 #[derive(Debug)]
 pub enum PeerEvent {
     Message {
@@ -397,7 +396,6 @@ impl SendQueues {
         self.0.insert(to, queue);
     }
 
-    /// Whether the peer is connected.
     #[must_use]
     pub fn is_open(&self, to: NodeId) -> bool {
         self.0.get(&to).is_some_and(|queue| !queue.is_closed())

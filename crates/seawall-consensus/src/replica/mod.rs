@@ -36,7 +36,7 @@ mod storage;
 
 pub use pending::Outcome;
 pub use snapshot_receiver::SNAPSHOT_BYTES_MAX;
-pub(crate) use storage::{RECEIVED_FILE, SNAPSHOT_FILE, SnapshotHeader, Storage, parse_snapshot};
+pub(crate) use storage::{RECEIVED_FILE, Result, SNAPSHOT_FILE, SnapshotHeader, Storage, parse_snapshot};
 pub use storage::{ReplicaError, SavedSnapshot, SnapshotWriter};
 
 use pending::PendingRequests;
@@ -84,7 +84,6 @@ pub trait Transport {
     fn send(&mut self, to: NodeId, message: Message) -> bool;
 }
 
-/// Tuning parameters of a replica.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub timing: Timing,
@@ -92,9 +91,7 @@ pub struct Settings {
     pub snapshot_bytes: u64,
     /// Entries kept before a snapshot, so that slightly lagging followers do not need it.
     pub trailing_entries: u64,
-    /// Seeds the node's RNG.
     pub seed: u64,
-    /// Size of an InstallSnapshot chunk.
     pub chunk_bytes: usize,
     /// Size at which a log segment is full.
     pub segment_bytes: u64,
@@ -119,7 +116,6 @@ impl Default for Settings {
 /// An application request to the leader. Respond with [`Replica::reply_to_call`].
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// Where the reply goes.
     pub caller: Caller,
     pub body: Bytes,
 }
@@ -157,8 +153,7 @@ pub struct Replica<M: StateMachine, D: Disk> {
 }
 
 impl<M: StateMachine, D: Disk> Replica<M, D> {
-    /// Loads the replica from disk.
-    pub fn open(disk: D, mut machine: M, settings: Settings, now: Mono) -> Result<Self, ReplicaError> {
+    pub fn open(disk: D, mut machine: M, settings: Settings, now: Mono) -> Result<Self> {
         let (storage, recovered) = Storage::open(disk, settings.segment_bytes, settings.seed)?;
         let applied = recovered.snapshot;
         if let Some(state) = storage.state()? {
@@ -192,13 +187,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
 
     /// Bootstraps a cluster with this node as the only voter, starting from the state machine's current
     /// state.
-    pub fn bootstrap(
-        &mut self,
-        now: Mono,
-        cluster: u64,
-        name: &str,
-        address: &str,
-    ) -> Result<(), ReplicaError> {
+    pub fn bootstrap(&mut self, now: Mono, cluster: u64, name: &str, address: &str) -> Result<()> {
         let me = Member { id: self.core.me(), name: name.to_owned(), address: address.to_owned() };
         let members = Members(vec![me]);
         let first = LogId { term: 0, index: self.machine.last_index().max(1) };
@@ -209,7 +198,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         Ok(())
     }
 
-    pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) -> Result<(), ReplicaError> {
+    pub fn receive(&mut self, now: Mono, from: NodeId, message: Message) -> Result<()> {
         match message {
             Message::InstallSnapshot(chunk) => self.on_install_snapshot(from, chunk),
             Message::InstallSnapshotResponse { last_included, received } => {
@@ -224,7 +213,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         Ok(())
     }
 
-    /// Reports that a connection to `node` closed.
     pub fn disconnected(&mut self, now: Mono, node: NodeId) {
         self.core.disconnected(now, node);
         self.pending.disconnected(node);
@@ -247,7 +235,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         now: Mono,
         transport: &mut impl Transport,
         on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>),
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<()> {
         self.core.tick(now);
         self.detect_leader_change();
         self.dispatch_requests(now, transport);
@@ -284,7 +272,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     /// to [`Replica::finish_snapshot`].
     pub fn maybe_start_snapshot(
         &mut self,
-    ) -> Option<impl FnOnce() -> Result<SavedSnapshot, ReplicaError> + Send + use<M, D>> {
+    ) -> Option<impl FnOnce() -> Result<SavedSnapshot> + Send + use<M, D>> {
         if !self.storage.is_snapshot_due(self.settings.snapshot_bytes, self.applied) {
             return None;
         }
@@ -297,10 +285,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     }
 
     /// Handles the result of a snapshot job and compacts the log.
-    pub fn finish_snapshot(
-        &mut self,
-        result: Result<SavedSnapshot, ReplicaError>,
-    ) -> Result<(), ReplicaError> {
+    pub fn finish_snapshot(&mut self, result: Result<SavedSnapshot>) -> Result<()> {
         if let Some(compacted) = self.storage.finish_snapshot(result, self.settings.trailing_entries)? {
             self.core.compact(compacted);
         }
@@ -379,7 +364,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         }
     }
 
-    fn send_outgoing(&mut self, now: Mono, transport: &mut impl Transport) -> Result<(), ReplicaError> {
+    fn send_outgoing(&mut self, now: Mono, transport: &mut impl Transport) -> Result<()> {
         while let Some(outgoing) = self.core.next_outgoing(now) {
             let (to, prev_log, limit, leader_commit, read_round, is_learner) = match outgoing {
                 Outgoing::AppendEntries { to, prev_log, limit, leader_commit, read_round, is_learner } => {
@@ -406,7 +391,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     }
 
     /// Applies one batch of committed entries, so that a long backlog does not delay heartbeats.
-    fn apply(&mut self) -> Result<(), ReplicaError> {
+    fn apply(&mut self) -> Result<()> {
         let from = self.applied.index + 1;
         let count =
             self.core.commit_index().saturating_sub(self.applied.index).min(APPLY_MAX as u64) as usize;

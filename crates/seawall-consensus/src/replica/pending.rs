@@ -110,18 +110,18 @@ impl<R> PendingRequests<R> {
     }
 
     /// Adds a request. With `term`, it is valid only while this node is the leader in that term.
-    pub(super) fn insert(&mut self, now: Mono, request_id: u64, request: Request, term: Option<u64>) {
+    pub(super) fn insert(&mut self, now: Mono, id: u64, request: Request, term: Option<u64>) {
         debug_assert!(
-            self.requests.last_key_value().is_none_or(|(last, _)| *last < request_id),
+            self.requests.last_key_value().is_none_or(|(last, _)| *last < id),
             "request ids must increase"
         );
         if self.requests.len() >= PENDING_MAX {
-            return self.outcomes.push((request_id, Outcome::Rejected(Rejection::Busy)));
+            return self.outcomes.push((id, Outcome::Rejected(Rejection::Busy)));
         }
         let deadline = now + REQUEST_TIMEOUT;
-        self.requests.insert(request_id, PendingRequest { request, term, stage: Stage::Queued, deadline });
+        self.requests.insert(id, PendingRequest { request, term, stage: Stage::Queued, deadline });
         self.term_bound += u64::from(term.is_some());
-        self.queued.push(request_id);
+        self.queued.push(id);
     }
 
     /// Rejects queued term-bound requests once this node is no longer the leader in their term.
@@ -133,29 +133,27 @@ impl<R> PendingRequests<R> {
             pending.stage == Stage::Queued
                 && pending.term.is_some_and(|bound_term| !is_leader || bound_term != term)
         };
-        for request_id in self.ids_where(is_stale) {
-            self.finish(request_id, Outcome::Rejected(Rejection::NoLeader));
+        for id in self.ids_where(is_stale) {
+            self.finish(id, Outcome::Rejected(Rejection::NoLeader));
         }
     }
 
     /// Returns the requests that are ready to send, and marks them as sent to `leader`.
     pub(super) fn take_ready(&mut self, now: Mono, leader: NodeId) -> Vec<(u64, Request)> {
         while self.retries.front().is_some_and(|(retry_at, _)| now >= *retry_at) {
-            self.queued.extend(self.retries.pop_front().map(|(_, request_id)| request_id));
+            self.queued.extend(self.retries.pop_front().map(|(_, id)| id));
         }
         let queued = std::mem::take(&mut self.queued);
-        let mark_sent = |request_id: u64| {
-            let pending =
-                self.requests.get_mut(&request_id).filter(|pending| pending.stage == Stage::Queued)?;
+        let mark_sent = |id: u64| {
+            let pending = self.requests.get_mut(&id).filter(|pending| pending.stage == Stage::Queued)?;
             pending.stage = Stage::Sent(leader);
-            Some((request_id, pending.request.clone()))
+            Some((id, pending.request.clone()))
         };
         queued.into_iter().filter_map(mark_sent).collect()
     }
 
-    /// Adds a read to the next batch.
-    pub(super) fn batch_read(&mut self, request_id: u64) {
-        self.next_batch.push(request_id);
+    pub(super) fn batch_read(&mut self, id: u64) {
+        self.next_batch.push(id);
     }
 
     /// Returns one ReadIndex request for all queued reads, unless a batch is still in flight.
@@ -167,9 +165,9 @@ impl<R> PendingRequests<R> {
             return None;
         }
         self.last_batch_id += 1;
-        let (request_id, reads) = (self.last_batch_id, std::mem::take(&mut self.next_batch));
-        self.read_batch = Some(ReadBatch { request_id, leader, reads, retry_at });
-        Some(Message::Request { request_id, request: Request::ReadIndex })
+        let (id, reads) = (self.last_batch_id, std::mem::take(&mut self.next_batch));
+        self.read_batch = Some(ReadBatch { request_id: id, leader, reads, retry_at });
+        Some(Message::Request { request_id: id, request: Request::ReadIndex })
     }
 
     /// Handles a response, if `from` is the node that the request was sent to.
@@ -177,55 +175,53 @@ impl<R> PendingRequests<R> {
         &mut self,
         retry_at: Mono,
         from: NodeId,
-        request_id: u64,
+        id: u64,
         response: Response,
         applied: u64,
     ) {
-        if request_id >= READ_BATCH_ID_BASE {
-            let is_match = |batch: &mut ReadBatch| batch.request_id == request_id && batch.leader == from;
+        if id >= READ_BATCH_ID_BASE {
+            let is_match = |batch: &mut ReadBatch| batch.request_id == id && batch.leader == from;
             if let Some(batch) = self.read_batch.take_if(is_match) {
                 for read_id in batch.reads {
                     self.handle_response(retry_at, read_id, response.clone(), applied);
                 }
             }
-        } else if self.requests.get(&request_id).is_some_and(|pending| pending.stage == Stage::Sent(from)) {
-            self.handle_response(retry_at, request_id, response, applied);
+        } else if self.requests.get(&id).is_some_and(|pending| pending.stage == Stage::Sent(from)) {
+            self.handle_response(retry_at, id, response, applied);
         }
     }
 
-    fn handle_response(&mut self, retry_at: Mono, request_id: u64, response: Response, applied: u64) {
-        let Some(pending) = self.requests.get_mut(&request_id) else { return };
+    fn handle_response(&mut self, retry_at: Mono, id: u64, response: Response, applied: u64) {
+        let Some(pending) = self.requests.get_mut(&id) else { return };
         match response {
             Response::Proposed(log_id) | Response::MembershipProposed(log_id) if log_id.index > applied => {
                 pending.stage = Stage::Proposed(log_id);
-                self.proposals.insert(log_id.index, request_id);
+                self.proposals.insert(log_id.index, id);
             }
             // The entry was applied before its index was known, so its reply is lost.
-            Response::Proposed(_) | Response::MembershipProposed(_) => {
-                self.finish(request_id, Outcome::Unknown)
-            }
+            Response::Proposed(_) | Response::MembershipProposed(_) => self.finish(id, Outcome::Unknown),
             Response::ReadIndex(index) if index > applied => {
                 pending.stage = Stage::Reading;
-                self.reads.entry(index).or_default().push(request_id);
+                self.reads.entry(index).or_default().push(id);
             }
-            Response::ReadIndex(_) => self.finish(request_id, Outcome::ReadReady),
-            Response::CallReply(body) => self.finish(request_id, Outcome::CallReply(body)),
+            Response::ReadIndex(_) => self.finish(id, Outcome::ReadReady),
+            Response::CallReply(body) => self.finish(id, Outcome::CallReply(body)),
             Response::Rejected(Rejection::NoLeader | Rejection::ChangeInProgress | Rejection::IsLeader) => {
                 pending.stage = Stage::Queued;
-                self.retries.push_back((retry_at, request_id));
+                self.retries.push_back((retry_at, id));
             }
-            Response::Rejected(rejection) => self.finish(request_id, Outcome::Rejected(rejection)),
+            Response::Rejected(rejection) => self.finish(id, Outcome::Rejected(rejection)),
         }
     }
 
     /// Reports that `log_id` was applied, with `reply` if it was a command.
     pub(super) fn on_applied(&mut self, log_id: LogId, reply: Option<R>) {
-        if let Some(request_id) = self.proposals.remove(&log_id.index) {
-            match self.requests.get(&request_id).map(|pending| pending.stage) {
+        if let Some(id) = self.proposals.remove(&log_id.index) {
+            match self.requests.get(&id).map(|pending| pending.stage) {
                 Some(Stage::Proposed(proposed)) if proposed == log_id => {
-                    self.finish(request_id, reply.map_or(Outcome::MembershipChanged, Outcome::Applied));
+                    self.finish(id, reply.map_or(Outcome::MembershipChanged, Outcome::Applied));
                 }
-                _ => self.requeue(request_id),
+                _ => self.requeue(id),
             }
         }
         if log_id.term > self.term {
@@ -238,27 +234,27 @@ impl<R> PendingRequests<R> {
     /// Reports that a snapshot replaced all entries up to `index`.
     pub(super) fn on_snapshot_installed(&mut self, index: u64) {
         while let Some(first) = self.proposals.first_entry().filter(|first| *first.key() <= index) {
-            let request_id = first.remove();
-            self.finish(request_id, Outcome::Unknown);
+            let id = first.remove();
+            self.finish(id, Outcome::Unknown);
         }
         self.release_reads(index);
     }
 
     fn release_reads(&mut self, index: u64) {
         while let Some(first) = self.reads.first_entry().filter(|first| *first.key() <= index) {
-            first.remove().into_iter().for_each(|request_id| self.finish(request_id, Outcome::ReadReady));
+            first.remove().into_iter().for_each(|id| self.finish(id, Outcome::ReadReady));
         }
     }
 
     /// Terms never decrease along a log, so unapplied proposals from before `term` can no longer commit. They
     /// had no effect and are safe to retry.
     fn retry_lost_proposals(&mut self, term: u64) {
-        let is_lost = |request_id: &u64| matches!(self.requests.get(request_id), Some(PendingRequest { stage: Stage::Proposed(log_id), .. }) if log_id.term < term);
+        let is_lost = |id: &u64| matches!(self.requests.get(id), Some(PendingRequest { stage: Stage::Proposed(log_id), .. }) if log_id.term < term);
         let lost: Vec<_> =
             self.proposals.iter().filter(|(_, t)| is_lost(t)).map(|(index, t)| (*index, *t)).collect();
-        for (index, request_id) in lost {
+        for (index, id) in lost {
             self.proposals.remove(&index);
-            self.requeue(request_id);
+            self.requeue(id);
         }
     }
 
@@ -266,22 +262,22 @@ impl<R> PendingRequests<R> {
         self.requests.iter().filter(|(_, pending)| matches(pending)).map(|(id, _)| *id).collect()
     }
 
-    fn requeue(&mut self, request_id: u64) {
-        if let Some(pending) = self.requests.get_mut(&request_id) {
+    fn requeue(&mut self, id: u64) {
+        if let Some(pending) = self.requests.get_mut(&id) {
             pending.stage = Stage::Queued;
-            self.queued.push(request_id);
+            self.queued.push(id);
         }
     }
 
     /// Handles a closed connection. Reads sent to `node` are retried; other requests have an unknown outcome.
     pub(super) fn disconnected(&mut self, node: NodeId) {
         if let Some(lost) = self.read_batch.take_if(|batch| batch.leader == node) {
-            lost.reads.into_iter().for_each(|request_id| self.requeue(request_id));
+            lost.reads.into_iter().for_each(|id| self.requeue(id));
         }
-        for request_id in self.ids_where(|pending| pending.stage == Stage::Sent(node)) {
-            match self.requests.get(&request_id).map(|pending| &pending.request) {
-                Some(Request::ReadIndex) => self.requeue(request_id),
-                _ => self.finish(request_id, Outcome::Unknown),
+        for id in self.ids_where(|pending| pending.stage == Stage::Sent(node)) {
+            match self.requests.get(&id).map(|pending| &pending.request) {
+                Some(Request::ReadIndex) => self.requeue(id),
+                _ => self.finish(id, Outcome::Unknown),
             }
         }
     }
@@ -289,7 +285,7 @@ impl<R> PendingRequests<R> {
     /// Fails the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Mono) {
         while let Some(first) = self.requests.first_entry().filter(|first| now >= first.get().deadline) {
-            let (request_id, pending) = first.remove_entry();
+            let (id, pending) = first.remove_entry();
             self.term_bound -= u64::from(pending.term.is_some());
             let had_no_effect = pending.stage == Stage::Queued || pending.request == Request::ReadIndex;
             let outcome =
@@ -297,14 +293,14 @@ impl<R> PendingRequests<R> {
             if let Stage::Proposed(log_id) = pending.stage {
                 self.proposals.remove(&log_id.index);
             }
-            self.outcomes.push((request_id, outcome));
+            self.outcomes.push((id, outcome));
         }
     }
 
-    fn finish(&mut self, request_id: u64, outcome: Outcome<R>) {
-        if let Some(pending) = self.requests.remove(&request_id) {
+    fn finish(&mut self, id: u64, outcome: Outcome<R>) {
+        if let Some(pending) = self.requests.remove(&id) {
             self.term_bound -= u64::from(pending.term.is_some());
-            self.outcomes.push((request_id, outcome));
+            self.outcomes.push((id, outcome));
         }
     }
 

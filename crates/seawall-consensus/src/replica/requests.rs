@@ -24,7 +24,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         self.pending.insert(now, request_id, Request::Propose(command), Some(term));
     }
 
-    /// Replies to a [`Call`].
     pub fn reply_to_call(&mut self, now: Mono, caller: Caller, body: Bytes) {
         self.respond(now, caller, Response::CallReply(body));
     }

@@ -6,7 +6,7 @@ use crate::entry::{LogId, NodeId};
 use crate::failpoint::Failpoint;
 use crate::message::{AppendEntriesResponse, AppendResult, InstallSnapshot, Message};
 
-use super::storage::{ReplicaError, parse_snapshot};
+use super::storage::{ReplicaError, Result, parse_snapshot};
 use super::{Replica, StateMachine};
 
 /// Maximum snapshot size: 100,000 service instances at 10 KiB each, ten times their usual size.
@@ -53,7 +53,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
     }
 
     /// Installs the snapshot once it is complete. Call it only when no log write is in progress.
-    pub(super) fn maybe_install_snapshot(&mut self) -> Result<(), ReplicaError> {
+    pub(super) fn maybe_install_snapshot(&mut self) -> Result<()> {
         // Drop a snapshot that the log has overtaken.
         let applied = self.applied.index;
         if self.settings.failpoint.is_none() {

@@ -12,7 +12,7 @@ use crate::core::Core;
 use crate::entry::{LogId, NodeId};
 use crate::message::{InstallSnapshot, Message};
 
-use super::storage::{ReplicaError, Storage};
+use super::storage::{ReplicaError, Result, Storage};
 use super::{Settings, Transport};
 
 /// A chunk is resent after this many election timeouts without an acknowledgement.
@@ -60,7 +60,7 @@ impl<D: Disk> SnapshotSender<D> {
         from: NodeId,
         last_included: LogId,
         received: u64,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<()> {
         let Some(transfer) = self.0.get_mut(&from) else { return Ok(()) };
         let Some(snapshot) =
             transfer.snapshot.as_mut().filter(|snapshot| snapshot.last_included == last_included)
@@ -92,7 +92,7 @@ impl<D: Disk> SnapshotSender<D> {
         core: &mut Core,
         storage: &Storage<D>,
         transport: &mut impl Transport,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<()> {
         // Stop after losing leadership: two senders would discard each other's chunks.
         let is_finished = |to: &NodeId, transfer: &Transfer<D>| {
             transfer.is_complete
@@ -127,13 +127,13 @@ impl<D: Disk> SnapshotSender<D> {
     }
 }
 
-fn read_chunk(file: &mut impl Read, bytes: usize) -> Result<Bytes, ReplicaError> {
+fn read_chunk(file: &mut impl Read, bytes: usize) -> Result<Bytes> {
     let mut chunk = Vec::with_capacity(bytes);
     file.take(bytes as u64).read_to_end(&mut chunk).map_err(read_error)?;
     Ok(chunk.into())
 }
 
-fn skip(file: &mut impl Read, bytes: u64) -> Result<(), ReplicaError> {
+fn skip(file: &mut impl Read, bytes: u64) -> Result<()> {
     io::copy(&mut file.take(bytes), &mut io::sink()).map(drop).map_err(read_error)
 }
 

@@ -86,6 +86,8 @@ pub enum ReplicaError {
     },
 }
 
+pub(crate) type Result<T, E = ReplicaError> = std::result::Result<T, E>;
+
 impl ReplicaError {
     /// For `map_err` on the result of a state machine call at `index`.
     pub(crate) fn machine(index: u64) -> impl FnOnce(String) -> ReplicaError {
@@ -145,11 +147,7 @@ pub(crate) struct Storage<D: Disk> {
 }
 
 impl<D: Disk> Storage<D> {
-    pub(crate) fn open(
-        disk: D,
-        segment_bytes: u64,
-        seed: u64,
-    ) -> Result<(Self, RecoveredState), ReplicaError> {
+    pub(crate) fn open(disk: D, segment_bytes: u64, seed: u64) -> Result<(Self, RecoveredState)> {
         let saved = match read_file(&disk, VOTE_FILE)? {
             Some(bytes) => parse_versioned::<VoteFile>(VOTE_FILE, &bytes)?,
             None => {
@@ -190,13 +188,13 @@ impl<D: Disk> Storage<D> {
     }
 
     /// The serialized state machine from the newest snapshot.
-    pub(crate) fn state(&self) -> Result<Option<Vec<u8>>, ReplicaError> {
+    pub(crate) fn state(&self) -> Result<Option<Vec<u8>>> {
         let Some((_, name)) = &self.newest else { return Ok(None) };
         let bytes = read_file(&self.disk, name)?.unwrap_or_default();
         Ok(Some(parse_snapshot(name, &bytes)?.1.to_vec()))
     }
 
-    pub(super) fn open_newest_snapshot(&self) -> Result<Option<NewestSnapshot<D>>, ReplicaError> {
+    pub(super) fn open_newest_snapshot(&self) -> Result<Option<NewestSnapshot<D>>> {
         let Some((header, name)) = &self.newest else { return Ok(None) };
         Ok(atomic_file::open_unchecked(&self.disk, name)?.map(|file| (header.last, file)))
     }
@@ -206,12 +204,7 @@ impl<D: Disk> Storage<D> {
     ///
     /// # Panics
     /// If they would not end at `last`: entries stored at the wrong index would break Log Matching.
-    pub(super) fn write(
-        &mut self,
-        truncate_after: Option<u64>,
-        entries: &[Entry],
-        last: u64,
-    ) -> Result<(), ReplicaError> {
+    pub(super) fn write(&mut self, truncate_after: Option<u64>, entries: &[Entry], last: u64) -> Result<()> {
         if let Some(after) = truncate_after {
             self.log.cut_after(after)?;
         }
@@ -233,7 +226,7 @@ impl<D: Disk> Storage<D> {
         Ok(())
     }
 
-    pub(super) fn sync(&mut self, hard_state: Option<HardState>) -> Result<(), ReplicaError> {
+    pub(super) fn sync(&mut self, hard_state: Option<HardState>) -> Result<()> {
         if let Some(HardState { term, voted_for }) = hard_state {
             write_vote_file(&self.disk, &VoteFile { format: FORMAT_VERSION, me: self.me, term, voted_for })?;
         }
@@ -242,7 +235,7 @@ impl<D: Disk> Storage<D> {
 
     /// Reads up to `count` entries starting at `from`. The first one is returned even if it exceeds
     /// `bytes_max`.
-    pub(crate) fn read(&self, from: u64, count: usize, bytes_max: usize) -> Result<Vec<Entry>, ReplicaError> {
+    pub(crate) fn read(&self, from: u64, count: usize, bytes_max: usize) -> Result<Vec<Entry>> {
         if count == 0 {
             return Ok(Vec::new());
         }
@@ -256,7 +249,7 @@ impl<D: Disk> Storage<D> {
         last: LogId,
         members: &Members,
         state: SnapshotWriter,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<()> {
         let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
         let saved = save_snapshot(&self.disk, header, state)?;
         self.log.reset(last.index + 1)?;
@@ -288,7 +281,7 @@ impl<D: Disk> Storage<D> {
         last: LogId,
         members: &Members,
         state: SnapshotWriter,
-    ) -> impl FnOnce() -> Result<SavedSnapshot, ReplicaError> + Send + use<D> {
+    ) -> impl FnOnce() -> Result<SavedSnapshot> + Send + use<D> {
         (self.is_snapshotting, self.bytes_since_snapshot) = (true, 0);
         let cluster = self.cluster().unwrap_or(0);
         let header = SnapshotHeader { format: FORMAT_VERSION, cluster, last, members: members.clone() };
@@ -300,9 +293,9 @@ impl<D: Disk> Storage<D> {
     /// last compacted index.
     pub(super) fn finish_snapshot(
         &mut self,
-        result: Result<SavedSnapshot, ReplicaError>,
+        result: Result<SavedSnapshot>,
         trailing: u64,
-    ) -> Result<Option<u64>, ReplicaError> {
+    ) -> Result<Option<u64>> {
         self.is_snapshotting = false;
         let saved = match result {
             Ok(saved) => saved,
@@ -331,7 +324,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Saves a snapshot from a peer. The log is cleared unless it contains the snapshot's last entry.
-    pub(super) fn install(&mut self, header: SnapshotHeader, content: &[u8]) -> Result<(), ReplicaError> {
+    pub(super) fn install(&mut self, header: SnapshotHeader, content: &[u8]) -> Result<()> {
         let written = atomic_file::replace(&self.disk, RECEIVED_FILE, |out| out.write_all(content));
         written.map_err(|source| ReplicaError::Write { file: RECEIVED_FILE, source })?;
         let last = header.last;
@@ -348,10 +341,7 @@ impl<D: Disk> Storage<D> {
 }
 
 /// Scans the log for its terms and for the membership changes after the snapshot.
-fn scan_log<D: Disk>(
-    log: &mut Log<D>,
-    snapshot: LogId,
-) -> Result<(LogTerms, Vec<(u64, Members)>), ReplicaError> {
+fn scan_log<D: Disk>(log: &mut Log<D>, snapshot: LogId) -> Result<(LogTerms, Vec<(u64, Members)>)> {
     let (first, next) = (log.first(), log.next());
     if first > snapshot.index + 1 {
         return Err(ReplicaError::LogGap { first, snapshot_index: snapshot.index });
@@ -381,17 +371,13 @@ fn scan_log<D: Disk>(
     Ok((terms, members))
 }
 
-fn decode_entry(record: Bytes) -> Result<Entry, ReplicaError> {
+fn decode_entry(record: Bytes) -> Result<Entry> {
     Entry::decode(record).map_err(|error| ReplicaError::Corrupt { file: "log", reason: error.to_string() })
 }
 
 /// Writes a snapshot file: the length-prefixed header, the state, and a checksum of both. The checksum is
 /// sent with the snapshot, so a receiver detects corruption on the sender's disk.
-fn save_snapshot<D: Disk>(
-    disk: &D,
-    header: SnapshotHeader,
-    state: SnapshotWriter,
-) -> Result<SavedSnapshot, ReplicaError> {
+fn save_snapshot<D: Disk>(disk: &D, header: SnapshotHeader, state: SnapshotWriter) -> Result<SavedSnapshot> {
     let mut bytes = 0;
     let written = atomic_file::replace(disk, SNAPSHOT_FILE, |out| {
         bytes = encode_snapshot(out, &header, state)?;
@@ -433,10 +419,7 @@ impl Write for ChecksumWriter<'_> {
 }
 
 /// Verifies a snapshot's checksum and splits it into header and state.
-pub(crate) fn parse_snapshot<'a>(
-    file: &'static str,
-    bytes: &'a [u8],
-) -> Result<(SnapshotHeader, &'a [u8]), ReplicaError> {
+pub(crate) fn parse_snapshot<'a>(file: &'static str, bytes: &'a [u8]) -> Result<(SnapshotHeader, &'a [u8])> {
     let truncated = || ReplicaError::Corrupt { file, reason: "it is truncated".into() };
     let (bytes, checksum) = bytes.split_last_chunk::<4>().ok_or_else(truncated)?;
     if crc32c::crc32c(bytes) != u32::from_le_bytes(*checksum) {
@@ -448,16 +431,13 @@ pub(crate) fn parse_snapshot<'a>(
     Ok((parse_versioned(file, header)?, state))
 }
 
-fn read_header<D: Disk>(
-    disk: &D,
-    name: &'static str,
-) -> Result<Option<(SnapshotHeader, &'static str, u64)>, ReplicaError> {
+fn read_header<D: Disk>(disk: &D, name: &'static str) -> Result<Option<(SnapshotHeader, &'static str, u64)>> {
     let Some(bytes) = read_file(disk, name)? else { return Ok(None) };
     let (header, _) = parse_snapshot(name, &bytes)?;
     Ok(Some((header, name, bytes.len() as u64)))
 }
 
-fn read_file<D: Disk>(disk: &D, name: &'static str) -> Result<Option<Vec<u8>>, ReplicaError> {
+fn read_file<D: Disk>(disk: &D, name: &'static str) -> Result<Option<Vec<u8>>> {
     let Some(mut reader) = atomic_file::open(disk, name)? else { return Ok(None) };
     let mut bytes = Vec::with_capacity(usize::try_from(reader.length()).unwrap_or(0));
     let read = reader.read_to_end(&mut bytes);
@@ -466,10 +446,7 @@ fn read_file<D: Disk>(disk: &D, name: &'static str) -> Result<Option<Vec<u8>>, R
 }
 
 /// Parses JSON after checking its `format` version.
-fn parse_versioned<T: serde::de::DeserializeOwned>(
-    file: &'static str,
-    bytes: &[u8],
-) -> Result<T, ReplicaError> {
+fn parse_versioned<T: serde::de::DeserializeOwned>(file: &'static str, bytes: &[u8]) -> Result<T> {
     #[derive(Deserialize)]
     struct Versioned {
         format: u32,
@@ -484,7 +461,7 @@ fn parse_versioned<T: serde::de::DeserializeOwned>(
     serde_json::from_slice(bytes).map_err(corrupt)
 }
 
-fn write_vote_file<D: Disk>(disk: &D, saved: &VoteFile) -> Result<(), ReplicaError> {
+fn write_vote_file<D: Disk>(disk: &D, saved: &VoteFile) -> Result<()> {
     let written = atomic_file::replace(disk, VOTE_FILE, |out| Ok(serde_json::to_writer(out, saved)?));
     written.map_err(|source| ReplicaError::Write { file: VOTE_FILE, source })
 }

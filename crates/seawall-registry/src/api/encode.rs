@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use http::StatusCode;
 use serde::Serialize;
+use serde_json::Value;
 
 use super::session;
 use crate::machine::catalog::InstanceView;
@@ -58,7 +59,6 @@ pub fn read_result(result: &ReadResult, pretty: bool) -> Encoded {
     }
 }
 
-/// The first entry's raw value.
 #[must_use]
 pub fn raw(result: &ReadResult) -> Option<Bytes> {
     match result {
@@ -93,10 +93,7 @@ pub fn agent_checks(checks: &[Shared<Check>], pretty: bool) -> Bytes {
 
 /// The HTTP status, status text and body of one instance's health.
 #[must_use]
-pub fn agent_health(
-    instance: &InstanceView,
-    me: &ServerInfo,
-) -> (StatusCode, &'static str, serde_json::Value) {
+pub fn agent_health(instance: &InstanceView, me: &ServerInfo) -> (StatusCode, &'static str, Value) {
     let in_maintenance = instance.checks.iter().any(|c| c.id.starts_with("_service_maintenance:"));
     let (status, status_text) = match worst_status(&instance.checks) {
         _ if in_maintenance => (StatusCode::SERVICE_UNAVAILABLE, "maintenance"),
@@ -114,7 +111,7 @@ pub fn agent_health(
 
 /// `/v1/agent/self`.
 #[must_use]
-pub fn agent_self(me: &ServerInfo, node: &str, member: serde_json::Value) -> serde_json::Value {
+pub fn agent_self(me: &ServerInfo, node: &str, member: Value) -> Value {
     serde_json::json!({
         "Config": {
             "Datacenter": me.datacenter,
@@ -382,7 +379,7 @@ pub(super) struct CheckJson<'a> {
     interval: &'static str,
     timeout: &'static str,
     exposed_port: u16,
-    definition: &'a serde_json::Value,
+    definition: &'a Value,
     create_index: u64,
     modify_index: u64,
 }

@@ -23,7 +23,6 @@ pub const BODY_MAX: usize = 512 * 1024;
 /// The default Raft peer port.
 const PEER_PORT: u16 = 8300;
 
-/// The configuration that parsing depends on.
 #[derive(Debug, Clone)]
 pub struct ParseOptions {
     /// The local datacenter, the only one served.
@@ -44,14 +43,12 @@ impl ParseOptions {
         Err(ApiError::internal("No path to datacenter"))
     }
 
-    /// The maximum body size for a request to `path`.
     #[must_use]
     pub fn body_max(&self, path: &str) -> usize {
         if path == SNAPSHOT { SNAPSHOT_BYTES_MAX as usize } else { self.kv_value_max.max(BODY_MAX) }
     }
 }
 
-/// A parsed API operation.
 #[derive(Debug, PartialEq)]
 pub enum Call {
     RegisterService {
@@ -142,7 +139,6 @@ pub enum Call {
     },
 }
 
-/// A parsed request: the operation and its output format.
 #[derive(Debug, PartialEq)]
 pub struct Request {
     pub call: Call,
@@ -186,7 +182,6 @@ pub fn parse(
     Ok(Request { call, pretty: query.flag("pretty") })
 }
 
-/// The error for a body larger than `max` bytes.
 #[must_use]
 pub fn too_large(max: usize) -> ApiError {
     let message = format!("Request body too large, max size: {max} bytes");

@@ -25,7 +25,6 @@ type CacheKey = (ReadQuery, bool);
 /// A response and the index at which it was evaluated.
 type Slot = Arc<Mutex<Option<(u64, Encoded)>>>;
 
-/// Recently encoded responses.
 #[derive(Default)]
 pub struct ResponseCache {
     entries: Mutex<Entries>,

@@ -89,7 +89,6 @@ fn behavior(value: &str) -> Result<Behavior> {
     }
 }
 
-/// The response to a session creation.
 #[must_use]
 pub fn created(id: &str, pretty: bool) -> Bytes {
     json(&serde_json::json!({ "ID": id }), pretty)

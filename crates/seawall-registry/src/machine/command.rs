@@ -42,7 +42,6 @@ pub enum Command {
     Reap {
         node: String,
         service: String,
-        /// The check that stayed critical.
         check: String,
         /// The check's modify index when this was decided; a different one means that it has changed since.
         modified: u64,
@@ -111,13 +110,10 @@ pub enum Command {
 /// What [`Command::Register`] registers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Registration {
-    /// The node to create or update.
     pub node: NodeSpec,
     /// Leave an existing node unchanged.
     pub skip_node_update: bool,
-    /// The service to create or replace.
     pub service: Option<ServiceSpec>,
-    /// Checks to create or replace.
     pub checks: Vec<CheckSpec>,
     /// Delete the service's checks that are not among `checks`.
     pub replace_checks: bool,
@@ -195,7 +191,6 @@ impl SessionSpec {
     }
 }
 
-/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// Applied, or already in the requested state.

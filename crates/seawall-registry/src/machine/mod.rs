@@ -120,7 +120,6 @@ impl Effects {
         self.changed.insert(topic);
     }
 
-    /// Whether any lease must be updated.
     #[must_use]
     pub fn affect_leases(&self) -> bool {
         !(self.checks.is_empty() && self.sessions.is_empty() && self.lock_delays.is_empty())

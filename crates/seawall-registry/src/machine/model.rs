@@ -96,7 +96,6 @@ pub struct Node {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
-    /// Host name or IP address.
     pub address: String,
     /// Port; 0 where none was given.
     pub port: u16,
@@ -147,7 +146,6 @@ pub struct Check {
     pub name: String,
     pub status: Status,
     pub notes: String,
-    /// The output of the last update.
     pub output: String,
     /// The id of its service, or empty for a node check.
     pub service_id: String,
@@ -177,7 +175,6 @@ pub struct Entry {
     /// Number of times the lock was acquired since the key was created.
     #[serde(default)]
     pub lock_index: u64,
-    /// The session that holds its lock.
     #[serde(default)]
     pub session: Option<String>,
 }

@@ -136,16 +136,16 @@ mod tests {
             m.apply(current, &chunk("r", 0, &backup(last)));
             m.apply(current + 1, &finish("r", 1));
             let (key, absent) = (Topic::Key("old".into()), Topic::Key("none".into()));
-            let restored_index = m.index();
-            assert!(restored_index > last && restored_index > current);
+            let restored = m.index();
+            assert!(restored > last && restored > current);
             assert_eq!(
                 (m.index_of(&key), m.index_of(&absent)),
-                (restored_index, restored_index),
+                (restored, restored),
                 "all watchers must wake"
             );
             m.apply(current + 2, &put("none"));
-            assert_eq!((m.index(), m.index_of(&absent)), (restored_index + 1, restored_index + 1));
-            assert_eq!(m.key("none").unwrap().modified, restored_index + 1);
+            assert_eq!((m.index(), m.index_of(&absent)), (restored + 1, restored + 1));
+            assert_eq!(m.key("none").unwrap().modified, restored + 1);
         }
     }
 

@@ -90,7 +90,6 @@ pub enum Record {
     Check { node: String, spec: CheckSpec },
 }
 
-/// One result of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Key(String, Shared<Entry>),
@@ -99,7 +98,6 @@ pub enum Outcome {
     Check(Shared<Check>),
 }
 
-/// The error of one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// The operation's position, from 0.
@@ -152,7 +150,6 @@ impl Outcome {
     }
 }
 
-/// Accumulates the results and errors of the operations.
 #[derive(Default)]
 struct Results {
     outcomes: Vec<Outcome>,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError};
+use super::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError, Result};
 use crate::cluster::ForwardedRequest;
 use crate::leases::HeartbeatOutcome;
 use crate::machine::catalog::InstanceView;
@@ -80,7 +80,6 @@ impl Registry {
         Scope { own: servers::node_of(machine, &self.me.id).unwrap_or(shared), shared }
     }
 
-    /// The name of this server's node.
     #[must_use]
     pub fn own_node(&self) -> String {
         self.scope(&self.state.machine()).own.to_owned()
@@ -88,7 +87,7 @@ impl Registry {
 
     /// Like [`Registry::own_node`], but first ensures that this server is in the catalog. A 0.1.0 leader does
     /// not register servers.
-    async fn registered_node(&self) -> Result<String, RegistryError> {
+    async fn registered_node(&self) -> Result<String> {
         if servers::node_of(&self.state.machine(), &self.me.id).is_none() {
             self.catch_up().await?;
             if self.send_heartbeat().await.is_ok() {
@@ -103,7 +102,7 @@ impl Registry {
     async fn locate(
         &self,
         find: &(dyn Fn(Scope<'_>, &Machine) -> Option<String> + Sync),
-    ) -> Result<Option<String>, RegistryError> {
+    ) -> Result<Option<String>> {
         let lookup = |is_current: bool| {
             let machine = self.state.machine();
             let scope = self.scope(&machine);
@@ -126,7 +125,7 @@ impl Registry {
         service: ServiceSpec,
         checks: Vec<CheckSpec>,
         replace_checks: bool,
-    ) -> Result<(), RegistryError> {
+    ) -> Result<()> {
         let (id, own, shared) =
             (service.id.clone(), self.registered_node().await?, self.me.node_name.clone());
         let (mut node, mut other) = if service.address.is_empty() { (own, shared) } else { (shared, own) };
@@ -143,8 +142,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Registers a service check or a node check.
-    pub async fn register_check(&self, check: CheckSpec) -> Result<(), RegistryError> {
+    pub async fn register_check(&self, check: CheckSpec) -> Result<()> {
         let (service, shared) = (&check.service_id, &self.me.node_name);
         let node = if service.is_empty() {
             let own = self.registered_node().await?;
@@ -159,7 +157,7 @@ impl Registry {
         self.register(self.registration(&node, None, vec![check])).await
     }
 
-    pub async fn deregister_service(&self, id: &str) -> Result<(), RegistryError> {
+    pub async fn deregister_service(&self, id: &str) -> Result<()> {
         let unknown = || RegistryError::NoService(id.to_owned());
         let node = self.locate(&|scope, machine| scope.service(machine, id)).await?.ok_or_else(unknown)?;
         match self.propose(Command::DeregisterService { node, id: id.to_owned() }).await? {
@@ -168,7 +166,7 @@ impl Registry {
         }
     }
 
-    pub async fn deregister_check(&self, id: &str) -> Result<(), RegistryError> {
+    pub async fn deregister_check(&self, id: &str) -> Result<()> {
         self.catch_up().await?;
         let nodes = {
             let machine = self.state.machine();
@@ -185,7 +183,7 @@ impl Registry {
 
     /// Picks a session's node: the first of the requested node, the shared node and this server's that has
     /// all its checks.
-    pub(super) async fn session_node(&self, spec: &SessionSpec) -> Result<String, RegistryError> {
+    pub(super) async fn session_node(&self, spec: &SessionSpec) -> Result<String> {
         let shared = &self.me.node_name;
         let requested =
             if spec.node.is_empty() { shared.clone() } else { self.canonical_node_name(spec.node.clone()) };
@@ -203,12 +201,7 @@ impl Registry {
 
     /// Enables or disables a service's maintenance mode, which is an extra critical check. Enabling it again
     /// keeps the first reason.
-    pub async fn set_maintenance(
-        &self,
-        service: &str,
-        enable: bool,
-        reason: &str,
-    ) -> Result<(), RegistryError> {
+    pub async fn set_maintenance(&self, service: &str, enable: bool, reason: &str) -> Result<()> {
         self.catch_up().await?;
         let instance =
             self.agent_service(service).ok_or_else(|| RegistryError::NoService(service.to_owned()))?;
@@ -236,7 +229,7 @@ impl Registry {
     }
 
     /// Updates a TTL check; this is the client's heartbeat.
-    pub async fn update_check(&self, id: &str, status: Status, output: String) -> Result<(), RegistryError> {
+    pub async fn update_check(&self, id: &str, status: Status, output: String) -> Result<()> {
         let (node, server) = (self.me.node_name.clone(), self.me.id.clone());
         self.run_on_leader(ForwardedRequest::Report { node, server, id: id.to_owned(), status, output }).await
     }
@@ -249,7 +242,7 @@ impl Registry {
         id: &str,
         status: Status,
         output: String,
-    ) -> Result<(), RegistryError> {
+    ) -> Result<()> {
         let unknown = || RegistryError::NoCheck(id.to_owned());
         let mut pending = Vec::new();
         {

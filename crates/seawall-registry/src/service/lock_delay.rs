@@ -7,7 +7,7 @@
 
 use tokio::sync::Mutex;
 
-use super::{Registry, RegistryError};
+use super::{Registry, RegistryError, Result};
 use crate::cluster::ForwardedRequest;
 use crate::machine::transaction::{Failure, Operation, WriteOp};
 use crate::machine::{Command, Reply};
@@ -46,8 +46,7 @@ pub(super) fn acquisitions(command: &Command) -> Vec<Acquisition<'_>> {
 }
 
 impl Registry {
-    /// Runs a lock-acquiring command on the leader.
-    pub(super) async fn lock_at_leader(&self, command: Command) -> Result<Reply, RegistryError> {
+    pub(super) async fn lock_at_leader(&self, command: Command) -> Result<Reply> {
         for _ in 0..ATTEMPTS_MAX {
             let result = if self.sync_leadership() {
                 self.acquire_locks(&command, RaftLog::submit_as_leader).await
@@ -78,7 +77,7 @@ impl Registry {
 
     /// Handles a forwarded acquisition. `OutcomeUnknown` becomes a plain message, because the caller would
     /// read it as "not supported".
-    pub(crate) async fn handle_forwarded_lock(&self, command: &Command) -> Result<Reply, RegistryError> {
+    pub(crate) async fn handle_forwarded_lock(&self, command: &Command) -> Result<Reply> {
         self.acquire_locks(command, RaftLog::submit_as_leader).await.map_err(|error| match error {
             RegistryError::Raft(unknown @ RaftError::OutcomeUnknown) => {
                 RegistryError::Invalid(unknown.to_string())
@@ -91,7 +90,7 @@ impl Registry {
         &self,
         command: &Command,
         submit: fn(&RaftLog, &Command) -> Result<Proposal, RaftError>,
-    ) -> Result<Reply, RegistryError> {
+    ) -> Result<Reply> {
         let stripe =
             |lock: &Acquisition<'_>| xxhash_rust::xxh3::xxh3_64(lock.key.as_bytes()) as usize % STRIPES;
         // Lock in sorted order, so two transactions cannot deadlock.

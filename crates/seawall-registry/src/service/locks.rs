@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use crate::cluster::ForwardedRequest;
 
 use super::lock_delay::acquisitions;
-use super::{CatalogGrowth, OWN_CHECK, OWN_SERVICE, Registry, RegistryError, capacity_error};
+use super::{CatalogGrowth, OWN_CHECK, OWN_SERVICE, Registry, RegistryError, Result, capacity_error};
 use crate::machine::transaction::{Operation, ReadOp, Record, TransactionResult, WriteOp};
 use crate::machine::{Command, Reply, Session, SessionSpec, Shared};
 use crate::uuid;
@@ -15,7 +15,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError::Invalid`] if its node or a check is missing, or a check is critical.
-    pub async fn create_session(&self, mut spec: SessionSpec) -> Result<String, RegistryError> {
+    pub async fn create_session(&self, mut spec: SessionSpec) -> Result<String> {
         let max = self.limits.instances_max;
         if self.state.machine().sessions_count() >= max {
             return Err(capacity_error("sessions", max));
@@ -30,7 +30,7 @@ impl Registry {
     }
 
     /// Destroys a session. Succeeds if it does not exist.
-    pub async fn destroy_session(&self, id: String) -> Result<(), RegistryError> {
+    pub async fn destroy_session(&self, id: String) -> Result<()> {
         self.propose(Command::DestroySession { id }).await.map(drop)
     }
 
@@ -38,7 +38,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError::NoSession`] if it was destroyed or has expired.
-    pub async fn renew_session(&self, id: &str) -> Result<Shared<Session>, RegistryError> {
+    pub async fn renew_session(&self, id: &str) -> Result<Shared<Session>> {
         self.run_on_leader(ForwardedRequest::RenewSession { id: id.to_owned() }).await?;
         let session = || self.state.machine().session(id).cloned();
         let mut found = session();
@@ -50,8 +50,7 @@ impl Registry {
         found.ok_or_else(|| RegistryError::NoSession(id.to_owned()))
     }
 
-    /// Handles a session renewal on the leader.
-    pub(crate) fn handle_renewal(&self, id: &str) -> Result<(), RegistryError> {
+    pub(crate) fn handle_renewal(&self, id: &str) -> Result<()> {
         // Hold the lock while deciding: expiries are submitted under the same lock.
         let mut leases = self.state.leases();
         let session = self.state.machine().session(id).cloned();
@@ -64,31 +63,19 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError::Invalid`] if the session does not exist.
-    pub async fn acquire(
-        &self,
-        key: String,
-        value: Vec<u8>,
-        flags: u64,
-        session: String,
-    ) -> Result<bool, RegistryError> {
+    pub async fn acquire(&self, key: String, value: Vec<u8>, flags: u64, session: String) -> Result<bool> {
         self.check_kv_capacity([(key.as_str(), value.len())])?;
         lock_result(self.lock_at_leader(Command::Acquire { key, value, flags, session }).await?)
     }
 
     /// Writes a key and releases its lock. Returns false if the session does not hold it.
-    pub async fn release(
-        &self,
-        key: String,
-        value: Vec<u8>,
-        flags: u64,
-        session: String,
-    ) -> Result<bool, RegistryError> {
+    pub async fn release(&self, key: String, value: Vec<u8>, flags: u64, session: String) -> Result<bool> {
         self.check_kv_capacity([(key.as_str(), value.len())])?;
         lock_result(self.propose(Command::Release { key, value, flags, session }).await?)
     }
 
     /// Runs several operations atomically. A read-only transaction bypasses the log.
-    pub async fn transact(&self, operations: Vec<Operation>) -> Result<TransactionResult, RegistryError> {
+    pub async fn transact(&self, operations: Vec<Operation>) -> Result<TransactionResult> {
         let reads = operations.iter().map(|operation| match operation {
             Operation::Read(read) => Some(read),
             Operation::Write(_) => None,
@@ -109,7 +96,7 @@ impl Registry {
     }
 
     /// Rejects writes to the registry's own records, and writes beyond the capacity limits.
-    fn validate_writes(&self, operations: &[Operation]) -> Result<(), RegistryError> {
+    fn validate_writes(&self, operations: &[Operation]) -> Result<()> {
         let writes = || {
             operations.iter().filter_map(|operation| match operation {
                 Operation::Write(write) => Some(write),
@@ -143,7 +130,7 @@ impl Registry {
     }
 }
 
-fn lock_result(reply: Reply) -> Result<bool, RegistryError> {
+fn lock_result(reply: Reply) -> Result<bool> {
     match reply {
         Reply::Invalid(reason) => Err(RegistryError::Invalid(reason)),
         reply => Ok(reply == Reply::Done),

@@ -36,7 +36,6 @@ impl ConsulResponse for Response {
     }
 }
 
-/// Starts a registry with the default configuration.
 pub(crate) async fn registry() -> TestRegistry {
     registry_with(Config::default()).await
 }

@@ -10,6 +10,10 @@ use crate::harness::{
     ConsulResponse, HANG, TestRegistry, registry, registry_in, registry_with, registry_with_clock,
 };
 
+async fn acquire(r: &TestRegistry, key: &str, session: &str, value: &str) -> bool {
+    put_bool(r, &format!("/v1/kv/{key}?acquire={session}"), value).await
+}
+
 /// Writes a key and returns the boolean response.
 async fn put_bool(r: &TestRegistry, path: &str, value: &str) -> bool {
     let response = r.put(path, value).await;
@@ -42,7 +46,7 @@ async fn lock_is_exclusive_and_increments_lock_index() {
     let r = registry().await;
     let (a, b) = (r.session("").await, r.session("").await);
     assert!(put_bool(&r, &format!("/v1/kv/lock?acquire={a}&flags=7"), "a").await);
-    assert!(!put_bool(&r, &format!("/v1/kv/lock?acquire={b}"), "b").await);
+    assert!(!acquire(&r, "lock", &b, "b").await);
     assert_eq!(
         r.get("/v1/kv/lock").await.text(),
         format!(
@@ -52,7 +56,7 @@ async fn lock_is_exclusive_and_increments_lock_index() {
     assert!(put_bool(&r, "/v1/kv/lock", "anyone").await, "a plain write ignores locks");
     assert!(!put_bool(&r, &format!("/v1/kv/lock?release={b}"), "b").await);
     assert!(put_bool(&r, &format!("/v1/kv/lock?release={a}"), "free").await);
-    assert!(put_bool(&r, &format!("/v1/kv/lock?acquire={b}"), "b").await, "a released lock has no delay");
+    assert!(acquire(&r, "lock", &b, "b").await, "a released lock has no delay");
     let lock = &r.get("/v1/kv/lock").await.json()[0];
     assert_eq!((&lock["LockIndex"], &lock["Session"]), (&2.into(), &b.into()));
 }
@@ -63,13 +67,9 @@ async fn lock_delay_blocks_acquisition_after_invalidation() {
     let rival = r.session("").await;
     for (delay, is_delayed) in [("0s", false), ("10m", true)] {
         let holder = r.session(&format!(r#"{{"LockDelay":"{delay}"}}"#)).await;
-        assert!(put_bool(&r, &format!("/v1/kv/{delay}?acquire={holder}"), "").await);
+        assert!(acquire(&r, delay, &holder, "").await);
         r.put_ok(&format!("/v1/session/destroy/{holder}"), "").await;
-        assert_eq!(
-            put_bool(&r, &format!("/v1/kv/{delay}?acquire={rival}"), "").await,
-            !is_delayed,
-            "{delay}"
-        );
+        assert_eq!(acquire(&r, delay, &rival, "").await, !is_delayed, "{delay}");
     }
     let lock = format!(r#"[{{"KV":{{"Verb":"lock","Key":"10m","Session":"{rival}"}}}}]"#);
     let response = r.put("/v1/txn", &lock).await;
@@ -90,7 +90,7 @@ async fn expired_check_invalidates_its_session() {
     let id = r.session(body).await;
     let info = r.get(&format!("/v1/session/info/{id}")).await.json();
     assert_eq!(info[0]["ServiceChecks"].to_string(), r#"[{"ID":"service:web","Namespace":""}]"#);
-    assert!(put_bool(&r, &format!("/v1/kv/leader?acquire={id}"), "me").await);
+    assert!(acquire(&r, "leader", &id, "me").await);
     let index = r.get("/v1/kv/leader").await.index();
     let deleted = r.get(&format!("/v1/kv/leader?wait=1m&index={index}")).await;
     assert_eq!(deleted.status, 404);
@@ -106,7 +106,7 @@ async fn expired_session_deletes_its_keys() {
     let clock = TestClock::with_speed(4);
     let r = registry_with_clock(dir.path(), Config::default(), clock).await.unwrap();
     let id = r.session(r#"{"TTL":"10s","Behavior":"delete"}"#).await;
-    assert!(put_bool(&r, &format!("/v1/kv/leader?acquire={id}"), "me").await);
+    assert!(acquire(&r, "leader", &id, "me").await);
     let index = r.get("/v1/kv/leader").await.index();
     let deleted = r.get(&format!("/v1/kv/leader?wait=1m&index={index}")).await;
     assert_eq!(deleted.status, 404);
@@ -119,14 +119,14 @@ async fn sessions_and_locks_survive_restart_with_unique_ids() {
     let dir = tempfile::tempdir().unwrap();
     let r = registry_in(dir.path(), Config::default()).await.unwrap();
     let id = r.session(r#"{"TTL":"10s"}"#).await;
-    assert!(put_bool(&r, &format!("/v1/kv/lock?acquire={id}"), "me").await);
+    assert!(acquire(&r, "lock", &id, "me").await);
     let before = (r.get("/v1/kv/lock").await.body, r.get("/v1/session/list").await.body);
     r.stop().await;
     let r = registry_in(dir.path(), Config::default()).await.unwrap();
     assert_eq!((r.get("/v1/kv/lock").await.body, r.get("/v1/session/list").await.body), before);
     assert_eq!(r.put(&format!("/v1/session/renew/{id}"), "").await.status, 200);
     let other = r.session("").await;
-    assert!(!put_bool(&r, &format!("/v1/kv/lock?acquire={other}"), "other").await);
+    assert!(!acquire(&r, "lock", &other, "other").await);
 }
 
 #[tokio::test]
