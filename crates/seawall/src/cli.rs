@@ -1,12 +1,12 @@
 //! Command-line definition: top-level subcommands, flags and help text.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::cmd;
+use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::{System, Up};
 
@@ -28,7 +28,7 @@ enum Noun {
     /// Runs until SIGTERM or SIGINT, then deregisters, drains in-flight requests and exits 0. SIGHUP reloads
     /// the configuration and applies the balancer's routes and policies; all other keys need a restart.
     #[command(after_help = "  seawall up\n  seawall up links --set links.listen=127.0.0.1:7011")]
-    Up(UpArgs),
+    Up(Up),
     /// Show the status of each system
     #[command(after_help = "Exits 1 if a system does not respond or is not ready.")]
     Status(StatusArgs),
@@ -41,7 +41,7 @@ enum Noun {
     /// Read and write keys, hold locks, and manage the cluster and its backups
     Registry(cmd::registry::RegistryArgs),
     /// Create and manage short links
-    Links(LinksArgs),
+    Links(cmd::links::LinksArgs),
     /// Send and follow messages, and manage users, guilds and sessions
     Chat(cmd::chat::ChatArgs),
     /// Read and write objects and associations, and audit cache consistency
@@ -73,24 +73,6 @@ enum Noun {
     },
 }
 
-#[derive(Args)]
-struct UpArgs {
-    /// Systems to run in this process (default: all)
-    #[arg(value_enum)]
-    systems: Vec<System>,
-    /// Data directory
-    #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
-    data: PathBuf,
-    #[command(flatten)]
-    source: ConfigSource,
-    /// Print the startup table as JSON
-    #[arg(long)]
-    json: bool,
-    /// Enable a failpoint, to verify that a test or drill detects the fault
-    #[arg(long, alias = "plant", hide = true, value_name = "FAULT")]
-    failpoint: Vec<String>,
-}
-
 /// Where the configuration comes from.
 #[derive(Args, Clone)]
 pub(crate) struct ConfigSource {
@@ -100,6 +82,12 @@ pub(crate) struct ConfigSource {
     /// Override one configuration key
     #[arg(long, value_name = "KEY=VALUE", global = true)]
     pub(crate) set: Vec<String>,
+}
+
+impl ConfigSource {
+    pub(crate) fn load(&self) -> Result<Config, Failure> {
+        Config::load(self.file.as_deref(), &self.set)
+    }
 }
 
 #[derive(Args)]
@@ -145,32 +133,10 @@ enum ConfigVerb {
     },
 }
 
-#[derive(Args)]
-struct LinksArgs {
-    /// Address of the links API (default: from the configuration)
-    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
-    addr: Option<SocketAddr>,
-    /// File containing a token from the server's exposure.token_file
-    #[arg(long, value_name = "FILE", global = true)]
-    token_file: Option<PathBuf>,
-    #[command(flatten)]
-    source: ConfigSource,
-    #[command(subcommand)]
-    verb: cmd::links::Verb,
-}
-
 impl Cli {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         match self.noun {
-            Noun::Up(args) => Up {
-                systems: args.systems,
-                file: args.source.file,
-                set: args.source.set,
-                data: args.data,
-                failpoints: args.failpoint,
-                json: args.json,
-            }
-            .run(),
+            Noun::Up(up) => up.run(),
             Noun::Status(args) => cmd::status::run(&args.systems, &args.source, args.json),
             Noun::Config(ConfigVerb::Check { source, json }) => cmd::config::check(&source, json),
             Noun::Config(ConfigVerb::Show { source, json }) => cmd::config::show(&source, json),
@@ -179,9 +145,7 @@ impl Cli {
             }
             Noun::Policy(verb) => cmd::policy::run(verb),
             Noun::Registry(args) => cmd::registry::run(args),
-            Noun::Links(args) => {
-                cmd::links::run(args.addr, args.token_file.as_deref(), &args.source, args.verb)
-            }
+            Noun::Links(args) => cmd::links::run(args),
             Noun::Chat(args) => cmd::chat::run(args),
             Noun::Graph(args) => cmd::graph::run(args),
             Noun::Feed(args) => cmd::feed::run(args),

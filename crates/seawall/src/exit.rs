@@ -2,6 +2,7 @@
 //! service managers.
 
 use std::fmt;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// A drill or benchmark ran and a target was missed.
@@ -25,6 +26,18 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    pub(crate) fn internal(error: impl fmt::Display) -> Failure {
+        Failure::Internal(error.to_string())
+    }
+
+    pub(crate) fn cannot_read(file: &Path, error: impl fmt::Display) -> Failure {
+        Failure::Failed(format!("cannot read {}: {error}", file.display()))
+    }
+
+    pub(crate) fn cannot_write(file: &Path, error: impl fmt::Display) -> Failure {
+        Failure::Failed(format!("cannot write {}: {error}", file.display()))
+    }
+
     pub(crate) fn code(&self) -> ExitCode {
         ExitCode::from(match self {
             Failure::Failed(_) => FAILED,
@@ -41,12 +54,8 @@ impl fmt::Display for Failure {
             Failure::Failed(message) | Failure::Usage(message) => f.write_str(message),
             Failure::Internal(message) => write!(f, "internal error: {message}"),
             Failure::Config(problems) => {
-                write!(
-                    f,
-                    "the configuration has {} problem{}",
-                    problems.len(),
-                    if problems.len() == 1 { "" } else { "s" }
-                )?;
+                let plural = if problems.len() == 1 { "" } else { "s" };
+                write!(f, "the configuration has {} problem{plural}", problems.len())?;
                 problems.iter().try_for_each(|w| write!(f, "\n  {w}"))
             }
         }

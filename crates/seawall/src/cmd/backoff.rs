@@ -14,12 +14,8 @@ pub(super) struct RetryBackoff {
 
 impl RetryBackoff {
     /// `seed` varies the jitter, so that requests that failed together do not retry together.
-    pub(super) fn new(seed: u64) -> RetryBackoff {
-        RetryBackoff {
-            rng: Rng::new(seed ^ u64::from(std::process::id())),
-            attempt: 0,
-            waited: Duration::ZERO,
-        }
+    pub(super) fn new(seed: u64) -> Self {
+        Self { rng: Rng::new(seed ^ u64::from(std::process::id())), attempt: 0, waited: Duration::ZERO }
     }
 
     /// Records a failed attempt and returns the delay before the next one, or `None` to give up.
@@ -27,13 +23,10 @@ impl RetryBackoff {
     /// The delay doubles from 200 ms to 3 s. The total is several times as long as a lease takes to pass from
     /// a dead leader to the next.
     pub(super) fn next_delay(&mut self) -> Option<Duration> {
+        let (base, max) = (Duration::from_millis(200), Duration::from_secs(3));
         let policy = retry::Policy {
             attempts: retry::ATTEMPTS_MAX,
-            backoff: Backoff {
-                base: Duration::from_millis(200),
-                max: Duration::from_secs(3),
-                ..Backoff::default()
-            },
+            backoff: Backoff { base, max, ..Backoff::default() },
             within: Duration::from_secs(60),
             ..Default::default()
         };

@@ -10,7 +10,7 @@ use crate::config::{self, Config};
 use crate::exit::Failure;
 
 pub(crate) fn check(source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let result = Config::load(source.file.as_deref(), &source.set);
+    let result = source.load();
     if !json {
         for warning in &result?.warnings {
             println!("{warning}");
@@ -28,7 +28,7 @@ pub(crate) fn check(source: &ConfigSource, json: bool) -> Result<ExitCode, Failu
 }
 
 pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let config = Config::load(source.file.as_deref(), &source.set)?;
+    let config = source.load()?;
     if json {
         let mut shown = json!(config);
         config::renamed::add_old_names(&mut shown);
@@ -41,7 +41,7 @@ pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failur
 
 pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
     let name = config::renamed::current_key(key);
-    let current = table(&Config::load(source.file.as_deref(), &source.set)?)?;
+    let current = table(&source.load()?)?;
     let default = table(&Config::default())?;
     let (Some(value), Some(default)) = (look_up(&current, &name), look_up(&default, &name)) else {
         return Err(Failure::Usage(format!("unknown key {key}; `seawall config show` lists all keys")));

@@ -100,14 +100,8 @@ fn list(as_json: bool) {
         if as_json {
             println!("{}", json!({"name": s.name, "title": s.title, "row": s.promise, "controls": controls}));
         } else {
-            println!(
-                "{:<width$} {}\n{:<width$} {}; must fail {}",
-                s.name,
-                s.title,
-                "",
-                s.promise,
-                controls.join(", ")
-            );
+            println!("{:<width$} {}", s.name, s.title);
+            println!("{:<width$} {}; must fail {}", "", s.promise, controls.join(", "));
         }
     }
 }
@@ -116,19 +110,13 @@ fn options(args: &RunArgs) -> Result<Options, Failure> {
     let binary = std::env::current_exe().map_err(|e| {
         Failure::Failed(format!("cannot locate the seawall executable to start a fleet: {e}"))
     })?;
-    Ok(Options {
-        binary,
-        seed: match args.seed {
-            Some(seed) => seed,
-            // 32 bits are short enough to retype.
-            None => crate::up::random_seed().map_err(Failure::Failed)? >> 32,
-        },
-        quick: args.quick,
-        without: Vec::new(),
-        failpoint: None,
-        kills: None,
-        keep: args.keep.clone(),
-    })
+    let seed = match args.seed {
+        Some(seed) => seed,
+        // 32 bits are short enough to retype.
+        None => crate::up::random_seed().map_err(Failure::Failed)? >> 32,
+    };
+    let (quick, keep) = (args.quick, args.keep.clone());
+    Ok(Options { binary, seed, quick, without: Vec::new(), failpoint: None, kills: None, keep })
 }
 
 fn parse_mechanism(name: &str) -> Result<Mechanism, String> {

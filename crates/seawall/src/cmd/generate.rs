@@ -1,6 +1,6 @@
 //! `seawall completions` and `seawall man`: files generated from the definition of the command line.
 
-use std::io::{self, ErrorKind, Write};
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -8,6 +8,7 @@ use clap::Command;
 use clap_complete::Shell;
 use clap_mangen::Man;
 
+use super::terminal::write_stdout;
 use crate::exit::Failure;
 
 /// The end of the main page, in roff.
@@ -31,12 +32,8 @@ pub(crate) fn completions(mut cli: Command, shell: Shell) -> Result<ExitCode, Fa
     // Buffered, because the generator panics when a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut cli, "seawall", &mut script);
-    match io::stdout().write_all(&script) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::Failed(format!("cannot write to standard output: {error}")))
-        }
-        _ => Ok(ExitCode::SUCCESS),
-    }
+    write_stdout(&script)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn man_pages(cli: Command, dir: &Path) -> Result<ExitCode, Failure> {

@@ -1,7 +1,6 @@
 //! HTTP client for commands: sets up a runtime and connection pool, decodes JSON responses, and turns errors
 //! into one-line messages.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -22,6 +21,7 @@ use tokio::runtime::Builder;
 
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
+use crate::input::read_text;
 
 /// Default limit on the size of a response body.
 const BODY_MAX: usize = 16 * 1024 * 1024;
@@ -55,18 +55,13 @@ pub(super) struct HttpClient {
 
 impl HttpClient {
     /// Sends a request and returns the response, whatever its status.
-    pub(super) fn call(
+    pub(super) async fn call(
         &self,
         addr: SocketAddr,
         request: Request<Bytes>,
-    ) -> impl Future<Output = Result<Response<Bytes>, Failure>> {
-        let (client, timeout, body_max) = (self.client.clone(), self.timeout, self.body_max);
-        async move {
-            client
-                .call(addr, request, timeout, body_max)
-                .await
-                .map_err(|e| Failure::Failed(format!("{addr}: {}; is `seawall up` running?", chain(&e))))
-        }
+    ) -> Result<Response<Bytes>, Failure> {
+        let response = self.client.call(addr, request, self.timeout, self.body_max).await;
+        response.map_err(|e| Failure::Failed(format!("{addr}: {}; is `seawall up` running?", chain(&e))))
     }
 }
 
@@ -80,13 +75,8 @@ pub(super) struct ApiClient {
 }
 
 impl ApiClient {
-    pub(super) fn new(
-        http: HttpClient,
-        addr: SocketAddr,
-        token: Option<HeaderValue>,
-        json: bool,
-    ) -> ApiClient {
-        ApiClient { http, addr, token, json }
+    pub(super) fn new(http: HttpClient, addr: SocketAddr, token: Option<HeaderValue>, json: bool) -> Self {
+        Self { http, addr, token, json }
     }
 
     /// Returns a copy that authenticates with `token`.
@@ -131,13 +121,8 @@ impl ApiClient {
         key: Option<&str>,
         body: Option<&impl Serialize>,
     ) -> Result<Response<Bytes>, Failure> {
-        let body = match body {
-            Some(body) => {
-                let bytes = serde_json::to_vec(body).map_err(|e| Failure::Internal(e.to_string()))?;
-                Some(("application/json", bytes.into()))
-            }
-            None => None,
-        };
+        let bytes = body.map(serde_json::to_vec).transpose().map_err(Failure::internal)?;
+        let body = bytes.map(|bytes| ("application/json", bytes.into()));
         let response = self.send(method, path, key, body).await?;
         if response.status().is_success() { Ok(response) } else { Err(response_error(&response)) }
     }
@@ -157,19 +142,9 @@ impl ApiClient {
         self.call(Method::GET, path, None, None::<&()>).await
     }
 
-    /// Prints `response` as JSON with `--json`, otherwise as formatted by `text`.
-    pub(super) fn print<T: Serialize>(
-        &self,
-        response: &T,
-        text: impl FnOnce() -> String,
-    ) -> Result<(), Failure> {
-        let line = if self.json {
-            let value = serde_json::to_value(response).map_err(|e| Failure::Internal(e.to_string()))?;
-            terminal::json(&value)
-        } else {
-            text()
-        };
-        terminal::print_line(&line).map(drop)
+    /// Prints `value` as JSON with `--json`, otherwise as formatted by `text`.
+    pub(super) fn print(&self, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Failure> {
+        terminal::print(self.json, value, text)
     }
 }
 
@@ -197,14 +172,12 @@ pub(super) fn bearer(token: &str, origin: &str) -> Result<HeaderValue, Failure> 
 
 /// Builds the `Authorization` header from the first non-empty line of `file`.
 pub(super) fn bearer_from_file(file: &Path) -> Result<HeaderValue, Failure> {
-    let name = file.display().to_string();
-    let text = crate::input::read_to_string(file)
-        .map_err(|e| Failure::Failed(format!("cannot read {name}: {e}")))?;
-    bearer(text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default(), &name)
+    let text = read_text(file)?;
+    bearer(text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default(), &file.display().to_string())
 }
 
 /// Returns the message of a JSON error response, or else the status.
-pub(super) fn error_message(response: &Response<Bytes>) -> String {
+fn error_message(response: &Response<Bytes>) -> String {
     let body: Option<serde_json::Value> = serde_json::from_slice(response.body()).ok();
     let message = body.as_ref().and_then(|b| b["error"]["message"].as_str());
     match message {

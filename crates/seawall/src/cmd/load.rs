@@ -57,21 +57,14 @@ pub(crate) struct LoadArgs {
 
 pub(crate) fn run(args: LoadArgs) -> Result<ExitCode, Failure> {
     let schedule = match &args.trace {
-        Some(file) => {
-            let text = crate::input::read_to_string(file)
-                .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
-            Schedule::parse(&text, args.seed)
-        }
+        Some(file) => Schedule::parse(&crate::input::read_text(file)?, args.seed),
         None => Schedule::constant(args.rate, args.run_time, args.seed),
     };
     let schedule = schedule.map_err(|e| Failure::Usage(chain(&e)))?;
     let mut headers = args.header.iter().map(|h| parse_header(h)).collect::<Result<Vec<_>, _>>()?;
     if let Some(host) = &args.host {
-        headers.push((
-            HOST,
-            HeaderValue::from_str(host)
-                .map_err(|_| Failure::Usage(format!("--host {host}: invalid host")))?,
-        ));
+        let invalid = |_| Failure::Usage(format!("--host {host}: invalid host"));
+        headers.push((HOST, HeaderValue::from_str(host).map_err(invalid)?));
     }
     let body = Bytes::from(args.body.unwrap_or_default());
     let request = RepeatedRequest::new(args.method, &args.url, headers, body, REQUEST_TIMEOUT)
@@ -79,7 +72,7 @@ pub(crate) fn run(args: LoadArgs) -> Result<ExitCode, Failure> {
     let report: Report = measure(request, schedule, args.in_flight as usize, Arc::new(SystemClock::new()))
         .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
     if args.json {
-        println!("{}", serde_json::to_string(&report).map_err(|e| Failure::Internal(e.to_string()))?);
+        println!("{}", serde_json::to_string(&report).map_err(Failure::internal)?);
     } else {
         print!("{}", report.table());
     }

@@ -12,7 +12,6 @@ use serde_json::json;
 
 use super::http::{HttpClient, block_on};
 use crate::cli::ConfigSource;
-use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::System;
 
@@ -20,7 +19,7 @@ use crate::up::System;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(systems: &[System], source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let config = Config::load(source.file.as_deref(), &source.set)?;
+    let config = source.load()?;
     let systems = if systems.is_empty() { &System::ALL[..] } else { systems };
     let rows = block_on(REQUEST_TIMEOUT, async |http| {
         let mut rows = Vec::new();
@@ -32,18 +31,11 @@ pub(crate) fn run(systems: &[System], source: &ConfigSource, json: bool) -> Resu
     })?;
     let all_ready = rows.iter().all(|(_, _, result)| result.as_ref().is_ok_and(|r| r.ready));
     if json {
-        let rows: Vec<_> = rows
-            .iter()
-            .map(|(system, addr, result)| match result {
-                Ok(ready) => {
-                    json!({"system": system.name(), "address": addr, "answers": true, "ready": ready})
-                }
-                Err(error) => {
-                    json!({"system": system.name(), "address": addr, "answers": false, "error": error})
-                }
-            })
-            .collect();
-        println!("{}", json!({ "systems": rows }));
+        let row = |(system, addr, result): &(System, SocketAddr, Result<Ready, String>)| match result {
+            Ok(ready) => json!({"system": system.name(), "address": addr, "answers": true, "ready": ready}),
+            Err(error) => json!({"system": system.name(), "address": addr, "answers": false, "error": error}),
+        };
+        println!("{}", json!({ "systems": rows.iter().map(row).collect::<Vec<_>>() }));
     } else {
         println!("{:<10} {:<22} {:>8}  state", "system", "address", "restarts");
         for (system, addr, result) in &rows {
@@ -58,12 +50,8 @@ fn print_row(system: System, addr: SocketAddr, result: &Result<Ready, String>) {
     match result {
         Err(error) => println!("{system:<10} {addr:<22} {:>8}  no response: {error}", "-"),
         Ok(ready) => {
-            let last = ready
-                .life
-                .last_end
-                .as_ref()
-                .map(|reason| format!(" (last run {reason})"))
-                .unwrap_or_default();
+            let last_end = ready.life.last_end.as_ref();
+            let last = last_end.map(|reason| format!(" (last run {reason})")).unwrap_or_default();
             println!("{system:<10} {addr:<22} {:>8}  {}{last}", ready.life.restarts, ready.state);
         }
     }

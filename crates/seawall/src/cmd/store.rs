@@ -115,9 +115,7 @@ fn run_move(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> 
         return Err(Failure::Usage("--from must be a data directory, written as sqlite://DIR".to_owned()));
     };
     // Use an absolute path: running systems may have a different working directory.
-    let absolute = |file: &Path| {
-        fs::canonicalize(file).map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))
-    };
+    let absolute = |file: &Path| fs::canonicalize(file).map_err(|e| Failure::cannot_read(file, e));
     let job = Move {
         from: from.into(),
         to: args.to,
@@ -133,29 +131,17 @@ fn run_move(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> 
         ControlFlow::Continue(())
     };
     let (shards, outcome, hint) = if args.cancel {
-        (
-            job.cancel().map(|()| Vec::new()),
-            "cancelled",
-            "Move cancelled. The data in the files is unchanged.",
-        )
+        let hint = "Move cancelled. The data in the files is unchanged.";
+        (job.cancel().map(|()| Vec::new()), "cancelled", hint)
     } else if args.complete {
-        (
-            job.complete().map(|()| Vec::new()),
-            "completed",
-            "The move is complete. Set store.url to the database.",
-        )
+        let hint = "The move is complete. Set store.url to the database.";
+        (job.complete().map(|()| Vec::new()), "completed", hint)
     } else if args.rollback {
-        (
-            job.roll_back(on_progress),
-            "returned",
-            "Running systems use the files again. --cancel deletes the database's copy.",
-        )
+        let hint = "Running systems use the files again. --cancel deletes the database's copy.";
+        (job.roll_back(on_progress), "returned", hint)
     } else if args.no_switch {
-        (
-            job.prepare(on_progress),
-            "ready",
-            "Nothing was switched. Run again without --no-switch to continue, or with --cancel.",
-        )
+        let hint = "Nothing was switched. Run again without --no-switch to continue, or with --cancel.";
+        (job.prepare(on_progress), "ready", hint)
     } else {
         let hint = "Running systems use the database. Next, run with --complete and set store.url, or undo with \
              --rollback.";
@@ -168,10 +154,8 @@ fn run_move(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> 
         print_line(&json_line(&json!({ outcome: shards.iter().map(shard).collect::<Vec<Value>>() })))?;
     } else {
         for MoveReport { shard, rows, pause } in &shards {
-            print_line(&format!(
-                "{shard} {outcome}: {rows} rows, writes waited {:.0} ms",
-                pause.as_secs_f64() * 1e3
-            ))?;
+            let pause_ms = pause.as_secs_f64() * 1e3;
+            print_line(&format!("{shard} {outcome}: {rows} rows, writes waited {pause_ms:.0} ms"))?;
         }
         print_line(hint)?;
     }
@@ -208,12 +192,8 @@ fn update_progress(bar: &ProgressBar, progress: &Progress<'_>) {
 
 fn run_verify(args: &VerifyArgs, clock: &Arc<dyn Clock>) -> Result<ExitCode, Failure> {
     let verify_store = |store: &String| verify(store, args.password_file.as_deref(), &SETS, clock);
-    let results = args
-        .locations
-        .iter()
-        .map(verify_store)
-        .collect::<Result<Vec<VerifyReport>, _>>()
-        .map_err(|e| failed(&e))?;
+    let results: Result<Vec<VerifyReport>, _> = args.locations.iter().map(verify_store).collect();
+    let results = results.map_err(|e| failed(&e))?;
     let mut problems: Vec<String> = results.iter().flat_map(|store| store.wrong.clone()).collect();
     if let [left, right] = &results[..] {
         problems.extend(differences(left, right));

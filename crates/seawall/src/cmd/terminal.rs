@@ -3,6 +3,7 @@
 
 use std::io::{ErrorKind, Write};
 
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::exit::Failure;
@@ -35,10 +36,25 @@ fn needs_escape(c: char) -> bool {
     c.is_control() || is_bidi || matches!(c, '\u{2028}' | '\u{2029}')
 }
 
-/// Prints and flushes a line. Returns false if the pipe is closed, as with `| head`.
+/// Prints `value` as JSON if `as_json` is set, otherwise as formatted by `text`.
+pub(super) fn print(
+    as_json: bool,
+    value: &impl Serialize,
+    text: impl FnOnce() -> String,
+) -> Result<(), Failure> {
+    let line = if as_json { json(&serde_json::to_value(value).map_err(Failure::internal)?) } else { text() };
+    print_line(&line).map(drop)
+}
+
+/// Like [`write_stdout`], with a newline appended.
 pub(super) fn print_line(text: &str) -> Result<bool, Failure> {
+    write_stdout(format!("{text}\n").as_bytes())
+}
+
+/// Writes and flushes. Returns false if the pipe is closed, as with `| head`.
+pub(super) fn write_stdout(bytes: &[u8]) -> Result<bool, Failure> {
     let mut out = std::io::stdout().lock();
-    match writeln!(out, "{text}").and_then(|()| out.flush()) {
+    match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),
         Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
         Err(e) => Err(Failure::Failed(format!("cannot write to standard output: {e}"))),

@@ -41,9 +41,8 @@ pub(crate) fn detect(
         Some(b'[') => {
             bytes.advance(b'[');
             // Not a title such as "[draft]".
-            return Ok(
-                matches!(bytes.skip_filler(max)?, Some(b'{' | b'"' | b']')).then_some(Framing::Document)
-            );
+            let is_json = matches!(bytes.skip_filler(max)?, Some(b'{' | b'"' | b']'));
+            return Ok(is_json.then_some(Framing::Document));
         }
         _ => return Ok(None),
     }
@@ -305,10 +304,8 @@ impl Document<'_> {
 
     fn enter(&mut self, container: Container, byte: u8) -> Result<(), Error> {
         if self.open.len() == DEPTH_MAX {
-            return Err(Error::fatal(
-                self.bytes.line,
-                format!("records are nested deeper than {DEPTH_MAX} levels"),
-            ));
+            let message = format!("records are nested deeper than {DEPTH_MAX} levels");
+            return Err(Error::fatal(self.bytes.line, message));
         }
         self.bytes.advance(byte);
         self.open.push(container);

@@ -24,7 +24,6 @@ pub(crate) struct Schema<'a> {
     pub(crate) allows_spaces: bool,
 }
 
-/// How a file is laid out.
 pub(crate) enum Layout {
     Json(json::Framing),
     Table(TableLayout),

@@ -55,14 +55,8 @@ pub(super) fn utf8(bytes: &[u8], line: u64) -> Result<&str, Error> {
 impl Lines {
     /// Lines of more than `max` bytes are errors.
     pub(crate) fn new(source: &Source, max: usize) -> Result<Lines, Error> {
-        Ok(Lines {
-            input: source.text()?,
-            max,
-            ends: 0,
-            after_cr: false,
-            is_skipping: false,
-            buffer: Vec::new(),
-        })
+        let input = source.text()?;
+        Ok(Lines { input, max, ends: 0, after_cr: false, is_skipping: false, buffer: Vec::new() })
     }
 
     /// The next line. One that is too long is reported as soon as the limit is passed.

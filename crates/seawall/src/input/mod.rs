@@ -28,14 +28,13 @@ pub(crate) mod values;
 use std::rc::Rc;
 use std::{fmt, io};
 
-pub(crate) use self::source::{Source, read_to_string};
+pub(crate) use self::source::{Source, read_text, read_to_string};
 
 /// Longest line or record, in bytes, unless a command sets another limit.
 pub(crate) const LINE_MAX: usize = 64 * 1024;
 /// Maximum characters of a value quoted in a message.
 const QUOTED_MAX: usize = 80;
 
-/// An error in reading the input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Error {
     /// 1-based; `None` if the error concerns the whole file.
@@ -88,7 +87,6 @@ impl fmt::Display for Error {
 /// Column names, or the keys of a JSON object.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// The header's line number.
     pub(crate) line: u64,
     /// The names as written.
     pub(crate) names: Vec<String>,

@@ -67,7 +67,7 @@ impl Source {
             return Ok(Source::pipe("standard input", Box::new(io::stdin()), encoding));
         }
         let name = path.display().to_string();
-        let failed = |e: io::Error| Failure::Failed(format!("cannot read {name}: {e}"));
+        let failed = |e: io::Error| Failure::cannot_read(path, e);
         let file = File::open(path).map_err(failed)?;
         let metadata = file.metadata().map_err(failed)?;
         Ok(match metadata.is_file() {
@@ -213,4 +213,9 @@ pub(crate) fn read_to_string(path: &Path) -> io::Result<String> {
     }
     let text = String::from_utf8(bytes).map_err(|_| invalid(format!("{UNDECODABLE}; save it as UTF-8")))?;
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+}
+
+/// Like [`read_to_string`], with an error that names the file.
+pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
+    read_to_string(path).map_err(|e| Failure::cannot_read(path, e))
 }

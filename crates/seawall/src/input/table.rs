@@ -133,10 +133,8 @@ impl Table {
                     true => "put quotes around a value that contains the separator",
                     false => "complete the row or remove it",
                 };
-                return Err(Error::record(
-                    line,
-                    format!("{found} fields, where {width} are expected; {fix}"),
-                ));
+                let message = format!("{found} fields, where {width} are expected; {fix}");
+                return Err(Error::record(line, message));
             }
             cells.resize(width, String::new());
             return Ok(Some(Record { line, header, cells }));
@@ -173,10 +171,8 @@ impl Table {
         };
         // The lines that an open quote has swallowed cannot be read again, so these errors are fatal.
         let unclosed = |detail: &str| {
-            Error::fatal(
-                start,
-                format!("a quote is not closed{detail}; close it, or double it if it is text"),
-            )
+            let message = format!("a quote is not closed{detail}; close it, or double it if it is text");
+            Error::fatal(start, message)
         };
         loop {
             let Some(line) = self.lines.next()? else { return Err(unclosed("")) };

@@ -55,7 +55,6 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
     }
 }
 
-/// Returns a random seed.
 pub(crate) fn random_seed() -> Result<u64, String> {
     seawall_net::random::bytes().map(u64::from_ne_bytes).map_err(|e| e.to_string())
 }
@@ -126,10 +125,8 @@ mod tests {
         prepare(dir.path()).unwrap();
         fs::write(dir.path().join(FORMAT_FILE), "2\n").unwrap();
         let error = prepare(dir.path()).unwrap_err();
-        assert!(
-            error.contains("format 2") && error.contains("newer seawall") && !error.contains('\n'),
-            "{error}"
-        );
+        assert!(error.contains("format 2") && error.contains("newer seawall"), "{error}");
+        assert!(!error.contains('\n'), "{error}");
     }
 
     #[test]

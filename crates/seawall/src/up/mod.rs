@@ -22,6 +22,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::Args;
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{Endpoint, Failpoints};
 use seawall_net::listeners::Listeners;
@@ -29,6 +30,7 @@ use seawall_policy::Clock;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
+use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
 pub(crate) use data::random_seed;
@@ -42,31 +44,33 @@ const EVENTS_MAX: usize = 64;
 /// connections.
 const GRACE_MIN: Duration = Duration::from_millis(500);
 
-/// The arguments of `seawall up`.
+#[derive(Args)]
 pub(crate) struct Up {
-    /// Empty means all.
-    pub(crate) systems: Vec<System>,
-    /// The file named by `--config`.
-    pub(crate) file: Option<PathBuf>,
-    /// Each `--set`.
-    pub(crate) set: Vec<String>,
-    /// The data directory.
-    pub(crate) data: PathBuf,
-    /// Failpoints to enable.
-    pub(crate) failpoints: Vec<String>,
-    /// Print the ready table as JSON.
-    pub(crate) json: bool,
+    /// Systems to run in this process (default: all)
+    #[arg(value_enum)]
+    systems: Vec<System>,
+    /// Data directory
+    #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
+    data: PathBuf,
+    #[command(flatten)]
+    source: ConfigSource,
+    /// Print the startup table as JSON
+    #[arg(long)]
+    json: bool,
+    /// Enable a failpoint, to verify that a test or drill detects the fault
+    #[arg(long, alias = "plant", hide = true, value_name = "FAULT")]
+    failpoint: Vec<String>,
 }
 
 impl Up {
     /// Runs until a shutdown signal arrives.
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        let config = Config::load(self.file.as_deref(), &self.set)?;
+        let config = self.source.load()?;
         logging::init(&config.log)?;
         log_warnings(&config);
         limits::raise_open_files();
-        let failpoints = Failpoints::new(&self.failpoints).map_err(Failure::Usage)?;
-        for failpoint in &self.failpoints {
+        let failpoints = Failpoints::new(&self.failpoint).map_err(Failure::Usage)?;
+        for failpoint in &self.failpoint {
             tracing::warn!(failpoint, "failpoint enabled; do not use this process in production");
         }
         data::prepare(&self.data).map_err(Failure::Failed)?;
@@ -105,12 +109,10 @@ impl Up {
         let live_config = watch::Sender::new(Arc::new(config));
         let mut threads = BTreeMap::new();
         for system in &systems {
+            let failed = |e| Failure::Failed(format!("cannot start a thread for {}: {e}", system.name()));
             let thread =
-                SystemThread::start(*system, shared.clone(), live_config.subscribe(), events_tx.clone())
-                    .map_err(|e| {
-                        Failure::Failed(format!("cannot start a thread for {}: {e}", system.name()))
-                    })?;
-            threads.insert(*system, thread);
+                SystemThread::start(*system, shared.clone(), live_config.subscribe(), events_tx.clone());
+            threads.insert(*system, thread.map_err(failed)?);
         }
         drop(events_tx);
 
@@ -161,7 +163,7 @@ impl Up {
     /// Reloads the configuration. An invalid one is rejected entirely, and the last valid one stays in
     /// effect.
     fn reload(&self, live_config: &watch::Sender<Arc<Config>>) {
-        match Config::load(self.file.as_deref(), &self.set) {
+        match self.source.load() {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(
@@ -195,10 +197,8 @@ async fn stop_all(
     let started_at = clock.now();
     for group in System::STOP_ORDER {
         let grace = drain.saturating_sub(clock.now() - started_at).max(GRACE_MIN);
-        for system in *group {
-            if let Some(thread) = threads.get(system) {
-                thread.stop(grace);
-            }
+        for thread in group.iter().filter_map(|system| threads.get(system)) {
+            thread.stop(grace);
         }
         while group.iter().any(|s| threads.contains_key(s)) {
             // The supervisor enforces a shutdown deadline, so an event always arrives.
@@ -207,10 +207,8 @@ async fn stop_all(
                     threads.remove(&system);
                 }
                 Some(Event::Stuck(system)) => {
-                    return Err(Failure::Internal(format!(
-                        "{} did not shut down when requested",
-                        system.name()
-                    )));
+                    let message = format!("{} did not shut down when requested", system.name());
+                    return Err(Failure::Internal(message));
                 }
                 Some(Event::Started(..)) => {}
                 None => return Ok(()),
@@ -220,7 +218,6 @@ async fn stop_all(
     Ok(())
 }
 
-/// The action that a signal requests.
 enum SignalAction {
     Stop,
     Reload,

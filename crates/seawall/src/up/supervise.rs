@@ -67,15 +67,8 @@ impl SystemThread {
             shared.storage.for_system(system).metrics().register(&mut store);
             metrics.attach(store);
         }
-        let supervisor = Supervisor {
-            system,
-            shared,
-            live_config,
-            events,
-            stopped,
-            history: RestartHistory::default(),
-            metrics,
-        };
+        let history = RestartHistory::default();
+        let supervisor = Supervisor { system, shared, live_config, events, stopped, history, metrics };
         std::thread::Builder::new().name(system.name().into()).spawn(move || supervisor.run())?;
         Ok(SystemThread { stop })
     }
@@ -125,12 +118,8 @@ impl Supervisor {
             };
             let pause = restart.ended(self.shared.clock.now());
             self.history.record_restart(why.clone());
-            tracing::error!(
-                system = self.system.name(),
-                why,
-                ?pause,
-                "system failed, restarting after a pause"
-            );
+            let system = self.system.name();
+            tracing::error!(system, why, ?pause, "system failed, restarting after a pause");
             if !self.wait_before_restart(pause) {
                 return self.notify(Event::Stopped(self.system));
             }
@@ -180,8 +169,7 @@ impl Supervisor {
 
     async fn wait_for_exit(&self, running: &Running) -> End {
         let mut stopped = self.stopped.clone();
-        let ended = running.ended();
-        let mut ended = std::pin::pin!(ended);
+        let mut ended = std::pin::pin!(running.ended());
         let grace = tokio::select! {
             end = ended.as_mut() => return end,
             request = stopped.wait_for(Option::is_some) => request.ok().and_then(|g| *g).unwrap_or_default(),

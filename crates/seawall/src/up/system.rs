@@ -129,10 +129,6 @@ fn deps<C: PartialEq + Send + Sync + 'static>(
             });
         }
     });
-    Deps {
-        host,
-        files: shared.storage.for_system(system).clone(),
-        discovery: shared.discovery.clone(),
-        config,
-    }
+    let files = shared.storage.for_system(system).clone();
+    Deps { host, files, discovery: shared.discovery.clone(), config }
 }

@@ -29,13 +29,13 @@ pub(super) struct ChatClient {
 }
 
 impl ChatClient {
-    pub(super) fn new(
-        http: HttpClient,
-        addr: SocketAddr,
-        token_file: Option<PathBuf>,
-        json: bool,
-    ) -> ChatClient {
-        ChatClient { http, addr, token_file, json }
+    pub(super) fn new(http: HttpClient, addr: SocketAddr, token_file: Option<PathBuf>, json: bool) -> Self {
+        Self { http, addr, token_file, json }
+    }
+
+    /// Prints `value` as JSON with `--json`, otherwise as formatted by `text`.
+    pub(super) fn print(&self, value: &Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
+        terminal::print(self.json, value, text)
     }
 
     /// Sends an operator request under `/api/admin`.
@@ -68,11 +68,7 @@ impl ChatClient {
     /// arguments.
     pub(super) fn token(&self) -> Result<String, Failure> {
         let (token, origin) = match &self.token_file {
-            Some(file) => {
-                let text = crate::input::read_to_string(file)
-                    .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
-                (text, file.display().to_string())
-            }
+            Some(file) => (crate::input::read_text(file)?, file.display().to_string()),
             None => {
                 let text = std::env::var(TOKEN_VARIABLE).map_err(|_| {
                     Failure::Usage(format!("no user token: pass --token-file FILE or set {TOKEN_VARIABLE}"))
@@ -120,10 +116,9 @@ impl ChatClient {
         token: Option<&str>,
         body: Option<&Value>,
     ) -> Result<Response<Bytes>, Failure> {
-        let internal = |e: &dyn std::fmt::Display| Failure::Internal(e.to_string());
         let mut request = Request::builder().method(method).uri(path).header(HOST, self.addr.to_string());
         if let Some(token) = token {
-            let mut value = HeaderValue::from_str(token).map_err(|e| internal(&e))?;
+            let mut value = HeaderValue::from_str(token).map_err(Failure::internal)?;
             value.set_sensitive(true);
             request = request.header(AUTHORIZATION, value);
         }
@@ -131,9 +126,18 @@ impl ChatClient {
             request = request.header(CONTENT_TYPE, "application/json");
         }
         let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
-        let request = request.body(bytes).map_err(|e| internal(&e))?;
+        let request = request.body(bytes).map_err(Failure::internal)?;
         self.http.call(self.addr, request).await
     }
+}
+
+/// A string field, escaped for a terminal; `-` if it is absent.
+pub(super) fn text(value: &Value) -> String {
+    terminal::escape(value.as_str().unwrap_or("-"))
+}
+
+pub(super) fn as_list(response: &Value) -> Result<&Vec<Value>, Failure> {
+    response.as_array().ok_or_else(|| Failure::Failed("invalid response: expected a list".to_owned()))
 }
 
 /// Formats an API error as one line: `content: Must be 2000 or fewer in length. (code 50035)`.

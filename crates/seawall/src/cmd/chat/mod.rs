@@ -19,7 +19,6 @@ use clap::{Args, Subcommand};
 use seawall_policy::duration;
 
 use crate::cli::ConfigSource;
-use crate::config::Config;
 use crate::exit::Failure;
 use client::ChatClient;
 
@@ -222,7 +221,7 @@ pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
     let ChatArgs { addr, source, token_file, json, verb } = args;
     let addr = match addr {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.chat.listener.listen,
+        None => source.load()?.chat.listener.listen,
     };
     super::http::block_on(REQUEST_TIMEOUT, async |http| {
         let chat = ChatClient::new(http, addr, token_file, json);

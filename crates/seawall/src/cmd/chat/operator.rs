@@ -3,10 +3,10 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::client::ChatClient;
+use super::client::{ChatClient, as_list, text};
 use super::{AccountVerb, KickArgs};
 use crate::cmd::http::encode_segment;
-use crate::cmd::terminal::{self, escape};
+use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
 
 /// Ids have had more digits than this since 2015, so a shorter argument is a username.
@@ -33,19 +33,15 @@ pub(super) async fn account(chat: &ChatClient, verb: AccountVerb, bot: bool) -> 
 
 /// Prints the id and the token, which cannot be retrieved later.
 fn print_credentials(chat: &ChatClient, id: &Value, created: &Value) -> Result<(), Failure> {
-    if chat.json {
-        return print(&terminal::json(created));
-    }
-    print(&format!("id     {}\ntoken  {}", text(id), text(&created["token"])))
+    chat.print(created, || format!("id     {}\ntoken  {}", text(id), text(&created["token"])))
 }
 
 pub(super) async fn create_guild(chat: &ChatClient, name: &str, owner: &str) -> Result<(), Failure> {
     let body = json!({"name": name, "owner_id": resolve_user(chat, owner).await?});
     let created = chat.operator(Method::POST, "/guilds", Some(&body)).await?;
-    if chat.json {
-        return print(&terminal::json(&created));
-    }
-    print(&format!("guild    {}\nchannel  {}", text(&created["id"]), text(&created["channels"][0]["id"])))
+    chat.print(&created, || {
+        format!("guild    {}\nchannel  {}", text(&created["id"]), text(&created["channels"][0]["id"]))
+    })
 }
 
 pub(super) async fn add_member(chat: &ChatClient, guild: &str, user: &str) -> Result<(), Failure> {
@@ -54,34 +50,27 @@ pub(super) async fn add_member(chat: &ChatClient, guild: &str, user: &str) -> Re
     let member = chat.operator(Method::PUT, &path, Some(&json!({}))).await?;
     // The body is empty if the user was already a member.
     let added = !member.is_null();
-    if chat.json {
-        return print(&json!({"guild": guild, "user": user, "added": added}).to_string());
-    }
-    print(if added { "added" } else { "already a member" })
+    let result = json!({"guild": guild, "user": user, "added": added});
+    chat.print(&result, || (if added { "added" } else { "already a member" }).to_owned())
 }
 
 pub(super) async fn sessions(chat: &ChatClient) -> Result<(), Failure> {
     let sessions = chat.operator(Method::GET, "/sessions", None).await?;
-    let sessions = sessions.as_array().ok_or_else(invalid_response)?;
-    if chat.json {
-        return sessions.iter().try_for_each(|session| print(&terminal::json(session)));
+    let sessions = as_list(&sessions)?;
+    if !chat.json {
+        print_line(&format!(
+            "{:<32}  {:<20}  {:>9}  {:>8}  {:>6}  {:>8}  gateway",
+            "session", "user", "connected", "seq", "guilds", "intents"
+        ))?;
     }
-    print(&format!(
-        "{:<32}  {:<20}  {:>9}  {:>8}  {:>6}  {:>8}  gateway",
-        "session", "user", "connected", "seq", "guilds", "intents"
-    ))?;
-    sessions.iter().try_for_each(|s| {
-        let connected = if s["connected"] == true { "yes" } else { "no" };
-        print(&format!(
-            "{:<32}  {:<20}  {connected:>9}  {:>8}  {:>6}  {:>8}  {}",
-            text(&s["id"]),
-            text(&s["user"]["username"]),
-            s["seq"].to_string(),
-            s["guilds"].to_string(),
-            s["intents"].to_string(),
-            text(&s["gateway"])
-        ))
-    })
+    sessions.iter().try_for_each(|session| chat.print(session, || format_session(session)))
+}
+
+fn format_session(session: &Value) -> String {
+    let [id, user, gateway] = [&session["id"], &session["user"]["username"], &session["gateway"]].map(text);
+    let [seq, guilds, intents] = ["seq", "guilds", "intents"].map(|key| session[key].to_string());
+    let connected = if session["connected"] == true { "yes" } else { "no" };
+    format!("{id:<32}  {user:<20}  {connected:>9}  {seq:>8}  {guilds:>6}  {intents:>8}  {gateway}")
 }
 
 pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failure> {
@@ -94,7 +83,7 @@ pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failu
     let body = json!({"how": mode});
     chat.operator(Method::POST, &format!("/sessions/{session}/kick"), Some(&body)).await?;
     if chat.json {
-        return print(&terminal::json(&json!({"session": args.session, "how": mode})));
+        chat.print(&json!({"session": args.session, "how": mode}), String::new)?;
     }
     Ok(())
 }
@@ -110,17 +99,4 @@ async fn resolve_user(chat: &ChatClient, user: &str) -> Result<String, Failure> 
         Some(id) => Ok(id.to_owned()),
         None => Err(Failure::Failed(format!("no user named {}", escape(user)))),
     }
-}
-
-fn text(value: &Value) -> String {
-    escape(value.as_str().unwrap_or("-"))
-}
-
-fn invalid_response() -> Failure {
-    Failure::Failed("invalid response: expected a list".to_owned())
-}
-
-/// Prints a line. A closed pipe is not an error.
-fn print(line: &str) -> Result<(), Failure> {
-    terminal::print_line(line).map(drop)
 }

@@ -25,11 +25,8 @@ pub(super) struct Session {
 #[derive(Debug, PartialEq)]
 pub(super) enum Action {
     Ignore,
-    /// Handle a dispatch event.
     Dispatch,
-    /// Send a heartbeat now.
     SendHeartbeat,
-    /// Record that the last heartbeat was acknowledged.
     HeartbeatAck,
     /// Close the connection, then resume or identify on a new one.
     Reconnect,
@@ -113,25 +110,21 @@ impl SessionTracker {
 impl Session {
     /// Loads a saved session. Returns `None` if the file does not exist.
     pub(super) fn load(file: &Path) -> Result<Option<Session>, Failure> {
-        let failed =
-            |e: &dyn std::fmt::Display| Failure::Failed(format!("cannot read {}: {e}", file.display()));
         match std::fs::read_to_string(file) {
-            Ok(text) => serde_json::from_str(&text).map(Some).map_err(|e| failed(&e)),
+            Ok(text) => serde_json::from_str(&text).map(Some).map_err(|e| Failure::cannot_read(file, e)),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(failed(&e)),
+            Err(e) => Err(Failure::cannot_read(file, e)),
         }
     }
 
     /// Saves the session atomically, by writing a temporary file and renaming it.
     pub(super) fn save(&self, file: &Path) -> Result<(), Failure> {
-        let failed =
-            |e: &dyn std::fmt::Display| Failure::Failed(format!("cannot write {}: {e}", file.display()));
         let mut temp_path = file.as_os_str().to_owned();
         temp_path.push(".new");
-        let text = serde_json::to_string(self).map_err(|e| failed(&e))?;
+        let text = serde_json::to_string(self).map_err(|e| Failure::cannot_write(file, e))?;
         std::fs::write(&temp_path, text)
             .and_then(|()| std::fs::rename(&temp_path, file))
-            .map_err(|e| failed(&e))
+            .map_err(|e| Failure::cannot_write(file, e))
     }
 }
 
@@ -176,11 +169,8 @@ mod tests {
     fn close_code_decides_whether_to_reconnect() {
         let mut tracker = SessionTracker::default();
         tracker.on_frame(&ready());
-        assert!(
-            tracker.on_close(4000, "").is_ok()
-                && tracker.on_close(1006, "").is_ok()
-                && tracker.session.is_some()
-        );
+        assert!(tracker.on_close(4000, "").is_ok() && tracker.on_close(1006, "").is_ok());
+        assert!(tracker.session.is_some());
         assert!(tracker.on_close(4009, "").is_ok() && tracker.session.is_none());
         assert!(tracker.on_close(4004, "").is_err() && tracker.on_close(4013, "").is_err());
     }

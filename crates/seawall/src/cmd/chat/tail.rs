@@ -38,15 +38,12 @@ pub(super) async fn run(chat: &ChatClient, args: TailArgs) -> Result<(), Failure
     if let Some(file) = &args.from_resume {
         tracker.session = Session::load(file)?;
     }
+    let printer =
+        Printer { json: chat.json, channel: args.channel, remaining: args.count, names: HashMap::new() };
     let mut tail = Tail {
         chat,
         token: chat.token()?,
-        printer: Printer {
-            json: chat.json,
-            channel: args.channel,
-            remaining: args.count,
-            names: HashMap::new(),
-        },
+        printer,
         file: args.from_resume,
         tracker,
         shutdown: ShutdownSignals::new()?,
@@ -68,7 +65,6 @@ struct Tail<'a> {
     reconnect_attempts: u32,
 }
 
-/// How a connection ended.
 enum ConnectionEnd {
     /// The command should exit.
     Done,
@@ -82,9 +78,11 @@ impl Tail<'_> {
         let mut socket = self.connect().await?;
         let mut rng = Rng::new(SystemClock::new().wall().0.unsigned_abs());
         loop {
-            match self.run_connection(&mut socket, &mut rng).await? {
-                ConnectionEnd::Done => return self.close(socket).await,
-                ConnectionEnd::Lost => {}
+            if let ConnectionEnd::Done = self.run_connection(&mut socket, &mut rng).await? {
+                // End the session too, unless `--from-resume` will continue it.
+                let code = if self.file.is_some() { CLOSE_RESUMABLE.into() } else { CloseCode::Normal };
+                close(&mut socket, code).await;
+                return Ok(());
             }
             drop(socket);
             self.save()?;
@@ -166,9 +164,7 @@ impl Tail<'_> {
                 Action::Ignore => {}
                 Action::HeartbeatAck => acked = true,
                 Action::Reconnect => {
-                    let close = CloseFrame { code: CloseCode::from(CLOSE_RESUMABLE), reason: "".into() };
-                    // Ignore errors: the client reconnects either way.
-                    drop(timeout(REQUEST_TIMEOUT, socket.close(Some(close))).await);
+                    close(socket, CLOSE_RESUMABLE.into()).await;
                     if self.tracker.session.is_none() {
                         // The protocol requires a 1 to 5 s wait, so that rejected clients do not all return
                         // at once.
@@ -224,14 +220,6 @@ impl Tail<'_> {
         Ok(!self.printer.is_done())
     }
 
-    /// Closes the connection. This also ends the session, unless `--from-resume` is set.
-    async fn close(&self, mut socket: Socket) -> Result<(), Failure> {
-        let code = if self.file.is_some() { CloseCode::from(CLOSE_RESUMABLE) } else { CloseCode::Normal };
-        // Ignore errors: the server detects the disconnect anyway.
-        drop(timeout(REQUEST_TIMEOUT, socket.close(Some(CloseFrame { code, reason: "".into() }))).await);
-        Ok(())
-    }
-
     fn save(&self) -> Result<(), Failure> {
         match (&self.file, &self.tracker.session) {
             (Some(file), Some(session)) => session.save(file),
@@ -240,18 +228,19 @@ impl Tail<'_> {
     }
 }
 
+/// Ignores errors: the server detects the disconnect anyway.
+async fn close(socket: &mut Socket, code: CloseCode) {
+    drop(timeout(REQUEST_TIMEOUT, socket.close(Some(CloseFrame { code, reason: "".into() }))).await);
+}
+
 async fn send_frame(socket: &mut Socket, frame: &Value) -> Option<()> {
     timeout(REQUEST_TIMEOUT, socket.send(Message::text(frame.to_string()))).await.ok()?.ok()
 }
 
 /// Returns the delay before reconnecting: 0.5 s doubling to 20 s, with full jitter and no attempt limit.
 fn reconnect_delay(failures: u32, rng: &mut Rng) -> Duration {
-    let backoff = Backoff {
-        base: Duration::from_millis(500),
-        max: Duration::from_secs(20),
-        factor: 2.0,
-        ..Backoff::default()
-    };
+    let (base, max) = (Duration::from_millis(500), Duration::from_secs(20));
+    let backoff = Backoff { base, max, factor: 2.0, ..Backoff::default() };
     let policy = retry::Policy { attempts: retry::ATTEMPTS_MAX, backoff, ..retry::Policy::default() };
     let attempt = failures.min(retry::ATTEMPTS_MAX - 1);
     match policy.next(attempt, Outcome::Unreachable, true, Duration::ZERO, Duration::MAX, rng) {
@@ -260,20 +249,16 @@ fn reconnect_delay(failures: u32, rng: &mut Rng) -> Duration {
     }
 }
 
-/// Listens for SIGINT and SIGTERM.
 struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl ShutdownSignals {
-    fn new() -> Result<ShutdownSignals, Failure> {
+    fn new() -> Result<Self, Failure> {
         let listen =
             |kind| signal(kind).map_err(|e| Failure::Failed(format!("cannot listen for signals: {e}")));
-        Ok(ShutdownSignals {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-        })
+        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
     }
 
     /// Waits for either signal. Cancel-safe.
@@ -295,7 +280,6 @@ struct Printer {
 }
 
 impl Printer {
-    /// Caches the channel names in an event.
     fn cache_names(&mut self, frame: &Value) {
         let d = &frame["d"];
         let to_vec = |list: &Value| list.as_array().cloned().unwrap_or_default();

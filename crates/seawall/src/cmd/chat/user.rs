@@ -5,7 +5,7 @@ use std::io::Read;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::client::ChatClient;
+use super::client::{ChatClient, as_list, text};
 use super::{ChannelVerb, InviteVerb, SendArgs};
 use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
@@ -28,7 +28,7 @@ pub(super) async fn channel(chat: &ChatClient, verb: ChannelVerb) -> Result<(), 
                 body["topic"] = json!(topic);
             }
             let created = chat.user(Method::POST, &format!("/guilds/{guild}/channels"), Some(&body)).await?;
-            print_created(chat, &created, "id")
+            chat.print(&created, || text(&created["id"]))
         }
         ChannelVerb::List { guild } => {
             let channels = chat.user(Method::GET, &format!("/guilds/{guild}/channels"), None).await?;
@@ -48,19 +48,13 @@ pub(super) async fn invite(chat: &ChatClient, verb: InviteVerb) -> Result<(), Fa
             let body = json!({"max_age": max_age.as_secs(), "max_uses": max_uses, "unique": true});
             let created =
                 chat.user(Method::POST, &format!("/channels/{channel}/invites"), Some(&body)).await?;
-            print_created(chat, &created, "code")
+            chat.print(&created, || text(&created["code"]))
         }
         InviteVerb::Use { code } => {
             let path = format!("/invites/{}", encode_segment(&code));
             let accepted = chat.user(Method::POST, &path, Some(&json!({}))).await?;
-            if chat.json {
-                return print(&terminal::json(&accepted));
-            }
-            print(&format!(
-                "joined {} ({})",
-                text(&accepted["guild"]["name"]),
-                text(&accepted["guild"]["id"])
-            ))
+            let guild = &accepted["guild"];
+            chat.print(&accepted, || format!("joined {} ({})", text(&guild["name"]), text(&guild["id"])))
         }
     }
 }
@@ -74,7 +68,7 @@ pub(super) async fn send(chat: &ChatClient, args: SendArgs) -> Result<(), Failur
     }
     let message =
         chat.user(Method::POST, &format!("/channels/{}/messages", args.channel), Some(&body)).await?;
-    print_created(chat, &message, "id")
+    chat.print(&message, || text(&message["id"]))
 }
 
 fn read_stdin() -> Result<String, Failure> {
@@ -87,27 +81,12 @@ fn read_stdin() -> Result<String, Failure> {
     Ok(text.trim_end().to_owned())
 }
 
-/// Prints the created object as JSON with `--json`, otherwise only its `key` field.
-fn print_created(chat: &ChatClient, created: &Value, key: &str) -> Result<(), Failure> {
-    print(&if chat.json { terminal::json(created) } else { text(&created[key]) })
-}
-
 fn print_list(chat: &ChatClient, rows: &Value, line: impl Fn(&Value) -> String) -> Result<(), Failure> {
-    let rows =
-        rows.as_array().ok_or_else(|| Failure::Failed("invalid response: expected a list".to_owned()))?;
-    for row in rows {
+    for row in as_list(rows)? {
         let line = if chat.json { terminal::json(row) } else { line(row) };
         if !terminal::print_line(&line)? {
             break;
         }
     }
     Ok(())
-}
-
-fn text(value: &Value) -> String {
-    escape(value.as_str().unwrap_or("-"))
-}
-
-fn print(line: &str) -> Result<(), Failure> {
-    terminal::print_line(line).map(drop)
 }

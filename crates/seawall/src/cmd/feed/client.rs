@@ -1,6 +1,6 @@
 //! HTTP client for the feed API. Selects the token for each request.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response};
@@ -12,23 +12,14 @@ use crate::exit::Failure;
 
 /// Environment variable with a user's token, used when no flag gives one.
 const TOKEN_VARIABLE: &str = "SEAWALL_FEED_TOKEN";
-/// Prefix of all request paths.
 const API: &str = "/api/v1";
-
-/// The `--token` and `--token-file` arguments.
-pub(super) struct TokenArgs {
-    pub(super) token: Option<String>,
-    pub(super) file: Option<PathBuf>,
-}
 
 /// How a request authenticates.
 #[derive(Clone, Copy)]
 pub(super) enum Auth {
-    /// Send no token.
     Anonymous,
     /// Send a user token if one is available.
     OptionalUser,
-    /// Require a user token.
     User,
     /// Send the token from the flags, if any.
     Operator,
@@ -43,8 +34,8 @@ pub(super) struct FeedClient {
 }
 
 impl FeedClient {
-    pub(super) fn new(api: ApiClient, args: &TokenArgs) -> Result<FeedClient, Failure> {
-        let flag_token = match (&args.token, &args.file) {
+    pub(super) fn new(api: ApiClient, token: Option<&str>, file: Option<&Path>) -> Result<Self, Failure> {
+        let flag_token = match (token, file) {
             (Some(token), _) => Some(bearer(token, "--token")?),
             (None, Some(file)) => Some(bearer_from_file(file)?),
             (None, None) => None,

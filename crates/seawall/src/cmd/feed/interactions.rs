@@ -126,14 +126,10 @@ fn layout(source: &Source, args: &FormatArgs) -> Result<Layout, Error> {
 
 fn columns(header: &Header) -> Result<[usize; 3], Error> {
     let find_column = |names: &[&str]| {
-        let found = header.find_unique(
-            names,
-            &format!("the {}", names[0]),
-            "rename one, or name all in order with --columns",
-        )?;
-        found.ok_or_else(|| {
-            Error::fatal(header.line, format!("no column is named {}; {COLUMNS_HINT}", names[0]))
-        })
+        let name = names[0];
+        let fix = "rename one, or name all in order with --columns";
+        let found = header.find_unique(names, &format!("the {name}"), fix)?;
+        found.ok_or_else(|| Error::fatal(header.line, format!("no column is named {name}; {COLUMNS_HINT}")))
     };
     Ok([find_column(SOURCE)?, find_column(TARGET)?, find_column(TIME)?])
 }

@@ -23,7 +23,7 @@ use serde_json::Value;
 
 use super::REQUEST_TIMEOUT;
 use super::client::FeedClient;
-use crate::cmd::http::bearer;
+use crate::cmd::http::{bearer, decode};
 use crate::exit::Failure;
 
 /// Follows attempted per user.
@@ -104,44 +104,28 @@ impl FeedWorkload {
             users.iter().map(for_user).collect::<Result<Vec<_>, _>>()
         };
         let new_post = json(&NewPost { text: "Somebody is playing.".to_owned(), url: None })?;
-        let mut workload = FeedWorkload([
-            for_all_users(&Method::GET, "/home", &Value::Null)?,
-            for_all_users(&Method::POST, "/posts", &new_post)?,
-            Vec::new(),
-            Vec::new(),
-        ]);
+        let home = for_all_users(&Method::GET, "/home", &Value::Null)?;
+        let posts = for_all_users(&Method::POST, "/posts", &new_post)?;
         let like = json(&ReactRequest { reaction: Reaction::Like })?;
+        let (mut reactions, mut shares) = (Vec::new(), Vec::new());
         for (follower, followee) in pairs {
             let (follower, post) = (&users[follower], &users[followee].post);
-            workload.0[2].push(request(
-                feed,
-                follower,
-                Method::PUT,
-                &format!("/posts/{post}/reaction"),
-                &like,
-            )?);
-            workload.0[3].push(request(
-                feed,
-                follower,
-                Method::PUT,
-                &format!("/posts/{post}/share"),
-                &Value::Null,
-            )?);
+            reactions.push(request(feed, follower, Method::PUT, &format!("/posts/{post}/reaction"), &like)?);
+            shares.push(request(feed, follower, Method::PUT, &format!("/posts/{post}/share"), &Value::Null)?);
         }
-        Ok(workload)
+        Ok(FeedWorkload([home, posts, reactions, shares]))
     }
 }
 
 /// Signs up a user and creates its first post.
 async fn sign_up(feed: &FeedClient, handle: String) -> Result<SimulatedUser, Failure> {
-    let invalid_response = |e: serde_json::Error| Failure::Failed(format!("invalid response: {e}"));
     let new_user = NewUser { name: handle.clone(), handle };
     let signed_up = feed.send(None, Method::POST, "/users", Some(&new_user)).await?;
-    let signed_up: SignUpResponse = serde_json::from_slice(signed_up.body()).map_err(invalid_response)?;
+    let signed_up: SignUpResponse = decode(&signed_up)?;
     let token = bearer(&signed_up.token, "the response")?;
     let hello = NewPost { text: "Hello, everybody.".to_owned(), url: None };
     let post = feed.send(Some(token.clone()), Method::POST, "/posts", Some(&hello)).await?;
-    let post: Item = serde_json::from_slice(post.body()).map_err(invalid_response)?;
+    let post: Item = decode(&post)?;
     Ok(SimulatedUser { id: signed_up.user.id.to_string(), token, post: post.id.to_string() })
 }
 
@@ -163,18 +147,16 @@ fn request(
 }
 
 fn json(value: &impl Serialize) -> Result<Value, Failure> {
-    serde_json::to_value(value).map_err(|e| Failure::Internal(e.to_string()))
+    serde_json::to_value(value).map_err(Failure::internal)
 }
 
 impl Workload for FeedWorkload {
     fn operations(&self) -> Vec<Operation> {
         // With only two users there may be no follows, and so no requests for some operations.
-        let weight =
-            |(weight, requests): (u32, &Vec<RepeatedRequest>)| if requests.is_empty() { 0 } else { weight };
-        let operations = OPERATIONS.iter().zip(&self.0);
-        operations
-            .map(|((name, share), requests)| Operation { name, weight: weight((*share, requests)) })
-            .collect()
+        let operation = |(&(name, weight), requests): (&(&'static str, u32), &Vec<RepeatedRequest>)| {
+            Operation { name, weight: if requests.is_empty() { 0 } else { weight } }
+        };
+        OPERATIONS.iter().zip(&self.0).map(operation).collect()
     }
 
     fn call<'a>(&'a self, operation: usize, mut call: Call, client: &'a mut Client) -> CallFuture<'a> {

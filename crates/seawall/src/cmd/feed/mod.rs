@@ -19,9 +19,8 @@ use clap::{Args, Subcommand};
 
 use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, block_on};
-use crate::config::Config;
 use crate::exit::Failure;
-use client::{FeedClient, TokenArgs};
+use client::FeedClient;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -117,11 +116,11 @@ pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
     }
     let addr = match addr {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.feed.listener.listen,
+        None => source.load()?.feed.listener.listen,
     };
-    let token_args = TokenArgs { token, file: token_file };
     block_on(REQUEST_TIMEOUT, async |http| {
-        let feed = FeedClient::new(ApiClient::new(http, addr, None, json), &token_args)?;
+        let api = ApiClient::new(http, addr, None, json);
+        let feed = FeedClient::new(api, token.as_deref(), token_file.as_deref())?;
         match verb {
             Verb::User(verb) => user::run(&feed, verb).await,
             Verb::Post { text, url } => user::post(&feed, text, url).await,

@@ -34,13 +34,12 @@ pub(crate) struct TrainArgs {
 }
 
 pub(super) fn run(args: &TrainArgs, json: bool) -> Result<ExitCode, Failure> {
-    let failed = |message: String| Failure::Failed(message);
     let source = Source::open(&args.interactions, &args.encoding)?;
     let log = interactions::read(&source, &args.format).map_err(|error| source.failure(&error))?;
     source.progress().finish_and_clear();
     source.print_notes();
     let training = train(&log, args.is_final)
-        .map_err(|e| failed(format!("{}: {} interactions read: {e}", source.name(), log.len())))?;
+        .map_err(|e| Failure::Failed(format!("{}: {} interactions read: {e}", source.name(), log.len())))?;
     if json {
         // Serializing numbers and strings cannot fail.
         print_line(&serde_json::to_string(&training.report).unwrap_or_default())?;
@@ -49,8 +48,7 @@ pub(super) fn run(args: &TrainArgs, json: bool) -> Result<ExitCode, Failure> {
     }
     let Some(model) = training.model else { return Ok(ExitCode::from(TARGET_MISSED)) };
     if let Some(out) = &args.out {
-        let result = std::fs::write(out, model.to_json());
-        result.map_err(|e| failed(format!("cannot write {}: {e}", out.display())))?;
+        std::fs::write(out, model.to_json()).map_err(|e| Failure::cannot_write(out, e))?;
     }
     Ok(ExitCode::SUCCESS)
 }

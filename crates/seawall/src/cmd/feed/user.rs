@@ -94,7 +94,6 @@ pub(super) async fn home(feed: &FeedClient, limit: u8, latest: bool) -> Result<(
     Ok(())
 }
 
-/// Formats a post as one line.
 fn format_post(item: &Item) -> String {
     let mut line = format!("{}  @{}", item.id, escape(&item.author.handle));
     if let Some(by) = &item.shared_by {

@@ -196,12 +196,8 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
         Verb::TimeRange { list, mut times, range } => {
             // The server treats the request as a time range only if it has a bound.
             times.low = times.low.or(Some(0));
-            print_assocs(
-                graph,
-                &format!("{}?{}{}", list.path(), range.query(), times.query()),
-                &range.format,
-            )
-            .await?;
+            let path = format!("{}?{}{}", list.path(), range.query(), times.query());
+            print_assocs(graph, &path, &range.format).await?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -58,12 +58,10 @@ pub(super) struct AuditArgs {
     sample: u64,
 }
 
-/// The result of an audit.
 #[derive(Debug, Default, Serialize)]
 struct Report {
     /// Changes read from the stream.
     changes: u64,
-    /// Keys sampled.
     sampled: u64,
     /// Gaps in the stream: changes that expired before they were read.
     missed: u64,
@@ -139,11 +137,7 @@ struct Audit<'a> {
 }
 
 impl<'a> Audit<'a> {
-    async fn start(
-        graph: &'a ApiClient,
-        args: &AuditArgs,
-        clock: Arc<dyn Clock>,
-    ) -> Result<Audit<'a>, Failure> {
+    async fn start(graph: &'a ApiClient, args: &AuditArgs, clock: Arc<dyn Clock>) -> Result<Self, Failure> {
         let shards: serde_json::Value = graph.get("/v1/shards").await?;
         let shards = shards["shards"].as_array().map_or(0, Vec::len);
         let mut cursors = Vec::with_capacity(shards);
@@ -291,10 +285,8 @@ impl<'a> Audit<'a> {
             // Exclude the store: it is correct unless it lost a write, so it would inflate the caches' score.
             let is_cache = |result: &&TierResult| result.after_seconds == after && result.tier != SOURCE;
             let tier_results = || self.report.tier_results.iter().filter(is_cache);
-            let (checked, inconsistent) = (
-                tier_results().map(|result| result.checked).sum(),
-                tier_results().map(|result| result.inconsistent).sum(),
-            );
+            let checked = tier_results().map(|result| result.checked).sum();
+            let inconsistent = tier_results().map(|result| result.inconsistent).sum();
             let verdict =
                 Verdict { after_seconds: after, checked, inconsistent, nines: nines(checked, inconsistent) };
             self.report.verdicts.push(verdict);

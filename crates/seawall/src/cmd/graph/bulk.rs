@@ -31,11 +31,8 @@ const LINE_MAX: usize = 64 << 20;
 const SHOWN_MAX: u64 = 20;
 
 pub(super) async fn export(graph: &ApiClient, file: Option<&Path>) -> Result<ExitCode, Failure> {
-    let Some(file) = file else {
-        let totals = write_all(graph, &mut std::io::stdout().lock()).await?;
-        return finish(totals);
-    };
-    let failed = |e: std::io::Error| Failure::Failed(format!("cannot write {}: {e}", file.display()));
+    let Some(file) = file else { return finish(write_all(graph, &mut std::io::stdout().lock()).await?) };
+    let failed = |e: std::io::Error| Failure::cannot_write(file, e);
     // Write to a temporary file first, so that a partial export is never mistaken for a complete one.
     let temp_path = PathBuf::from(format!("{}.part", file.display()));
     let mut out = BufWriter::new(File::create(&temp_path).map_err(failed)?);
@@ -68,14 +65,13 @@ async fn write_all(graph: &ApiClient, out: &mut impl Write) -> Result<Option<Exp
         let lines = body.strip_suffix(b"\n").unwrap_or(body);
         let start = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
         let (lines, last) = lines.split_at(start);
-        let truncated = || Failure::Failed("the export response is truncated; try again".to_owned());
         let (objects, associations) = count(lines);
-        (totals.objects, totals.associations) =
-            (totals.objects + objects, totals.associations + associations);
+        totals.objects += objects;
+        totals.associations += associations;
         let next = match serde_json::from_slice::<Line>(last) {
             Ok(Line::Next(next)) => Some(next),
             Ok(Line::End(_)) => None,
-            _ => return Err(truncated()),
+            _ => return Err(Failure::Failed("the export response is truncated; try again".to_owned())),
         };
         let end = if next.is_none() { end_line(totals)? } else { Vec::new() };
         match out.write_all(lines).and_then(|()| out.write_all(&end)).and_then(|()| out.flush()) {
@@ -101,7 +97,7 @@ fn count(lines: &[u8]) -> (u64, u64) {
 
 /// Builds the file's single `end` line, which replaces the server's per-page trailers.
 fn end_line(totals: ExportTotals) -> Result<Vec<u8>, Failure> {
-    let mut line = serde_json::to_vec(&Line::End(totals)).map_err(|e| Failure::Internal(e.to_string()))?;
+    let mut line = serde_json::to_vec(&Line::End(totals)).map_err(Failure::internal)?;
     line.push(b'\n');
     Ok(line)
 }
@@ -179,10 +175,8 @@ fn check(source: &Source, mut values: JsonValues<'_>, allow_incomplete: bool) ->
     if found.objects < declared.objects || found.associations < declared.associations {
         let counts =
             |end: ExportTotals| format!("{} objects and {} associations", end.objects, end.associations);
-        incomplete(
-            last_end,
-            format!("it declares {}, but the file contains {}", counts(declared), counts(found)),
-        )?;
+        let cause = format!("it declares {}, but the file contains {}", counts(declared), counts(found));
+        incomplete(last_end, cause)?;
     } else if let Some(line) = open_page {
         incomplete(line, "it continues on another page".to_owned())?;
     } else if !has_ended {

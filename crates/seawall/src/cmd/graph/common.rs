@@ -27,7 +27,6 @@ impl IdArgs {
     }
 }
 
-/// Fetches the server's current schema.
 pub(super) async fn fetch_schema(graph: &ApiClient) -> Result<Schema, Failure> {
     let text = fetch_schema_text(graph).await?;
     let invalid_schema = |problems: Vec<String>| {

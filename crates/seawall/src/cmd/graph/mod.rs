@@ -20,7 +20,6 @@ use seawall_graph::id::Id;
 
 use crate::cli::ConfigSource;
 use crate::cmd::http::{ApiClient, bearer_from_file, block_on};
-use crate::config::Config;
 use crate::exit::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -89,7 +88,7 @@ pub(crate) fn run(args: GraphArgs) -> Result<ExitCode, Failure> {
     let GraphArgs { addr, source, token_file, json, verb } = args;
     let addr = match addr {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.graph.listener.listen,
+        None => source.load()?.graph.listener.listen,
     };
     block_on(REQUEST_TIMEOUT, async |http| {
         let graph =
@@ -109,7 +108,6 @@ fn parse_id(text: &str) -> Result<Id, String> {
     text.parse().map_err(|error| format!("{error}"))
 }
 
-/// Parses `NAME=VALUE`.
 fn parse_field(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as name=Ada")?;
     Ok((name.to_owned(), value.to_owned()))

@@ -81,11 +81,9 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
         Verb::Add { r#type, fields: field_args, near, id, key } => {
             let schema = fetch_schema(graph).await?;
             // Let the server report an unknown type.
-            let declared = schema.object(&r#type).map_or(&[][..], |kind| &kind.fields);
-            let fields = if schema.object(&r#type).is_some() {
-                fields(declared, &field_args)?
-            } else {
-                Default::default()
+            let fields = match schema.object(&r#type) {
+                Some(kind) => fields(&kind.fields, &field_args)?,
+                None => Default::default(),
             };
             let request = NewObject { otype: r#type, fields, near: near.map(WireId), id: id.map(WireId) };
             let created: Created =

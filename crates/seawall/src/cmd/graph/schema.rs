@@ -1,6 +1,6 @@
 //! `seawall graph schema`: shows, checks and applies schemas.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -12,6 +12,7 @@ use super::common::{fetch_schema, fetch_schema_text};
 use crate::cmd::http::{ApiClient, response_error};
 use crate::cmd::terminal;
 use crate::exit::Failure;
+use crate::input::read_text;
 
 #[derive(Subcommand)]
 pub(super) enum Verb {
@@ -41,7 +42,7 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
             Ok(ExitCode::SUCCESS)
         }
         Verb::Check { file, alone } => {
-            let problems = match Schema::parse(&read_file(&file)?) {
+            let problems = match Schema::parse(&read_text(&file)?) {
                 Err(problems) => problems,
                 Ok(_) if alone => Vec::new(),
                 Ok(new) => losses(graph, &new).await?,
@@ -49,7 +50,7 @@ pub(super) async fn run(graph: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
             report(graph, &problems, "good")
         }
         Verb::Apply { file } => {
-            let text = read_file(&file)?;
+            let text = read_text(&file)?;
             if let Err(problems) = Schema::parse(&text) {
                 return report(graph, &problems, "");
             }
@@ -88,25 +89,14 @@ async fn losses(graph: &ApiClient, new: &Schema) -> Result<Vec<String>, Failure>
     Ok(losses)
 }
 
-fn read_file(file: &Path) -> Result<String, Failure> {
-    crate::input::read_to_string(file)
-        .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))
-}
-
 /// Prints one problem per line, or `success` if there are none.
 fn report(graph: &ApiClient, problems: &[String], success: &str) -> Result<ExitCode, Failure> {
     if graph.json {
         terminal::print_line(&terminal::json(&json!({ "good": problems.is_empty(), "problems": problems })))?;
     } else if problems.is_empty() {
         terminal::print_line(success)?;
+    } else {
+        problems.iter().for_each(|problem| eprintln!("{}", terminal::escape(problem)));
     }
-    if problems.is_empty() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if !graph.json {
-        for problem in problems {
-            eprintln!("{}", terminal::escape(problem));
-        }
-    }
-    Ok(ExitCode::FAILURE)
+    Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

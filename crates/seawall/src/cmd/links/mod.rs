@@ -4,12 +4,12 @@ mod import;
 
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use http::{Method, Response};
 use seawall_links::api::{CreateLink, Link, ListPage};
 
@@ -17,15 +17,28 @@ use super::backoff::RetryBackoff;
 use super::http::{ApiClient, bearer_from_file, block_on, decode};
 use crate::cli::ConfigSource;
 use crate::cmd::http::encode_segment;
-use crate::config::Config;
 use crate::exit::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Links per list request.
 const PAGE_SIZE: usize = 1000;
 
+#[derive(Args)]
+pub(crate) struct LinksArgs {
+    /// Address of the links API (default: from the configuration)
+    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
+    addr: Option<SocketAddr>,
+    /// File containing a token from the server's exposure.token_file
+    #[arg(long, value_name = "FILE", global = true)]
+    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    source: ConfigSource,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
 #[derive(Subcommand)]
-pub(crate) enum Verb {
+enum Verb {
     /// Shorten one URL
     #[command(
         after_help = "  seawall links shorten https://www.rust-lang.org/\n  seawall links shorten https://example.org/spring --alias spring"
@@ -61,18 +74,15 @@ pub(crate) enum Verb {
     Export,
 }
 
-pub(crate) fn run(
-    server: Option<SocketAddr>,
-    token_file: Option<&Path>,
-    source: &ConfigSource,
-    verb: Verb,
-) -> Result<ExitCode, Failure> {
-    let addr = match server {
+pub(crate) fn run(args: LinksArgs) -> Result<ExitCode, Failure> {
+    let LinksArgs { addr, token_file, source, verb } = args;
+    let addr = match addr {
         Some(addr) => addr,
-        None => Config::load(source.file.as_deref(), &source.set)?.links.listener.listen,
+        None => source.load()?.links.listener.listen,
     };
     block_on(REQUEST_TIMEOUT, async |http| {
-        let links = ApiClient::new(http, addr, token_file.map(bearer_from_file).transpose()?, false);
+        let token = token_file.as_deref().map(bearer_from_file).transpose()?;
+        let links = ApiClient::new(http, addr, token, false);
         match verb {
             Verb::Shorten { url, alias, json } => shorten(&links, &CreateLink { url, alias }, json).await,
             Verb::Ls { limit, json } => list(&links, limit, json).await,
@@ -84,11 +94,8 @@ pub(crate) fn run(
 
 async fn shorten(links: &ApiClient, request: &CreateLink, json: bool) -> Result<ExitCode, Failure> {
     let link: Link = links.call(Method::POST, "/api/v1/links", None, Some(request)).await?;
-    if json {
-        print_json(&link)?
-    } else {
-        println!("{}", link.short_url)
-    }
+    let line = if json { serde_json::to_string(&link).map_err(Failure::internal)? } else { link.short_url };
+    println!("{line}");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -135,7 +142,7 @@ fn write_page(out: &mut impl Write, page: &ListPage, json: bool) -> Result<bool,
     let mut text = String::new();
     for link in &page.links {
         if json {
-            text += &serde_json::to_string(link).map_err(|e| Failure::Internal(e.to_string()))?;
+            text += &serde_json::to_string(link).map_err(Failure::internal)?;
         } else {
             text += &format!("{:<12} {}", link.code, link.url);
         }
@@ -146,10 +153,4 @@ fn write_page(out: &mut impl Write, page: &ListPage, json: bool) -> Result<bool,
         Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
         Err(e) => Err(Failure::Failed(format!("cannot write the links: {e}"))),
     }
-}
-
-fn print_json(link: &Link) -> Result<(), Failure> {
-    let line = serde_json::to_string(link).map_err(|e| Failure::Internal(e.to_string()))?;
-    println!("{line}");
-    Ok(())
 }

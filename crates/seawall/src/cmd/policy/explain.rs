@@ -9,7 +9,6 @@ use toml::Table;
 
 use super::print;
 use crate::cli::ConfigSource;
-use crate::config::Config;
 use crate::config::policies::{POLICY_KEYS, read};
 use crate::exit::Failure;
 
@@ -36,7 +35,7 @@ pub(super) fn run(
             (loaded.set, loaded.warnings.iter().map(ToString::to_string).collect(), Table::new())
         }
         None => {
-            let config = Config::load(source.file.as_deref(), &source.set)?;
+            let config = source.load()?;
             let sections = Table::try_from(&config)
                 .map_err(|e| Failure::Internal(format!("cannot serialize the configuration: {e}")))?;
             (config.policies, config.warnings, sections)
@@ -133,16 +132,12 @@ fn list_json(all: &[PolicyView], warnings: &[String]) -> String {
 
 /// Formats each policy's description, followed by its keys.
 fn explain_text(found: &[PolicyView]) -> String {
-    let blocks: Vec<String> = found
-        .iter()
-        .map(|view| {
-            let sentences: Vec<String> = view.sentences.iter().map(|s| format!("  {s}\n")).collect();
-            let (kind, keys) =
-                (view.entry.kind_name(), view.entry.table().to_string().replace("[[rung]]\n", "[[level]]\n"));
-            format!("{} ({kind}, {})\n{}\n{keys}", view.name, view.origin, sentences.concat())
-        })
-        .collect();
-    blocks.join("\n")
+    let block = |view: &PolicyView| {
+        let sentences: String = view.sentences.iter().map(|s| format!("  {s}\n")).collect();
+        let keys = view.entry.table().to_string().replace("[[rung]]\n", "[[level]]\n");
+        format!("{} ({}, {})\n{sentences}\n{keys}", view.name, view.entry.kind_name(), view.origin)
+    };
+    found.iter().map(block).collect::<Vec<_>>().join("\n")
 }
 
 fn explain_json(found: &[PolicyView]) -> String {

@@ -5,7 +5,6 @@ mod placement;
 mod replay;
 mod trace;
 
-use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -68,10 +67,6 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
 
 /// Writes to standard output. A closed pipe, as with `| head`, is not an error.
 fn print(text: &str) -> Result<ExitCode, Failure> {
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(e) if e.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::Failed(format!("cannot write to standard output: {e}")))
-        }
-        _ => Ok(ExitCode::SUCCESS),
-    }
+    super::terminal::write_stdout(text.as_bytes())?;
+    Ok(ExitCode::SUCCESS)
 }

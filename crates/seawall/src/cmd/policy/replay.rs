@@ -146,12 +146,8 @@ fn build_replay(set: &Set, entry: &Entry, args: &ReplayArgs) -> Result<Replay, F
         "bulkhead" => set.get::<inflight::Policy>(name).map(Replay::bulkhead),
         "rate" => set.get::<rate::Policy>(name).map(Replay::rate),
         "shed" => {
-            let capacity = args.capacity.ok_or_else(|| {
-                Failure::Usage(
-                    "a shed policy requires --capacity: the number of requests in flight at full load"
-                        .to_owned(),
-                )
-            })?;
+            let message = "a shed policy requires --capacity: the number of requests in flight at full load";
+            let capacity = args.capacity.ok_or_else(|| Failure::Usage(message.to_owned()))?;
             set.get::<shed::Policy>(name).map(|policy| Replay::shed(&policy, capacity))
         }
         "degradation" => {

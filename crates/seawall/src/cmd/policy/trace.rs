@@ -100,10 +100,8 @@ impl Columns {
 }
 
 fn no_column(line: u64, names: &str) -> Error {
-    Error::fatal(
-        line,
-        format!("no column is named {names}; begin with a header such as time,outcome,latency_ms"),
-    )
+    let fix = "begin with a header such as time,outcome,latency_ms";
+    Error::fatal(line, format!("no column is named {names}; {fix}"))
 }
 
 /// One pass over a trace.
@@ -122,7 +120,7 @@ impl<'a> Trace<'a> {
         source: &Source,
         by: Option<&'a str>,
         args: &ValueArgs,
-    ) -> Result<(Trace<'a>, Reader), Error> {
+    ) -> Result<(Self, Reader), Error> {
         let layout = Layout::detect(source, &SCHEMA)?;
         match &layout {
             Layout::Headerless(preamble) => return Err(no_column(preamble.first_line(), "time, ts or at")),
@@ -168,10 +166,8 @@ impl<'a> Trace<'a> {
             values.note_if_day_numbers(&[number.parse().unwrap_or_default()]);
         }
         let mut row = String::new();
-        push_field(
-            &mut row,
-            &time(values, line, first(&columns.time).unwrap_or_default(), first(&columns.date))?,
-        );
+        let start = first(&columns.time).unwrap_or_default();
+        push_field(&mut row, &time(values, line, start, first(&columns.date))?);
         push_field(&mut row, first(&columns.outcome).unwrap_or_default());
         push_field(&mut row, &integer(&columns.status)?);
         push_field(&mut row, &integer(&columns.tries)?);

@@ -12,10 +12,10 @@ use http::{Method, StatusCode};
 use seawall_net::host::chain;
 use seawall_registry::Config;
 use seawall_registry::recovery::{self, BackupSummary, ReplicaError};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::client::{RegistryClient, decode, print, response_error};
-use crate::cmd::terminal::escape;
+use super::client::{RegistryClient, decode, response_error};
+use crate::cmd::terminal::{escape, print};
 use crate::exit::Failure;
 use crate::private;
 
@@ -58,7 +58,7 @@ pub(super) async fn save(registry: &RegistryClient, file: &Path, stale: bool) ->
     }
     let backup = response.body();
     let content = recovery::verify(backup).map_err(|error| unusable("the downloaded snapshot", &error))?;
-    let failed = |e: std::io::Error| Failure::Failed(format!("cannot write {}: {e}", file.display()));
+    let failed = |e: std::io::Error| Failure::cannot_write(file, e);
     // Write to a temporary file first, so that a partial snapshot is never mistaken for a complete one.
     let temp_path = PathBuf::from(format!("{}.part", file.display()));
     private::new_files();
@@ -67,7 +67,7 @@ pub(super) async fn save(registry: &RegistryClient, file: &Path, stale: bool) ->
         .and_then(|()| out.sync_all())
         .and_then(|()| fs::rename(&temp_path, file))
         .map_err(failed)?;
-    print(registry.0.json, &to_json(&content)?, || format!("saved {}", format_counts(&content)))?;
+    print(registry.0.json, &content, || format!("saved {}", format_counts(&content)))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -79,7 +79,7 @@ pub(super) fn verify(file: &Path, json: bool) -> Result<ExitCode, Failure> {
 
 pub(super) fn inspect(file: &Path, json: bool) -> Result<ExitCode, Failure> {
     let (bytes, content) = read_verified(file)?;
-    print(json, &to_json(&content)?, || {
+    print(json, &content, || {
         let BackupSummary { index, nodes, checks, sessions, .. } = &content;
         format!(
             "{}\n{nodes} nodes, {checks} checks, {sessions} sessions, {} bytes\nindex {index}\nvoters: {}",
@@ -95,9 +95,7 @@ pub(super) async fn restore(registry: &RegistryClient, file: &Path) -> Result<Ex
     let (bytes, content) = read_verified(file)?;
     let client = registry.with_limits(SNAPSHOT_TIMEOUT, recovery::SNAPSHOT_BYTES_MAX as usize);
     decode(&client.send(Method::PUT, "/v1/snapshot", bytes.into()).await?)?;
-    print(registry.0.json, &to_json(&content)?, || {
-        format!("the cluster now has {}", format_counts(&content))
-    })?;
+    print(registry.0.json, &content, || format!("the cluster now has {}", format_counts(&content)))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -113,7 +111,7 @@ pub(super) fn restore_offline(
     let content =
         recovery::restore(data, &bytes, config).map_err(|error| unusable("the data directory", &error))?;
     let text = || format!("created a new cluster with {}; {}", format_counts(&content), next_steps(data));
-    print(json, &to_json(&content)?, text)?;
+    print(json, &content, text)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -121,7 +119,7 @@ pub(super) fn recover(data: &Path, config: &Config, json: bool) -> Result<ExitCo
     private::new_files();
     let content =
         recovery::force_new_cluster(data, config).map_err(|error| unusable("the data directory", &error))?;
-    print(json, &to_json(&content)?, || {
+    print(json, &content, || {
         format!(
             "created a new cluster with {}, starting at index {}\nprevious voters: {}\n{}",
             format_counts(&content),
@@ -145,17 +143,13 @@ fn next_steps(data: &Path) -> String {
 /// Reads and verifies a snapshot file. Returns its bytes and a summary.
 fn read_verified(file: &Path) -> Result<(Vec<u8>, BackupSummary), Failure> {
     let name = file.display().to_string();
-    let bytes = fs::read(file).map_err(|e| Failure::Failed(format!("cannot read {name}: {e}")))?;
+    let bytes = fs::read(file).map_err(|e| Failure::cannot_read(file, e))?;
     let content = recovery::verify(&bytes).map_err(|error| unusable(&name, &error))?;
     Ok((bytes, content))
 }
 
 fn unusable(subject: &str, error: &ReplicaError) -> Failure {
     Failure::Failed(format!("{subject} cannot be used: {}", escape(&chain(error))))
-}
-
-fn to_json(content: &BackupSummary) -> Result<Value, Failure> {
-    serde_json::to_value(content).map_err(|e| Failure::Internal(e.to_string()))
 }
 
 fn format_counts(content: &BackupSummary) -> String {

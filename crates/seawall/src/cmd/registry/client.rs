@@ -6,8 +6,8 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use serde_json::Value;
 
-use crate::cmd::http::{ApiClient, decode as read_json, response_error as refused_in_json};
-use crate::cmd::terminal::{self, escape};
+use crate::cmd::http::{ApiClient, decode as read_json, response_error as json_error};
+use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 
 /// A client for the Consul API, whose errors are plain text and whose responses may be empty.
@@ -39,13 +39,8 @@ impl RegistryClient {
 
     /// Prints `value` as JSON with `--json`, otherwise as formatted by `text`.
     pub(super) fn print(&self, value: &Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
-        print(self.0.json, value, text)
+        self.0.print(value, text)
     }
-}
-
-/// Like [`RegistryClient::print`], for offline commands.
-pub(super) fn print(json: bool, value: &Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
-    terminal::print_line(&if json { terminal::json(value) } else { text() }).map(drop)
 }
 
 /// Decodes a 200 response, or returns the registry's error. An empty body is `null`.
@@ -61,7 +56,7 @@ pub(super) fn response_error(response: &Response<Bytes>) -> Failure {
     let text = String::from_utf8_lossy(response.body());
     match text.trim() {
         // Errors from the listener's middleware are JSON.
-        text if text.is_empty() || text.starts_with('{') => refused_in_json(response),
+        text if text.is_empty() || text.starts_with('{') => json_error(response),
         text => Failure::Failed(format!("{} ({})", escape(text), response.status().as_u16())),
     }
 }

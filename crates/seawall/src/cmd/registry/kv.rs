@@ -1,6 +1,6 @@
 //! `seawall registry kv get|put|delete|ls`.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::Read;
 use std::process::ExitCode;
 
 use bytes::Bytes;
@@ -96,15 +96,7 @@ async fn get(registry: &RegistryClient, key: &str, raw: bool) -> Result<(), Fail
     let response =
         registry.send(Method::GET, &format!("/v1/kv/{}{query}", encode_segment(key)), Bytes::new()).await?;
     match response.status() {
-        StatusCode::OK if raw => {
-            let mut out = std::io::stdout().lock();
-            match out.write_all(response.body()).and_then(|()| out.flush()) {
-                Err(e) if e.kind() != ErrorKind::BrokenPipe => {
-                    Err(Failure::Failed(format!("cannot write to standard output: {e}")))
-                }
-                _ => Ok(()),
-            }
-        }
+        StatusCode::OK if raw => terminal::write_stdout(response.body()).map(drop),
         StatusCode::OK if registry.0.json => registry.print(&decode(&response)?[0], String::new),
         StatusCode::OK => terminal::print_line(&escape(&String::from_utf8_lossy(response.body()))).map(drop),
         StatusCode::NOT_FOUND => Err(Failure::Failed(format!("key {} not found", escape(key)))),

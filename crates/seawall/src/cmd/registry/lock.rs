@@ -69,7 +69,7 @@ impl Lock<'_> {
     async fn hold(&self, index: u64, args: &LockArgs) -> Result<ExitCode, Failure> {
         let (program, arguments) =
             args.command.split_first().ok_or_else(|| Failure::Usage("no command".into()))?;
-        let listen = |kind| signal(kind).map_err(|e| Failure::Internal(e.to_string()));
+        let listen = |kind| signal(kind).map_err(Failure::internal);
         let mut sigterm = listen(SignalKind::terminate())?;
         let mut sighup =
             listen(if ignores_hangup() { SignalKind::terminate() } else { SignalKind::hangup() })?;

@@ -35,10 +35,8 @@ pub(super) async fn list(registry: &RegistryClient) -> Result<ExitCode, Failure>
     print_line(&match members.len() {
         0 => "there is no cluster yet".to_owned(),
         voters if failed > 0 => {
-            format!(
-                "{voters} voting, {failed} failed; {} more may fail",
-                ((voters - 1) / 2).saturating_sub(failed)
-            )
+            let spare = ((voters - 1) / 2).saturating_sub(failed);
+            format!("{voters} voting, {failed} failed; {spare} more may fail")
         }
         voters => format!("{voters} voting; {} may fail", (voters - 1) / 2),
     })?;

@@ -19,7 +19,6 @@ use clap::{Args, Subcommand};
 
 use crate::cli::ConfigSource;
 use crate::cmd::http::{self, ApiClient};
-use crate::config::Config;
 use crate::exit::Failure;
 use client::RegistryClient;
 
@@ -110,7 +109,7 @@ enum Verb {
 
 pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
     let RegistryArgs { addr, source, token_file, json, verb } = args;
-    let config = || Config::load(source.file.as_deref(), &source.set).map(|config| config.registry);
+    let config = || source.load().map(|config| config.registry);
     match verb {
         Verb::Recover { data } => return backup::recover(&data, &config()?, json),
         Verb::Restore { file, data: Some(data) } => {

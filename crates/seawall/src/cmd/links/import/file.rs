@@ -43,10 +43,8 @@ impl<'a> LinkFile<'a> {
         };
         if let Layout::Headerless(preamble) = &layout {
             if args.columns.names_a_column() {
-                return Err(Error::fatal(
-                    preamble.first_line(),
-                    "the file has no header with the column that the option names",
-                ));
+                let message = "the file has no header with the column that the option names";
+                return Err(Error::fatal(preamble.first_line(), message));
             }
             list::check(source)?;
             layout = Layout::Table(TableLayout::single_column("url"));
@@ -83,20 +81,12 @@ impl<'a> LinkFile<'a> {
             }
         }
         if let Some(line) = first_line.filter(|_| !has_url) {
-            return Err(Error::fatal(
-                line,
-                "no record has a URL; name its column or key with --url-column NAME",
-            ));
+            let message = "no record has a URL; name its column or key with --url-column NAME";
+            return Err(Error::fatal(line, message));
         }
-        match duplicates.first_conflict()? {
-            None => Ok(count),
-            Some((first, second)) => Err(Error::fatal(
-                second,
-                format!(
-                    "the same code leads to another URL on line {first}; remove one, or pass --code-column - for new codes"
-                ),
-            )),
-        }
+        let Some((first, second)) = duplicates.first_conflict()? else { return Ok(count) };
+        let fix = "remove one, or pass --code-column - for new codes";
+        Err(Error::fatal(second, format!("the same code leads to another URL on line {first}; {fix}")))
     }
 
     /// Starts a pass over the links.

@@ -22,10 +22,8 @@ pub(super) fn check(source: &Source) -> Result<(), Error> {
     let table_error = |line: u64, text: &str| {
         let fix = "add a header such as url,code, or name the columns in order with --columns url,code \
                    (- skips one); --columns url reads each line as one URL";
-        Error::fatal(
-            line,
-            format!("{} looks like several columns, but no header names them; {fix}", quote(text)),
-        )
+        let text = quote(text);
+        Error::fatal(line, format!("{text} looks like several columns, but no header names them; {fix}"))
     };
     let mut lines = Lines::new(source, LINE_MAX)?;
     let (mut urls, mut suspects, mut first_suspect, mut has_space) = (0_u64, 0_u64, None, false);

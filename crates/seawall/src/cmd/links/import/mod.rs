@@ -163,7 +163,7 @@ async fn send_window(
 
 /// Sends one batch; one result per link. `seed` spreads the retries of concurrent batches.
 async fn send(links: &ApiClient, request: ImportRequest, seed: u64) -> Result<Vec<ImportResult>, Failure> {
-    let body = Bytes::from(serde_json::to_vec(&request).map_err(|e| Failure::Internal(e.to_string()))?);
+    let body = Bytes::from(serde_json::to_vec(&request).map_err(Failure::internal)?);
     let response = send_with_retry(links, Method::POST, "/api/v1/import", Some(body), seed).await?;
     let results = decode::<ImportResponse>(&response)?.results;
     if results.len() != request.links.len() {
@@ -178,8 +178,7 @@ fn create_map(map: &Path, input: &Path) -> Result<BufWriter<File>, Failure> {
     if identity(map).is_some_and(|map| Some(map) == identity(input)) {
         return Err(Failure::Usage("--map would overwrite the file that is being imported".to_owned()));
     }
-    let file =
-        File::create(map).map_err(|e| Failure::Failed(format!("cannot write {}: {e}", map.display())))?;
+    let file = File::create(map).map_err(|e| Failure::cannot_write(map, e))?;
     Ok(BufWriter::new(file))
 }
 
