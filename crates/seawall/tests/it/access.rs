@@ -4,16 +4,17 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::harness::{Site, eventually, request, seawall};
+use serde_json::Value;
+
+use crate::harness::{Site, eventually, json_of, request, seawall};
 
 const JSON: &str = "Content-Type: application/json";
 const LINK: &[u8] = br#"{"url":"https://example.com/pricing"}"#;
 
 #[test]
 fn proxied_writes_require_token_on_every_port() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let tokens = dir.path().join("tokens");
+    let site = Site::temporary();
+    let tokens = site.dir.join("tokens");
     fs::write(&tokens, "s3cret\n").unwrap();
     let _up = site.up_all(&["--set", &format!("exposure.token_file={}", tokens.display())]);
     let through_balancer = |method, path: &str, headers: &[&str], body| {
@@ -47,10 +48,8 @@ fn proxied_writes_require_token_on_every_port() {
 
 #[test]
 fn without_tokens_remote_clients_may_only_create_links() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&["registry", "balancer", "links"]);
-    up.wait_ready(&[site.registry, site.admin, site.links]);
+    let site = Site::temporary();
+    let _up = site.start(&["registry", "balancer", "links"]);
     site.wait_until_routed();
     let code = site.shorten("https://example.com/");
     for header in ["X-Forwarded-For: 192.0.2.1", "Origin: https://other.example"] {
@@ -79,8 +78,8 @@ fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn data_directory_is_private_even_after_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
-    let (site, data) = (Site::new(dir.path()), dir.path().join("data"));
+    let site = Site::temporary();
+    let data = site.dir.join("data");
     let open_up = || {
         for path in tree(&data) {
             fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -92,8 +91,7 @@ fn data_directory_is_private_even_after_upgrade() {
     drop(up);
 
     open_up();
-    let mut up = site.up(&["registry"]);
-    up.wait_ready(&[site.registry]);
+    let up = site.start(&["registry"]);
     assert_eq!(accessible_to_others(&data), Vec::<PathBuf>::new());
     drop(up);
 
@@ -124,8 +122,7 @@ fn errors_redact_passwords() {
 #[test]
 fn config_keys_in_messages_and_docs_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let config: serde_json::Value =
-        serde_json::from_slice(&seawall(&["config", "show", "--json"]).stdout).unwrap();
+    let config = json_of(&seawall(&["config", "show", "--json"]));
     let mut files = tree(&root.join("docs"));
     files.extend([root.join("README.md"), root.join("seawall.toml")]);
     for package in fs::read_dir(root.join("crates")).unwrap() {
@@ -182,7 +179,7 @@ fn string_literals(source: &str) -> Vec<&str> {
 }
 
 /// `section.name`, unless it is a file name, a host name, a command or a format string.
-fn looks_like_a_key(word: &str, config: &serde_json::Value) -> bool {
+fn looks_like_a_key(word: &str, config: &Value) -> bool {
     const NOT_KEYS: &str =
         "md rs db toml json jsonl ndjson csv tsv txt js css log new html localhost example stdout stderr";
     const RESP_COMMANDS: [&str; 3] = ["graph.changes", "graph.ids", "graph.version"];
@@ -197,8 +194,8 @@ fn looks_like_a_key(word: &str, config: &serde_json::Value) -> bool {
 
 /// Accepts any name below a list, an empty table or a preset name, because the defaults do not show those
 /// keys.
-fn exists(key: &str, config: &serde_json::Value) -> bool {
-    let step = |value: &'_ serde_json::Value, name: &str| match value.as_object() {
+fn exists(key: &str, config: &Value) -> bool {
+    let step = |value: &'_ Value, name: &str| match value.as_object() {
         Some(table) if !table.is_empty() => table.get(name).cloned(),
         _ => Some(value.clone()),
     };

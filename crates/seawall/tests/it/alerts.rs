@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use crate::harness::{Site, eventually, request, seawall};
+use crate::harness::{Site, eventually, http_get, seawall};
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus/rules.yml");
 const TEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus/rules_test.yml");
@@ -43,25 +43,17 @@ fn metrics(rules: &str, system: &str) -> BTreeSet<String> {
     let owner = |name: &str| SYSTEMS.into_iter().find(|owner| name.starts_with(&format!("seawall_{owner}_")));
     let names = names.filter(|name| owner(name).is_none_or(|owner| owner == system));
     // Strip series suffixes to get the metric family.
-    names
-        .map(|name| {
-            ["_total", "_bucket", "_sum", "_count"]
-                .iter()
-                .fold(name, |name, end| name.trim_end_matches(end))
-                .to_owned()
-        })
-        .collect()
+    let suffixes = ["_total", "_bucket", "_sum", "_count"];
+    names.map(|name| suffixes.iter().fold(name, |name, end| name.trim_end_matches(end)).to_owned()).collect()
 }
 
 #[test]
 fn every_metric_in_the_rules_is_exported() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&["registry", "links", "chat", "graph", "feed"]);
+    let site = Site::temporary();
+    let _up = site.start(&["registry", "links", "chat", "graph", "feed"]);
     let ports = [site.links, site.chat, site.graph, site.feed];
-    up.wait_ready(&ports);
     // A labelled counter appears only after its first event.
-    assert_eq!(request(site.links, "GET", "/nobody", "localhost", &[], b"").status, 404);
+    assert_eq!(http_get(site.links, "/nobody").status, 404);
     let graph =
         |args: &[&str]| seawall(&[&["graph", "--addr", &site.graph.to_string(), "obj"], args].concat());
     let id = text(&graph(&["add", "user", "name=ann"]).stdout);
@@ -74,7 +66,7 @@ fn every_metric_in_the_rules_is_exported() {
         assert!(metrics.len() >= 9, "{metrics:?}");
         for metric in metrics {
             eventually(&format!("{system} exports {metric}"), || {
-                let page = request(addr, "GET", "/metrics", "localhost", &[], b"").into_text();
+                let page = http_get(addr, "/metrics").into_text();
                 page.contains(&format!("# TYPE {metric} "))
             });
         }

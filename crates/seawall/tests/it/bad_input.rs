@@ -5,12 +5,11 @@ use std::net::TcpListener;
 
 use seawall_testkit::http::blocking::send;
 
-use crate::harness::{Site, request, seawall};
+use crate::harness::{Site, assert_exit, http_get, request, seawall};
 
 #[test]
 fn bad_requests_get_clear_errors_and_store_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let up = site.up_all(&[]);
     let taken = r#"{"url":"https://example.org/","alias":"spring"}"#;
     let api = "/api/v1/links";
@@ -35,12 +34,7 @@ fn bad_requests_get_clear_errors_and_store_nothing() {
     ] {
         let response = post(body.as_bytes());
         let preview = &body[..body.len().min(80)];
-        assert_eq!(
-            (response.status, response.json()["error"]["code"].as_str()),
-            (status, Some(code)),
-            "{preview}: {}",
-            response.text()
-        );
+        assert_eq!((response.status, &*response.error_code()), (status, code), "{preview}: {response:?}");
         assert!(response.json()["error"]["message"].as_str().unwrap().len() > 10, "{preview}");
     }
     let mut headers = format!("GET /{api} HTTP/1.1\r\nHost: links.localhost\r\n");
@@ -49,21 +43,13 @@ fn bad_requests_get_clear_errors_and_store_nothing() {
     }
     for addr in [site.links, site.balancer, site.registry] {
         let response = send(addr, format!("{headers}\r\n").as_bytes(), true);
-        assert_eq!(
-            (response.status, response.json()["error"]["code"].as_str()),
-            (431, Some("head_too_large"))
-        );
+        assert_eq!((response.status, &*response.error_code()), (431, "head_too_large"));
     }
     let truncated =
         format!("POST {api} HTTP/1.1\r\nHost: links.localhost\r\nContent-Length: 40\r\n\r\n{{\"url\":");
     for addr in [site.links, site.balancer] {
         let response = send(addr, truncated.as_bytes(), true);
-        assert_eq!(
-            (response.status, response.json()["error"]["code"].as_str()),
-            (400, Some("incomplete_body")),
-            "{}",
-            response.text()
-        );
+        assert_eq!((response.status, &*response.error_code()), (400, "incomplete_body"), "{response:?}");
     }
     assert_eq!(link_count(&site), before, "something was stored");
     let rss_kib = resident_kib(up.process.pid());
@@ -72,20 +58,16 @@ fn bad_requests_get_clear_errors_and_store_nothing() {
 
 #[test]
 fn port_in_use_error_names_owner_and_fix() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let _up = site.up_all(&[]);
-    let second = Site { dir: dir.path().join("second"), ..site.clone() };
-    fs::create_dir(&second.dir).unwrap();
-    let mut failed = second.up(&["links"]);
+    let mut failed = site.in_subdirectory("second").up(&["links"]);
     assert_eq!(failed.wait_exit(), Some(1));
     let stderr = failed.log();
     let line = stderr.lines().find(|l| l.starts_with("seawall: ")).unwrap();
     assert!(line.contains("another seawall") && line.contains("--set links.listen="), "{line}");
 
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
-    let foreign = Site { links: holder.local_addr().unwrap(), dir: dir.path().join("third"), ..site };
-    fs::create_dir(&foreign.dir).unwrap();
+    let foreign = Site { links: holder.local_addr().unwrap(), ..site.in_subdirectory("third") };
     let mut failed = foreign.up(&["links"]);
     assert_eq!(failed.wait_exit(), Some(1));
     assert!(failed.log().contains("another process"), "{}", failed.log());
@@ -102,8 +84,7 @@ fn bad_data_directory_exits_1_with_one_line() {
     for (data, word) in [(file.join("below"), "--data DIR"), (newer, "newer seawall")] {
         let output =
             seawall(&["up", "links", "--data", data.to_str().unwrap(), "--set", "links.listen=127.0.0.1:0"]);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        let stderr = assert_exit(&output, 1, &[]);
         let lines: Vec<&str> = stderr.lines().filter(|l| l.starts_with("seawall: ")).collect();
         assert!(lines.len() == 1 && lines[0].contains(word), "{stderr}");
     }
@@ -111,15 +92,13 @@ fn bad_data_directory_exits_1_with_one_line() {
 
 #[test]
 fn newer_store_file_is_rejected_in_one_line() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&["links"]);
-    up.wait_ready(&[site.links]);
+    let site = Site::temporary();
+    let mut up = site.start(&["links"]);
     up.process.terminate().unwrap();
     assert_eq!(up.wait_exit(), Some(0));
     drop(up);
     // The file format's version is SQLite's user_version, at bytes 60 to 63 of the header (big endian).
-    let file = fs::read_dir(dir.path().join("data"))
+    let file = fs::read_dir(site.dir.join("data"))
         .unwrap()
         .map(|e| e.unwrap().path())
         .find(|p| p.extension().is_some_and(|e| e == "db"))
@@ -140,24 +119,14 @@ fn newer_store_file_is_rejected_in_one_line() {
 fn non_loopback_address_requires_opt_in() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
-    let output = seawall(&["up", "links", "--data", data, "--set", "links.listen=192.0.2.1:7010"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("exposure.insecure"));
-    let output = seawall(&[
-        "up",
-        "links",
-        "--data",
-        data,
-        "--set",
-        "links.listen=192.0.2.1:7010",
-        "--set",
-        "exposure.insecure=true",
-    ]);
+    let args = ["up", "links", "--data", data, "--set", "links.listen=192.0.2.1:7010"];
+    assert_exit(&seawall(&args), 1, &["exposure.insecure"]);
+    let output = seawall(&[&args[..], &["--set", "exposure.insecure=true"]].concat());
     assert!(String::from_utf8_lossy(&output.stderr).contains("exposure.token_file"));
 }
 
 fn link_count(site: &Site) -> usize {
-    let page = request(site.links, "GET", "/api/v1/links?limit=1000", "x", &[], b"");
+    let page = http_get(site.links, "/api/v1/links?limit=1000");
     page.json()["links"].as_array().unwrap().len()
 }
 

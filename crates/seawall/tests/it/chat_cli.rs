@@ -4,16 +4,15 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
 use crate::chat_server::{ChatServer, string};
-use crate::harness::{code_and_stderr, stdout_of};
+use crate::harness::{assert_exit, json_of};
 
 #[test]
 fn operator_creates_users_and_guilds_and_users_chat() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
-    let first = stdout_of(&chat.run(None, &["user", "create", "alice"]));
+    let chat = ChatServer::start(&[]);
+    let first = chat.run_ok(None, &["user", "create", "alice"]);
     assert!(first.starts_with("id ") && first.contains("\ntoken "), "{first}");
-    let taken = code_and_stderr(&chat.run(None, &["user", "create", "alice"]));
-    assert!(taken.0 == Some(1) && taken.1.lines().count() == 1 && taken.1.contains("(code "), "{taken:?}");
+    let taken = assert_exit(&chat.run(None, &["user", "create", "alice"]), 1, &["(code "]);
+    assert_eq!(taken.lines().count(), 1, "{taken}");
     let bot = &chat.json(None, &["bot", "create", "beacon", "--shown", "The Beacon"])[0];
     assert_eq!((&bot["user"]["bot"], &bot["user"]["global_name"]), (&true.into(), &"The Beacon".into()));
     let beacon = string(&bot["token"]);
@@ -21,59 +20,50 @@ fn operator_creates_users_and_guilds_and_users_chat() {
     // Resetting a token revokes the previous one.
     let old = string(&chat.json(None, &["user", "token", "alice"])[0]["token"]);
     let alice = string(&chat.json(None, &["user", "token", "alice"])[0]["token"]);
-    assert_eq!(
-        code_and_stderr(&chat.run(Some(&old), &["guild", "list"])),
-        (Some(1), "seawall: 401: Unauthorized".into())
-    );
-    assert_eq!(code_and_stderr(&chat.run(None, &["user", "token", "nobody"])).0, Some(1));
+    let revoked = chat.run(Some(&old), &["guild", "list"]);
+    assert_eq!(assert_exit(&revoked, 1, &[]), "seawall: 401: Unauthorized");
+    assert_exit(&chat.run(None, &["user", "token", "nobody"]), 1, &[]);
 
     let (guild, channel) = chat.guild("Harbour crew", "alice");
-    assert!(stdout_of(&chat.run(Some(&alice), &["guild", "list"])).contains("Harbour crew"));
-    assert_eq!(stdout_of(&chat.run(None, &["guild", "add", &guild, "beacon"])), "added");
-    assert_eq!(stdout_of(&chat.run(None, &["guild", "add", &guild, "beacon"])), "already a member");
+    assert!(chat.run_ok(Some(&alice), &["guild", "list"]).contains("Harbour crew"));
+    assert_eq!(chat.run_ok(None, &["guild", "add", &guild, "beacon"]), "added");
+    assert_eq!(chat.run_ok(None, &["guild", "add", &guild, "beacon"]), "already a member");
     let new_channel =
-        stdout_of(&chat.run(Some(&alice), &["channel", "create", &guild, "night-watch", "--topic", "Who"]));
-    let list = stdout_of(&chat.run(Some(&beacon), &["channel", "list", &guild]));
+        chat.run_ok(Some(&alice), &["channel", "create", &guild, "night-watch", "--topic", "Who"]);
+    let list = chat.run_ok(Some(&beacon), &["channel", "list", &guild]);
     assert!(list.contains(&channel) && list.contains(&new_channel) && list.contains("night-watch"), "{list}");
 
     let bob = chat.user("bob");
-    let rejected = code_and_stderr(&chat.run(Some(&bob), &["send", &channel, "let me in"]));
-    assert!(rejected.0 == Some(1) && rejected.1.contains("(code "), "{rejected:?}");
-    let code = stdout_of(
-        &chat.run(Some(&alice), &["invite", "create", &channel, "--max-age", "1d", "--max-uses", "1"]),
-    );
-    assert!(stdout_of(&chat.run(Some(&bob), &["invite", "use", &code])).contains("joined Harbour crew"));
-    let unknown = code_and_stderr(&chat.run(Some(&bob), &["invite", "use", "nosuchcode"]));
-    assert_eq!(unknown, (Some(1), "seawall: Unknown Invite (code 10006)".into()));
+    assert_exit(&chat.run(Some(&bob), &["send", &channel, "let me in"]), 1, &["(code "]);
+    let code =
+        chat.run_ok(Some(&alice), &["invite", "create", &channel, "--max-age", "1d", "--max-uses", "1"]);
+    assert!(chat.run_ok(Some(&bob), &["invite", "use", &code]).contains("joined Harbour crew"));
+    let unknown = assert_exit(&chat.run(Some(&bob), &["invite", "use", "nosuchcode"]), 1, &[]);
+    assert_eq!(unknown, "seawall: Unknown Invite (code 10006)");
 
     // A repeated nonce is deduplicated, arguments are joined, and `-` reads standard input.
-    let message_id = stdout_of(&chat.run(Some(&bob), &["send", &channel, "hello", "all", "--nonce", "n1"]));
-    assert_eq!(
-        stdout_of(&chat.run(Some(&bob), &["send", &channel, "hello", "all", "--nonce", "n1"])),
-        message_id
-    );
+    let send = || chat.run_ok(Some(&bob), &["send", &channel, "hello", "all", "--nonce", "n1"]);
+    assert_eq!(send(), send());
     let mut piped = chat.command(Some(&bob), &["send", &channel, "-", "--json"]);
     let mut piped = piped.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     piped.stdin.take().unwrap().write_all(b"two\nlines\n").unwrap();
-    let piped: serde_json::Value = serde_json::from_slice(&piped.wait_with_output().unwrap().stdout).unwrap();
-    assert_eq!(piped["content"], "two\nlines");
+    assert_eq!(json_of(&piped.wait_with_output().unwrap())["content"], "two\nlines");
 }
 
 #[test]
 fn tail_resumes_after_disconnect_without_duplicates() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let alice = chat.user("alice");
     let (_, channel) = chat.guild("Harbour crew", "alice");
     let mut tail = chat.command(Some(&alice), &["tail", "--count", "4"]);
     let mut tail = tail.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stderr = BufReader::new(tail.stderr.take().unwrap()).lines();
     assert_eq!(stderr.next().unwrap().unwrap(), "connected as alice");
-    let send = |text: &str| assert!(chat.run(Some(&alice), &["send", &channel, text]).status.success());
+    let send = |text: &str| chat.run_ok(Some(&alice), &["send", &channel, text]);
     send("one");
     let session = string(&chat.session("alice")["id"]);
     for mode in ["--tcp", "--reconnect"] {
-        assert!(chat.run(None, &["kick", &session, mode]).status.success());
+        chat.run_ok(None, &["kick", &session, mode]);
         send(mode.trim_matches('-'));
         assert_eq!(stderr.next().unwrap().unwrap(), "connection lost, reconnecting");
         assert_eq!(stderr.next().unwrap().unwrap(), "resumed");
@@ -89,51 +79,38 @@ fn tail_resumes_after_disconnect_without_duplicates() {
 
 #[test]
 fn restarted_tail_continues_from_its_resume_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let alice = chat.user("alice");
     let (guild, channel) = chat.guild("Harbour crew", "alice");
-    let other = stdout_of(&chat.run(Some(&alice), &["channel", "create", &guild, "other"]));
-    let file = dir.path().join("tail.session");
+    let other = chat.run_ok(Some(&alice), &["channel", "create", &guild, "other"]);
+    let file = chat.up.site.dir.join("tail.session");
     let tail =
         ["--json", "tail", "--channel", &channel, "--count", "1", "--from-resume", file.to_str().unwrap()];
-    let send = |channel: &str, text: &str| {
-        assert!(chat.run(Some(&alice), &["send", channel, text]).status.success())
-    };
+    let send = |channel: &str, text: &str| chat.run_ok(Some(&alice), &["send", channel, text]);
     let mut first = chat.command(Some(&alice), &tail);
     let mut first = first.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stderr = BufReader::new(first.stderr.take().unwrap()).lines();
     assert_eq!(stderr.next().unwrap().unwrap(), "connected as alice");
     send(&other, "not this");
     send(&channel, "one");
-    let content =
-        |out: &[u8]| serde_json::from_slice::<serde_json::Value>(out).unwrap()["d"]["content"].clone();
-    assert_eq!(content(&first.wait_with_output().unwrap().stdout), "one");
+    assert_eq!(json_of(&first.wait_with_output().unwrap())["d"]["content"], "one");
     send(&channel, "two");
-    let second = chat.run(Some(&alice), &tail);
-    assert!(second.status.success(), "{second:?}");
-    assert_eq!(content(&second.stdout), "two");
+    assert_eq!(json_of(&chat.run(Some(&alice), &tail))["d"]["content"], "two");
 }
 
 #[test]
 fn errors_have_clear_messages_and_exit_codes() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let channel = "1573512735910526984";
-    let no_token = code_and_stderr(&chat.run(None, &["send", channel, "hi"]));
-    assert!(no_token.0 == Some(2) && no_token.1.contains("--token-file"), "{no_token:?}");
-    assert_eq!(code_and_stderr(&chat.run(Some("t"), &["send", "general", "hi"])).0, Some(2));
-    assert_eq!(code_and_stderr(&chat.run(None, &["kick", "x", "--tcp", "--invalid"])).0, Some(2));
-    assert_eq!(code_and_stderr(&chat.run(None, &["kick", "0123456789abcdef"])).0, Some(1));
-    let wrong = code_and_stderr(&chat.run(Some("wrong.token.x"), &["tail"]));
-    assert!(wrong.0 == Some(1) && wrong.1.contains("4004"), "{wrong:?}");
+    assert_exit(&chat.run(None, &["send", channel, "hi"]), 2, &["--token-file"]);
+    assert_exit(&chat.run(Some("t"), &["send", "general", "hi"]), 2, &[]);
+    assert_exit(&chat.run(None, &["kick", "x", "--tcp", "--invalid"]), 2, &[]);
+    assert_exit(&chat.run(None, &["kick", "0123456789abcdef"]), 1, &[]);
+    assert_exit(&chat.run(Some("wrong.token.x"), &["tail"]), 1, &["4004"]);
     // The token is never an argument, so it does not appear in the process list.
-    let file = dir.path().join("token");
+    let file = chat.up.site.dir.join("token");
     std::fs::write(&file, chat.user("alice") + "\n").unwrap();
-    assert!(chat.run(None, &["guild", "list", "--token-file", file.to_str().unwrap()]).status.success());
+    chat.run_ok(None, &["guild", "list", "--token-file", file.to_str().unwrap()]);
     std::fs::write(&file, "\n").unwrap();
-    assert_eq!(
-        code_and_stderr(&chat.run(None, &["guild", "list", "--token-file", file.to_str().unwrap()])).0,
-        Some(1)
-    );
+    assert_exit(&chat.run(None, &["guild", "list", "--token-file", file.to_str().unwrap()]), 1, &[]);
 }

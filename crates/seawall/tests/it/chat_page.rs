@@ -24,11 +24,10 @@ fn message_count(window: &Window<'_>, text: &str) -> usize {
 
 #[test]
 fn two_users_chat_from_two_browsers() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let (alice_token, bob_token) = (chat.user("alice"), chat.user("bob"));
     chat.guild("Harbour crew", "alice");
-    let driver = Driver::start(dir.path());
+    let driver = Driver::start(&chat.up.site.dir);
     let alice = driver.open(1280, 800);
     log_in(&alice, &chat, &alice_token);
     alice.wait_for_text("#place-list", "Harbour crew");
@@ -86,23 +85,18 @@ fn two_users_chat_from_two_browsers() {
 
 #[test]
 fn page_resumes_after_disconnect_and_replays_messages() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let alice_token = chat.user("alice");
     let (_, channel) = chat.guild("Harbour crew", "alice");
-    let driver = Driver::start(dir.path());
+    let driver = Driver::start(&chat.up.site.dir);
     let alice = driver.open(1280, 800);
     log_in(&alice, &chat, &alice_token);
-    let send = |text: &str| {
-        let sent = chat.run(Some(&alice_token), &["send", &channel, text]);
-        assert!(sent.status.success(), "{sent:?}");
-    };
+    let send = |text: &str| chat.run_ok(Some(&alice_token), &["send", &channel, text]);
     send("before");
     alice.wait_for_text(MESSAGES, "before");
 
     let session = string(&chat.session("alice")["id"]);
-    let kicked = chat.run(None, &["kick", &session, "--tcp"]);
-    assert!(kicked.status.success(), "{kicked:?}");
+    chat.run_ok(None, &["kick", &session, "--tcp"]);
     send("meanwhile");
     eventually("the page has resumed", || {
         alice.script("return document.querySelector('#status').dataset.resumes") == "1"
@@ -113,8 +107,7 @@ fn page_resumes_after_disconnect_and_replays_messages() {
     assert_eq!(string(&chat.session("alice")["id"]), session, "the session is unchanged");
 
     // After an invalid session, the page starts a new one and reloads the history.
-    let kicked = chat.run(None, &["kick", &session, "--invalid"]);
-    assert!(kicked.status.success(), "{kicked:?}");
+    chat.run_ok(None, &["kick", &session, "--invalid"]);
     alice.wait_for_text("#status", "Reconnecting");
     send("while there was no session");
     alice.wait_for_text(MESSAGES, "while there was no session");
@@ -124,19 +117,17 @@ fn page_resumes_after_disconnect_and_replays_messages() {
 
 #[test]
 fn user_content_is_rendered_as_text_not_html() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let alice_token = chat.user("alice");
     let (guild, channel) = chat.guild("<b>Harbour</b>", "alice");
     let mallory_token = chat.user("mallory");
-    assert!(chat.run(None, &["guild", "add", &guild, "mallory"]).status.success());
+    chat.run_ok(None, &["guild", "add", &guild, "mallory"]);
     let attack = "<img src=x onerror=\"window.owned = true\"><script>window.owned = true</script>";
     let link = "javascript:window.owned=true https://example.org/?a=<b>";
     for text in [attack, link] {
-        let sent = chat.run(Some(&mallory_token), &["send", &channel, text]);
-        assert!(sent.status.success(), "{sent:?}");
+        chat.run_ok(Some(&mallory_token), &["send", &channel, text]);
     }
-    let driver = Driver::start(dir.path());
+    let driver = Driver::start(&chat.up.site.dir);
     let alice = driver.open(1280, 800);
     log_in(&alice, &chat, &alice_token);
     alice.wait_for_text(MESSAGES, link);
@@ -156,8 +147,7 @@ fn user_content_is_rendered_as_text_not_html() {
 
 #[test]
 fn content_security_policy_allows_only_same_origin() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let get = |path: &str| request(chat.addr, "GET", path, &chat.addr.to_string(), &[], b"");
     let home = get("/");
     assert_eq!((home.status, home.header("location")), (303, Some("/app")));
@@ -167,10 +157,8 @@ fn content_security_policy_allows_only_same_origin() {
         let response = get(path);
         let policy = response.header("content-security-policy").unwrap();
         assert!(policy.starts_with("default-src 'self'; connect-src 'self' ws: wss:"), "{policy}");
-        assert!(
-            response.status == 200 && response.header("content-type").unwrap().starts_with(kind),
-            "{path}"
-        );
+        let content_type = response.header("content-type").unwrap();
+        assert!(response.status == 200 && content_type.starts_with(kind), "{path}");
         assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
     }
     assert_eq!(get("/app/mod.rs").status, 404);

@@ -1,39 +1,29 @@
 //! Fixture that starts `seawall up chat` and drives it through the `seawall chat` CLI.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::harness::{CHAT_NO_SHEDDING, Site, UpProcess, binary};
+use crate::harness::{CHAT_NO_SHEDDING, Site, UpProcess, binary, json_lines_of, trimmed_stdout};
 
 /// A running `seawall up chat`.
 pub(crate) struct ChatServer {
     pub(crate) addr: SocketAddr,
-    _up: UpProcess,
+    pub(crate) up: UpProcess,
 }
 
 impl ChatServer {
-    pub(crate) fn start(dir: &Path) -> ChatServer {
-        ChatServer::start_with(dir, &[])
-    }
-
-    pub(crate) fn start_with(dir: &Path, args: &[&str]) -> ChatServer {
-        let site = Site::new(dir);
-        let mut up = site.up(&[&CHAT_NO_SHEDDING, args].concat());
-        up.wait_ready(&[site.chat]);
-        ChatServer { addr: site.chat, _up: up }
+    pub(crate) fn start(args: &[&str]) -> ChatServer {
+        let up = Site::temporary().start(&[&CHAT_NO_SHEDDING, args].concat());
+        ChatServer { addr: up.site.chat, up }
     }
 
     /// Builds `seawall chat ARGS`, authenticated with `token` if given.
     pub(crate) fn command(&self, token: Option<&str>, args: &[&str]) -> Command {
         let mut command = Command::new(binary());
         command.args(["chat", "--addr", &self.addr.to_string()]).args(args).stdin(Stdio::null());
-        command.env_remove("SEAWALL_CHAT_TOKEN");
-        if let Some(token) = token {
-            command.env("SEAWALL_CHAT_TOKEN", token);
-        }
+        command.env_remove("SEAWALL_CHAT_TOKEN").envs(token.map(|token| ("SEAWALL_CHAT_TOKEN", token)));
         command
     }
 
@@ -41,11 +31,14 @@ impl ChatServer {
         self.command(token, args).output().unwrap()
     }
 
+    #[track_caller]
+    pub(crate) fn run_ok(&self, token: Option<&str>, args: &[&str]) -> String {
+        trimmed_stdout(&self.run(token, args))
+    }
+
     /// Runs a command with `--json` and parses each output line.
     pub(crate) fn json(&self, token: Option<&str>, args: &[&str]) -> Vec<Value> {
-        let output = self.run(token, &[&["--json"], args].concat());
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap().lines().map(|l| serde_json::from_str(l).unwrap()).collect()
+        json_lines_of(&self.run(token, &[&["--json"], args].concat()))
     }
 
     /// Creates a user and returns the token.

@@ -3,7 +3,9 @@
 use std::fs;
 use std::net::TcpListener;
 
-use crate::harness::{Site, eventually, request, seawall};
+use crate::harness::{
+    Site, UpProcess, assert_contains, assert_exit, eventually, http_get, seawall, stdout_of,
+};
 
 #[test]
 fn invalid_keys_are_all_reported_and_nothing_starts() {
@@ -12,28 +14,18 @@ fn invalid_keys_are_all_reported_and_nothing_starts() {
     fs::write(&file, "[links]\ncolour = 1\nin_flight_max = 0\nshards = \"two\"\n[balancer]\nlisten = 7\n")
         .unwrap();
     for verb in [&["config", "check"][..], &["up"], &["config", "show"]] {
-        let args: Vec<&str> = verb.iter().copied().chain(["--config", file.to_str().unwrap()]).collect();
-        let output = seawall(&args);
-        assert_eq!(output.status.code(), Some(78), "{verb:?}");
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        for key in ["links.colour", "links.shards", "balancer.listen"] {
-            assert!(stderr.contains(key), "{verb:?} does not name {key}:\n{stderr}");
-        }
+        let output = seawall(&[verb, &["--config", file.to_str().unwrap()]].concat());
+        assert_exit(&output, 78, &["links.colour", "links.shards", "balancer.listen"]);
     }
     let output =
         seawall(&["config", "check", "--set", "links.in_flight_max=0", "--set", "links.block_size=0"]);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(78));
-    assert!(stderr.contains("links.in_flight_max") && stderr.contains("links.block_size"), "{stderr}");
+    assert_exit(&output, 78, &["links.in_flight_max", "links.block_size"]);
 }
 
 #[test]
 fn config_check_prints_json() {
-    let good = seawall(&["config", "check", "--json"]);
-    assert_eq!(
-        (good.status.code(), good.stdout),
-        (Some(0), b"{\"good\":true,\"problems\":[],\"warnings\":[]}\n".to_vec())
-    );
+    let good = stdout_of(&seawall(&["config", "check", "--json"]));
+    assert_eq!(good, "{\"good\":true,\"problems\":[],\"warnings\":[]}\n");
     let bad = seawall(&["config", "check", "--json", "--set", "links.colour=1"]);
     let report: serde_json::Value = serde_json::from_slice(&bad.stdout).unwrap();
     assert_eq!((bad.status.code(), report["good"].as_bool()), (Some(78), Some(false)));
@@ -43,35 +35,30 @@ fn config_check_prints_json() {
 #[test]
 fn config_show_output_round_trips() {
     let dir = tempfile::tempdir().unwrap();
-    let shown = seawall(&["config", "show", "--set", "links.shards=4"]);
-    assert!(shown.status.success());
+    let shown = stdout_of(&seawall(&["config", "show", "--set", "links.shards=4"]));
     let file = dir.path().join("shown.toml");
-    fs::write(&file, &shown.stdout).unwrap();
-    let reloaded = seawall(&["config", "show", "--config", file.to_str().unwrap()]);
-    assert_eq!(String::from_utf8_lossy(&reloaded.stdout), String::from_utf8_lossy(&shown.stdout));
+    fs::write(&file, &shown).unwrap();
+    assert_eq!(stdout_of(&seawall(&["config", "show", "--config", file.to_str().unwrap()])), shown);
 }
 
 #[test]
 fn config_explain_shows_default_and_current_value() {
     let output = seawall(&["config", "explain", "links.shards", "--set", "links.shards=4"]);
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(stdout.contains("default 1") && stdout.contains("now     4"), "{stdout}");
+    assert_contains(&stdout_of(&output), &["default 1", "now     4"]);
     assert_eq!(seawall(&["config", "explain", "links.colour"]).status.code(), Some(2));
 }
 
 #[test]
 fn reload_applies_new_routes_and_rejects_invalid_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let origin = TcpListener::bind("127.0.0.1:0").unwrap();
     let route = |host: &str| {
         format!("[[balancer.route]]\nhost = \"{host}\"\nbackends = [\"{}\"]\n", origin.local_addr().unwrap())
     };
-    let file = dir.path().join("seawall.toml");
+    let file = site.dir.join("seawall.toml");
     fs::write(&file, route("one.test")).unwrap();
-    let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
-    up.wait_ready(&[site.admin]);
-    let routes = || request(site.admin, "GET", "/routes", "x", &[], b"").into_text();
+    let up = site.start(&["balancer", "--config", file.to_str().unwrap()]);
+    let routes = || http_get(site.admin, "/routes").into_text();
     assert!(routes().contains("one.test"));
 
     fs::write(&file, route("two.test")).unwrap();
@@ -84,7 +71,7 @@ fn reload_applies_new_routes_and_rejects_invalid_file() {
     assert!(routes().contains("two.test"));
 }
 
-fn send_sighup(up: &crate::harness::UpProcess) {
+fn send_sighup(up: &UpProcess) {
     let pid = rustix::process::Pid::from_raw(i32::try_from(up.process.pid()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
 }

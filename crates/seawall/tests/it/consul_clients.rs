@@ -8,10 +8,8 @@ const PACKAGE: &str = "py-consul==1.8.0";
 
 #[test]
 fn py_consul_registers_watches_and_stores_keys() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&["registry"]);
-    up.wait_ready(&[site.registry]);
+    let site = Site::temporary();
+    let _up = site.start(&["registry"]);
     let output = python::run("py_consul.py", PACKAGE, &[&site.registry.port().to_string()]);
     assert_eq!(output, "all is as a Consul client expects");
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use seawall_drill::scenario::{Verdict, kill_moments};
 use seawall_net::clock::SystemClock;
 
-use crate::harness::{quick_drill, seawall};
+use crate::harness::{assert_exit, quick_drill, seawall};
 
 /// Kills per run; `xtask soak links-kills` runs more.
 const KILLS: u32 = 8;
@@ -18,9 +18,7 @@ fn acknowledged_links_survive_eight_kills_with_unique_codes() {
 
 #[test]
 fn unknown_drill_is_a_usage_error() {
-    let output = seawall(&["drill", "run", "nonsense"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("links-process-kill"));
+    assert_exit(&seawall(&["drill", "run", "nonsense"]), 2, &["links-process-kill"]);
 }
 
 #[test]

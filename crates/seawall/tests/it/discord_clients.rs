@@ -9,22 +9,19 @@ const PACKAGE: &str = "discord.py==2.7.1";
 
 #[test]
 fn discord_py_misses_nothing_across_four_disconnect_modes() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&CHAT_NO_SHEDDING);
-    up.wait_ready(&[site.chat]);
+    let site = Site::temporary();
+    let _up = site.start(&CHAT_NO_SHEDDING);
     let output = python::run("discord_py.py", PACKAGE, &[&site.chat.to_string()]);
     assert_eq!(output, "all is as a Discord client expects");
 }
 
 #[test]
 fn hikari_logs_in_and_parses_every_response_and_event() {
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start(dir.path());
+    let chat = ChatServer::start(&[]);
     let token = string(&chat.json(None, &["bot", "create", "tested"])[0]["token"]);
     let member = string(&chat.json(None, &["user", "create", "member"])[0]["user"]["id"]);
     let (guild, _) = chat.guild("the guild", "tested");
-    assert!(chat.run(None, &["guild", "add", &guild, &member]).status.success());
+    chat.run_ok(None, &["guild", "add", &guild, &member]);
     let output =
         python::run("hikari_bot.py", "hikari==2.7.0", &[&chat.addr.to_string(), &token, &guild, &member]);
     assert_eq!(output, "ok");

@@ -1,6 +1,7 @@
 //! Tests the discovery client against a real registry that is running, killed, or never reachable.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -20,6 +21,18 @@ fn settings(registry: SocketAddr, cache_dir: &Path, change: impl FnOnce(&mut Con
     let mut config = Config { registry: vec![registry], ..Config::default() };
     change(&mut config);
     Settings { config, token: None, cache_dir: cache_dir.to_owned() }
+}
+
+fn start_client(site: &Site, host: &Host) -> Discovery {
+    Discovery::start(settings(site.registry, &site.dir.join("cache"), |_| {}), host)
+}
+
+fn is_cached(snapshot: &Snapshot) -> bool {
+    matches!(snapshot.freshness, Freshness::Cached { .. })
+}
+
+fn has_one_fresh_instance(snapshot: &Snapshot) -> bool {
+    snapshot.freshness == Freshness::Fresh && snapshot.instances.len() == 1
 }
 
 fn registration(id: &str, port: u16) -> Registration {
@@ -46,24 +59,20 @@ async fn wait_until(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_tracks_instances_and_survives_registry_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let cache = dir.path().join("cache");
+    let site = Site::temporary();
     let mut up = tokio::task::block_in_place(|| {
-        let mut up = site.up(&["registry"]);
-        std::thread::scope(|s| s.spawn(|| up.wait_ready(&[site.registry])).join().unwrap());
-        up
+        std::thread::scope(|s| s.spawn(|| site.start(&["registry"])).join().unwrap())
     });
 
     let watcher = host();
-    let discovery = Discovery::start(settings(site.registry, &cache, |_| {}), &watcher);
+    let discovery = start_client(&site, &watcher);
     let mut web = discovery.watch("web");
     let empty = wait_until(&mut web, "the registry responds", |s| s.freshness == Freshness::Fresh).await;
     assert!(empty.instances.is_empty(), "the service is known to have no instances");
 
     let (one, two) = (host(), host());
-    Discovery::start(settings(site.registry, &cache, |_| {}), &one).register(registration("web-1", 7001));
-    Discovery::start(settings(site.registry, &cache, |_| {}), &two).register(registration("web-2", 7002));
+    start_client(&site, &one).register(registration("web-1", 7001));
+    start_client(&site, &two).register(registration("web-2", 7002));
     let both = wait_until(&mut web, "both instances are listed", |s| s.instances.len() == 2).await;
     assert_eq!(both.instances[0].id, "web-1");
     assert_eq!((both.instances[1].addr.port(), both.instances[1].meta["zone"].as_str()), (7002, "a"));
@@ -74,27 +83,19 @@ async fn watch_tracks_instances_and_survives_registry_restart() {
 
     // When the registry dies, the list is kept and marked as cached.
     up.process.kill().unwrap();
-    let cached = wait_until(&mut web, "the list is marked as cached", |s| {
-        matches!(s.freshness, Freshness::Cached { .. })
-    })
-    .await;
+    let cached = wait_until(&mut web, "the list is marked as cached", is_cached).await;
     assert_eq!(cached.instances.len(), 1);
 
     // A process that starts now reads the list from disk.
     let new_host = host();
-    let mut cold = Discovery::start(settings(site.registry, &cache, |_| {}), &new_host).watch("web");
-    let found =
-        wait_until(&mut cold, "the cache file is read", |s| matches!(s.freshness, Freshness::Cached { .. }))
-            .await;
+    let mut cold = start_client(&site, &new_host).watch("web");
+    let found = wait_until(&mut cold, "the cache file is read", is_cached).await;
     assert_eq!(found.instances.len(), 1);
 
     // The registry restarts with its data: the surviving instance keeps passing and the list is fresh again.
     drop(up);
     let mut restarted = tokio::task::block_in_place(|| site.up(&["registry"]));
-    let recovered = wait_until(&mut web, "the list is fresh again", |s| {
-        s.freshness == Freshness::Fresh && s.instances.len() == 1
-    })
-    .await;
+    let recovered = wait_until(&mut web, "the list is fresh again", has_one_fresh_instance).await;
     assert_eq!(recovered.instances[0].id, "web-1");
     restarted.process.kill().unwrap();
 }
@@ -118,13 +119,10 @@ async fn fail_closed_drops_expired_list_and_fail_open_keeps_it() {
     let dir = tempfile::tempdir().unwrap();
     let unreachable = Site::new(dir.path()).registry;
     let cache = dir.path().join("cache");
-    std::fs::create_dir(&cache).unwrap();
+    fs::create_dir(&cache).unwrap();
     let instance = r#"{"id":"web-1","addr":"127.0.0.1:7001","weight":1,"tags":[],"meta":{}}"#;
-    std::fs::write(
-        cache.join("discovery-web.json"),
-        format!(r#"{{"format":1,"since":0,"instances":[{instance}]}}"#),
-    )
-    .unwrap();
+    let cached = format!(r#"{{"format":1,"since":0,"instances":[{instance}]}}"#);
+    fs::write(cache.join("discovery-web.json"), cached).unwrap();
     let host = host();
     let watch = |mode| {
         Discovery::start(settings(unreachable, &cache, |c| c.when_unreachable = mode), &host).watch("web")
@@ -145,25 +143,19 @@ async fn fail_closed_drops_expired_list_and_fail_open_keeps_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn instance_registers_again_after_registry_loses_its_data() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let start = || tokio::task::block_in_place(|| site.up(&["registry"]));
     let mut up = start();
     let (member, watcher) = (host(), host());
-    let cache = dir.path().join("cache");
-    Discovery::start(settings(site.registry, &cache, |_| {}), &member).register(registration("web-1", 7001));
-    let mut web = Discovery::start(settings(site.registry, &cache, |_| {}), &watcher).watch("web");
+    start_client(&site, &member).register(registration("web-1", 7001));
+    let mut web = start_client(&site, &watcher).watch("web");
     wait_until(&mut web, "the instance is registered", |s| s.instances.len() == 1).await;
 
     up.process.kill().unwrap();
-    wait_until(&mut web, "the list is marked as cached", |s| matches!(s.freshness, Freshness::Cached { .. }))
-        .await;
+    wait_until(&mut web, "the list is marked as cached", is_cached).await;
     drop(up);
-    std::fs::remove_dir_all(dir.path().join("data")).unwrap();
+    fs::remove_dir_all(site.dir.join("data")).unwrap();
     let mut restarted = start();
-    wait_until(&mut web, "the instance is registered again", |s| {
-        s.freshness == Freshness::Fresh && s.instances.len() == 1
-    })
-    .await;
+    wait_until(&mut web, "the instance is registered again", has_one_fresh_instance).await;
     restarted.process.kill().unwrap();
 }

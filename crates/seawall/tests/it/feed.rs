@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 use std::time::Duration;
 
 use seawall_drill::fault::corruption::Corruption;
@@ -12,7 +11,7 @@ use seawall_testkit::http::blocking::Connection;
 use serde_json::{Value, json};
 
 use crate::feed_delivery::metric;
-use crate::harness::{Site, UpProcess, eventually, request};
+use crate::harness::{Site, UpProcess, assert_contains, eventually, http_get, request};
 
 /// A registry, a graph and a feed.
 pub(crate) struct FeedFixture {
@@ -28,12 +27,23 @@ pub(crate) struct User {
 }
 
 impl FeedFixture {
-    pub(crate) fn start(dir: &Path, args: &[&str]) -> FeedFixture {
-        let site = Site::new(dir);
-        let all_args = [&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"], args].concat();
-        let mut up = site.up(&all_args);
-        up.wait_ready(&[site.registry, site.graph, site.feed]);
+    pub(crate) fn start(args: &[&str]) -> FeedFixture {
+        FeedFixture::start_in(Site::temporary(), args)
+    }
+
+    fn start_in(site: Site, args: &[&str]) -> FeedFixture {
+        let up =
+            site.start(&[&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"], args].concat());
         FeedFixture { site, up }
+    }
+
+    /// Starts the registry, the graph and the feed as separate processes, and returns them in that order.
+    fn start_separately() -> (UpProcess, UpProcess, FeedFixture) {
+        let site = Site::temporary();
+        let (registry, graph) = (site.up(&["registry"]), site.up(&["graph"]));
+        let mut up = site.up(&["feed", "--set", "feed.shed.steps=[{}]"]);
+        up.wait_ready(&[site.graph, site.feed]);
+        (registry, graph, FeedFixture { site, up })
     }
 
     pub(crate) fn request(&self, user: Option<&User>, method: &str, path: &str, body: &Value) -> Response {
@@ -58,13 +68,24 @@ impl FeedFixture {
 
     pub(crate) fn request_ok(&self, user: &User, method: &str, path: &str, body: &Value) -> Value {
         let response = self.request(Some(user), method, path, body);
-        assert!(
-            (200..300).contains(&response.status),
-            "{method} {path}: {} {}",
-            response.status,
-            response.text()
-        );
+        assert!((200..300).contains(&response.status), "{method} {path}: {response:?}");
         response.json()
+    }
+
+    pub(crate) fn get(&self, user: &User, path: &str) -> Value {
+        self.request_ok(user, "GET", path, &Value::Null)
+    }
+
+    pub(crate) fn put(&self, user: &User, path: &str) -> Value {
+        self.request_ok(user, "PUT", path, &Value::Null)
+    }
+
+    pub(crate) fn delete(&self, user: &User, path: &str) -> Value {
+        self.request_ok(user, "DELETE", path, &Value::Null)
+    }
+
+    pub(crate) fn create_users<const N: usize>(&self, handles: [&str; N]) -> [User; N] {
+        handles.map(|handle| self.create_user(handle))
     }
 
     pub(crate) fn create_user(&self, handle: &str) -> User {
@@ -80,7 +101,7 @@ impl FeedFixture {
     }
 
     pub(crate) fn follow(&self, user: &User, other: &User) {
-        self.request_ok(user, "PUT", &format!("/users/{}/follow", other.id), &Value::Null);
+        self.put(user, &format!("/users/{}/follow", other.id));
     }
 
     /// Opens the user's event stream, resuming after `last` if that is a valid event id.
@@ -93,7 +114,7 @@ impl FeedFixture {
 
     /// The post texts of the user's home feed, in order.
     pub(crate) fn home(&self, user: &User) -> Vec<String> {
-        texts(&self.request_ok(user, "GET", "/home?limit=100", &Value::Null))
+        texts(&self.get(user, "/home?limit=100"))
     }
 }
 
@@ -103,10 +124,9 @@ pub(crate) fn texts(page: &Value) -> Vec<String> {
 
 #[test]
 fn posts_and_shares_reach_followers() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
-    let empty = fixture.request_ok(&bob, "GET", "/home", &Value::Null);
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
+    let empty = fixture.get(&bob, "/home");
     assert!(texts(&empty).is_empty() && empty["notice"].is_string(), "{empty}");
 
     fixture.post(&ada, "before anybody follows");
@@ -118,29 +138,28 @@ fn posts_and_shares_reach_followers() {
     assert!(fixture.home(&eve).is_empty());
 
     let shared = fixture.post(&eve, "from eve");
-    fixture.request_ok(&ada, "PUT", &format!("/posts/{shared}/share"), &Value::Null);
+    fixture.put(&ada, &format!("/posts/{shared}/share"));
     eventually("ada's share is delivered to bob", || fixture.home(&bob).contains(&"from eve".to_owned()));
     // Timestamps have a resolution of one second.
     std::thread::sleep(Duration::from_millis(1_100));
     fixture.post(&ada, "a moment later");
     eventually("the later post is delivered to bob", || fixture.home(&bob).len() == 4);
-    let page = fixture.request_ok(&bob, "GET", "/home?order=latest", &Value::Null);
+    let page = fixture.get(&bob, "/home?order=latest");
     assert_eq!(texts(&page)[0], "a moment later");
     let item = page["items"].as_array().unwrap().iter().find(|item| item["text"] == "from eve").unwrap();
     assert_eq!((&item["shared_by"]["handle"], &item["author"]["handle"]), (&json!("ada"), &json!("eve")));
 
-    let explanation = fixture.request_ok(&bob, "GET", &format!("/posts/{shared}/why"), &Value::Null);
+    let explanation = fixture.get(&bob, &format!("/posts/{shared}/why"));
     assert_eq!(explanation["words"][0], "Somebody you follow shared it.", "{explanation}");
     assert!(!explanation["points"].as_array().unwrap().is_empty(), "the ranker was called: {explanation}");
-    fixture.request_ok(&bob, "DELETE", &format!("/users/{}/follow", ada.id), &Value::Null);
+    fixture.delete(&bob, &format!("/users/{}/follow", ada.id));
     assert!(fixture.home(&bob).is_empty());
 }
 
 #[test]
 fn pagination_returns_each_post_once_despite_new_posts() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     fixture.follow(&bob, &ada);
     fixture.follow(&bob, &eve);
     let mut expected: Vec<String> = (0..45).map(|n| format!("post {n}")).collect();
@@ -150,11 +169,11 @@ fn pagination_returns_each_post_once_despite_new_posts() {
     eventually("all posts are delivered", || fixture.home(&bob).len() == expected.len());
     let (mut seen, mut next) = (Vec::new(), String::new());
     for page_number in 0.. {
-        let page = fixture.request_ok(&bob, "GET", &format!("/home?limit=7{next}"), &Value::Null);
+        let page = fixture.get(&bob, &format!("/home?limit=7{next}"));
         seen.extend(texts(&page));
         // Force a re-ranking between pages.
         fixture.post(&ada, &format!("late {page_number}"));
-        fixture.request_ok(&bob, "PUT", &format!("/users/{}/follow", ada.id), &Value::Null);
+        fixture.put(&bob, &format!("/users/{}/follow", ada.id));
         match page["next"].as_str() {
             Some(after) => next = format!("&after={after}"),
             None => break,
@@ -171,9 +190,8 @@ fn pagination_returns_each_post_once_despite_new_posts() {
 
     // An author's own posts, many with the same timestamp.
     let shared = fixture.post(&ada, "shared");
-    fixture.request_ok(&eve, "PUT", &format!("/posts/{shared}/share"), &Value::Null);
-    let eve_posts =
-        |query: &str| fixture.request_ok(&bob, "GET", &format!("/users/eve/posts?{query}"), &Value::Null);
+    fixture.put(&eve, &format!("/posts/{shared}/share"));
+    let eve_posts = |query: &str| fixture.get(&bob, &format!("/users/eve/posts?{query}"));
     let mut page = eve_posts("limit=4");
     let mut seen = texts(&page);
     for _ in 0..3 {
@@ -186,85 +204,73 @@ fn pagination_returns_each_post_once_despite_new_posts() {
 
 #[test]
 fn delete_hide_block_and_edit_take_effect_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     fixture.follow(&bob, &ada);
     fixture.follow(&bob, &eve);
     let [first, second, third] = ["one", "two", "three"].map(|text| fixture.post(&ada, text));
     let eve_post = fixture.post(&eve, "from eve");
     eventually("all posts are delivered", || fixture.home(&bob).len() == 4);
 
-    fixture.request_ok(&ada, "DELETE", &format!("/posts/{first}"), &Value::Null);
+    fixture.delete(&ada, &format!("/posts/{first}"));
     fixture.request_ok(&ada, "PATCH", &format!("/posts/{second}"), &json!({"text": "two, mended"}));
-    fixture.request_ok(&bob, "PUT", &format!("/posts/{third}/hide"), &Value::Null);
+    fixture.put(&bob, &format!("/posts/{third}/hide"));
     let mut home = fixture.home(&bob);
     home.sort();
     assert_eq!(home, ["from eve", "two, mended"]);
     assert_eq!(fixture.request(Some(&bob), "GET", &format!("/posts/{first}"), &Value::Null).status, 404);
 
     // A block also hides posts shared by a followed user.
-    fixture.request_ok(&ada, "PUT", &format!("/posts/{eve_post}/share"), &Value::Null);
-    fixture.request_ok(&eve, "PUT", &format!("/users/{}/block", bob.id), &Value::Null);
+    fixture.put(&ada, &format!("/posts/{eve_post}/share"));
+    fixture.put(&eve, &format!("/users/{}/block", bob.id));
     assert_eq!(fixture.home(&bob), ["two, mended"]);
     for gone in [&first, &third, &eve_post] {
         let explanation = fixture.request(Some(&bob), "GET", &format!("/posts/{gone}/why"), &Value::Null);
-        assert_eq!(
-            (explanation.status, &explanation.json()["error"]["code"]),
-            (404, &json!("no_post")),
-            "it is not in the feed"
-        );
+        assert_eq!((explanation.status, &*explanation.error_code()), (404, "no_post"), "{gone}");
     }
-    let explanation = fixture.request_ok(&bob, "GET", &format!("/posts/{second}/why"), &Value::Null);
+    let explanation = fixture.get(&bob, &format!("/posts/{second}/why"));
     assert_eq!(explanation["words"][0], "You follow its author.", "{explanation}");
     let refollow = fixture.request(Some(&bob), "PUT", &format!("/users/{}/follow", eve.id), &Value::Null);
-    assert_eq!((refollow.status, &refollow.json()["error"]["code"]), (403, &json!("blocked")));
+    assert_eq!((refollow.status, &*refollow.error_code()), (403, "blocked"));
     // It also hides their comments from each other under a third user's post.
     let path = format!("/posts/{second}/comments");
     fixture.request_ok(&eve, "POST", &path, &json!({"text": "eve was here"}));
-    assert!(texts(&fixture.request_ok(&bob, "GET", &path, &Value::Null)).is_empty());
-    assert_eq!(texts(&fixture.request_ok(&ada, "GET", &path, &Value::Null)), ["eve was here"]);
+    assert!(texts(&fixture.get(&bob, &path)).is_empty());
+    assert_eq!(texts(&fixture.get(&ada, &path)), ["eve was here"]);
     // With mutual blocks, lifting one leaves the other in force.
-    fixture.request_ok(&bob, "PUT", &format!("/users/{}/block", eve.id), &Value::Null);
-    fixture.request_ok(&eve, "DELETE", &format!("/users/{}/block", bob.id), &Value::Null);
-    assert_eq!(
-        fixture.request(Some(&eve), "PUT", &format!("/users/{}/follow", bob.id), &Value::Null).status,
-        403
-    );
-    fixture.request_ok(&bob, "DELETE", &format!("/users/{}/block", eve.id), &Value::Null);
+    fixture.put(&bob, &format!("/users/{}/block", eve.id));
+    fixture.delete(&eve, &format!("/users/{}/block", bob.id));
+    let follow_bob = format!("/users/{}/follow", bob.id);
+    assert_eq!(fixture.request(Some(&eve), "PUT", &follow_bob, &Value::Null).status, 403);
+    fixture.delete(&bob, &format!("/users/{}/block", eve.id));
     fixture.follow(&bob, &eve);
     assert_eq!(fixture.home(&bob).len(), 2);
 }
 
 #[test]
 fn cached_post_shows_current_state_and_readers_reaction() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     [&bob, &eve].into_iter().for_each(|reader| fixture.follow(reader, &ada));
     let post = fixture.post(&ada, "hello");
-    [&bob, &eve]
-        .into_iter()
-        .for_each(|user| eventually("the post is delivered", || fixture.home(user) == ["hello"]));
+    for reader in [&bob, &eve] {
+        eventually("the post is delivered", || fixture.home(reader) == ["hello"]);
+    }
 
     fixture.request_ok(&ada, "PATCH", "/users/me", &json!({"name": "Countess"}));
     fixture.request_ok(&bob, "PUT", &format!("/posts/{post}/reaction"), &json!({"reaction": "love"}));
     fixture.request_ok(&eve, "POST", &format!("/posts/{post}/comments"), &json!({"text": "hi"}));
     for (reader, reaction) in [(&bob, json!("love")), (&eve, Value::Null), (&bob, json!("love"))] {
-        let item = fixture.request_ok(reader, "GET", "/home", &Value::Null)["items"][0].take();
+        let item = fixture.get(reader, "/home")["items"][0].take();
         assert_eq!((&item["author"]["name"], &item["your_reaction"]), (&json!("Countess"), &reaction));
-        assert_eq!(
-            (&item["reactions"], &item["comments"], &item["shares"]),
-            (&json!(1), &json!(1), &json!(0))
-        );
+        assert_eq!([&item["reactions"], &item["comments"], &item["shares"]], [1, 1, 0]);
     }
 }
 
 #[test]
 fn each_interaction_notifies_the_author_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     let mut events = fixture.events(&ada, "none");
 
     let post = fixture.post(&ada, "hello");
@@ -278,7 +284,7 @@ fn each_interaction_notifies_the_author_once() {
     }
     let comment =
         fixture.request_ok(&bob, "POST", &format!("/posts/{post}/comments"), &json!({"text": "hi"}));
-    let list_notifications = || fixture.request_ok(&ada, "GET", "/notices", &Value::Null);
+    let list_notifications = || fixture.get(&ada, "/notices");
     eventually("all three notifications are stored", || {
         list_notifications()["items"].as_array().unwrap().len() == 3
     });
@@ -293,19 +299,15 @@ fn each_interaction_notifies_the_author_once() {
         assert_ne!(events.read_line(&mut received).unwrap(), 0, "{received}");
     }
 
-    let item = fixture.request_ok(&bob, "GET", &format!("/posts/{post}"), &Value::Null);
-    assert_eq!(
-        (&item["reactions"], &item["comments"], &item["your_reaction"]),
-        (&json!(1), &json!(1), &json!("love"))
-    );
-    let comments = fixture.request_ok(&ada, "GET", &format!("/posts/{post}/comments"), &Value::Null);
+    let item = fixture.get(&bob, &format!("/posts/{post}"));
+    assert_eq!([&item["reactions"], &item["comments"]], [1, 1]);
+    assert_eq!(item["your_reaction"], "love");
+    let comments = fixture.get(&ada, &format!("/posts/{post}/comments"));
     assert_eq!((texts(&comments), &comments["items"][0]["id"]), (vec!["hi".to_owned()], &comment["id"]));
     let comment = comment["id"].as_str().unwrap();
-    fixture.request_ok(&ada, "DELETE", &format!("/posts/{post}/comments/{comment}"), &Value::Null);
-    assert!(
-        texts(&fixture.request_ok(&ada, "GET", &format!("/posts/{post}/comments"), &Value::Null)).is_empty()
-    );
-    let profile = fixture.request_ok(&bob, "GET", "/users/ada", &Value::Null);
+    fixture.delete(&ada, &format!("/posts/{post}/comments/{comment}"));
+    assert!(texts(&fixture.get(&ada, &format!("/posts/{post}/comments"))).is_empty());
+    let profile = fixture.get(&bob, "/users/ada");
     assert_eq!((&profile["followers"], &profile["you"]["follow"]), (&json!(1), &json!(true)));
     drop(events);
     assert!(fixture.up.log().lines().all(|line| !line.contains("panic")));
@@ -315,15 +317,12 @@ const SIGN_UP_KEY: &str = "Idempotency-Key: 0123456789abcdefghijkl";
 
 #[test]
 fn idempotency_key_deduplicates_repeated_requests() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
+    let fixture = FeedFixture::start(&[]);
     let sign_up = json!({"handle": "ada", "name": "Ada"});
     let created = fixture.request_with(None, "POST", "/users", &sign_up, &[SIGN_UP_KEY]);
     let replayed = fixture.request_with(None, "POST", "/users", &sign_up, &[SIGN_UP_KEY]);
-    assert_eq!(
-        (created.status, replayed.status, replayed.header("idempotent-replayed")),
-        (201, 201, Some("true"))
-    );
+    assert_eq!((created.status, replayed.status), (201, 201));
+    assert_eq!(replayed.header("idempotent-replayed"), Some("true"));
     assert_eq!(created.json()["user"], replayed.json()["user"]);
     assert_eq!(fixture.request(None, "POST", "/users", &sign_up).status, 409);
     let guessed = fixture.request_with(None, "POST", "/users", &sign_up, &["Idempotency-Key: ada"]);
@@ -336,21 +335,18 @@ fn idempotency_key_deduplicates_repeated_requests() {
     assert_eq!(post(&json!({"text": "another"})).status, 422);
     let bob = fixture.create_user("bob");
     let follow = format!("/users/{}/follow", bob.id);
-    assert_eq!(
-        fixture.request_with(Some(&ada), "PUT", &follow, &Value::Null, &["Idempotency-Key: p"]).status,
-        204
-    );
+    let followed = fixture.request_with(Some(&ada), "PUT", &follow, &Value::Null, &["Idempotency-Key: p"]);
+    assert_eq!(followed.status, 204);
     eventually("keys are scoped per request kind, so bob is notified", || {
-        !fixture.request_ok(&bob, "GET", "/notices", &Value::Null)["items"].as_array().unwrap().is_empty()
+        !fixture.get(&bob, "/notices")["items"].as_array().unwrap().is_empty()
     });
     assert_eq!(fixture.home(&ada), ["hello"]);
 }
 
 #[test]
 fn invalid_requests_get_error_codes_and_change_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "feed.follow_rate={rate=\"1/m\",burst=3}"]);
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&["--set", "feed.follow_rate={rate=\"1/m\",burst=3}"]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     let post = fixture.post(&ada, "the only one");
     let other = if bob.token.ends_with('x') { 'y' } else { 'x' };
     let forged = User { token: format!("{}{other}", &bob.token[..bob.token.len() - 1]), ..bob.clone() };
@@ -382,76 +378,50 @@ fn invalid_requests_get_error_codes_and_change_nothing() {
         (None, "GET", "/nothing", Value::Null, 404, "not_found"),
     ] {
         let response = fixture.request(user, method, path, &body);
-        assert_eq!(
-            (response.status, &response.json()["error"]["code"]),
-            (status, &json!(code)),
-            "{method} {path} {body}"
-        );
+        assert_eq!((response.status, &*response.error_code()), (status, code), "{method} {path} {body}");
     }
     // A burst of follows is rate limited.
-    let statuses: Vec<u16> = (0..6)
-        .map(|_| {
-            fixture.request(Some(&ada), "PUT", &format!("/users/{}/follow", bob.id), &Value::Null).status
-        })
-        .collect();
+    let follow = format!("/users/{}/follow", bob.id);
+    let statuses = [(); 6].map(|()| fixture.request(Some(&ada), "PUT", &follow, &Value::Null).status);
     assert_eq!(statuses, [204, 204, 204, 429, 429, 429]);
-    let profile = fixture.request_ok(&bob, "GET", "/users/ada", &Value::Null);
+    let profile = fixture.get(&bob, "/users/ada");
     assert_eq!((&profile["posts"], &profile["followers"]), (&json!(1), &json!(0)), "{profile}");
 }
 
 #[test]
 fn reads_survive_graph_outage_and_writes_recover() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let registry = site.up(&["registry"]);
-    let mut graph = site.up(&["graph"]);
-    let mut up = site.up(&["feed", "--set", "feed.shed.steps=[{}]"]);
-    up.wait_ready(&[site.graph, site.feed]);
-    let fixture = FeedFixture { site: site.clone(), up };
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let (_registry, mut graph, fixture) = FeedFixture::start_separately();
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     fixture.post(&ada, "hello");
     fixture.follow(&bob, &ada);
     assert_eq!(fixture.home(&bob), ["hello"]);
 
     graph.process.kill().unwrap();
-    let page = fixture.request_ok(&bob, "GET", "/home", &Value::Null);
-    assert_eq!(
-        (texts(&page), &page["stale"]),
-        (vec!["hello".to_owned()], &json!(true)),
-        "the last page served"
-    );
+    let page = fixture.get(&bob, "/home");
+    assert_eq!(texts(&page), ["hello"], "the last page served");
+    assert_eq!(page["stale"], true);
     assert!(page["notice"].is_string());
     let rejected = fixture.request(Some(&ada), "POST", "/posts", &json!({"text": "lost?"}));
     assert!(rejected.status == 503 && rejected.header("retry-after").is_some(), "{}", rejected.text());
 
-    let mut graph = site.up(&["graph"]);
-    graph.wait_ready(&[site.graph]);
+    let _graph = fixture.site.start(&["graph"]);
     eventually("posting works again", || {
         fixture.request(Some(&ada), "POST", "/posts", &json!({"text": "back"})).status == 201
     });
     eventually("the post is delivered to bob", || fixture.home(&bob).contains(&"back".to_owned()));
-    drop(registry);
-}
-
-/// Arguments for a feed with static discovery, whose ranker accepts connections and never responds.
-fn args_with_silent_ranker(site: &Site, silent: &TcpListener) -> Vec<String> {
-    let discovery = format!(
-        "discovery.static={{graph=[\"{}\"],graph-resp=[\"{}\"],feed-ranker=[\"{}\"]}}",
-        site.graph,
-        site.graph_resp,
-        silent.local_addr().unwrap()
-    );
-    ["feed", "--set", "feed.shed.steps=[{}]", "--set", &discovery].map(str::to_owned).into()
 }
 
 #[test]
 fn unresponsive_ranker_opens_breaker_and_feeds_are_chronological() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let _graph = site.up(&["graph"]);
+    // This ranker accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let args = args_with_silent_ranker(&site, &silent);
-    let mut up = site.up(&args.iter().map(String::as_str).collect::<Vec<_>>());
+    let (graph, resp, ranker) = (site.graph, site.graph_resp, silent.local_addr().unwrap());
+    let discovery = format!(
+        "discovery.static={{graph=[\"{graph}\"],graph-resp=[\"{resp}\"],feed-ranker=[\"{ranker}\"]}}"
+    );
+    let mut up = site.up(&["feed", "--set", "feed.shed.steps=[{}]", "--set", &discovery]);
     up.wait_ready(&[site.graph, site.feed]);
     let fixture = FeedFixture { site, up };
     // Building each new reader's feed calls the ranker.
@@ -460,11 +430,11 @@ fn unresponsive_ranker_opens_breaker_and_feeds_are_chronological() {
     let readers: Vec<User> = (0..8).map(|n| fixture.create_user(&format!("reader_{n}"))).collect();
     for reader in &readers {
         fixture.follow(reader, &ada);
-        let page = fixture.request_ok(reader, "GET", "/home", &Value::Null);
+        let page = fixture.get(reader, "/home");
         assert_eq!((texts(&page), &page["order"]), (vec!["hello".to_owned()], &json!("latest")));
     }
     eventually("the open ranker breaker activates level 1", || {
-        fixture.request_ok(&ada, "GET", "/home", &Value::Null)["level"] == json!(1)
+        fixture.get(&ada, "/home")["level"] == json!(1)
     });
     let is_opened = |line: &str| line.contains("ranker circuit breaker") && line.contains("Timeout");
     assert!(fixture.up.log().lines().any(is_opened), "{}", fixture.up.log());
@@ -472,14 +442,8 @@ fn unresponsive_ranker_opens_breaker_and_feeds_are_chronological() {
 
 #[test]
 fn cache_is_invalidated_after_graph_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let _registry = site.up(&["registry"]);
-    let mut graph = site.up(&["graph"]);
-    let mut up = site.up(&["feed", "--set", "feed.shed.steps=[{}]"]);
-    up.wait_ready(&[site.graph, site.feed]);
-    let fixture = FeedFixture { site, up };
-    let [ada, eve] = ["ada", "eve"].map(|handle| fixture.create_user(handle));
+    let (_registry, mut graph, fixture) = FeedFixture::start_separately();
+    let [ada, eve] = fixture.create_users(["ada", "eve"]);
     fixture.follow(&ada, &eve);
     let post = fixture.post(&eve, "hello");
     eventually("the post is delivered", || fixture.home(&ada) == ["hello"]);
@@ -491,19 +455,13 @@ fn cache_is_invalidated_after_graph_restart() {
         fixture.request(Some(&eve), "PATCH", &format!("/posts/{post}"), &edit).status == 200
     });
     assert_eq!(fixture.home(&ada), ["hello again"]);
-    fixture.request_ok(&eve, "PUT", &format!("/users/{}/block", ada.id), &Value::Null);
+    fixture.put(&eve, &format!("/users/{}/block", ada.id));
     assert!(fixture.home(&ada).is_empty());
 }
 
 #[test]
 fn long_graph_outage_makes_feed_read_only_with_notice() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let _registry = site.up(&["registry"]);
-    let mut graph = site.up(&["graph"]);
-    let mut up = site.up(&["feed", "--set", "feed.shed.steps=[{}]"]);
-    up.wait_ready(&[site.graph, site.feed]);
-    let fixture = FeedFixture { site, up };
+    let (_registry, mut graph, fixture) = FeedFixture::start_separately();
     let ada = fixture.create_user("ada");
     fixture.post(&ada, "hello");
     assert_eq!(fixture.home(&ada), ["hello"]);
@@ -516,20 +474,19 @@ fn long_graph_outage_makes_feed_read_only_with_notice() {
     assert_eq!(metric(&fixture, "request_queue_depth"), 0);
     let mut page = Value::Null;
     eventually("level 3 is active", || {
-        page = fixture.request_ok(&ada, "GET", "/home", &Value::Null);
+        page = fixture.get(&ada, "/home");
         page["level"] == json!(3)
     });
     assert_eq!(texts(&page), ["hello"]);
     assert!(page["notice"].is_string(), "{page}");
     let rejected = fixture.request(Some(&ada), "POST", "/posts", &json!({"text": "x"}));
-    assert_eq!((rejected.status, &rejected.json()["error"]["code"]), (503, &json!("read_only")));
+    assert_eq!((rejected.status, &*rejected.error_code()), (503, "read_only"));
 }
 
 #[test]
 fn event_replay_skips_full_batch_from_blocked_user() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     let comments = format!("/posts/{}/comments", fixture.post(&ada, "hello"));
     // Fill one read batch.
     for _ in 0..50 {
@@ -537,9 +494,9 @@ fn event_replay_skips_full_batch_from_blocked_user() {
     }
     fixture.follow(&bob, &ada);
     eventually("all notifications are stored", || {
-        fixture.request_ok(&ada, "GET", "/notices?limit=100", &Value::Null)["items"][50].is_object()
+        fixture.get(&ada, "/notices?limit=100")["items"][50].is_object()
     });
-    fixture.request_ok(&ada, "PUT", &format!("/users/{}/block", eve.id), &Value::Null);
+    fixture.put(&ada, &format!("/users/{}/block", eve.id));
     let mut lines = fixture.events(&ada, "0-0").lines().map(Result::unwrap);
     // A lone colon is the keep-alive of an idle stream.
     let first = lines.find(|line| line == ":" || line.contains("handle")).unwrap();
@@ -548,8 +505,8 @@ fn event_replay_skips_full_batch_from_blocked_user() {
 
 /// Creates a user stored, with their posts, on `shard` of the graph's two shards.
 fn create_user_on_shard(fixture: &FeedFixture, shard: u32, handle: &str) -> User {
-    let is_on_shard = |create_user: &User| {
-        let id: seawall_graph::id::Id = create_user.id.parse().unwrap();
+    let is_on_shard = |user: &User| {
+        let id: seawall_graph::id::Id = user.id.parse().unwrap();
         Shards::new(Spread::Ranges, 2).shard_of(id.hk()) == shard
     };
     (0..64).map(|n| fixture.create_user(&format!("{handle}_{n}"))).find(is_on_shard).unwrap()
@@ -557,9 +514,8 @@ fn create_user_on_shard(fixture: &FeedFixture, shard: u32, handle: &str) -> User
 
 #[test]
 fn failed_graph_shard_is_reported_unavailable_not_deleted() {
-    let dir = tempfile::tempdir().unwrap();
     let two_shards = ["--set", "graph.shards=2", "--set", "graph.store_breaker.open.for=1s"];
-    let mut fixture = FeedFixture::start(dir.path(), &two_shards);
+    let mut fixture = FeedFixture::start(&two_shards);
     let [ada, bob, ann] = ["ada", "bob", "ann"].map(|handle| create_user_on_shard(&fixture, 0, handle));
     let [eve, joe] = ["eve", "joe"].map(|handle| create_user_on_shard(&fixture, 1, handle));
     let [_, known, unknown] =
@@ -572,19 +528,18 @@ fn failed_graph_shard_is_reported_unavailable_not_deleted() {
     fixture.up.wait_exit();
 
     // Cache the ids of eve's posts from the second shard in the graph, but not the posts themselves.
-    let mut fixture = FeedFixture::start(dir.path(), &two_shards);
+    let mut fixture = FeedFixture::start_in(fixture.site.clone(), &two_shards);
     for (id, list) in [(&eve.id, "authored"), (&eve.id, "shares"), (&known, "authored_by")] {
         let path = format!("/v1/assocs/{id}/{list}");
-        assert_eq!(request(fixture.site.graph, "GET", &path, "localhost", &[], b"").status, 200);
+        assert_eq!(http_get(fixture.site.graph, &path).status, 200);
     }
     eventually("the graph is discovered", || fixture.home(&ada) == ["from ada"]);
-    let damage = Corruption::inject(&dir.path().join("data/graph-1.db"), &mut fixture.up.process).unwrap();
+    let damage =
+        Corruption::inject(&fixture.site.dir.join("data/graph-1.db"), &mut fixture.up.process).unwrap();
     assert_eq!(fixture.home(&bob), ["from ada"]);
-    let empty = fixture.request_ok(&ann, "GET", "/home", &Value::Null);
-    assert!(
-        texts(&empty).is_empty() && empty["notice"].as_str().unwrap().contains("cannot reach our servers"),
-        "{empty}"
-    );
+    let empty = fixture.get(&ann, "/home");
+    assert!(texts(&empty).is_empty(), "{empty}");
+    assert_contains(empty["notice"].as_str().unwrap(), &["cannot reach our servers"]);
     for path in [
         format!("/posts/{known}"),
         format!("/posts/{known}/why"),
@@ -592,13 +547,9 @@ fn failed_graph_shard_is_reported_unavailable_not_deleted() {
         format!("/users/{}/posts", eve.id),
     ] {
         let response = fixture.request(Some(&bob), "GET", &path, &Value::Null);
-        assert_eq!(
-            (response.status, &response.json()["error"]["code"]),
-            (503, &json!("unavailable")),
-            "{path}"
-        );
+        assert_eq!((response.status, &*response.error_code()), (503, "unavailable"), "{path}");
     }
-    eventually("level 3 is active", || fixture.request_ok(&bob, "GET", "/home", &Value::Null)["level"] == 3);
+    eventually("level 3 is active", || fixture.get(&bob, "/home")["level"] == 3);
 
     damage.restore(&mut fixture.up.process).unwrap();
     eventually("the shard is readable again", || fixture.home(&bob).contains(&"from eve".to_owned()));
@@ -609,9 +560,8 @@ fn failed_graph_shard_is_reported_unavailable_not_deleted() {
 
 #[test]
 fn new_token_keeps_or_revokes_earlier_tokens() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [first, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [first, bob] = fixture.create_users(["ada", "bob"]);
     let issue_token = |alone: bool| {
         let created = fixture.request_ok(&first, "POST", "/users/me/token", &json!({"alone": alone}));
         User { token: created["token"].as_str().unwrap().to_owned(), ..first.clone() }

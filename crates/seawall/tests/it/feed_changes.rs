@@ -5,15 +5,11 @@ use serde_json::{Value, json};
 use crate::feed::{FeedFixture, User, texts};
 use crate::harness::eventually;
 
-fn send(fixture: &FeedFixture, user: &User, method: &str, path: &str) -> Value {
-    fixture.request_ok(user, method, path, &Value::Null)
-}
-
 /// One field of every item of a list, read two items at a time.
 fn paged(fixture: &FeedFixture, reader: &User, path: &str, field: &str) -> Vec<String> {
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
-        let page = send(fixture, reader, "GET", &format!("{path}limit=2{after}"));
+        let page = fixture.get(reader, &format!("{path}limit=2{after}"));
         all.extend(
             page["items"].as_array().unwrap().iter().map(|item| item[field].as_str().unwrap().to_owned()),
         );
@@ -26,7 +22,7 @@ fn paged(fixture: &FeedFixture, reader: &User, path: &str, field: &str) -> Vec<S
 
 /// For each home feed item, the sharer's handle, or "" if the item is not a share.
 fn sharers(fixture: &FeedFixture, reader: &User) -> Vec<String> {
-    let page = send(fixture, reader, "GET", "/home");
+    let page = fixture.get(reader, "/home");
     let sharer = |item: &Value| item["shared_by"]["handle"].as_str().unwrap_or_default().to_owned();
     page["items"].as_array().unwrap().iter().map(sharer).collect()
 }
@@ -37,9 +33,8 @@ fn notification_kinds(fixture: &FeedFixture, user: &User) -> Vec<String> {
 
 #[test]
 fn lists_keep_creation_order_within_a_second() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "graph.shards=2"]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&["--set", "graph.shards=2"]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     let names: Vec<String> = (0..8).map(|n| format!("n{n}")).collect();
     let newest_first: Vec<String> = names.iter().rev().cloned().collect();
     let users: Vec<User> = names.iter().map(|name| fixture.create_user(name)).collect();
@@ -63,7 +58,7 @@ fn lists_keep_creation_order_within_a_second() {
         if n % 2 == 0 {
             fixture.post(&ada, text);
         } else {
-            send(&fixture, &ada, "PUT", &format!("/posts/{}/share", posts[n]));
+            fixture.put(&ada, &format!("/posts/{}/share", posts[n]));
         }
     }
     assert_eq!(paged(&fixture, &bob, "/users/ada/posts?", "text"), newest_first);
@@ -77,11 +72,11 @@ fn lists_keep_creation_order_within_a_second() {
     assert_eq!(paged(&fixture, &bob, &format!("{comments}?"), "text"), newest_first);
 
     // The next page does not move when the first one changes.
-    let first = send(&fixture, &bob, "GET", &format!("{comments}?limit=2"));
+    let first = fixture.get(&bob, &format!("{comments}?limit=2"));
     for item in first["items"].as_array().unwrap() {
-        send(&fixture, &eve, "DELETE", &format!("{comments}/{}", item["id"].as_str().unwrap()));
+        fixture.delete(&eve, &format!("{comments}/{}", item["id"].as_str().unwrap()));
     }
-    let rest = send(&fixture, &bob, "GET", &format!("{comments}?after={}", first["next"].as_str().unwrap()));
+    let rest = fixture.get(&bob, &format!("{comments}?after={}", first["next"].as_str().unwrap()));
     assert_eq!(texts(&rest), newest_first[2..]);
 }
 
@@ -89,10 +84,8 @@ fn lists_keep_creation_order_within_a_second() {
 fn withdrawn_share_leaves_cached_feeds_at_once() {
     // With the lower threshold both sharers are celebrities, whose shares are pulled instead of pushed.
     for threshold in ["feed.celebrity_followers=100", "feed.celebrity_followers=1"] {
-        let dir = tempfile::tempdir().unwrap();
-        let fixture = FeedFixture::start(dir.path(), &["--set", threshold]);
-        let [author, ann, ben, reader] =
-            ["author", "ann", "ben", "reader"].map(|handle| fixture.create_user(handle));
+        let fixture = FeedFixture::start(&["--set", threshold]);
+        let [author, ann, ben, reader] = fixture.create_users(["author", "ann", "ben", "reader"]);
         for sharer in [&ann, &ben] {
             fixture.follow(&reader, sharer);
             fixture.follow(&author, sharer);
@@ -100,66 +93,62 @@ fn withdrawn_share_leaves_cached_feeds_at_once() {
         let share = format!("/posts/{}/share", fixture.post(&author, "hello"));
         assert!(fixture.home(&reader).is_empty() && fixture.home(&ann).is_empty());
 
-        send(&fixture, &ann, "PUT", &share);
+        fixture.put(&ann, &share);
         eventually("the share is delivered", || sharers(&fixture, &reader) == ["ann"]);
         assert_eq!(sharers(&fixture, &ann), ["ann"]);
-        send(&fixture, &ann, "DELETE", &share);
+        fixture.delete(&ann, &share);
         assert_eq!([&reader, &ann].map(|user| fixture.home(user).len()), [0, 0], "{threshold}");
 
-        send(&fixture, &ann, "PUT", &share);
+        fixture.put(&ann, &share);
         eventually("it is delivered again", || sharers(&fixture, &reader) == ["ann"]);
-        send(&fixture, &ben, "PUT", &share);
-        send(&fixture, &ann, "DELETE", &share);
+        fixture.put(&ben, &share);
+        fixture.delete(&ann, &share);
         assert_eq!(sharers(&fixture, &reader), ["ben"], "{threshold}");
     }
 }
 
 #[test]
 fn withdrawn_share_of_old_post_falls_back_to_author() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [author, ann, reader] = ["author", "ann", "reader"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [author, ann, reader] = fixture.create_users(["author", "ann", "reader"]);
     let share = format!("/posts/{}/share", fixture.post(&author, "old"));
     // Beyond the first 40 items, a share replaces the original.
     (0..40).for_each(|n| drop(fixture.post(&author, &format!("post {n}"))));
     fixture.follow(&reader, &author);
     fixture.follow(&reader, &ann);
     assert_eq!(fixture.home(&reader)[40], "old");
-    send(&fixture, &ann, "PUT", &share);
+    fixture.put(&ann, &share);
     eventually("the share is on top", || sharers(&fixture, &reader)[0] == "ann");
-    send(&fixture, &ann, "DELETE", &share);
-    let page = send(&fixture, &reader, "GET", "/home?order=latest&limit=100");
+    fixture.delete(&ann, &share);
+    let page = fixture.get(&reader, "/home?order=latest&limit=100");
     assert_eq!((&page["items"][40]["text"], &page["items"][40]["shared_by"]), (&json!("old"), &Value::Null));
 }
 
 #[test]
 fn share_by_blocked_user_falls_back_to_another_sharer() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [author, ann, ben, cyd, reader] =
-        ["author", "ann", "ben", "cyd", "reader"].map(|name| fixture.create_user(name));
+    let fixture = FeedFixture::start(&[]);
+    let [author, ann, ben, cyd, reader] = fixture.create_users(["author", "ann", "ben", "cyd", "reader"]);
     let share = format!("/posts/{}/share", fixture.post(&author, "hello"));
     for sharer in [&cyd, &ben, &ann] {
         fixture.follow(&reader, sharer);
-        send(&fixture, sharer, "PUT", &share);
+        fixture.put(sharer, &share);
     }
     assert_eq!(sharers(&fixture, &reader), ["ann"]);
-    send(&fixture, &reader, "PUT", "/users/ann/block");
+    fixture.put(&reader, "/users/ann/block");
     assert_eq!(sharers(&fixture, &reader), ["ben"]);
-    send(&fixture, &ben, "PUT", "/users/reader/block");
+    fixture.put(&ben, "/users/reader/block");
     assert_eq!(sharers(&fixture, &reader), ["cyd"]);
 
-    send(&fixture, &reader, "PUT", "/users/author/block");
+    fixture.put(&reader, "/users/author/block");
     assert!(fixture.home(&reader).is_empty());
-    send(&fixture, &reader, "DELETE", "/users/author/block");
+    fixture.delete(&reader, "/users/author/block");
     assert_eq!(sharers(&fixture, &reader), ["cyd"], "lifting a block takes effect at once, too");
 }
 
 #[test]
 fn undoing_and_redoing_an_action_notifies_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     let post = format!("/posts/{}", fixture.post(&ada, "hello"));
     for (path, body) in [
         (format!("{post}/reaction"), json!({"reaction": "like"})),
@@ -168,7 +157,7 @@ fn undoing_and_redoing_an_action_notifies_once() {
     ] {
         for _ in 0..5 {
             fixture.request_ok(&bob, "PUT", &path, &body);
-            send(&fixture, &bob, "DELETE", &path);
+            fixture.delete(&bob, &path);
         }
     }
     for _ in 0..2 {
@@ -181,22 +170,21 @@ fn undoing_and_redoing_an_action_notifies_once() {
 
 #[test]
 fn notifications_omit_deleted_posts_and_comments() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     let post = format!("/posts/{}", fixture.post(&ada, "hello"));
     fixture.follow(&bob, &ada);
     fixture.request_ok(&bob, "PUT", &format!("{post}/reaction"), &json!({"reaction": "like"}));
-    send(&fixture, &bob, "PUT", &format!("{post}/share"));
+    fixture.put(&bob, &format!("{post}/share"));
     let comments = format!("{post}/comments");
     let [first, _] =
         ["one", "two"].map(|text| fixture.request_ok(&bob, "POST", &comments, &json!({"text": text})));
     eventually("all five are stored", || notification_kinds(&fixture, &ada).len() == 5);
 
-    send(&fixture, &bob, "DELETE", &format!("{comments}/{}", first["id"].as_str().unwrap()));
+    fixture.delete(&bob, &format!("{comments}/{}", first["id"].as_str().unwrap()));
     assert_eq!(notification_kinds(&fixture, &ada), ["commented", "shared", "reacted", "followed"]);
-    send(&fixture, &ada, "DELETE", &post);
+    fixture.delete(&ada, &post);
     assert_eq!(notification_kinds(&fixture, &ada), ["followed"]);
-    let page = send(&fixture, &ada, "GET", "/notices?limit=1");
+    let page = fixture.get(&ada, "/notices?limit=1");
     assert_eq!(page["items"][0]["kind"], "followed", "a page is filled past those left out");
 }

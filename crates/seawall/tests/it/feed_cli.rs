@@ -1,29 +1,27 @@
 //! Tests each `seawall feed` subcommand.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use seawall_feed::rank::Model;
 use serde_json::{Value, json};
 
-use crate::harness::{Site, UpProcess, binary, eventually};
+use crate::harness::{Site, UpProcess, assert_exit, binary, eventually, json_lines_of, trimmed_stdout};
 
 /// A graph and a feed without a registry. Load shedding is off, so a busy machine cannot fail the tests.
 struct FeedServer {
     addr: SocketAddr,
-    _up: UpProcess,
+    up: UpProcess,
 }
 
 impl FeedServer {
-    fn start(dir: &Path) -> FeedServer {
-        let site = Site::new(dir);
+    fn start() -> FeedServer {
+        let site = Site::temporary();
         let no_shedding = ["--set", "feed.shed.steps=[{}]", "--set", "graph.shed.steps=[{}]"];
         let discovery =
             format!("discovery.static={{graph=[\"{}\"],graph-resp=[\"{}\"]}}", site.graph, site.graph_resp);
-        let mut up = site.up(&[&["graph", "feed", "--set", &discovery], &no_shedding[..]].concat());
-        up.wait_ready(&[site.graph, site.feed]);
-        FeedServer { addr: site.feed, _up: up }
+        let up = site.start(&[&["graph", "feed", "--set", &discovery], &no_shedding[..]].concat());
+        FeedServer { addr: site.feed, up }
     }
 
     fn run(&self, token: Option<&str>, args: &[&str]) -> Output {
@@ -33,30 +31,20 @@ impl FeedServer {
         command.output().unwrap()
     }
 
-    /// Runs a command that must succeed and returns its stdout.
+    #[track_caller]
     fn run_ok(&self, token: Option<&str>, args: &[&str]) -> String {
-        let output = self.run(token, args);
-        assert!(output.status.success(), "{args:?}: {output:?}");
-        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+        trimmed_stdout(&self.run(token, args))
     }
 
     /// Runs a command with `--json` and parses each output line.
     fn json(&self, token: Option<&str>, args: &[&str]) -> Vec<Value> {
-        let stdout = self.run_ok(token, &[args, &["--json"]].concat());
-        stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
-    }
-
-    /// Runs a failing command and returns its exit code and stderr.
-    fn run_err(&self, token: Option<&str>, args: &[&str]) -> (Option<i32>, String) {
-        let output = self.run(token, args);
-        (output.status.code(), String::from_utf8_lossy(&output.stderr).trim().to_owned())
+        json_lines_of(&self.run(token, &[args, &["--json"]].concat()))
     }
 }
 
 #[test]
 fn users_sign_up_follow_post_and_read() {
-    let dir = tempfile::tempdir().unwrap();
-    let feed = FeedServer::start(dir.path());
+    let feed = FeedServer::start();
     let ada = feed.run_ok(None, &["user", "create", "ada", "Ada\u{202e}"]);
     let created = &feed.json(None, &["user", "create", "bob", "Bob"])[0];
     let (bob, bob_id) = (created["token"].as_str().unwrap(), created["user"]["id"].as_str().unwrap());
@@ -89,8 +77,7 @@ fn users_sign_up_follow_post_and_read() {
 
 #[test]
 fn errors_have_clear_messages_and_exit_codes() {
-    let dir = tempfile::tempdir().unwrap();
-    let feed = FeedServer::start(dir.path());
+    let feed = FeedServer::start();
     let ada = feed.run_ok(None, &["user", "create", "ada", "Ada"]);
     let ada = Some(&*ada);
     for (token, args, code, expected) in [
@@ -110,25 +97,22 @@ fn errors_have_clear_messages_and_exit_codes() {
         (None, &["model", "add", "/nowhere"], 1, "cannot read /nowhere"),
         (None, &["load", "--users", "1"], 2, "2..=10000"),
     ] {
-        let failure = feed.run_err(token, args);
-        assert!(failure.0 == Some(code) && failure.1.contains(expected), "{args:?}: {failure:?}");
+        assert_exit(&feed.run(token, args), code, &[expected]);
     }
 }
 
 #[test]
 fn operator_pins_level_and_switches_models() {
-    let dir = tempfile::tempdir().unwrap();
-    let feed = FeedServer::start(dir.path());
+    let feed = FeedServer::start();
     let ada = feed.run_ok(None, &["user", "create", "ada", "Ada"]);
     assert!(feed.run_ok(None, &["level"]).starts_with("level 0\n1  ranking degraded"));
     assert!(feed.run_ok(None, &["level", "--pin", "3"]).starts_with("level 3, pinned\n"));
-    let failure = feed.run_err(Some(&ada), &["post", "hello"]);
-    assert!(failure.0 == Some(1) && failure.1.contains("writes are temporarily disabled"), "{failure:?}");
+    assert_exit(&feed.run(Some(&ada), &["post", "hello"]), 1, &["writes are temporarily disabled"]);
     assert_eq!(feed.json(Some(&ada), &["home"])[0]["level"], 3);
     assert_eq!(feed.json(None, &["level", "--release"])[0]["pinned"], Value::Null);
 
     assert_eq!(feed.run_ok(None, &["model", "list"]), "0     in use  built in");
-    let file = dir.path().join("model.json");
+    let file = feed.up.site.dir.join("model.json");
     let model = |low: f64| {
         let gain = json!({"value": 0.04, "low": low, "high": 0.05});
         let trained = json!({"from": 1, "to": 2, "queries": 3, "gain": gain});
@@ -138,8 +122,7 @@ fn operator_pins_level_and_switches_models() {
     };
     let add = ["model", "add", file.to_str().unwrap()];
     model(-0.01);
-    let failure = feed.run_err(None, &add);
-    assert!(failure.0 == Some(1) && failure.1.contains("not shown to rank better"), "{failure:?}");
+    assert_exit(&feed.run(None, &add), 1, &["not shown to rank better"]);
     model(0.03);
     assert_eq!(feed.run_ok(None, &add), "1");
     let list = feed.run_ok(None, &["model", "list"]);
@@ -152,8 +135,7 @@ fn operator_pins_level_and_switches_models() {
 
 #[test]
 fn load_command_runs_and_reports_results() {
-    let dir = tempfile::tempdir().unwrap();
-    let feed = FeedServer::start(dir.path());
+    let feed = FeedServer::start();
     let load = ["load", "--users", "12", "--seconds", "2", "--rate", "40"];
     let report = &feed.json(None, &load)[0];
     assert_eq!((&report["planned"], &report["errors"]), (&report["ok"], &json!({})), "{report}");

@@ -4,11 +4,11 @@
 use serde_json::{Value, json};
 
 use crate::feed::{FeedFixture, User, texts};
-use crate::harness::{Site, eventually, request};
+use crate::harness::{Site, eventually, http_get, request};
 
 /// The value of a feed metric, or 0 if it is absent.
 pub(crate) fn metric(fixture: &FeedFixture, name: &str) -> u64 {
-    let page = request(fixture.site.feed, "GET", "/metrics", "localhost", &[], b"").into_text();
+    let page = http_get(fixture.site.feed, "/metrics").into_text();
     let value =
         page.lines().find_map(|line| line.strip_prefix(&format!("seawall_feed_{name} "))?.parse().ok());
     value.unwrap_or(0)
@@ -26,9 +26,8 @@ fn wait_until_idle(fixture: &FeedFixture) {
 
 #[test]
 fn celebrity_posts_are_pulled_instead_of_pushed() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "feed.celebrity_followers=1"]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&["--set", "feed.celebrity_followers=1"]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     for reader in [&bob, &eve] {
         fixture.follow(reader, &ada);
     }
@@ -41,14 +40,14 @@ fn celebrity_posts_are_pulled_instead_of_pushed() {
     wait_until_idle(&fixture);
     assert_eq!(metric(&fixture, "deliveries_total"), 0);
     for reader in [&bob, &eve] {
-        let page = fixture.request_ok(reader, "GET", "/home?limit=1", &Value::Null);
+        let page = fixture.get(reader, "/home?limit=1");
         assert_eq!(texts(&page), ["after"], "on the first page, and on top");
         assert_eq!(fixture.home(reader), ["after", "before"], "no duplicates");
     }
 
     let shared = fixture.post(&eve, "from eve");
-    fixture.request_ok(&ada, "PUT", &format!("/posts/{shared}/share"), &Value::Null);
-    let top = fixture.request_ok(&bob, "GET", "/home", &Value::Null)["items"][0].take();
+    fixture.put(&ada, &format!("/posts/{shared}/share"));
+    let top = fixture.get(&bob, "/home")["items"][0].take();
     assert_eq!((&top["author"]["handle"], &top["shared_by"]["handle"]), (&json!("eve"), &json!("ada")));
     (0..8).for_each(|n| drop(fixture.post(&ada, &format!("post {n}"))));
     assert_eq!(fixture.home(&bob).len(), 3 + 8, "all posts since the last read");
@@ -58,22 +57,16 @@ fn celebrity_posts_are_pulled_instead_of_pushed() {
 fn heavy_followers_get_sampled_feed_marked_as_such() {
     const AUTHORS: usize = 8;
     const POSTS: usize = 32;
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "feed.lossy_follows=2"]);
+    let fixture = FeedFixture::start(&["--set", "feed.lossy_follows=2"]);
     let authors: Vec<User> = (0..AUTHORS).map(|n| fixture.create_user(&format!("author_{n}"))).collect();
-    let readers = ["bob", "eve"].map(|handle| fixture.create_user(handle));
+    let readers = fixture.create_users(["bob", "eve"]);
     let moderate = fixture.create_user("ann");
     fixture.follow(&moderate, &authors[0]);
-    for (reader, author) in
-        readers.iter().flat_map(|reader| authors.iter().map(move |author| (reader, author)))
-    {
-        fixture.follow(reader, author);
+    for reader in &readers {
+        authors.iter().for_each(|author| fixture.follow(reader, author));
     }
-    let is_sampled = |user| fixture.request_ok(user, "GET", "/home", &Value::Null)["sampled"] == json!(true);
-    assert_eq!(
-        (is_sampled(&readers[0]), is_sampled(&readers[1]), is_sampled(&moderate)),
-        (true, true, false)
-    );
+    let is_sampled = |user| fixture.get(user, "/home")["sampled"] == json!(true);
+    assert_eq!([&readers[0], &readers[1], &moderate].map(is_sampled), [true, true, false]);
 
     (0..POSTS).for_each(|n| drop(fixture.post(&authors[n % AUTHORS], &format!("post {n}"))));
     let posts_per_author = POSTS / AUTHORS;
@@ -88,9 +81,8 @@ fn heavy_followers_get_sampled_feed_marked_as_such() {
 
 #[test]
 fn login_warms_the_feed_cache() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     fixture.follow(&bob, &ada);
     fixture.post(&ada, "hello");
     eventually("the feed is built before the first read", || {
@@ -108,9 +100,8 @@ fn login_warms_the_feed_cache() {
 fn clearing_cache_loses_nothing_and_does_not_degrade() {
     // With 50 follows, the first read fetches the newest 80 posts of each.
     const POSTS: usize = 82;
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     fixture.follow(&bob, &ada);
     (2..50).for_each(|n| fixture.follow(&bob, &fixture.create_user(&format!("quiet_{n}"))));
     assert!(fixture.home(&bob).is_empty(), "the feed is now cached");
@@ -126,14 +117,13 @@ fn clearing_cache_loses_nothing_and_does_not_degrade() {
     eventually("the cache is empty", || metric(&fixture, "cache_feeds") == 0);
     assert_eq!(fixture.home(&bob).len(), POSTS);
     assert_eq!(sorted(), before);
-    assert_eq!(fixture.request_ok(&bob, "GET", "/home", &Value::Null)["level"], 0);
+    assert_eq!(fixture.get(&bob, "/home")["level"], 0);
 }
 
 #[test]
 fn level_2_is_chronological_and_ranking_resumes_afterwards() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     let loved = fixture.post(&ada, "loved");
     for reader in [&bob, &eve] {
         fixture.request_ok(reader, "PUT", &format!("/posts/{loved}/reaction"), &json!({"reaction": "love"}));
@@ -143,20 +133,17 @@ fn level_2_is_chronological_and_ranking_resumes_afterwards() {
     fixture.post(&ada, "new");
     let pin = |level: Value| fixture.request_ok(&ada, "PUT", "/operator/ladder", &json!({"level": level}));
     pin(json!(2));
-    let page = fixture.request_ok(&bob, "GET", "/home", &Value::Null);
-    assert_eq!(
-        (texts(&page), &page["order"], &page["level"]),
-        (vec!["new".into(), "loved".into()], &json!("latest"), &json!(2))
-    );
+    let page = fixture.get(&bob, "/home");
+    assert_eq!(texts(&page), ["new", "loved"]);
+    assert_eq!((&page["order"], &page["level"]), (&json!("latest"), &json!(2)));
     pin(Value::Null);
-    let page = fixture.request_ok(&eve, "GET", "/home", &Value::Null);
+    let page = fixture.get(&eve, "/home");
     assert_eq!((&page["order"], &page["level"]), (&json!("ranked"), &json!(0)));
 }
 
 #[test]
 fn sign_ups_are_rate_limited_per_address() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "feed.sign_up_rate={rate=\"1/h\",burst=3}"]);
+    let fixture = FeedFixture::start(&["--set", "feed.sign_up_rate={rate=\"1/h\",burst=3}"]);
     let forwarded_for = |address: &str| format!("X-Forwarded-For: {address}");
     let sign_up = |address: &str, handle: &str| {
         let body = json!({"handle": handle, "name": handle});
@@ -166,26 +153,20 @@ fn sign_ups_are_rate_limited_per_address() {
         assert_eq!(sign_up("203.0.113.9", handle).status, 201, "{handle}");
     }
     let rejected = sign_up("203.0.113.9", "four");
-    assert_eq!((rejected.status, &rejected.json()["error"]["code"]), (429, &json!("rate_limited")));
+    assert_eq!((rejected.status, &*rejected.error_code()), (429, "rate_limited"));
     assert!(rejected.header("retry-after").is_some());
     let (browser, forwarded) = ("Accept: text/html,application/xhtml+xml", forwarded_for("203.0.113.9"));
     let form =
         request(fixture.site.feed, "POST", "/signup", "localhost", &[browser, &forwarded], b"handle=four");
-    assert!(
-        form.status == 429 && form.text().contains("One moment"),
-        "expected an HTML page: {}",
-        form.text()
-    );
+    assert!(form.status == 429 && form.text().contains("One moment"), "expected an HTML page: {form:?}");
     assert_eq!(sign_up("203.0.113.10", "five").status, 201, "other addresses are not affected");
     fixture.create_user("six");
 }
 
 #[test]
 fn balancer_routes_to_feed_by_host_name() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&["registry", "balancer", "graph", "feed"]);
-    up.wait_ready(&[site.admin, site.graph, site.feed]);
+    let site = Site::temporary();
+    let _up = site.start(&["registry", "balancer", "graph", "feed"]);
     let get = |path: &str| request(site.balancer, "GET", path, "feed.localhost", &["Accept: text/html"], b"");
     eventually("the login page is reachable", || get("/").header("location") == Some("/login"));
     assert!(get("/login").text().contains("id=\"signup\""));
@@ -219,14 +200,13 @@ fn degradation_endpoint_shares_its_pin_with_the_ladder_route() {
 
 #[test]
 fn seen_posts_rank_lower_after_on_demand_build() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "feed.rank_timeout=3s"]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&["--set", "feed.rank_timeout=3s"]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     for text in ["one", "two"] {
         fixture.post(&ada, text);
     }
     fixture.follow(&bob, &ada);
-    let top = texts(&fixture.request_ok(&bob, "GET", "/home?limit=1", &Value::Null));
+    let top = texts(&fixture.get(&bob, "/home?limit=1"));
     // A follow forces a rebuild.
     fixture.follow(&bob, &eve);
     assert_eq!(fixture.home(&bob)[1..], top);
@@ -234,9 +214,8 @@ fn seen_posts_rank_lower_after_on_demand_build() {
 
 #[test]
 fn ranking_follows_reader_actions_and_active_model() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob, eve] = fixture.create_users(["ada", "bob", "eve"]);
     let earlier = fixture.post(&ada, "earlier");
     let post = fixture.post(&ada, "ada");
     let eve_post = fixture.post(&eve, "eve");
@@ -244,9 +223,9 @@ fn ranking_follows_reader_actions_and_active_model() {
     fixture.follow(&bob, &eve);
     let wait_until_first = |author: &str, model: u64| {
         eventually(&format!("model {model} puts {author} first"), || {
-            fixture.request_ok(&bob, "DELETE", "/operator/cache", &Value::Null);
-            let page = fixture.request_ok(&bob, "GET", "/home", &Value::Null);
-            let explanation = fixture.request_ok(&bob, "GET", &format!("/posts/{post}/why"), &Value::Null);
+            fixture.delete(&bob, "/operator/cache");
+            let page = fixture.get(&bob, "/home");
+            let explanation = fixture.get(&bob, &format!("/posts/{post}/why"));
             let is_by_model =
                 [&page, &explanation].iter().all(|response| response["model"].as_u64().unwrap_or(0) == model);
             let first = texts(&page).into_iter().find(|text| text != "earlier");
@@ -266,28 +245,26 @@ fn ranking_follows_reader_actions_and_active_model() {
     fixture.request_ok(&bob, "PUT", "/operator/models/in-use", &json!({"version": 0}));
     wait_until_first("ada", 0);
 
-    fixture.request_ok(&bob, "PUT", &format!("/posts/{earlier}/hide"), &Value::Null);
+    fixture.put(&bob, &format!("/posts/{earlier}/hide"));
     wait_until_first("eve", 0);
 }
 
 #[test]
 fn level_1_halves_the_candidate_pool() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "feed.len=20"]);
+    let fixture = FeedFixture::start(&["--set", "feed.len=20"]);
     let ada = fixture.create_user("ada");
     (0..12).for_each(|n| drop(fixture.post(&ada, &format!("post {n}"))));
     for (level, posts) in [(1, 10), (0, 12)] {
         fixture.request_ok(&ada, "PUT", "/operator/ladder", &json!({"level": level}));
-        fixture.request_ok(&ada, "DELETE", "/operator/cache", &Value::Null);
+        fixture.delete(&ada, "/operator/cache");
         assert_eq!(fixture.home(&ada).len(), posts, "level {level}");
     }
 }
 
 #[test]
 fn fan_out_skips_inactive_users_without_losing_posts() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &["--set", "feed.active_within=1s"]);
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&["--set", "feed.active_within=1s"]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     fixture.follow(&bob, &ada);
     assert!(fixture.home(&bob).is_empty(), "the feed is now cached");
     std::thread::sleep(std::time::Duration::from_millis(1_100));

@@ -1,24 +1,17 @@
 //! Tests the feed's web pages, in a real browser and without JavaScript.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use seawall_testkit::http::Response;
 use serde_json::json;
 
-use crate::harness::{Site, UpProcess, eventually, request};
+use crate::feed::FeedFixture;
+use crate::harness::{Site, eventually, request};
 use crate::webdriver::{Driver, ENTER, Window};
 
 /// Selects the text of a page's posts, in order.
 const POSTS: &str = ".post .text";
-
-fn start(dir: &Path) -> (Site, UpProcess) {
-    let site = Site::new(dir);
-    let mut up = site.up(&["registry", "graph", "feed", "--set", "feed.shed.steps=[{}]"]);
-    up.wait_ready(&[site.registry, site.graph, site.feed]);
-    (site, up)
-}
 
 /// A client that supports only forms and cookies.
 struct FormClient {
@@ -85,17 +78,16 @@ fn compose(window: &Window<'_>, text: &str) {
 
 #[test]
 fn two_users_interact_from_two_browsers() {
-    let dir = tempfile::tempdir().unwrap();
-    let (site, _up) = start(dir.path());
-    let driver = Driver::start(dir.path());
+    let fixture = FeedFixture::start(&[]);
+    let driver = Driver::start(&fixture.site.dir);
     let ada = driver.open(1280, 800);
-    let token = sign_up(&ada, site.feed, "ada", "Ada");
+    let token = sign_up(&ada, fixture.site.feed, "ada", "Ada");
     ada.wait_for_text(".empty", "There is nothing here yet");
     compose(&ada, "hello\nworld");
     ada.wait_for_text(POSTS, "hello\nworld");
 
     let bob = driver.open(390, 844);
-    sign_up(&bob, site.feed, "bob", "Bob");
+    sign_up(&bob, fixture.site.feed, "bob", "Bob");
     bob.type_text(".find input", &format!("@Ada{}", ENTER));
     bob.wait_for_text("h1", "Ada");
     bob.click(".towards .button");
@@ -115,20 +107,18 @@ fn two_users_interact_from_two_browsers() {
     bob.wait_for_text(POSTS, "something new");
 
     // A hidden tab closes its connection and catches up when it becomes visible.
-    let set_visible = |is_visible: bool| {
-        let hidden = format!(
-            "Object.defineProperty(document, 'hidden', {{value: {}, configurable: true}})",
-            !is_visible
-        );
+    let set_hidden = |is_hidden: bool| {
+        let hidden =
+            format!("Object.defineProperty(document, 'hidden', {{value: {is_hidden}, configurable: true}})");
         bob.script(&format!("{hidden}; document.dispatchEvent(new Event('visibilitychange'))"));
     };
     eventually("the page has a last event id", || bob.script("return last !== ''") == true);
     std::thread::sleep(Duration::from_millis(1_100));
-    set_visible(false);
+    set_hidden(true);
     compose(&ada, "while nobody looked");
     ada.wait_for_text(POSTS, "while nobody looked");
     assert_eq!(bob.script("return document.querySelector('#new').hidden"), true);
-    set_visible(true);
+    set_hidden(false);
     bob.wait_for_text("#new", "1 new post");
     bob.click("#new");
     bob.wait_for_text(POSTS, "while nobody looked");
@@ -152,7 +142,7 @@ fn two_users_interact_from_two_browsers() {
     });
 
     // Log out and in again.
-    ada.navigate(&format!("http://{}/@me", site.feed));
+    ada.navigate(&format!("http://{}/@me", fixture.site.feed));
     ada.click("form[action='/logout'] button");
     ada.type_text("#login [name=token]", "wrong");
     ada.click("#login button");
@@ -168,9 +158,8 @@ fn user_content_is_rendered_as_text_not_html() {
     const SCRIPT: &str = "<script>window.owned = true</script>";
     const IMAGE: &str = "\"><img src=x onerror=\"window.owned = true\">";
     const AREA: &str = "</textarea></title><img src=x onerror=\"window.owned = true\">";
-    let dir = tempfile::tempdir().unwrap();
-    let (site, _up) = start(dir.path());
-    let (mallory, _) = FormClient::new(site.feed, "mallory");
+    let fixture = FeedFixture::start(&[]);
+    let (mallory, _) = FormClient::new(fixture.site.feed, "mallory");
     let about = format!("{AREA}{SCRIPT}");
     mallory.submit("/me", &[("name", IMAGE), ("about", &about)]);
     let url = "https://example.org/\"><img/src=x/onerror=window.owned=true>";
@@ -178,16 +167,16 @@ fn user_content_is_rendered_as_text_not_html() {
     let post = mallory.first_post("/@me");
     mallory.submit(&format!("/post/{post}/comment"), &[("text", IMAGE)]);
 
-    let driver = Driver::start(dir.path());
+    let driver = Driver::start(&fixture.site.dir);
     let ada = driver.open(1280, 800);
-    sign_up(&ada, site.feed, "ada", AREA);
+    sign_up(&ada, fixture.site.feed, "ada", AREA);
     let assert_no_injection = |page: &str| {
         let bad = "return document.querySelectorAll('main img, main script, body > img').length";
         assert_eq!(ada.script(bad), 0, "{page}");
         assert_eq!(ada.script("return window.owned === undefined"), true, "{page}");
     };
     assert_no_injection("home");
-    ada.navigate(&format!("http://{}/@mallory", site.feed));
+    ada.navigate(&format!("http://{}/@mallory", fixture.site.feed));
     ada.wait_for_text(".person h1", IMAGE);
     ada.wait_for_text(".person .text", &about);
     assert_no_injection("a profile");
@@ -210,19 +199,18 @@ fn user_content_is_rendered_as_text_not_html() {
     ada.wait_for_text("#trouble", "at most 2000 characters");
     assert!(ada.texts("textarea")[0].starts_with(AREA));
     assert_no_injection("an error page");
-    ada.navigate(&format!("http://{}/@me", site.feed));
+    ada.navigate(&format!("http://{}/@me", fixture.site.feed));
     ada.wait_for_text(".person h1", AREA);
     assert_no_injection("the user's own profile");
 }
 
 #[test]
 fn everything_works_without_javascript() {
-    let dir = tempfile::tempdir().unwrap();
-    let (site, _up) = start(dir.path());
-    let (ada, welcome) = FormClient::new(site.feed, "ada");
+    let fixture = FeedFixture::start(&[]);
+    let (ada, welcome) = FormClient::new(fixture.site.feed, "ada");
     let token = ada.cookie.split('=').nth(1).unwrap();
     assert!(welcome.text().contains(token) && welcome.header("cache-control") == Some("no-store"));
-    let (bob, _) = FormClient::new(site.feed, "bob");
+    let (bob, _) = FormClient::new(fixture.site.feed, "bob");
 
     assert_eq!(ada.submit("/post", &[("text", "one\r\ntwo"), ("url", "")]), "/");
     let post = ada.first_post("/");
@@ -260,7 +248,7 @@ fn everything_works_without_javascript() {
     }
 
     // Unauthenticated clients may read public pages; the others redirect to the login page.
-    let anonymous = FormClient { feed: site.feed, cookie: String::new() };
+    let anonymous = FormClient { feed: fixture.site.feed, cookie: String::new() };
     assert!(anonymous.get("/@ada", &[]).text().contains("one\ntwo"));
     for path in ["/", "/notifications", "/notices"] {
         assert_eq!(anonymous.get(path, &[]).header("location"), Some("/login"), "{path}");
@@ -274,17 +262,12 @@ fn everything_works_without_javascript() {
 
 #[test]
 fn cross_site_forms_are_rejected_and_headers_are_set() {
-    let dir = tempfile::tempdir().unwrap();
-    let (site, _up) = start(dir.path());
-    let (ada, _) = FormClient::new(site.feed, "ada");
+    let fixture = FeedFixture::start(&[]);
+    let (ada, _) = FormClient::new(fixture.site.feed, "ada");
     let spam = [("text", "spam")];
     for foreign in ["Origin: https://evil.example", "Origin: null", "Sec-Fetch-Site: cross-site"] {
         let rejected = ada.send("/post", &spam, &[foreign]);
-        assert!(
-            rejected.status == 403 && rejected.text().contains("not ours"),
-            "{foreign}: {}",
-            rejected.text()
-        );
+        assert!(rejected.status == 403 && rejected.text().contains("not ours"), "{foreign}: {rejected:?}");
         assert_eq!(ada.send("/logout", &[], &[foreign]).status, 403, "{foreign}");
     }
     assert!(!ada.get("/", &[]).text().contains("spam"));
@@ -311,25 +294,22 @@ fn cross_site_forms_are_rejected_and_headers_are_set() {
 
 #[test]
 fn read_only_graph_shard_keeps_reads_and_shows_banner() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up =
-        site.up(&["registry", "graph", "feed", "--set", "graph.shards=4", "--set", "feed.shed.steps=[{}]"]);
-    up.wait_ready(&[site.registry, site.graph, site.feed]);
-    let (ada, _) = FormClient::new(site.feed, "ada");
+    let fixture = FeedFixture::start(&["--set", "graph.shards=4"]);
+    let (ada, _) = FormClient::new(fixture.site.feed, "ada");
     ada.submit("/post", &[("text", "hello")]);
     for (level, expected) in
         [("1", Some("less personalized")), ("2", Some("not personalized")), ("null", None)]
     {
         let pin = format!(r#"{{"level":{level}}}"#);
-        request(site.feed, "PUT", "/api/v1/operator/ladder", "localhost", &[], pin.as_bytes());
+        request(fixture.site.feed, "PUT", "/api/v1/operator/ladder", "localhost", &[], pin.as_bytes());
         let page = ada.get("/", &[]).into_text();
         let banner = page.lines().find(|line| line.contains("class=\"banner\""));
         assert_eq!(banner.is_some(), expected.is_some(), "{page}");
         assert!(banner.zip(expected).is_none_or(|(banner, expected)| banner.contains(expected)), "{page}");
     }
     // One shard of four exceeds the 20% that the feed tolerates.
-    let pinned = request(site.graph, "PUT", "/v1/shards/3/ladder", "localhost", &[], br#"{"level":3}"#);
+    let pinned =
+        request(fixture.site.graph, "PUT", "/v1/shards/3/ladder", "localhost", &[], br#"{"level":3}"#);
     assert!((200..300).contains(&pinned.status), "{}", pinned.text());
     eventually("the banner appears", || ada.get("/", &[]).text().contains("connectivity issues"));
     assert!(ada.get("/", &[]).text().contains(">hello<"));
@@ -339,17 +319,10 @@ fn read_only_graph_shard_keeps_reads_and_shows_banner() {
 
 #[test]
 fn shed_response_is_html_or_json_as_requested() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     // Shed everything of lower priority than reads, at any load.
-    let mut up = site.up(&[
-        "registry",
-        "graph",
-        "feed",
-        "--set",
-        "feed.shed.steps=[{drop={p1=1.0,p2=1.0,p3=1.0,p4=1.0}}]",
-    ]);
-    up.wait_ready(&[site.registry, site.graph, site.feed]);
+    let shed = "feed.shed.steps=[{drop={p1=1.0,p2=1.0,p3=1.0,p4=1.0}}]";
+    let _up = site.start(&["registry", "graph", "feed", "--set", shed]);
     let post = |path: &str, accept: &str| {
         let response = request(site.feed, "POST", path, "localhost", &[accept], b"handle=ada");
         assert!(response.status == 503 && response.header("retry-after").is_some(), "{}", response.text());
@@ -364,8 +337,7 @@ fn shed_response_is_html_or_json_as_requested() {
 
 #[test]
 fn feed_that_is_not_ready_serves_error_page() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let _up = site.up(&["feed"]);
     let anonymous = FormClient { feed: site.feed, cookie: String::new() };
     eventually("the feed responds", || anonymous.get("/", &[]).status == 503);

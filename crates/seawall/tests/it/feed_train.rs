@@ -1,11 +1,11 @@
 //! Tests `seawall feed train` and loads the trained model into a running feed.
 
 use std::fmt::Write;
-use std::process::Command;
+use std::fs;
 
 use seawall_policy::Rng;
 
-use crate::harness::{Site, binary};
+use crate::harness::{Site, assert_contains, assert_exit, seawall, stdout_of};
 
 /// Generates an interaction log of 60 users. Each picks one of two favourites `habit` percent of the time,
 /// and otherwise the user that last contacted them or a random user. With `habit` 0 every target is random.
@@ -34,34 +34,22 @@ fn model_is_trained_published_and_rolled_back() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let (file, model) = (path("record.txt"), path("model.json"));
-    let train = || {
-        let args = ["feed", "train", "--interactions", &file, "--report", "--out", &model];
-        Command::new(binary()).args(args).output().unwrap()
-    };
-    std::fs::write(&file, "1 2 1700000000\n1 x 1700000001\n").unwrap();
-    let malformed = train();
-    let stderr = String::from_utf8_lossy(&malformed.stderr).into_owned();
-    assert!(malformed.status.code() == Some(1) && stderr.contains("line 2"), "{stderr}");
+    let train = || seawall(&["feed", "train", "--interactions", &file, "--report", "--out", &model]);
+    fs::write(&file, "1 2 1700000000\n1 x 1700000001\n").unwrap();
+    assert_exit(&train(), 1, &["line 2"]);
 
-    std::fs::write(&file, interaction_log(0)).unwrap();
+    fs::write(&file, interaction_log(0)).unwrap();
     let rejected = train();
     assert_eq!(rejected.status.code(), Some(3), "random data must not produce a model: {rejected:?}");
-    assert!(!std::fs::exists(&model).unwrap());
+    assert!(!fs::exists(&model).unwrap());
 
-    std::fs::write(&file, interaction_log(70)).unwrap();
-    let trained = train();
-    let stdout = String::from_utf8_lossy(&trained.stdout).into_owned();
-    assert!(trained.status.success() && stdout.contains("chronological"), "{trained:?}");
+    fs::write(&file, interaction_log(70)).unwrap();
+    assert_contains(&stdout_of(&train()), &["chronological"]);
 
     let site = Site::new(dir.path());
-    let mut up = site.up(&["registry", "graph", "feed"]);
-    up.wait_ready(&[site.graph, site.feed]);
+    let _up = site.start(&["registry", "graph", "feed"]);
     let server = site.feed.to_string();
-    let run = |args: &[&str]| {
-        let output = Command::new(binary()).args(["feed", "--addr", &server]).args(args).output().unwrap();
-        assert!(output.status.success(), "{args:?}: {output:?}");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
+    let run = |args: &[&str]| stdout_of(&seawall(&[&["feed", "--addr", &server], args].concat()));
     run(&["model", "add", &model]);
     assert!(run(&["--json", "model", "list"]).contains(r#""version":1"#));
     run(&["model", "use", "0"]);

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::seawall;
+use crate::harness::{assert_contains, assert_exit, seawall, stdout_of};
 
 #[test]
 fn bash_completes_commands_and_flags() {
@@ -21,11 +21,7 @@ fn bash_completes_commands_and_flags() {
 #[test]
 fn zsh_and_fish_are_supported_and_unknown_shell_fails() {
     for (shell, marker) in [("zsh", "#compdef seawall"), ("fish", "complete -c seawall")] {
-        let output = seawall(&["completions", shell]);
-        assert!(
-            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(marker),
-            "{shell}"
-        );
+        assert_contains(&stdout_of(&seawall(&["completions", shell])), &[marker]);
     }
     assert_eq!(seawall(&["completions", "csh"]).status.code(), Some(2));
 }
@@ -47,6 +43,5 @@ fn each_command_has_a_man_page() {
     }
 
     let failed = seawall(&["man", man1.join("seawall.1").to_str().unwrap()]);
-    assert_eq!(failed.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&failed.stderr).contains("cannot write man pages"), "{failed:?}");
+    assert_exit(&failed, 1, &["cannot write man pages"]);
 }

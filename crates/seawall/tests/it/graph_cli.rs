@@ -1,33 +1,34 @@
 //! Tests each `seawall graph` subcommand, including an audit that must detect an injected fault.
 
+use std::fs;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Site, UpProcess, binary, code_and_stderr, eventually, request, stdout_of};
+use crate::harness::{
+    Site, UpProcess, assert_exit, binary, eventually, http_get, json_lines_of, json_of, piped, request,
+    trimmed_stdout,
+};
 
 /// A running `seawall up graph`.
 struct GraphServer {
     addr: SocketAddr,
-    _up: UpProcess,
+    up: UpProcess,
 }
 
 impl GraphServer {
     /// Uses two shards, so that some writes cross shards.
-    fn start(dir: &Path, args: &[&str]) -> GraphServer {
-        GraphServer::start_in(&Site::new(dir), args)
+    fn start(args: &[&str]) -> GraphServer {
+        GraphServer::start_in(&Site::temporary(), args)
     }
 
     fn start_in(site: &Site, args: &[&str]) -> GraphServer {
-        let all_args =
-            [&["graph", "--set", "graph.shards=2", "--set", "graph.shed.steps=[{}]"], args].concat();
-        let mut up = site.up(&all_args);
-        up.wait_ready(&[site.graph]);
-        GraphServer { addr: site.graph, _up: up }
+        let defaults = ["graph", "--set", "graph.shards=2", "--set", "graph.shed.steps=[{}]"];
+        let up = site.start(&[&defaults, args].concat());
+        GraphServer { addr: site.graph, up }
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -40,15 +41,14 @@ impl GraphServer {
         self.command(args).output().unwrap()
     }
 
-    /// Runs a command that must succeed and returns its stdout.
+    #[track_caller]
     fn run_ok(&self, args: &[&str]) -> String {
-        stdout_of(&self.run(args))
+        trimmed_stdout(&self.run(args))
     }
 
     /// Runs a command with `--json` and parses each output line.
     fn json(&self, args: &[&str]) -> Vec<Value> {
-        let stdout = self.run_ok(&[&["--json"], args].concat());
-        stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        json_lines_of(&self.run(&[&["--json"], args].concat()))
     }
 
     fn user(&self, name: &str) -> String {
@@ -57,14 +57,14 @@ impl GraphServer {
 
     /// Sums all series whose lines start with `prefix`.
     fn metric(&self, prefix: &str) -> u64 {
-        let page = request(self.addr, "GET", "/metrics", "x", &[], b"").into_text();
+        let page = http_get(self.addr, "/metrics").into_text();
         let values =
             page.lines().filter(|line| line.starts_with(prefix)).filter_map(|line| line.rsplit_once(' '));
         values.filter_map(|(_, value)| value.parse::<u64>().ok()).sum()
     }
 
     fn get(&self, path: &str) -> Value {
-        let response = request(self.addr, "GET", path, "x", &[], b"");
+        let response = http_get(self.addr, path);
         assert_eq!(response.status, 200, "{path}: {}", response.text());
         response.json()
     }
@@ -72,27 +72,21 @@ impl GraphServer {
 
 #[test]
 fn objects_are_created_read_updated_and_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &[]);
-    let ada = graph.run_ok(&["obj", "add", "user", "name=Ada\u{1b}[2J", "created=1766102400", "--key", "k1"]);
-    let again =
-        graph.run_ok(&["obj", "add", "user", "name=Ada\u{1b}[2J", "created=1766102400", "--key", "k1"]);
-    assert_eq!(again, ada, "the same key creates one object");
-    assert_eq!(code_and_stderr(&graph.run(&["obj", "add", "user", "name=Bob", "--key", "k1"])).0, Some(1));
+    let graph = GraphServer::start(&[]);
+    let add = ["obj", "add", "user", "name=Ada\u{1b}[2J", "created=1766102400", "--key", "k1"];
+    let ada = graph.run_ok(&add);
+    assert_eq!(graph.run_ok(&add), ada, "the same key creates one object");
+    assert_exit(&graph.run(&["obj", "add", "user", "name=Bob", "--key", "k1"]), 1, &[]);
     let near = graph.run_ok(&["obj", "add", "post", "--near", &ada, "text=The gate is closed"]);
-    assert_eq!(
-        near.parse::<u64>().unwrap() >> 47,
-        ada.parse::<u64>().unwrap() >> 47,
-        "both are on the same shard"
-    );
+    let shard = |id: &str| id.parse::<u64>().unwrap() >> 47;
+    assert_eq!(shard(&near), shard(&ada));
 
     assert_eq!(
         graph.run_ok(&["obj", "get", &ada]),
         format!("{ada}  user v1  created=1766102400  name=Ada\\u{{1b}}[2J")
     );
     assert_eq!(graph.run_ok(&["obj", "update", &ada, "name=Ada", "private=true", "--if-version", "1"]), "2");
-    let conflict = code_and_stderr(&graph.run(&["obj", "update", &ada, "name=Eve", "--if-version", "1"]));
-    assert!(conflict.0 == Some(1) && conflict.1.contains("has version 2"), "{conflict:?}");
+    assert_exit(&graph.run(&["obj", "update", &ada, "name=Eve", "--if-version", "1"]), 1, &["has version 2"]);
     assert_eq!(graph.run_ok(&["obj", "update", &ada, "--unset", "created"]), "3");
     let both = graph.json(&["obj", "get", &near, &ada]);
     assert_eq!(both[0]["fields"], json!({"text": "The gate is closed"}));
@@ -103,8 +97,8 @@ fn objects_are_created_read_updated_and_deleted() {
 
     assert_eq!(graph.run_ok(&["obj", "delete", &ada]), "deleted");
     assert_eq!(graph.run_ok(&["obj", "delete", &ada]), "not found");
-    let gone = code_and_stderr(&graph.run(&["obj", "get", &ada]));
-    assert_eq!(gone, (Some(1), format!("seawall: object {ada} not found")));
+    let gone = assert_exit(&graph.run(&["obj", "get", &ada]), 1, &[]);
+    assert_eq!(gone, format!("seawall: object {ada} not found"));
     for (args, code, expected) in [
         (&["obj", "add", "usr"][..], 1, "there is no object type `usr`"),
         (&["obj", "add", "user"], 1, "the field `name` is required"),
@@ -115,29 +109,23 @@ fn objects_are_created_read_updated_and_deleted() {
         (&["obj", "update", &ada, "name=A"], 1, "there is no object"),
         (&["obj", "add", "user", "name=A", "--id", &ada], 1, "was used before"),
     ] {
-        let failure = code_and_stderr(&graph.run(args));
-        assert!(failure.0 == Some(code) && failure.1.contains(expected), "{args:?}: {failure:?}");
+        assert_exit(&graph.run(args), code, &[expected]);
     }
 }
 
 #[test]
 fn associations_have_inverses_and_list_newest_first() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &[]);
+    let graph = GraphServer::start(&[]);
     let users: Vec<String> = (0..6).map(|n| graph.user(&format!("u{n}"))).collect();
     let me = &users[0];
+    let follow = |other: &str, time: usize, field: &str| {
+        graph.run_ok(&["assoc", "add", me, "follows", other, "--time", &time.to_string(), field])
+    };
     for (n, other) in users[1..].iter().enumerate() {
-        let time = format!("{}", 100 + n);
-        assert_eq!(
-            graph.run_ok(&["assoc", "add", me, "follows", other, "--time", &time, "notify=true"]),
-            "added"
-        );
+        assert_eq!(follow(other, 100 + n, "notify=true"), "added");
     }
     let last = &users[5];
-    assert_eq!(
-        graph.run_ok(&["assoc", "add", me, "follows", last, "--time", "104", "notify=false"]),
-        "overwritten"
-    );
+    assert_eq!(follow(last, 104, "notify=false"), "overwritten");
     assert_eq!(graph.run_ok(&["assoc", "count", me, "follows"]), "5");
     assert_eq!(graph.run_ok(&["assoc", "count", last, "followed_by"]), "1");
     let newest = graph.run_ok(&["assoc", "range", me, "follows", "--limit", "2", "--data"]);
@@ -169,46 +157,33 @@ fn associations_have_inverses_and_list_newest_first() {
         (&["assoc", "retype", me, "follows", &users[1], "friend"], 1, "has no field `notify`"),
         (&["assoc", "add", me, "follows", last, "--time", "4294967296"], 2, "--time"),
     ] {
-        let failure = code_and_stderr(&graph.run(args));
-        assert!(failure.0 == Some(code) && failure.1.contains(expected), "{args:?}: {failure:?}");
+        assert_exit(&graph.run(args), code, &[expected]);
     }
 }
 
 #[test]
 fn schema_is_shown_checked_and_applied_unless_destructive() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &[]);
-    let file = dir.path().join("graph.toml");
+    let graph = GraphServer::start(&[]);
+    let file = graph.up.site.dir.join("graph.toml");
     let path = file.to_str().unwrap();
     let shown = graph.run_ok(&["schema", "show"]);
     assert!(shown.contains("[association.follows]"), "{shown}");
-    std::fs::write(
-        &file,
-        format!("{shown}\n[object.recipe]\nnumber = 40\nfields.title = {{ number = 1, type = \"text\" }}\n"),
-    )
-    .unwrap();
+    let recipe = "[object.recipe]\nnumber = 40\nfields.title = { number = 1, type = \"text\" }\n";
+    fs::write(&file, format!("{shown}\n{recipe}")).unwrap();
     assert_eq!(graph.run_ok(&["schema", "check", path]), "good");
     assert_eq!(graph.run_ok(&["schema", "apply", path]), "applied");
     assert!(graph.run_ok(&["obj", "add", "recipe", "title=Soup"]).parse::<u64>().is_ok());
 
     // The original schema lacks `recipe`, so applying it would lose data.
-    std::fs::write(&file, &shown).unwrap();
+    fs::write(&file, &shown).unwrap();
     for verb in ["check", "apply"] {
-        let failure = code_and_stderr(&graph.run(&["schema", verb, path]));
-        assert!(
-            failure.0 == Some(1) && failure.1.contains("object.recipe: removed without being retired"),
-            "{failure:?}"
-        );
+        let output = graph.run(&["schema", verb, path]);
+        assert_exit(&output, 1, &["object.recipe: removed without being retired"]);
     }
     assert_eq!(graph.run_ok(&["schema", "check", path, "--alone"]), "good");
-    std::fs::write(&file, "[object.a]\nnumber = 0\n[object.B]\nnumber = 1\n").unwrap();
-    let failure = code_and_stderr(&graph.run(&["schema", "check", path]));
-    assert!(
-        failure.0 == Some(1)
-            && failure.1.lines().count() == 2
-            && failure.1.contains("line 2: object.a.number"),
-        "{failure:?}"
-    );
+    fs::write(&file, "[object.a]\nnumber = 0\n[object.B]\nnumber = 1\n").unwrap();
+    let problems = assert_exit(&graph.run(&["schema", "check", path]), 1, &["line 2: object.a.number"]);
+    assert_eq!(problems.lines().count(), 2, "{problems}");
     let output = graph.run(&["schema", "check", path, "--json"]);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&report["good"], report["problems"].as_array().unwrap().len()), (&json!(false), 2));
@@ -216,21 +191,17 @@ fn schema_is_shown_checked_and_applied_unless_destructive() {
 
 #[test]
 fn custom_schema_replaces_built_in_on_empty_graph() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &[]);
-    let file = dir.path().join("books.toml");
+    let graph = GraphServer::start(&[]);
+    let file = graph.up.site.dir.join("books.toml");
     let path = file.to_str().unwrap();
     let books = "[object.book]\nnumber = 1\nfields.title = { number = 1, type = \"text\", max = 200 }\n";
-    std::fs::write(&file, books).unwrap();
+    fs::write(&file, books).unwrap();
 
     // Only a type that has objects blocks the change, and only until they are deleted.
     let ada = graph.user("Ada");
     for verb in ["check", "apply"] {
-        let (code, problems) = code_and_stderr(&graph.run(&["schema", verb, path]));
-        assert!(
-            code == Some(1) && problems.lines().count() == 1 && problems.contains("`user`"),
-            "{problems}"
-        );
+        let problems = assert_exit(&graph.run(&["schema", verb, path]), 1, &["`user`"]);
+        assert_eq!(problems.lines().count(), 1, "{problems}");
     }
     graph.run_ok(&["obj", "delete", &ada]);
     assert_eq!(graph.run_ok(&["schema", "check", path]), "good");
@@ -241,8 +212,7 @@ fn custom_schema_replaces_built_in_on_empty_graph() {
 
 #[test]
 fn ids_in_fields_are_printed_as_strings_on_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &[]);
+    let graph = GraphServer::start(&[]);
     let author = "9007199254740993";
     let field = format!("author={author}");
     graph.run_ok(&["obj", "add", "post", "--id", "5", &field]);
@@ -259,48 +229,31 @@ fn ids_in_fields_are_printed_as_strings_on_request() {
 
 #[test]
 fn export_round_trips_and_import_is_idempotent() {
-    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (from, to) = (GraphServer::start(one.path(), &[]), GraphServer::start(two.path(), &[]));
+    let (from, to) = (GraphServer::start(&[]), GraphServer::start(&[]));
     let users: Vec<String> = (0..30).map(|n| from.user(&format!("u{n}"))).collect();
     for n in 0..29 {
-        from.run_ok(&[
-            "assoc",
-            "add",
-            &users[n],
-            "follows",
-            &users[n + 1],
-            "--time",
-            &n.to_string(),
-            "notify=true",
-        ]);
+        let time = n.to_string();
+        from.run_ok(&["assoc", "add", &users[n], "follows", &users[n + 1], "--time", &time, "notify=true"]);
     }
     from.run_ok(&["assoc", "add", &users[3], "friend", &users[2], "--time", "7"]);
     from.run_ok(&["assoc", "add", &users[3], "friend", &users[3], "--time", "8"]);
     from.run_ok(&["obj", "delete", &users[29]]);
-    let file = one.path().join("graph.ndjson");
+    let file = from.up.site.dir.join("graph.ndjson");
     let path = file.to_str().unwrap();
     let export = from.run(&["export", path]);
-    assert_eq!(code_and_stderr(&export), (Some(0), "exported 29 objects, 31 associations".to_owned()));
-    let text = std::fs::read_to_string(&file).unwrap();
+    assert_eq!(assert_exit(&export, 0, &[]), "exported 29 objects, 31 associations");
+    let text = fs::read_to_string(&file).unwrap();
     assert_eq!(text.lines().count(), 61);
     assert_eq!(text.lines().last(), Some(r#"{"end":{"objects":29,"associations":31}}"#));
-    assert_eq!(stdout_of(&from.run(&["export"])), text.trim(), "a file or standard output");
+    assert_eq!(from.run_ok(&["export"]), text.trim(), "a file or standard output");
 
-    let first = &to.json(&["import", path])[0];
-    assert_eq!(
-        first,
-        &json!({"objects": 29, "present": 0, "associations": 31, "overwritten": 0, "rejected": 0})
-    );
+    let summary = json!({"objects": 29, "present": 0, "associations": 31, "overwritten": 0, "rejected": 0});
+    assert_eq!(to.json(&["import", path])[0], summary);
     // Import again, from standard input.
-    let mut piped = to.command(&["import", "-", "--json"]);
-    let mut piped = piped.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    piped.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-    let again: Value = serde_json::from_slice(&piped.wait_with_output().unwrap().stdout).unwrap();
-    assert_eq!(
-        again,
-        json!({"objects": 0, "present": 29, "associations": 0, "overwritten": 31, "rejected": 0})
-    );
-    assert_eq!(stdout_of(&to.run(&["export"])), text.trim(), "the copy equals the original");
+    let again = piped(&["graph", "--addr", &to.addr.to_string(), "import", "-", "--json"], &text);
+    let summary = json!({"objects": 0, "present": 29, "associations": 0, "overwritten": 31, "rejected": 0});
+    assert_eq!(json_of(&again), summary);
+    assert_eq!(to.run_ok(&["export"]), text.trim(), "the copy equals the original");
     assert_eq!(
         to.run_ok(&["assoc", "range", &users[3], "friend"]),
         format!("{}  8\n{}  7", users[3], users[2])
@@ -310,40 +263,26 @@ fn export_round_trips_and_import_is_idempotent() {
     to.run_ok(&["obj", "delete", &users[0]]);
     let lines: Vec<&str> =
         text.lines().filter(|line| line.contains(&users[0]) && line.contains("object")).collect();
-    std::fs::write(&file, format!("\n{}\n{{\"object\":5}}\nnonsense\n", lines[0])).unwrap();
-    let bad = to.run(&["import", path]);
-    let failure = code_and_stderr(&bad);
-    assert_eq!(failure.0, Some(1));
-    for expected in
-        ["line 2: the id", "(id_used)", "line 3: ", "(bad_body)", "line 4: not JSON", "(bad_json)"]
-    {
-        assert!(failure.1.contains(expected), "{expected}: {}", failure.1);
-    }
+    fs::write(&file, format!("\n{}\n{{\"object\":5}}\nnonsense\n", lines[0])).unwrap();
+    let errors = ["line 2: the id", "(id_used)", "line 3: ", "(bad_body)", "line 4: not JSON", "(bad_json)"];
+    assert_exit(&to.run(&["import", path]), 1, &errors);
 }
 
 /// The import is first rejected whole, while no permit is free, then line by line, while the shards are
 /// read-only.
 #[test]
 fn import_retries_temporary_rejections_and_loses_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph =
-        GraphServer::start(dir.path(), &["--set", "graph.in_flight_max=1", "--set", "graph.deadline=60s"]);
+    let graph = GraphServer::start(&["--set", "graph.in_flight_max=1", "--set", "graph.deadline=60s"]);
     let id = |n: u64| (n << 47) + 1;
-    let mut text: String = (1..=40)
-        .map(|n| {
-            format!(
-                "{}\n",
-                json!({"object": {"id": id(n).to_string(), "type": "user", "fields": {"name": "x"}}})
-            )
-        })
-        .collect();
+    let user = |n| json!({"object": {"id": id(n).to_string(), "type": "user", "fields": {"name": "x"}}});
+    let mut text: String = (1..=40).map(|n| format!("{}\n", user(n))).collect();
     for n in 1..40 {
         let (id1, id2) = (id(n).to_string(), id(n + 1).to_string());
         let line = json!({"association": {"id1": id1, "type": "follows", "id2": id2, "time": n}});
         text.push_str(&format!("{line}\n"));
     }
-    let file = dir.path().join("graph.ndjson");
-    std::fs::write(&file, &text).unwrap();
+    let file = graph.up.site.dir.join("graph.ndjson");
+    fs::write(&file, &text).unwrap();
     let pin_level = |level: &str| {
         for shard in 0..2 {
             let (path, body) = (format!("/v1/shards/{shard}/ladder"), format!(r#"{{"level":{level}}}"#));
@@ -358,9 +297,7 @@ fn import_retries_temporary_rejections_and_loses_nothing() {
 
     let mut other = TcpStream::connect(graph.addr).unwrap();
     other.write_all(b"POST /v1/import HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n").unwrap();
-    eventually("the only permit is taken", || {
-        request(graph.addr, "GET", "/v1/schema", "x", &[], b"").status == 503
-    });
+    eventually("the only permit is taken", || http_get(graph.addr, "/v1/schema").status == 503);
     let rejected_before = graph.metric("seawall_graph_requests_refused_total{");
     let mut import = graph.command(&["import", file.to_str().unwrap(), "--json"]);
     let import = import.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -372,11 +309,8 @@ fn import_retries_temporary_rejections_and_loses_nothing() {
     eventually("all lines are rejected", || graph.metric(unavailable_writes) >= 79);
     pin_level("null");
 
-    let summary: Value = serde_json::from_str(&stdout_of(&import.wait_with_output().unwrap())).unwrap();
-    assert_eq!(
-        summary,
-        json!({"objects": 40, "present": 0, "associations": 39, "overwritten": 0, "rejected": 0})
-    );
+    let summary = json!({"objects": 40, "present": 0, "associations": 39, "overwritten": 0, "rejected": 0});
+    assert_eq!(json_of(&import.wait_with_output().unwrap()), summary);
     let mut export: Vec<String> = graph.run_ok(&["export"]).lines().map(str::to_owned).collect();
     assert_eq!(export.pop().unwrap(), r#"{"end":{"objects":40,"associations":39}}"#);
     let mut expected: Vec<&str> = text.lines().collect();
@@ -392,7 +326,7 @@ fn exposed_graph_requires_token_for_writes() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         let path = dir.path().join(name);
-        std::fs::write(&path, text).unwrap();
+        fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
     let tokens = file("tokens", "an-old-token\na-new-token\n");
@@ -404,16 +338,13 @@ fn exposed_graph_requires_token_for_writes() {
     let add = ["obj", "add", "user", "name=Ada"];
     let add_with_token = |token: &str| graph.run(&[&["--token-file", token], &add[..]].concat());
     for rejected in [graph.run(&add), add_with_token(&file("wrong", "a-new-toke\n"))] {
-        let failure = code_and_stderr(&rejected);
-        assert!(failure.0 == Some(1) && failure.1.contains("(401)"), "{failure:?}");
+        assert_exit(&rejected, 1, &["(401)"]);
     }
     let valid = file("ours", "\n  a-new-token  \n");
-    let ada = stdout_of(&add_with_token(&valid));
+    let ada = trimmed_stdout(&add_with_token(&valid));
     assert!(graph.run_ok(&["--token-file", &valid, "obj", "get", &ada]).contains("name=Ada"));
-    let failure = code_and_stderr(&add_with_token(&file("empty", "\n")));
-    assert!(failure.0 == Some(1) && failure.1.contains("contains no valid token"), "{failure:?}");
-    let failure = code_and_stderr(&add_with_token("/nowhere"));
-    assert!(failure.0 == Some(1) && failure.1.contains("cannot read /nowhere"), "{failure:?}");
+    assert_exit(&add_with_token(&file("empty", "\n")), 1, &["contains no valid token"]);
+    assert_exit(&add_with_token("/nowhere"), 1, &["cannot read /nowhere"]);
 }
 
 /// Updates objects and lists, and reads them to keep them cached, until `stop` is set.
@@ -424,14 +355,8 @@ fn keep_busy(graph: &GraphServer, stop: &AtomicBool) {
         assert!((200..300).contains(&response.status), "{method} {path}: {}", response.text());
         response.json()
     };
-    let ids: Vec<String> = (0..24)
-        .map(|_| {
-            call("POST", "/v1/objects", r#"{"type":"user","fields":{"name":"x"}}"#)["id"]
-                .as_str()
-                .unwrap()
-                .to_owned()
-        })
-        .collect();
+    let create = || call("POST", "/v1/objects", r#"{"type":"user","fields":{"name":"x"}}"#);
+    let ids: Vec<String> = (0..24).map(|_| create()["id"].as_str().unwrap().to_owned()).collect();
     let mut round = 0;
     while !stop.load(Ordering::Acquire) {
         round += 1;
@@ -459,8 +384,7 @@ fn audit(graph: &GraphServer) -> (Option<i32>, Value) {
 
 #[test]
 fn audit_passes_when_caches_get_every_invalidation() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &[]);
+    let graph = GraphServer::start(&[]);
     let (code, report) = audit(&graph);
     assert_eq!(code, Some(0), "{report:#}");
     assert!(report["changes"].as_u64() > Some(20) && report["sampled"].as_u64() > Some(20), "{report:#}");
@@ -474,8 +398,7 @@ fn audit_passes_when_caches_get_every_invalidation() {
 
 #[test]
 fn audit_detects_injected_dropped_invalidations() {
-    let dir = tempfile::tempdir().unwrap();
-    let graph = GraphServer::start(dir.path(), &["--failpoint", "drop-invalidation"]);
+    let graph = GraphServer::start(&["--failpoint", "drop-invalidation"]);
     let (code, report) = audit(&graph);
     assert_eq!(code, Some(3), "{report:#}");
     let inconsistent_in = |tier: &str| {

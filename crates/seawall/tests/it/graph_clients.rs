@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Site, UpProcess};
+use crate::harness::{Site, assert_contains};
 use crate::{node, python};
 
 /// The release from PyPI, unmodified.
@@ -11,12 +11,6 @@ const PACKAGE: &str = "redis==8.1.0";
 
 /// Arguments for a graph without load shedding, so a busy machine cannot fail the tests.
 const GRAPH_NO_SHEDDING: [&str; 3] = ["graph", "--set", "graph.shed.steps=[{}]"];
-
-fn start_graph(site: &Site) -> UpProcess {
-    let mut up = site.up(&GRAPH_NO_SHEDDING);
-    up.wait_ready(&[site.graph]);
-    up
-}
 
 /// Runs a Redis tool against the port and returns its stdout.
 fn run_tool(program: &str, addr: SocketAddr, args: &[&str]) -> String {
@@ -39,9 +33,8 @@ fn cli(addr: SocketAddr, args: &[&str]) -> String {
 
 #[test]
 fn redis_cli_reads_writes_and_shows_help() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let _up = start_graph(&site);
+    let site = Site::temporary();
+    let _up = site.start(&GRAPH_NO_SHEDDING);
     let addr = site.graph_resp;
     assert_eq!(cli(addr, &["ping"]), "PONG");
     assert_eq!(cli(addr, &["obj.add", "user", "ID", "7", "FIELDS", "name", "Ann Sea", "created", "5"]), "7");
@@ -63,10 +56,7 @@ fn redis_cli_reads_writes_and_shows_help() {
         Command::new("redis-cli").args(["-e", "-p", &addr.port().to_string(), "obj.get", "x"]).output();
     assert!(!failed.unwrap().status.success());
     let help = cli(addr, &["help", "assoc.range"]);
-    assert!(
-        help.contains("ASSOC.RANGE") && help.contains("id1 type pos limit [WITHDATA] [CRITICAL]"),
-        "{help}"
-    );
+    assert_contains(&help, &["ASSOC.RANGE", "id1 type pos limit [WITHDATA] [CRITICAL]"]);
     assert!(help.contains("Returns a list's associations from a position, newest first"), "{help}");
     let help = cli(addr, &["help", "obj.update"]);
     assert!(help.contains("id [IFVERSION version] [KEY idempotency-key]"), "{help}");
@@ -76,18 +66,16 @@ fn redis_cli_reads_writes_and_shows_help() {
 
 #[test]
 fn redis_py_works_unmodified() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let _up = start_graph(&site);
+    let site = Site::temporary();
+    let _up = site.start(&GRAPH_NO_SHEDDING);
     let output = python::run("redis_py.py", PACKAGE, &[&site.graph_resp.port().to_string()]);
     assert_eq!(output, "all is as a Redis client expects");
 }
 
 #[test]
 fn javascript_clients_get_exact_ids_and_transactions_write_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let _up = start_graph(&site);
+    let site = Site::temporary();
+    let _up = site.start(&GRAPH_NO_SHEDDING);
     let port = site.graph_resp.port().to_string();
     // ioredis 5 speaks RESP2, and ioredis 6 RESP3.
     for (name, version) in
@@ -99,26 +87,19 @@ fn javascript_clients_get_exact_ids_and_transactions_write_nothing() {
 
 #[test]
 fn redis_benchmark_runs_graph_commands() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let _up = start_graph(&site);
+    let site = Site::temporary();
+    let _up = site.start(&GRAPH_NO_SHEDDING);
     let addr = site.graph_resp;
     cli(addr, &["obj.add", "user", "ID", "7", "FIELDS", "name", "Ann"]);
     for (args, expected) in [
-        (&["-q", "-c", "20", "-n", "2000", "obj.get", "7"][..], "obj.get 7: "),
-        (&["-q", "-c", "20", "-n", "2000", "-3", "obj.get", "7"], "obj.get 7: "),
-        (&["-q", "-c", "20", "-n", "4000", "-P", "16", "obj.mget", "7", "8", "7"], "obj.mget 7 8 7: "),
-        (
-            &["-q", "-c", "20", "-n", "500", "-r", "9999", "assoc.add", "7", "likes", "1__rand_int__"],
-            "assoc.add",
-        ),
-        (
-            &["-q", "-c", "20", "-n", "2000", "assoc.range", "7", "likes", "0", "10"],
-            "assoc.range 7 likes 0 10: ",
-        ),
-        (&["-q", "-c", "20", "-n", "2000", "-t", "ping"], "PING_MBULK: "),
+        (&["-n", "2000", "obj.get", "7"][..], "obj.get 7: "),
+        (&["-n", "2000", "-3", "obj.get", "7"], "obj.get 7: "),
+        (&["-n", "4000", "-P", "16", "obj.mget", "7", "8", "7"], "obj.mget 7 8 7: "),
+        (&["-n", "500", "-r", "9999", "assoc.add", "7", "likes", "1__rand_int__"], "assoc.add"),
+        (&["-n", "2000", "assoc.range", "7", "likes", "0", "10"], "assoc.range 7 likes 0 10: "),
+        (&["-n", "2000", "-t", "ping"], "PING_MBULK: "),
     ] {
-        let output = run_tool("redis-benchmark", addr, args);
+        let output = run_tool("redis-benchmark", addr, &[&["-q", "-c", "20"], args].concat());
         let last = output.rsplit(['\r', '\n']).next().unwrap_or_default();
         assert!(output.contains(expected) && last.contains("requests per second"), "{args:?}: {output}");
     }

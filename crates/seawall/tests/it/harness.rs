@@ -1,28 +1,60 @@
 //! Test harness: starts the binary in a temporary directory and talks to it over plain sockets.
 
 use std::ffi::OsString;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
 
 use seawall_drill::fault::process::{Process, Spec};
 use seawall_drill::scenario::Options;
 use seawall_testkit::free_ports;
 use seawall_testkit::http::{Response, blocking};
 pub(crate) use seawall_testkit::wait::{HANG, eventually_blocking as eventually};
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
 pub(crate) fn binary() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_seawall"))
 }
 
-/// The trimmed standard output of a command that must have succeeded.
+/// The standard output of a command that must have succeeded.
+#[track_caller]
 pub(crate) fn stdout_of(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-pub(crate) fn code_and_stderr(output: &Output) -> (Option<i32>, String) {
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).trim().to_owned())
+#[track_caller]
+pub(crate) fn trimmed_stdout(output: &Output) -> String {
+    stdout_of(output).trim().to_owned()
+}
+
+#[track_caller]
+pub(crate) fn json_of(output: &Output) -> Value {
+    serde_json::from_str(&stdout_of(output)).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn json_lines_of(output: &Output) -> Vec<Value> {
+    stdout_of(output).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+/// Asserts the exit code and that standard error contains each of `parts`. Returns standard error, trimmed.
+#[track_caller]
+pub(crate) fn assert_exit(output: &Output, code: i32, parts: &[&str]) -> String {
+    assert_eq!(output.status.code(), Some(code), "{parts:?}: {output:?}");
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    assert_contains(&stderr, parts);
+    stderr
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing from:\n{text}");
+    }
 }
 
 /// Options for a short drill of the binary with all protections on. The negative controls are in `drill_matrix.rs`.
@@ -48,6 +80,15 @@ pub(crate) fn seawall(args: &[&str]) -> Output {
     Command::new(binary()).args(args).output().unwrap()
 }
 
+/// Runs the binary to completion with `input` as its standard input.
+pub(crate) fn piped(args: &[&str], input: impl AsRef<[u8]>) -> Output {
+    let mut command = Command::new(binary());
+    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input.as_ref()).unwrap();
+    child.wait_with_output().unwrap()
+}
+
 /// The addresses and directory of one test deployment.
 #[derive(Clone)]
 pub(crate) struct Site {
@@ -61,9 +102,16 @@ pub(crate) struct Site {
     pub(crate) feed: SocketAddr,
     pub(crate) feed_ranker: SocketAddr,
     pub(crate) dir: PathBuf,
+    /// Deleted once every copy of the site and every process started from it is dropped.
+    pub(crate) _temp_dir: Option<Arc<TempDir>>,
 }
 
 impl Site {
+    pub(crate) fn temporary() -> Site {
+        let dir = Arc::new(tempfile::tempdir().unwrap());
+        Site { _temp_dir: Some(dir.clone()), ..Site::new(dir.path()) }
+    }
+
     pub(crate) fn new(dir: &Path) -> Site {
         let ports = free_ports(9).unwrap();
         let addr = |i: usize| SocketAddr::from(([127, 0, 0, 1], ports[i]));
@@ -78,7 +126,15 @@ impl Site {
             feed: addr(7),
             feed_ranker: addr(8),
             dir: dir.to_owned(),
+            _temp_dir: None,
         }
+    }
+
+    /// The same addresses with a new directory, for a process that has its own data and log.
+    pub(crate) fn in_subdirectory(&self, name: &str) -> Site {
+        let dir = self.dir.join(name);
+        std::fs::create_dir(&dir).unwrap();
+        Site { dir, ..self.clone() }
     }
 
     /// The `--set` arguments that give every system its address.
@@ -120,7 +176,23 @@ impl Site {
             env: Vec::new(),
             dir: self.dir.clone(),
         };
-        UpProcess { process: Process::start(&spec).unwrap(), dir: self.dir.clone() }
+        UpProcess { process: Process::start(&spec).unwrap(), site: self.clone() }
+    }
+
+    /// Like [`Site::up`], but waits until the systems named in `args` are ready.
+    pub(crate) fn start(&self, args: &[&str]) -> UpProcess {
+        let ready_addr = |arg: &&str| match *arg {
+            "registry" => Some(self.registry),
+            "balancer" => Some(self.admin),
+            "links" => Some(self.links),
+            "chat" => Some(self.chat),
+            "graph" => Some(self.graph),
+            "feed" => Some(self.feed),
+            _ => None,
+        };
+        let mut up = self.up(args);
+        up.wait_ready(&args.iter().filter_map(ready_addr).collect::<Vec<_>>());
+        up
     }
 
     /// Starts all systems in one process and waits until they serve requests.
@@ -142,18 +214,9 @@ impl Site {
 
     /// Creates a link through the balancer and returns its code.
     pub(crate) fn shorten(&self, url: &str) -> String {
-        let body = format!(r#"{{"url":"{url}"}}"#);
-        let response = request(
-            self.balancer,
-            "POST",
-            "/api/v1/links",
-            "links.localhost",
-            &["Content-Type: application/json"],
-            body.as_bytes(),
-        );
+        let response = create_link(self.balancer, "links.localhost", &json!({"url": url}));
         assert_eq!(response.status, 201, "{}", response.text());
-        let link: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
-        link["code"].as_str().unwrap().to_owned()
+        response.json()["code"].as_str().unwrap().to_owned()
     }
 
     /// Returns the redirect target of `code`, through the balancer.
@@ -166,7 +229,7 @@ impl Site {
 /// A running `seawall up`.
 pub(crate) struct UpProcess {
     pub(crate) process: Process,
-    dir: PathBuf,
+    pub(crate) site: Site,
 }
 
 impl UpProcess {
@@ -185,11 +248,11 @@ impl UpProcess {
     }
 
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.join("up.stderr")).unwrap()
+        std::fs::read_to_string(self.site.dir.join("up.stderr")).unwrap()
     }
 
     pub(crate) fn output(&self) -> String {
-        std::fs::read_to_string(self.dir.join("up.stdout")).unwrap()
+        std::fs::read_to_string(self.site.dir.join("up.stdout")).unwrap()
     }
 }
 
@@ -204,4 +267,13 @@ pub(crate) fn request(
 ) -> Response {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     blocking::request(addr, method, path, &format!("Host: {host}\r\n{headers}"), body)
+}
+
+pub(crate) fn http_get(addr: SocketAddr, path: &str) -> Response {
+    request(addr, "GET", path, "localhost", &[], b"")
+}
+
+pub(crate) fn create_link(addr: SocketAddr, host: &str, link: &Value) -> Response {
+    let body = link.to_string();
+    request(addr, "POST", "/api/v1/links", host, &["Content-Type: application/json"], body.as_bytes())
 }

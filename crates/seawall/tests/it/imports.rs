@@ -1,21 +1,18 @@
 //! Runs every command that reads a file on the formats and encodings that real tools save.
 
 use std::fs;
-use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::harness::{Site, UpProcess, binary, request};
+use crate::harness::{Site, UpProcess, assert_exit, http_get, json_of, piped, stdout_of};
 
 /// One running system and a directory for files.
 struct System {
     name: &'static str,
     site: Site,
     _up: UpProcess,
-    dir: TempDir,
 }
 
 impl System {
@@ -24,21 +21,19 @@ impl System {
     }
 
     fn start_with(name: &'static str, args: &[&str]) -> System {
-        let dir = tempfile::tempdir().unwrap();
-        let site = Site::new(dir.path());
-        let mut up = site.up(&[&[name, "--set", &format!("{name}.shed.steps=[{{}}]")], args].concat());
-        up.wait_ready(&[if name == "links" { site.links } else { site.graph }]);
-        System { name, site, _up: up, dir }
+        let site = Site::temporary();
+        let up = site.start(&[&[name, "--set", &format!("{name}.shed.steps=[{{}}]")], args].concat());
+        System { name, site, _up: up }
     }
 
     fn import(&self, content: impl AsRef<[u8]>, options: &[&str]) -> Output {
-        let file = self.dir.path().join("input");
+        let file = self.site.dir.join("input");
         fs::write(&file, content).unwrap();
         self.site.run(&[&[self.name, "import", file.to_str().unwrap()], options].concat())
     }
 
     fn export(&self) -> String {
-        stdout(&self.site.run(&[self.name, "export"]))
+        stdout_of(&self.site.run(&[self.name, "export"]))
     }
 
     /// Every link as `code url created_at`, sorted.
@@ -60,32 +55,8 @@ impl System {
     }
 
     fn follow(&self, code: &str) -> Option<String> {
-        request(self.site.links, "GET", &format!("/{code}"), "x", &[], b"")
-            .header("location")
-            .map(str::to_owned)
+        http_get(self.site.links, &format!("/{code}")).header("location").map(str::to_owned)
     }
-}
-
-fn stdout(output: &Output) -> String {
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout.clone()).unwrap()
-}
-
-#[track_caller]
-fn assert_exit(output: &Output, code: i32, parts: &[&str]) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.code() == Some(code) && parts.iter().all(|part| stderr.contains(part)),
-        "{parts:?}: {output:?}"
-    );
-}
-
-fn piped(args: &[&str], input: impl AsRef<[u8]>) -> Output {
-    let mut command = Command::new(binary());
-    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    child.stdin.take().unwrap().write_all(input.as_ref()).unwrap();
-    child.wait_with_output().unwrap()
 }
 
 fn utf16(text: &str) -> Vec<u8> {
@@ -153,11 +124,8 @@ fn exports_of_other_shorteners_keep_codes_and_dates() {
         ("url,alias\nhttps://a.org/u?x=1,first\n", &["first https://a.org/u?x=1 "]),
     ];
     for (file, expected) in exports {
-        assert_eq!(
-            stdout(&links.import(file, &[])),
-            format!("imported {}, rejected 0\n", expected.len()),
-            "{file}"
-        );
+        let summary = stdout_of(&links.import(file, &[]));
+        assert_eq!(summary, format!("imported {}, rejected 0\n", expected.len()), "{file}");
     }
     let mut expected = exports.map(|(_, expected)| expected).concat();
     expected.sort_unstable();
@@ -175,20 +143,20 @@ fn export_round_trips_into_empty_system() {
     let postgres = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
     let from = System::start("links");
     let to = System::start_with("links", &["--set", &format!("store.url={}", postgres.url())]);
-    assert_eq!(stdout(&to.import(from.export(), &[])), "imported 0, rejected 0\n");
-    stdout(&from.site.run(&["links", "shorten", "https://a.org/?q=a,b;\"c\""]));
-    stdout(&from.site.run(&["links", "shorten", "https://a.org/", "--alias", "NULL"]));
+    assert_eq!(stdout_of(&to.import(from.export(), &[])), "imported 0, rejected 0\n");
+    stdout_of(&from.site.run(&["links", "shorten", "https://a.org/?q=a,b;\"c\""]));
+    stdout_of(&from.site.run(&["links", "shorten", "https://a.org/", "--alias", "NULL"]));
     let rows: String =
         (0..450).map(|n| format!("{n},https://a.org/{n},{}\n", 1_600_000_000_123_u64 + n)).collect();
-    stdout(&from.import(format!("code,url,created_at\n{rows}"), &[]));
+    stdout_of(&from.import(format!("code,url,created_at\n{rows}"), &[]));
     let export = from.export();
 
-    assert_eq!(stdout(&to.import(&export, &["--dry-run"])), "dry run: would import 452, reject 0\n");
+    assert_eq!(stdout_of(&to.import(&export, &["--dry-run"])), "dry run: would import 452, reject 0\n");
     assert_eq!(to.export(), "");
     for existing in [0, 452] {
         let output =
             piped(&["links", "--addr", &to.site.links.to_string(), "import", "-", "--json"], &export);
-        let summary: Value = serde_json::from_str(&stdout(&output)).unwrap();
+        let summary = json_of(&output);
         assert_eq!((&summary["imported"], &summary["existing"]), (&452.into(), &existing.into()));
         assert_eq!(to.links(), from.links());
     }
@@ -205,13 +173,13 @@ fn url_list_is_imported_in_any_encoding() {
         windows_1252,
         list.replace('\n', "").into_bytes(),
     ] {
-        assert_eq!(stdout(&links.import(file, &[])), "imported 4, rejected 0\n");
+        assert_eq!(stdout_of(&links.import(file, &[])), "imported 4, rejected 0\n");
         let expected =
             ["https://a.org/?q=a,b", "https://a.org/caf%C3%A9", "https://a.org/first", "https://a.org/x,y"];
         assert_eq!(links.urls(), expected);
     }
     for list in ["https://a.org/?q=a,b\n", "https://a.org/@52.5,13.4,9z\nhttps://a.org/@48.1,11.5,9z\n"] {
-        stdout(&links.import(list, &[]));
+        stdout_of(&links.import(list, &[]));
         assert!(list.lines().all(|url| links.urls().contains(&url.to_owned())), "{list}");
     }
     let rare_comma = links.import("https://a.org/1\nhttps://a.org/2,x\nhttps://a.org/3\n", &[]);
@@ -252,7 +220,7 @@ fn ambiguous_file_imports_nothing_and_explains_the_fix() {
     }
     assert_eq!(links.export(), "");
     for (file, _, fix) in cases.into_iter().filter(|(_, _, fix)| !fix.is_empty()) {
-        stdout(&links.import(file, fix));
+        stdout_of(&links.import(file, fix));
     }
     for code in ["d", "l", "c", "z", "h", "m"] {
         assert_eq!(links.follow(code), Some(format!("https://a.org/{code}")));
@@ -265,7 +233,7 @@ fn ambiguous_file_imports_nothing_and_explains_the_fix() {
 #[test]
 fn rejected_links_are_reported_and_others_imported() {
     let links = System::start("links");
-    stdout(&links.import("url,code\nhttps://a.org/old,taken\n", &[]));
+    stdout_of(&links.import("url,code\nhttps://a.org/old,taken\n", &[]));
     let file = "url,code,password,clicks\nhttps://a.org/new,taken,,1\nftp://a.org/,ftp,,1\nhttps://a.org/s,secret,true,1\n\
                 https://a.org/,admin,,1\n,empty,,1\nhttps://a.org/ok,ok,false,1\n";
     let output = links.import(file, &[]);
@@ -276,7 +244,7 @@ fn rejected_links_are_reported_and_others_imported() {
     links.import(file, &["--ignore-restrictions"]);
     assert_eq!(links.follow("secret").as_deref(), Some("https://a.org/s"));
 
-    let input = links.dir.path().join("input");
+    let input = links.site.dir.join("input");
     assert_exit(&links.import(file, &["--map", input.to_str().unwrap()]), 2, &["would overwrite"]);
     assert_eq!(fs::read_to_string(input).unwrap(), file);
 }
@@ -288,27 +256,18 @@ fn graph_import_reads_saved_files_and_detects_truncation() {
     let end = r#"{"end":{"objects":2,"associations":0}}"#;
     let empty = graph.export();
     let incomplete = format!("{}\n{end}\n", user(1));
-    assert_exit(
-        &graph.import(&incomplete, &[]),
-        1,
-        &["line 2", "incomplete", "2 objects", "--allow-incomplete"],
-    );
-    assert_exit(
-        &graph.import(format!("{}\n{{\"next\":\"x\"}}\n", user(1)), &[]),
-        1,
-        &["line 2", "incomplete"],
-    );
+    let output = graph.import(&incomplete, &[]);
+    assert_exit(&output, 1, &["line 2", "incomplete", "2 objects", "--allow-incomplete"]);
+    let output = graph.import(format!("{}\n{{\"next\":\"x\"}}\n", user(1)), &[]);
+    assert_exit(&output, 1, &["line 2", "incomplete"]);
     assert_eq!(graph.export(), empty);
     assert_exit(&graph.import(&incomplete, &["--allow-incomplete"]), 0, &["incomplete"]);
-    assert_exit(
-        &graph.import(format!("\u{feff}{}\n", user(2)), &[]),
-        0,
-        &["if this file is an export, it is incomplete"],
-    );
+    let output = graph.import(format!("\u{feff}{}\n", user(2)), &[]);
+    assert_exit(&output, 0, &["if this file is an export, it is incomplete"]);
 
     let complete = graph.import(utf16(&format!("{}\r{}\r{end}\r", user(3), user(4))), &[]);
     assert!(complete.status.success() && complete.stderr.is_empty(), "{complete:?}");
-    stdout(&graph.import(format!("[\n{},\n{}\n]", user(5).replace(',', ",\n  "), user(6)), &[]));
+    stdout_of(&graph.import(format!("[\n{},\n{}\n]", user(5).replace(',', ",\n  "), user(6)), &[]));
     assert_eq!(graph.export().matches("\"Zoë\"").count(), 6);
 }
 
@@ -316,7 +275,7 @@ fn graph_import_reads_saved_files_and_detects_truncation() {
 fn spreadsheet_trace_replays_like_clean_trace() {
     let replay = |trace: &[u8]| piped(&["policy", "replay", "s0-chat", "--json", "--trace", "-"], trace);
     let clean =
-        stdout(&replay(b"time,outcome,latency_ms\n1700000000,success,12.5\n1700000001,failed,1500\n"));
+        stdout_of(&replay(b"time,outcome,latency_ms\n1700000000,success,12.5\n1700000001,failed,1500\n"));
     assert!(clean.contains("\"calls\":2"), "{clean}");
     for trace in [
         b"time;outcome;latency_ms\n1700000000;success;12,5\n1700000001;failed;1.500\n".to_vec(),
@@ -324,13 +283,10 @@ fn spreadsheet_trace_replays_like_clean_trace() {
         b"Date,Time,Outcome,Latency\r11/14/2023,10:13:20 PM,success,12.5 ms\r11/14/2023,10:13:21 PM,failed,1.5 s\r".to_vec(),
         br#"[{"Time":"2023-11-14 22:13:20","outcome":"success","latencyMs":12.5},{"ts":1700000001,"status":500,"took":"1.5s"}]"#.to_vec(),
     ] {
-        assert_eq!(stdout(&replay(&trace)), clean, "{}", trace.escape_ascii());
+        assert_eq!(stdout_of(&replay(&trace)), clean, "{}", trace.escape_ascii());
     }
-    assert_exit(
-        &replay(b"time,outcome,latency_ms\n01/02/2024 10:00,success,1\n"),
-        1,
-        &[":2: ", "--date-order"],
-    );
+    let output = replay(b"time,outcome,latency_ms\n01/02/2024 10:00,success,1\n");
+    assert_exit(&output, 1, &[":2: ", "--date-order"]);
     assert_exit(&replay(b"time,outcome,latency_ms\n45352.39,success,1\n"), 0, &["spreadsheet day numbers"]);
     assert_exit(&replay(b"time;outcome;latency_ms\n1;success;1,234\n"), 1, &[":2: ", "--decimal"]);
 }
@@ -346,14 +302,12 @@ fn feed_train_reads_csv() {
 
 #[test]
 fn config_and_token_files_accept_windows_encodings() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let path = |name: &str| dir.path().join(name).display().to_string();
+    let site = Site::temporary();
+    let path = |name: &str| site.dir.join(name).display().to_string();
     fs::write(path("seawall.toml"), utf16("[links]\r\npublic_url = \"https://s.test\"\r\n")).unwrap();
     fs::write(path("token"), "\u{feff}a-token\r\n").unwrap();
-    let mut up = site.up(&["links", "--config", &path("seawall.toml")]);
-    up.wait_ready(&[site.links]);
+    let _up = site.start(&["links", "--config", &path("seawall.toml")]);
     let output =
         site.run(&["links", "--token-file", &path("token"), "shorten", "https://a.org/", "--alias", "abc"]);
-    assert_eq!(stdout(&output), "https://s.test/abc\n");
+    assert_eq!(stdout_of(&output), "https://s.test/abc\n");
 }

@@ -1,19 +1,15 @@
 //! Start-up and graceful shutdown of `seawall up`.
 
-use std::fs;
 use std::io::Write;
-use std::net::TcpListener;
-use std::net::TcpStream;
-use std::path::Path;
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Site, binary, eventually, request};
+use crate::harness::{Site, binary, eventually, http_get, json_of, request};
 
 #[test]
 fn up_starts_everything_and_sigterm_stops_it_cleanly() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let mut up = site.up_all(&[]);
 
     let table: serde_json::Value = serde_json::from_str(&up.output()).unwrap();
@@ -39,9 +35,7 @@ fn up_starts_everything_and_sigterm_stops_it_cleanly() {
     let export = export.wait_with_output().unwrap();
     assert!(export.status.success() && export.stderr.is_empty(), "{export:?}");
 
-    let status = site.run(&["status", "--json"]);
-    assert!(status.status.success(), "{status:?}");
-    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    let status = json_of(&site.run(&["status", "--json"]));
     assert_eq!(status["systems"].as_array().unwrap().len(), 6);
     assert!(status["systems"].as_array().unwrap().iter().all(|s| s["ready"]["ready"] == true), "{status}");
 
@@ -56,15 +50,14 @@ fn start_up_failure_stops_all_systems_with_reason() {
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = holder.local_addr().unwrap();
     for (conflicting, key) in [
-        (Site { links: taken, ..site() }, "links.listen"),
-        (Site { chat: taken, ..site() }, "chat.listen"),
-        (Site { graph: taken, ..site() }, "graph.listen"),
-        (Site { graph_resp: taken, ..site() }, "graph.resp_listen"),
-        (Site { admin: taken, ..site() }, "balancer.admin.listen"),
-        (Site { registry: taken, ..site() }, "registry.listen"),
+        (Site { links: taken, ..Site::temporary() }, "links.listen"),
+        (Site { chat: taken, ..Site::temporary() }, "chat.listen"),
+        (Site { graph: taken, ..Site::temporary() }, "graph.listen"),
+        (Site { graph_resp: taken, ..Site::temporary() }, "graph.resp_listen"),
+        (Site { admin: taken, ..Site::temporary() }, "balancer.admin.listen"),
+        (Site { registry: taken, ..Site::temporary() }, "registry.listen"),
     ] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut up = Site { dir: dir.path().to_owned(), ..conflicting }.up(&["--set", "up.drain=100ms"]);
+        let mut up = conflicting.up(&["--set", "up.drain=100ms"]);
         assert_eq!(up.wait_exit(), Some(1), "{}", up.log());
         let log = up.log();
         let lines: Vec<&str> = log.lines().filter(|l| l.starts_with("seawall: ")).collect();
@@ -72,28 +65,16 @@ fn start_up_failure_stops_all_systems_with_reason() {
     }
 }
 
-fn site() -> Site {
-    Site::new(Path::new(""))
-}
-
 #[test]
 fn systems_start_as_separate_processes_in_any_order() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     // Reverse dependency order: links, then the balancer, then the registry.
-    let mut links = site.up(&["links"]);
-    links.wait_ready(&[site.links]);
+    let _links = site.start(&["links"]);
     let created =
         request(site.links, "POST", "/api/v1/links", "x", &[], br#"{"url":"https://example.org/early"}"#);
     assert_eq!(created.status, 201, "creates work while the registry is down: {}", created.text());
-    let balancer_site = Site { dir: dir.path().join("front"), ..site.clone() };
-    fs::create_dir(&balancer_site.dir).unwrap();
-    let mut balancer = balancer_site.up(&["balancer"]);
-    balancer.wait_ready(&[site.admin]);
-    let registry_site = Site { dir: dir.path().join("root"), ..site.clone() };
-    fs::create_dir(&registry_site.dir).unwrap();
-    let mut registry = registry_site.up(&["registry"]);
-    registry.wait_ready(&[site.registry]);
+    let _balancer = site.in_subdirectory("front").start(&["balancer"]);
+    let mut registry = site.in_subdirectory("root").start(&["registry"]);
     site.wait_until_routed();
     let code = created.json()["code"].as_str().unwrap().to_owned();
     assert_eq!(site.follow(&code).as_deref(), Some("https://example.org/early"));
@@ -105,17 +86,13 @@ fn systems_start_as_separate_processes_in_any_order() {
 
 #[test]
 fn graceful_links_shutdown_fails_no_requests() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let mut all = site.up_all(&[]);
-    let other = Site { links: Site::new(dir.path()).links, ..site.clone() };
-    let second = Site { dir: dir.path().join("second"), ..other.clone() };
-    fs::create_dir(&second.dir).unwrap();
-    std::os::unix::fs::symlink(dir.path().join("data"), second.dir.join("data")).unwrap();
-    let mut extra = second.up(&["links"]);
-    extra.wait_ready(&[other.links]);
+    let second = Site { links: Site::temporary().links, ..site.in_subdirectory("second") };
+    std::os::unix::fs::symlink(site.dir.join("data"), second.dir.join("data")).unwrap();
+    let mut extra = second.start(&["links"]);
     eventually("the balancer lists both backends", || {
-        request(site.admin, "GET", "/backends", "x", &[], b"").text().contains(&other.links.to_string())
+        http_get(site.admin, "/backends").text().contains(&second.links.to_string())
     });
     let code = site.shorten("https://example.org/");
     extra.process.terminate().unwrap();
@@ -129,10 +106,8 @@ fn graceful_links_shutdown_fails_no_requests() {
 
 #[test]
 fn second_signal_aborts_slow_drain() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&["links", "--set", "up.drain=25s", "--set", "links.deadline=25s"]);
-    up.wait_ready(&[site.links]);
+    let site = Site::temporary();
+    let mut up = site.start(&["links", "--set", "up.drain=25s", "--set", "links.deadline=25s"]);
     // A client in the middle of its request keeps the drain waiting.
     let mut stuck = TcpStream::connect(site.links).unwrap();
     stuck.write_all(b"POST /api/v1/links HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n{").unwrap();

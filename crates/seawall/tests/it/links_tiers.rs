@@ -12,9 +12,7 @@ use crate::harness::{Site, UpProcess, eventually, request};
 
 fn start_links(site: &Site, settings: &[&str]) -> UpProcess {
     let args: Vec<&str> = settings.iter().flat_map(|setting| ["--set", setting]).collect();
-    let mut up = site.up(&[&["links"], &args[..]].concat());
-    up.wait_ready(&[site.links]);
-    up
+    site.start(&[&["links"], &args[..]].concat())
 }
 
 fn send(addr: SocketAddr, method: &str, path: &str) -> Response {
@@ -38,8 +36,7 @@ fn served_by(site: &Site, tier: &str) -> u64 {
 #[test]
 fn cdn_caches_only_with_ttl_and_misses_deletions() {
     for (ttl, cache, origin_requests, after_deletion) in [("0s", "MISS", 3, 410), ("1h", "HIT", 1, 302)] {
-        let dir = tempfile::tempdir().unwrap();
-        let site = Site::new(dir.path());
+        let site = Site::temporary();
         let _up = start_links(&site, &[&format!("links.cdn_ttl={ttl}")]);
         let cdn = block_on(nginx::start(Role::Cdn { to: site.links }, None)).unwrap().unwrap();
         shorten(&site, "spring");
@@ -58,12 +55,9 @@ fn cdn_caches_only_with_ttl_and_misses_deletions() {
 
 #[test]
 fn each_redirect_is_counted_for_exactly_one_tier() {
-    let dir = tempfile::tempdir().unwrap();
-    let (site, redis) = (Site::new(dir.path()), block_on(Node::start()).unwrap().unwrap());
-    let _up = start_links(
-        &site,
-        &[&format!("links.redis.url=redis://{}", redis.address()), "links.cache_ttl=100ms"],
-    );
+    let (site, redis) = (Site::temporary(), block_on(Node::start()).unwrap().unwrap());
+    let url = format!("links.redis.url=redis://{}", redis.address());
+    let _up = start_links(&site, &[&url, "links.cache_ttl=100ms"]);
     shorten(&site, "spring");
     let (tiers, mut visits) = (["app", "redis", "source"], 0);
     eventually("each tier has served a redirect", || {
@@ -82,8 +76,7 @@ fn each_redirect_is_counted_for_exactly_one_tier() {
 
 #[test]
 fn hot_link_is_refreshed_before_it_expires() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let _up = start_links(&site, &["links.cache_ttl=1s"]);
     shorten(&site, "spring");
     eventually("the entry is refreshed", || {

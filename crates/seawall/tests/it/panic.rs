@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use crate::harness::{Site, eventually, request};
+use crate::harness::{Site, eventually, http_get, stdout_of};
 
 #[test]
 fn panic_in_one_system_does_not_affect_others() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let up = site.up_all(&["--failpoint", "panic"]);
     let code = site.shorten("https://example.org/kept");
 
@@ -21,7 +20,7 @@ fn panic_in_one_system_does_not_affect_others() {
         thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 sent.fetch_add(1, Ordering::Relaxed);
-                if request(addr, "GET", path, "x", &[], b"").status != 200 {
+                if http_get(addr, path).status != 200 {
                     failed.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -30,9 +29,9 @@ fn panic_in_one_system_does_not_affect_others() {
     let clients =
         [spawn_client(site.registry, "/v1/catalog/services"), spawn_client(site.admin, "/backends")];
 
-    drop(request(site.links, "GET", "/panic-now", "x", &[], b""));
+    drop(http_get(site.links, "/panic-now"));
     eventually("the panicked system is back", || {
-        let ready = request(site.links, "GET", "/-/ready", "x", &[], b"");
+        let ready = http_get(site.links, "/-/ready");
         ready.status == 200 && ready.json()["restarts"] == 1
     });
     stop.store(true, Ordering::Relaxed);
@@ -40,8 +39,7 @@ fn panic_in_one_system_does_not_affect_others() {
     assert!(sent.load(Ordering::Relaxed) > 20);
     assert_eq!(failed.load(Ordering::Relaxed), 0, "requests to the other systems failed");
 
-    assert!(site.run(&["status"]).status.success());
-    let status = String::from_utf8(site.run(&["status"]).stdout).unwrap();
+    let status = stdout_of(&site.run(&["status"]));
     let row = status.lines().find(|l| l.starts_with("links")).unwrap();
     assert!(row.contains(" 1  ready") && row.contains("panicked in"), "{row}");
     eventually("the restarted system serves its stored link", || {

@@ -3,27 +3,31 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::harness::{Site, binary, eventually, request, seawall};
+use serde_json::Value;
 
-fn stdout_of(output: &Output) -> String {
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+use crate::harness::{
+    Site, assert_contains, assert_exit, binary, eventually, http_get, json_of, request, seawall, stdout_of,
+};
+
+#[track_caller]
+fn explain(args: &[&str]) -> String {
+    stdout_of(&seawall(&[&["policy", "explain"], args].concat()))
 }
 
-fn write_config(dir: &Path, text: &str) -> PathBuf {
+fn write_config(dir: &Path, text: &str) -> String {
     let file = dir.join("policies.toml");
     fs::write(&file, text).unwrap();
-    file
+    file.display().to_string()
 }
 
 #[test]
 fn explain_prints_preset_as_sentences_and_keys() {
-    let text = stdout_of(&seawall(&["policy", "explain", "breaker.consecutive-failures"]));
+    let text = explain(&["breaker.consecutive-failures"]);
     assert!(text.starts_with("breaker.consecutive-failures (breaker, preset)\n  "), "{text}");
     let (sentences, keys) = text.split_once("\n\n").unwrap();
     assert!(sentences.lines().skip(1).all(|line| line.ends_with('.')), "{sentences}");
@@ -34,7 +38,7 @@ fn explain_prints_preset_as_sentences_and_keys() {
 
 #[test]
 fn explain_without_name_lists_one_policy_per_line() {
-    let text = stdout_of(&seawall(&["policy", "explain"]));
+    let text = explain(&[]);
     for name in [
         "balancer.breaker ",
         "breaker.failure-count-fixed-open ",
@@ -44,8 +48,7 @@ fn explain_without_name_lists_one_policy_per_line() {
     ] {
         assert_eq!(text.lines().filter(|line| line.starts_with(name)).count(), 1, "{name}\n{text}");
     }
-    let all: serde_json::Value =
-        serde_json::from_str(&stdout_of(&seawall(&["policy", "explain", "--json"]))).unwrap();
+    let all: Value = serde_json::from_str(&explain(&["--json"])).unwrap();
     assert_eq!(all["policies"].as_array().unwrap().len(), text.lines().count());
     assert_eq!(all["policies"][0]["from"], "in use");
 }
@@ -53,22 +56,18 @@ fn explain_without_name_lists_one_policy_per_line() {
 #[test]
 fn explain_resolves_custom_policy() {
     let dir = tempfile::tempdir().unwrap();
-    let file = write_config(
+    let file = &*write_config(
         dir.path(),
         "[policy.breaker.mine]\npreset = 'consecutive-failures'\nopen = { for = '90s' }\n\
          [policy.budget.edge]\n[policy.call.cache]\ntimeout = '50ms'\nretry = 'fast-read'\nbudget = 'edge'\nbreaker = 'mine'\n",
     );
-    let file = file.to_str().unwrap();
-    let text = stdout_of(&seawall(&["policy", "explain", "mine", "--policies", file]));
+    let text = explain(&["mine", "--policies", file]);
     assert!(text.starts_with("breaker.mine (breaker, file)\n") && text.contains("for = \"1m30s\""), "{text}");
     assert!(text.contains("consecutive = 5"), "{text}");
-    let text = stdout_of(&seawall(&["policy", "explain", "cache", "--policies", file]));
-    assert!(
-        text.contains("a failed callee receives 1210 calls per second until the breaker opens."),
-        "{text}"
-    );
-    let json = stdout_of(&seawall(&["policy", "explain", "mine", "--policies", file, "--json"]));
-    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    let text = explain(&["cache", "--policies", file]);
+    assert_contains(&text, &["a failed callee receives 1210 calls per second until the breaker opens."]);
+    let json = explain(&["mine", "--policies", file, "--json"]);
+    let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["policies"][0]["policy"]["open"]["for"], "1m30s");
     assert!(json["policies"][0]["sentences"].as_array().unwrap().len() > 2);
 }
@@ -76,15 +75,8 @@ fn explain_resolves_custom_policy() {
 #[test]
 fn unknown_name_is_usage_error_with_suggestion() {
     let output = seawall(&["policy", "explain", "consecutive-failres"]);
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(2), "{stderr}");
-    assert!(
-        stderr.contains("unknown policy consecutive-failres, did you mean consecutive-failures"),
-        "{stderr}"
-    );
-    let output = seawall(&["policy", "explain", "log"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("section [log] has no policies"));
+    assert_exit(&output, 2, &["unknown policy consecutive-failres, did you mean consecutive-failures"]);
+    assert_exit(&seawall(&["policy", "explain", "log"]), 2, &["section [log] has no policies"]);
 }
 
 #[test]
@@ -114,9 +106,7 @@ fn policies_file_is_explained_regardless_of_seawall_toml() {
         (&["mine", "--policies", "policies.toml", "--config", "seawall.toml"], "cannot be used with"),
         (&["mine", "--policies", "policies.toml", "--set", "up.workers=2"], "cannot be used with"),
     ] {
-        let output = explain(args);
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.code() == Some(2) && stderr.contains(expected), "{args:?}: {stderr}");
+        assert_exit(&explain(args), 2, &[expected]);
     }
 }
 
@@ -151,8 +141,7 @@ const PROBLEMS: [(u32, &str); 5] = [
 #[test]
 fn invalid_file_reports_every_problem_and_exits_78() {
     let dir = tempfile::tempdir().unwrap();
-    let file = write_config(dir.path(), BAD);
-    let file = file.to_str().unwrap();
+    let file = &*write_config(dir.path(), BAD);
     let data = dir.path().join("data");
     for args in [
         &["policy", "explain", "consecutive-failures", "--policies", file][..],
@@ -160,13 +149,9 @@ fn invalid_file_reports_every_problem_and_exits_78() {
         &["config", "check", "--config", file],
         &["up", "links", "--config", file, "--data", data.to_str().unwrap()],
     ] {
-        let output = seawall(args);
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(78), "{args:?}\n{stderr}");
-        assert!(stderr.contains("the configuration has 5 problems"), "{args:?}\n{stderr}");
+        let stderr = assert_exit(&seawall(args), 78, &["the configuration has 5 problems"]);
         for (line, key) in PROBLEMS {
-            let location = format!("\n  {file}:{line}: {key}: ");
-            assert!(stderr.contains(&location), "{args:?}: {location:?} is missing:\n{stderr}");
+            assert_contains(&stderr, &[&format!("\n  {file}:{line}: {key}: ")]);
         }
     }
     assert!(!data.exists(), "nothing starts");
@@ -175,16 +160,9 @@ fn invalid_file_reports_every_problem_and_exits_78() {
 #[test]
 fn toml_syntax_error_is_one_problem_with_line() {
     let dir = tempfile::tempdir().unwrap();
-    let file = write_config(dir.path(), "[policy.breaker.x]\n\nwindow =\n");
-    let file = file.to_str().unwrap();
+    let file = &*write_config(dir.path(), "[policy.breaker.x]\n\nwindow =\n");
     for args in [["policy", "explain", "--policies", file], ["config", "check", "--config", file]] {
-        let output = seawall(&args);
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(78), "{stderr}");
-        assert!(
-            stderr.contains("has 1 problem\n") && stderr.contains(&format!("\n  {file}:3: ")),
-            "{stderr}"
-        );
+        assert_exit(&seawall(&args), 78, &["has 1 problem\n", &format!("\n  {file}:3: ")]);
     }
 }
 
@@ -195,39 +173,27 @@ fn policy_and_section_errors_are_reported_together() {
         dir.path(),
         "[policy.retry.mine]\nattempts = 'x'\n[balancer]\nretry = 'mine'\nbreaker = 'none'\ncolour = 1\n",
     );
-    let output = seawall(&[
-        "config",
-        "check",
-        "--config",
-        file.to_str().unwrap(),
-        "--set",
-        "policy.retry.mine.attempts=1",
-    ]);
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(78), "{stderr}");
-    for part in [
+    let output = seawall(&["config", "check", "--config", &file, "--set", "policy.retry.mine.attempts=1"]);
+    let problems = [
         "policies.toml:2: policy.retry.mine.attempts: ",
         "balancer.breaker: unknown breaker policy \"none\"",
         "balancer.colour: ",
         "--set policy.retry.mine.attempts=1: policies cannot be defined with --set",
-    ] {
-        assert!(stderr.contains(part), "{part:?} is missing:\n{stderr}");
-    }
-    assert!(stderr.contains("has 4 problems"), "{stderr}");
+        "has 4 problems",
+    ];
+    assert_exit(&output, 78, &problems);
 }
 
 #[test]
 fn warning_is_reported_and_is_not_fatal() {
     let dir = tempfile::tempdir().unwrap();
-    let file = write_config(dir.path(), "[policy.breaker.quick]\nopen = { for = '2s' }\n");
-    let file = file.to_str().unwrap();
+    let file = &*write_config(dir.path(), "[policy.breaker.quick]\nopen = { for = '2s' }\n");
     let warning = format!("{file}:2: warning: policy.breaker.quick.open.for: use at least the window (10s)");
     let text = stdout_of(&seawall(&["config", "check", "--config", file]));
     assert!(text.starts_with(&warning) && text.ends_with("the configuration is valid\n"), "{text}");
-    let json: serde_json::Value =
-        serde_json::from_str(&stdout_of(&seawall(&["config", "check", "--json", "--config", file]))).unwrap();
+    let json = json_of(&seawall(&["config", "check", "--json", "--config", file]));
     assert_eq!((&json["good"], json["warnings"].as_array().unwrap().len()), (&true.into(), 1));
-    let text = stdout_of(&seawall(&["policy", "explain", "quick", "--config", file]));
+    let text = explain(&["quick", "--config", file]);
     assert!(text.contains("Warning: policy.breaker.quick.open.for: use at least the window"), "{text}");
 }
 
@@ -244,8 +210,7 @@ retry = 'mine'
 #[test]
 fn section_names_policy_and_set_overrides_one_key() {
     let dir = tempfile::tempdir().unwrap();
-    let file = write_config(dir.path(), NAMED);
-    let file = file.to_str().unwrap();
+    let file = &*write_config(dir.path(), NAMED);
     let shown =
         stdout_of(&seawall(&["config", "show", "--config", file, "--set", "balancer.breaker.window=20s"]));
     let config: toml::Table = shown.parse().unwrap();
@@ -256,7 +221,7 @@ fn section_names_policy_and_set_overrides_one_key() {
     assert_eq!(balancer["retry"]["on"].as_array().unwrap().len(), 2, "from the retry preset");
     assert_eq!(config["policy"]["retry"]["mine"]["preset"].as_str(), Some("server-error"), "as written");
     let again = write_config(dir.path(), &shown);
-    assert_eq!(stdout_of(&seawall(&["config", "show", "--config", again.to_str().unwrap()])), shown);
+    assert_eq!(stdout_of(&seawall(&["config", "show", "--config", &again])), shown);
     let set = stdout_of(&seawall(&["config", "show", "--set", "balancer.retry=connect-failure"]));
     assert_eq!(set.parse::<toml::Table>().unwrap()["balancer"]["retry"]["attempts"].as_integer(), Some(4));
 }
@@ -265,16 +230,15 @@ fn section_names_policy_and_set_overrides_one_key() {
 fn explain_shows_policies_a_system_uses() {
     let dir = tempfile::tempdir().unwrap();
     let file = write_config(dir.path(), NAMED);
-    let text = stdout_of(&seawall(&["policy", "explain", "balancer", "--config", file.to_str().unwrap()]));
-    for part in [
+    let text = explain(&["balancer", "--config", &file]);
+    let parts = [
         "balancer.breaker (breaker, in use)",
         "balancer.retry (retry, in use)",
         "balancer.retry_budget (budget, in use)",
-    ] {
-        assert!(text.contains(part), "{part:?} is missing:\n{text}");
-    }
-    assert!(text.contains("A call is attempted at most 2 times in total."), "{text}");
-    let one = stdout_of(&seawall(&["policy", "explain", "balancer.retry"]));
+        "A call is attempted at most 2 times in total.",
+    ];
+    assert_contains(&text, &parts);
+    let one = explain(&["balancer.retry"]);
     assert!(one.starts_with("balancer.retry (retry, in use)\n") && one.contains("at most 3 times"), "{one}");
 }
 
@@ -284,7 +248,7 @@ fn degradation_is_accepted_in_either_spelling() {
     let dir = tempfile::tempdir().unwrap();
     let explain = |config: &str, args: &[&str]| {
         let file = write_config(dir.path(), config);
-        seawall(&[&["policy", "explain", "--config", file.to_str().unwrap()], args].concat())
+        seawall(&[&["policy", "explain", "--config", &file], args].concat())
     };
     let inline = format!("[[chat.degradation.level]]\n{LEVEL}");
     let expected = stdout_of(&explain(&inline, &["chat.degradation"]));
@@ -298,16 +262,13 @@ fn degradation_is_accepted_in_either_spelling() {
         assert_eq!(stdout_of(&explain(&config, &["chat.ladder"])), expected, "{config}");
     }
     let json = stdout_of(&explain(&inline, &["chat.degradation", "--json"]));
-    let view = &serde_json::from_str::<serde_json::Value>(&json).unwrap()["policies"][0];
+    let view = &serde_json::from_str::<Value>(&json).unwrap()["policies"][0];
     assert_eq!(
         [&view["name"], &view["kind"], &view["policy"]["rung"][0]["name"]],
         ["chat.ladder", "ladder", "mine"]
     );
     let both = explain(&format!("{inline}[[chat.degradation.rung]]\n{LEVEL}"), &[]);
-    assert_eq!(both.status.code(), Some(78));
-    assert!(
-        String::from_utf8_lossy(&both.stderr).contains("chat.degradation.rung: this is the older spelling")
-    );
+    assert_exit(&both, 78, &["chat.degradation.rung: this is the older spelling"]);
 }
 
 /// Starts a backend that passes health checks and fails every other request. Returns its address and request
@@ -338,13 +299,11 @@ fn balancer_makes_as_many_attempts_as_named_policy() {
     let addresses: Vec<String> = backends.iter().map(|(addr, _)| format!("'{addr}'")).collect();
     let route = format!("[[balancer.route]]\nhost = 'x.test'\nbackends = [{}]\n", addresses.join(", "));
     for (policies, attempts) in [(NAMED, 2), ("", 3)] {
-        let dir = tempfile::tempdir().unwrap();
-        let site = Site::new(dir.path());
-        let file = write_config(dir.path(), &format!("{policies}{route}"));
-        let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
-        up.wait_ready(&[site.admin]);
+        let site = Site::temporary();
+        let file = write_config(&site.dir, &format!("{policies}{route}"));
+        let _up = site.start(&["balancer", "--config", &file]);
         eventually("every backend is checked", || {
-            let pools = request(site.admin, "GET", "/backends", "x", &[], b"").json();
+            let pools = http_get(site.admin, "/backends").json();
             pools.to_string().matches("\"health\":\"up\"").count() == backends.len()
         });
         let response = request(site.balancer, "GET", "/", "x.test", &[], b"");

@@ -4,21 +4,19 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::harness::seawall;
+use crate::harness::{assert_exit, json_of, seawall, stdout_of};
 
 fn placement(args: &str) -> Output {
     let args: Vec<&str> = ["policy", "placement"].into_iter().chain(args.split_whitespace()).collect();
     seawall(&args)
 }
 
-fn stdout_of(args: &str) -> String {
-    let output = placement(args);
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+fn text_report(args: &str) -> String {
+    stdout_of(&placement(args))
 }
 
 fn json_report(args: &str) -> Value {
-    serde_json::from_str(&stdout_of(&format!("{args} --json"))).unwrap()
+    json_of(&placement(&format!("{args} --json")))
 }
 
 /// A fraction of the keys, from the report's `movement`.
@@ -28,7 +26,7 @@ fn fraction(report: &Value, field: &str) -> f64 {
 
 #[test]
 fn ring_growing_to_eleven_moves_about_nine_percent() {
-    let text = stdout_of("ring --members 10 --to 11");
+    let text = text_report("ring --members 10 --to 11");
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!((lines.len(), lines[0]), (4, "ring, 100000 keys"), "{text}");
     assert!(lines[1].starts_with("before: 10 members: the busiest has 1.0"), "{text}");
@@ -39,25 +37,18 @@ fn ring_growing_to_eleven_moves_about_nine_percent() {
     let report = json_report("ring --members 10 --to 11");
     assert!((fraction(&report, "moved") - 0.09).abs() < 0.005, "{report}");
     assert_eq!((report["kind"].as_str(), report["keys"].as_u64()), (Some("ring"), Some(100_000)));
-    assert_eq!(
-        (report["before"]["members"].as_u64(), report["after"]["members"].as_u64()),
-        (Some(10), Some(11))
-    );
+    assert_eq!([&report["before"]["members"], &report["after"]["members"]], [10, 11]);
 }
 
 #[test]
 fn removing_two_of_twelve_moves_sixth_but_modulo_most() {
     let ring = json_report("ring --members 12 --to 10 --keys 20000");
-    assert!(
-        (fraction(&ring, "moved") - 1.0 / 6.0).abs() < 0.02 && fraction(&ring, "between_survivors") == 0.0,
-        "{ring}"
-    );
+    assert!((fraction(&ring, "moved") - 1.0 / 6.0).abs() < 0.02, "{ring}");
+    assert_eq!(fraction(&ring, "between_survivors"), 0.0, "{ring}");
     let modulo = json_report("modulo --members 12 --to 10 --keys 20000");
     assert!(fraction(&modulo, "moved") > 0.8 && fraction(&modulo, "between_survivors") > 0.6, "{modulo}");
-    assert_eq!(
-        stdout_of("maglev --members 3 --to 5 --keys 1000"),
-        stdout_of("maglev --members 3 --to 5 --keys 1000")
-    );
+    let maglev = || text_report("maglev --members 3 --to 5 --keys 1000");
+    assert_eq!(maglev(), maglev());
 }
 
 #[test]
@@ -65,7 +56,7 @@ fn documented_kinds_are_accepted_and_others_rejected() {
     for kind in ["ring", "ring-bounded", "rendezvous", "maglev", "ring-crc32", "modulo"] {
         let report = json_report(&format!("{kind} --members 2 --to 3 --keys 100"));
         assert_eq!((report["kind"].as_str(), report["keys"].as_u64()), (Some(kind), Some(100)));
-        assert!(stdout_of("--help").contains(kind));
+        assert!(text_report("--help").contains(kind));
     }
     let wrong = placement("rng --members 2 --to 3");
     let stderr = String::from_utf8_lossy(&wrong.stderr).into_owned();
@@ -83,8 +74,6 @@ fn out_of_range_numbers_are_usage_errors() {
         ("ring --members 3", "--to <M>"),
         ("--members 3 --to 4", "<KIND>"),
     ] {
-        let output = placement(args);
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.code() == Some(2) && stderr.contains(expected), "{args}: {stderr}");
+        assert_exit(&placement(args), 2, &[expected]);
     }
 }

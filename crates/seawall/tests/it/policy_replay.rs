@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Site, binary, eventually, request, seawall};
+use crate::harness::{
+    HANG, Site, assert_contains, binary, eventually, json_of, piped, request, seawall, stdout_of,
+};
 
 /// The trace has one call per second for three minutes. Every call in this minute times out.
 const OUTAGE: std::ops::Range<u32> = 60..120;
@@ -37,17 +39,7 @@ fn json_lines(dir: &Path) -> PathBuf {
 }
 
 fn replay(args: &[&str], trace: &Path) -> Output {
-    let args: Vec<&str> = ["policy", "replay"]
-        .into_iter()
-        .chain(args.iter().copied())
-        .chain(["--trace", trace.to_str().unwrap()])
-        .collect();
-    seawall(&args)
-}
-
-fn stdout_of(output: &Output) -> String {
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout.clone()).unwrap()
+    seawall(&[&["policy", "replay"], args, &["--trace", trace.to_str().unwrap()]].concat())
 }
 
 fn stderr_of(output: &Output, code: i32) -> String {
@@ -60,7 +52,29 @@ fn stderr_of(output: &Output, code: i32) -> String {
 fn replays_one_minute_outage_through_breaker() {
     let dir = tempfile::tempdir().unwrap();
     let stdout = stdout_of(&replay(&["failure-count"], &csv(dir.path())));
-    let expected = "breaker.failure-count\nTrace: 180 calls in 2 min 59 s.\n\n   +1:04.250  closed → open       a call ended as timeout and met { failures = 5 } in 10s; rejects calls for 30s\n   +1:35.000  open → half-open    the open time elapsed; sending a probe\n   +1:35.250  half-open → open    a probe ended as timeout; rejects calls for 1m\n   +2:36.000  open → half-open    the open time elapsed; sending a probe\n   +2:36.020  half-open → closed  the probe succeeded\n\n                                  without it             with it\n  succeeded                      120  66.7 %          84  46.7 %\n  failed                          60  33.3 %           6   3.3 %\n  abandoned by caller              0                   0\n  rejected                         0                  90  50.0 %\n  mean latency                       96.7 ms             35.3 ms\n  max latency                       250.0 ms            250.0 ms\n\nIt spared the callee 90 calls, 54 of which would have failed; 36 would have succeeded and are lost.\nRejected calls returned immediately instead of after 158.0 ms on average and 250.0 ms at most.\nIt opened once and was not closed for 91.8 s; 2 probes were sent, of which 1 succeeded.\nA replay is open-loop: rejections and retries do not affect later calls in the trace.\n";
+    let expected = "\
+breaker.failure-count
+Trace: 180 calls in 2 min 59 s.
+
+   +1:04.250  closed → open       a call ended as timeout and met { failures = 5 } in 10s; rejects calls for 30s
+   +1:35.000  open → half-open    the open time elapsed; sending a probe
+   +1:35.250  half-open → open    a probe ended as timeout; rejects calls for 1m
+   +2:36.000  open → half-open    the open time elapsed; sending a probe
+   +2:36.020  half-open → closed  the probe succeeded
+
+                                  without it             with it
+  succeeded                      120  66.7 %          84  46.7 %
+  failed                          60  33.3 %           6   3.3 %
+  abandoned by caller              0                   0
+  rejected                         0                  90  50.0 %
+  mean latency                       96.7 ms             35.3 ms
+  max latency                       250.0 ms            250.0 ms
+
+It spared the callee 90 calls, 54 of which would have failed; 36 would have succeeded and are lost.
+Rejected calls returned immediately instead of after 158.0 ms on average and 250.0 ms at most.
+It opened once and was not closed for 91.8 s; 2 probes were sent, of which 1 succeeded.
+A replay is open-loop: rejections and retries do not affect later calls in the trace.
+";
     assert_eq!(stdout, expected);
 }
 
@@ -94,19 +108,12 @@ fn csv_json_lines_and_stdin_give_identical_output() {
         "rate.create-link",
         "degradation.feed-dependencies",
     ] {
-        for flags in [&["--verbose"][..], &["--json"]] {
-            let args: Vec<&str> = [policy].into_iter().chain(flags.iter().copied()).collect();
+        for flag in ["--verbose", "--json"] {
+            let args = [policy, flag];
             let expected = stdout_of(&replay(&args, &csv));
             assert_eq!(stdout_of(&replay(&args, &json)), expected, "{args:?}");
-            let mut piped = Command::new(binary())
-                .args(["policy", "replay", "--trace", "-"])
-                .args(&args)
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .spawn()
-                .unwrap();
-            piped.stdin.take().unwrap().write_all(&fs::read(&csv).unwrap()).unwrap();
-            assert_eq!(stdout_of(&piped.wait_with_output().unwrap()), expected, "{args:?}");
+            let output = piped(&["policy", "replay", "--trace", "-", policy, flag], fs::read(&csv).unwrap());
+            assert_eq!(stdout_of(&output), expected, "{args:?}");
         }
     }
 }
@@ -114,8 +121,7 @@ fn csv_json_lines_and_stdin_give_identical_output() {
 #[test]
 fn json_flag_prints_structured_report() {
     let dir = tempfile::tempdir().unwrap();
-    let json: Value =
-        serde_json::from_str(&stdout_of(&replay(&["failure-count", "--json"], &csv(dir.path())))).unwrap();
+    let json = json_of(&replay(&["failure-count", "--json"], &csv(dir.path())));
     assert_eq!(
         (&json["policy"], &json["start"], &json["bad_lines"]),
         (&"breaker.failure-count".into(), &Value::Null, &0.into())
@@ -136,23 +142,15 @@ fn policy_from_file_is_replayed_by_name() {
         .unwrap();
     let file = file.to_str().unwrap();
     let stdout = stdout_of(&replay(&["mine", "--policies", file], &csv(dir.path())));
-    assert!(
-        stdout.contains("+1:02.250  closed → open       a call ended as timeout and met { consecutive = 3 }"),
-        "{stdout}"
-    );
+    let trip = "+1:02.250  closed → open       a call ended as timeout and met { consecutive = 3 }";
+    assert_contains(&stdout, &[trip]);
     let args = ["fast-read", "--policies", file, "--budget", "none", "--json"];
-    let json: Value = serde_json::from_str(&stdout_of(&replay(&args, &csv(dir.path())))).unwrap();
-    assert_eq!(
-        (&json["report"]["load"]["retries"], &json["report"]["given_up"]["budget"]),
-        (&0.into(), &60.into())
-    );
+    let json = json_of(&replay(&args, &csv(dir.path())));
+    assert_eq!([&json["report"]["load"]["retries"], &json["report"]["given_up"]["budget"]], [0, 60]);
 
     fs::write(file, "[policy.breaker.mine]\nwindow = '0s'\ncolour = 1\n").unwrap();
     let stderr = stderr_of(&replay(&["mine", "--policies", file], &csv(dir.path())), 78);
-    assert!(
-        stderr.contains("policies.toml:2: policy.breaker.mine.window") && stderr.contains(":3:"),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["policies.toml:2: policy.breaker.mine.window", ":3:"]);
 }
 
 #[test]
@@ -160,13 +158,10 @@ fn bad_lines_are_reported_and_abort_the_replay() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("calls.csv");
     let long = "1".repeat(100_000);
-    fs::write(
-        &file,
-        format!(
-            "time,outcome,latency_ms\n1,success,5\nsoon,success,5\n2,fine,5\n3,success,{long}\n4,success,5"
-        ),
-    )
-    .unwrap();
+    let trace = format!(
+        "time,outcome,latency_ms\n1,success,5\nsoon,success,5\n2,fine,5\n3,success,{long}\n4,success,5"
+    );
+    fs::write(&file, trace).unwrap();
     let stderr = stderr_of(&replay(&["failure-count"], &file), 1);
     for part in [
         "calls.csv:3: time: use RFC 3339 such as 2026-11-20T14:03:07.250Z, or seconds; got \"soon\"",
@@ -233,15 +228,13 @@ fn failing_backend() -> std::net::SocketAddr {
 
 #[test]
 fn balancer_access_log_replays_its_breaker_trip() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let log = dir.path().join("access.log");
-    let file = dir.path().join("seawall.toml");
+    let site = Site::temporary();
+    let log = site.dir.join("access.log");
+    let file = site.dir.join("seawall.toml");
     let backend = failing_backend();
     let route = format!("[[balancer.route]]\nhost = \"one.test\"\nbackends = [\"{backend}\"]\n");
     fs::write(&file, format!("[balancer.access_log]\npath = \"{}\"\n{route}", log.display())).unwrap();
-    let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
-    up.wait_ready(&[site.admin]);
+    let up = site.start(&["balancer", "--config", file.to_str().unwrap()]);
     let get = |host: &str, path: &str| request(site.balancer, "GET", path, host, &[], b"").status;
     eventually("the backend receives requests", || get("one.test", "/first") == 500);
     while !up.log().contains("breaker changed state") {
@@ -253,9 +246,7 @@ fn balancer_access_log_replays_its_breaker_trip() {
         fs::read_to_string(&log).is_ok_and(|text| text.contains("nobody.test"))
     });
 
-    let json: Value =
-        serde_json::from_str(&stdout_of(&replay(&["failure-ratio", "--by", "backend", "--json"], &log)))
-            .unwrap();
+    let json = json_of(&replay(&["failure-ratio", "--by", "backend", "--json"], &log));
     let report = &json["report"];
     let calls = report["trace"]["calls"]["calls"].as_u64().unwrap();
     assert_eq!((report["kind"].as_str(), report["trips"].as_u64()), (Some("breaker"), Some(1)), "{json}");
@@ -269,16 +260,13 @@ fn balancer_access_log_replays_its_breaker_trip() {
     assert!(!fs::read_to_string(&log).unwrap().contains("secret"));
 
     let text = stdout_of(&replay(&["failure-ratio", "--by", "backend"], &log));
-    assert!(
-        text.contains("closed → open       a call ended as failed and met { ratio = 0.5, min = 20 } in 10s"),
-        "{text}"
-    );
+    let trip = "closed → open       a call ended as failed and met { ratio = 0.5, min = 20 } in 10s";
+    assert_contains(&text, &[trip]);
 }
 
 #[test]
 fn unwritable_access_log_fails_start_up_with_reason() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let mut up = site.up(&["balancer", "--set", "balancer.access_log.path=/nowhere/access.log"]);
     assert_eq!(up.wait_exit(), Some(1));
     let log = up.log();
@@ -306,7 +294,7 @@ fn long_trace_is_read_in_bounded_memory() {
         .unwrap();
     let start = std::time::Instant::now();
     while child.try_wait().unwrap().is_none() {
-        assert!(start.elapsed() < crate::harness::HANG);
+        assert!(start.elapsed() < HANG);
         std::thread::sleep(Duration::from_millis(20));
     }
     assert!(stdout_of(&child.wait_with_output().unwrap()).contains("Trace: 300,000 calls"));

@@ -6,11 +6,11 @@ use std::path::Path;
 use seawall_policy::placement::ranges::Ranges;
 use seawall_store::hk;
 use seawall_testkit::servers::postgres::Cluster;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::chat_server::ChatServer;
 use crate::feed::FeedFixture;
-use crate::harness::{Site, eventually, request, seawall};
+use crate::harness::{Site, assert_exit, create_link, eventually, http_get, request, seawall};
 
 /// Starts a server and returns it with the setting that selects it.
 fn server() -> (Cluster, String) {
@@ -45,36 +45,30 @@ fn links_survive_kill_and_loss_of_data_directory() {
     let mut links = Vec::new();
     for round in 0..3 {
         // Use a new directory each round, as another machine would.
-        let dir = tempfile::tempdir().unwrap();
-        let site = Site::new(dir.path());
-        let mut up = site.up(&["links", "--set", &setting]);
-        up.wait_ready(&[site.links]);
+        let site = Site::temporary();
+        let mut up = site.start(&["links", "--set", &setting]);
         let url = format!("https://example.com/{round}");
-        let body = json!({ "url": url }).to_string();
-        let json = ["Content-Type: application/json"];
-        let created = request(site.links, "POST", "/api/v1/links", "localhost", &json, body.as_bytes());
+        let created = create_link(site.links, "localhost", &json!({ "url": url }));
         assert_eq!(created.status, 201, "{}", created.text());
         links.push((created.json()["code"].as_str().unwrap().to_owned(), url));
         for (code, url) in &links {
-            let response = request(site.links, "GET", &format!("/{code}"), "localhost", &[], b"");
+            let response = http_get(site.links, &format!("/{code}"));
             assert_eq!((response.status, response.header("location")), (302, Some(url.as_str())));
         }
         up.process.kill().unwrap();
-        assert_eq!(sqlite_files(dir.path()), [""; 0]);
+        assert_eq!(sqlite_files(&site.dir), [""; 0]);
     }
 }
 
 #[test]
 fn graph_and_feed_run_on_two_databases() {
     let (_servers, settings) = two_servers();
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &up_args(&[], &settings));
-    let [ada, bob] = ["ada", "bob"].map(|handle| fixture.create_user(handle));
+    let fixture = FeedFixture::start(&up_args(&[], &settings));
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
     fixture.follow(&bob, &ada);
     fixture.post(&ada, "hello");
     eventually("the post is delivered to bob", || fixture.home(&bob) == ["hello"]);
-    let notification_count =
-        || fixture.request_ok(&ada, "GET", "/notices", &Value::Null)["items"].as_array().unwrap().len();
+    let notification_count = || fixture.get(&ada, "/notices")["items"].as_array().unwrap().len();
     eventually("ada is notified of the follow", || notification_count() == 1);
 
     // Beyond the cached head of a list, a time range is read from the database.
@@ -88,14 +82,13 @@ fn graph_and_feed_run_on_two_databases() {
     let oldest = graph("GET", "/v1/assocs/1/mutes?high=0&consistency=critical", "");
     assert_eq!([0, 1, 2].map(|n| &oldest["associations"][n]["id2"]), ["198", "199", "200"]);
     assert_eq!(graph("GET", "/v1/schema/usage", "")["objects"], json!([1, 2]));
-    assert_eq!(sqlite_files(dir.path()), [""; 0]);
+    assert_eq!(sqlite_files(&fixture.site.dir), [""; 0]);
 }
 
 #[test]
 fn chat_runs_on_two_databases() {
     let (_servers, settings) = two_servers();
-    let dir = tempfile::tempdir().unwrap();
-    let chat = ChatServer::start_with(dir.path(), &up_args(&["registry"], &settings));
+    let chat = ChatServer::start(&up_args(&["registry"], &settings));
     let ann = chat.user("ann");
     let (_, channel) = chat.guild("town", "ann");
     for text in ["one", "two"] {
@@ -106,35 +99,24 @@ fn chat_runs_on_two_databases() {
     let contents: Vec<&str> =
         history.as_array().unwrap().iter().map(|message| message["content"].as_str().unwrap()).collect();
     assert_eq!(contents, ["two", "one"]);
-    assert_eq!(sqlite_files(dir.path()), [""; 0]);
+    assert_eq!(sqlite_files(&chat.up.site.dir), [""; 0]);
 }
 
 /// Creates a link with this alias and returns the response status.
 fn shorten(site: &Site, alias: &str) -> u16 {
-    let body = json!({ "url": "https://example.com/", "alias": alias }).to_string();
-    request(
-        site.links,
-        "POST",
-        "/api/v1/links",
-        "localhost",
-        &["Content-Type: application/json"],
-        body.as_bytes(),
-    )
-    .status
+    create_link(site.links, "localhost", &json!({ "url": "https://example.com/", "alias": alias })).status
 }
 
 /// Whether the store has the link. This endpoint bypasses the caches.
 fn is_stored(site: &Site, alias: &str) -> bool {
-    request(site.links, "GET", &format!("/api/v1/links/{alias}"), "localhost", &[], b"").status == 200
+    http_get(site.links, &format!("/api/v1/links/{alias}")).status == 200
 }
 
 #[test]
 fn killing_one_database_leaves_other_shard_available() {
     let ([_first, mut second], settings) = two_servers();
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&up_args(&["registry", "links", "graph"], &settings));
-    up.wait_ready(&[site.registry, site.links, site.graph]);
+    let site = Site::temporary();
+    let _up = site.start(&up_args(&["registry", "links", "graph"], &settings));
     let shard_of = |key: &[u8]| Ranges::even(2).shard_of(hk(key));
 
     let aliases: Vec<String> = (0..20).map(|n| format!("alias-{n}")).collect();
@@ -154,36 +136,29 @@ fn killing_one_database_leaves_other_shard_available() {
         live_aliases.into_iter().partition(|alias| aliases[..10].contains(alias));
     assert!(!old.is_empty() && old.iter().all(|alias| is_stored(&site, alias)));
     assert!(!new.is_empty() && new.iter().all(|alias| shorten(&site, alias) == 201));
-    assert!(
-        !live_users.is_empty()
-            && live_users.iter().all(|id| graph(&["obj", "update", id, "name=v"]).is_some())
-    );
+    let update = |id: &str| graph(&["obj", "update", id, "name=v"]).is_some();
+    assert!(!live_users.is_empty() && live_users.iter().all(|id| update(id)));
     // Keys on the dead shard fail. Request each only once: more failures would open the breaker for a minute.
-    assert!(
-        !is_stored(&site, dead_aliases[0]) && graph(&["obj", "update", &dead_users[0], "name=v"]).is_none()
-    );
+    assert!(!is_stored(&site, dead_aliases[0]) && !update(&dead_users[0]));
 
     seawall_drill::block_on(second.start()).unwrap().unwrap();
     eventually("the link is found again", || is_stored(&site, dead_aliases[0]));
-    eventually("the object is updated", || graph(&["obj", "update", &dead_users[0], "name=v"]).is_some());
+    eventually("the object is updated", || update(&dead_users[0]));
 }
 
 #[test]
 fn shard_locations_persist_and_wrong_database_is_rejected() {
     let ([_first, second], settings) = two_servers();
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&up_args(&["registry", "links"], &settings));
-    up.wait_ready(&[site.links]);
+    let site = Site::temporary();
+    let up = site.start(&up_args(&["registry", "links"], &settings));
     assert_eq!(shorten(&site, "kept"), 201);
-    let map = request(site.registry, "GET", "/v1/kv/seawall/shards/links?raw", "x", &[], b"").json();
+    let map = http_get(site.registry, "/v1/kv/seawall/shards/links?raw").json();
     let epochs: Vec<_> = map["shards"].as_array().unwrap().iter().map(|shard| &shard["epoch"]).collect();
     assert_eq!(epochs, [1, 1], "{map}");
     drop(up);
 
     // Without a registry, the shard map comes from the data directory.
-    let mut up = site.up(&up_args(&["links"], &settings));
-    up.wait_ready(&[site.links]);
+    let up = site.start(&up_args(&["links"], &settings));
     assert!(is_stored(&site, "kept"));
     drop(up);
     let second_only =
@@ -195,15 +170,9 @@ fn shard_locations_persist_and_wrong_database_is_rejected() {
 
 #[test]
 fn unusable_server_is_reported_in_one_line() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let output = site.run(&["config", "check", "--set", "store.url=postgres://x@db.example/x"]);
-    assert_eq!(output.status.code(), Some(78));
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        stderr.contains("store.url: db.example is another machine and traffic would be unencrypted"),
-        "{stderr}"
-    );
+    assert_exit(&output, 78, &["store.url: db.example is another machine and traffic would be unencrypted"]);
     let mut up = site.up(&["links", "--set", "store.url=postgres://x@127.0.0.1:1/x"]);
     assert_eq!(up.wait_exit(), Some(1));
     assert!(up.log().contains("cannot use PostgreSQL at 127.0.0.1:1/x: no response"), "{}", up.log());

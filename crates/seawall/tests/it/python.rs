@@ -3,21 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::harness::trimmed_stdout;
+
 /// Installs one package and its dependencies under the build directory, so that it is fetched only once.
 pub(crate) fn install(package: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
     if !dir.join("complete").exists() {
-        let args = [
-            "-m",
-            "pip",
-            "install",
-            "--quiet",
-            "--disable-pip-version-check",
-            "--upgrade",
-            package,
-            "--target",
-        ];
-        let output = Command::new("python3").args(args).arg(&dir).output().unwrap();
+        let args = ["install", "--quiet", "--disable-pip-version-check", "--upgrade", package, "--target"];
+        let output = Command::new("python3").args(["-m", "pip"]).args(args).arg(&dir).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         std::fs::write(dir.join("complete"), "").unwrap();
     }
@@ -34,7 +27,5 @@ pub(crate) fn run(script: &str, package: &str, args: &[&str]) -> String {
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
         .unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
-    stdout.trim().to_owned()
+    trimmed_stdout(&output)
 }

@@ -60,10 +60,9 @@ fn ten_thousand_real_urls_survive_import_and_restart() {
 
 #[test]
 fn import_shows_progress_bar_only_on_terminal() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let _up = site.up_all(&[]);
-    let list = dir.path().join("urls.txt");
+    let list = site.dir.join("urls.txt");
     fs::write(&list, (0..2_000).map(|i| format!("https://example.org/{i}\n")).collect::<String>()).unwrap();
     let server = site.links.to_string();
     let args = ["links", "--addr", &server, "import", list.to_str().unwrap()];
@@ -89,15 +88,8 @@ fn resolve_all(site: &Site, links: &BTreeMap<String, String>) {
         .map(|code| format!("url = \"http://{}/{code}\"\noutput = \"/dev/null\"\n", site.balancer))
         .collect();
     let mut curl = Command::new("curl")
-        .args([
-            "-sS",
-            "-H",
-            "Host: links.localhost",
-            "-w",
-            "%{http_code} %{url} %{redirect_url}\\n",
-            "-K",
-            "-",
-        ])
+        .args(["-sS", "-H", "Host: links.localhost", "-K", "-"])
+        .args(["-w", "%{http_code} %{url} %{redirect_url}\\n"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

@@ -7,27 +7,25 @@ use std::process::Command;
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 
-use crate::harness::{Site, eventually, request};
+use crate::harness::{Site, UpProcess, eventually, request, stdout_of};
 
 fn curl(args: &[&str]) -> String {
     let output = Command::new("curl").args(["-sS", "-H", "Host: origin.test"]).args(args).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    stdout_of(&output)
 }
 
 fn origin() -> Server {
     seawall_drill::block_on(nginx::start(Role::Origin, None)).unwrap().unwrap()
 }
 
-fn start_balancer(site: &Site, backends: &[SocketAddr]) -> crate::harness::UpProcess {
+fn start_balancer(site: &Site, backends: &[SocketAddr]) -> UpProcess {
     let backends: Vec<String> = backends.iter().map(|b| format!("\"{b}\"")).collect();
     let file = site.dir.join("seawall.toml");
     let probe =
         "[balancer.probe]\nkind = \"tcp\"\ninterval = \"200ms\"\ntimeout = \"200ms\"\nrise = 1\nfall = 2\n";
     let route = format!("[[balancer.route]]\nhost = \"origin.test\"\nbackends = [{}]\n", backends.join(", "));
     fs::write(&file, format!("{probe}{route}")).unwrap();
-    let mut up = site.up(&["balancer", "--config", file.to_str().unwrap()]);
-    up.wait_ready(&[site.admin]);
+    let up = site.start(&["balancer", "--config", file.to_str().unwrap()]);
     eventually("the backends are up", || {
         request(site.balancer, "GET", "/", "origin.test", &[], b"").status == 200
     });
@@ -36,8 +34,7 @@ fn start_balancer(site: &Site, backends: &[SocketAddr]) -> crate::harness::UpPro
 
 #[test]
 fn balancer_proxies_curl_to_nginx() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let nginx = origin();
     let _up = start_balancer(&site, &[nginx.address()]);
     let url = format!("http://{}/page", site.balancer);
@@ -54,8 +51,7 @@ fn balancer_proxies_curl_to_nginx() {
 
 #[test]
 fn backend_failure_is_hidden_while_another_is_up() {
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let (first, second) = (origin(), origin());
     let _up = start_balancer(&site, &[first.address(), second.address()]);
     let get = || request(site.balancer, "GET", "/", "origin.test", &[], b"").status;

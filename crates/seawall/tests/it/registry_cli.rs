@@ -6,7 +6,10 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Site, UpProcess, binary, code_and_stderr, eventually, request, stdout_of};
+use crate::harness::{
+    Site, UpProcess, assert_contains, assert_exit, binary, eventually, http_get, request, seawall,
+    trimmed_stdout,
+};
 
 /// A running `seawall up registry`.
 struct RegistryServer {
@@ -17,8 +20,7 @@ struct RegistryServer {
 impl RegistryServer {
     fn start(dir: &Path) -> RegistryServer {
         let site = Site::new(dir);
-        let mut up = site.up(&["registry"]);
-        up.wait_ready(&[site.registry]);
+        let up = site.start(&["registry"]);
         RegistryServer { site, up }
     }
 
@@ -33,13 +35,13 @@ impl RegistryServer {
         self.command(args).output().unwrap()
     }
 
-    /// Runs a command that must succeed and returns its stdout.
+    #[track_caller]
     fn run_ok(&self, args: &[&str]) -> String {
-        stdout_of(&self.run(args))
+        trimmed_stdout(&self.run(args))
     }
 
     fn entry(&self, key: &str) -> Value {
-        request(self.site.registry, "GET", &format!("/v1/kv/{key}"), "x", &[], b"").json()[0].take()
+        http_get(self.site.registry, &format!("/v1/kv/{key}")).json()[0].take()
     }
 
     fn stop(mut self) -> Site {
@@ -63,18 +65,15 @@ fn keys_are_written_read_listed_and_deleted() {
     for stale_cas in
         [&["kv", "put", "a/b c", "3", "--cas", &index][..], &["kv", "delete", "a/b c", "--cas", &index]]
     {
-        let failure = code_and_stderr(&registry.run(stale_cas));
-        assert!(failure.0 == Some(1) && failure.1.contains("nothing was changed"), "{failure:?}");
+        assert_exit(&registry.run(stale_cas), 1, &["nothing was changed"]);
     }
     registry.run_ok(&["kv", "put", "b", "1"]);
     assert_eq!(registry.run_ok(&["kv", "ls"]), "a/b c\nb");
     assert_eq!(registry.run_ok(&["kv", "delete", "a/", "--recurse"]), "deleted");
     assert_eq!(registry.run_ok(&["kv", "delete", "a/b c"]), "deleted");
-    assert_eq!(
-        code_and_stderr(&registry.run(&["kv", "get", "a/b c"])),
-        (Some(1), "seawall: key a/b c not found".to_owned())
-    );
-    assert_eq!(code_and_stderr(&registry.run(&["kv", "get"])).0, Some(2));
+    let missing = assert_exit(&registry.run(&["kv", "get", "a/b c"]), 1, &[]);
+    assert_eq!(missing, "seawall: key a/b c not found");
+    assert_exit(&registry.run(&["kv", "get"]), 2, &[]);
 }
 
 #[test]
@@ -82,19 +81,15 @@ fn command_runs_only_while_lock_is_held() {
     let dir = tempfile::tempdir().unwrap();
     let registry = RegistryServer::start(dir.path());
     let lock = |script: &str| registry.command(&["lock", "job", "--", "sh", "-c", script]);
-    assert_eq!(stdout_of(&lock("echo $SEAWALL_LOCK_INDEX").output().unwrap()), "1");
+    assert_eq!(trimmed_stdout(&lock("echo $SEAWALL_LOCK_INDEX").output().unwrap()), "1");
     assert_eq!(lock("exit 7").output().unwrap().status.code(), Some(7), "the command's exit code");
 
     // The second command waits for the first.
-    let (release_file, log) = (dir.path().join("gate"), dir.path().join("log"));
-    let script = format!(
-        "while [ ! -e {} ]; do sleep 0.05; done; echo one >> {}",
-        release_file.display(),
-        log.display()
-    );
+    let [release_file, log] = ["gate", "log"].map(|name| dir.path().join(name).display().to_string());
+    let script = format!("while [ ! -e {release_file} ]; do sleep 0.05; done; echo one >> {log}");
     let one = lock(&script).spawn().unwrap();
     eventually("the lock is held", || registry.entry("job")["Session"].is_string());
-    let two = lock(&format!("echo two $SEAWALL_LOCK_INDEX >> {}", log.display())).spawn().unwrap();
+    let two = lock(&format!("echo two $SEAWALL_LOCK_INDEX >> {log}")).spawn().unwrap();
     fs::write(&release_file, "").unwrap();
     assert!(
         one.wait_with_output().unwrap().status.success() && two.wait_with_output().unwrap().status.success()
@@ -118,11 +113,7 @@ fn command_runs_only_while_lock_is_held() {
     eventually("the lock is held again", || registry.entry("job")["Session"].is_string());
     let session = registry.entry("job")["Session"].as_str().unwrap().to_owned();
     request(registry.site.registry, "PUT", &format!("/v1/session/destroy/{session}"), "x", &[], b"");
-    let failure = code_and_stderr(&lost.wait_with_output().unwrap());
-    assert!(
-        failure.0 == Some(1) && failure.1.contains("lost") && failure.1.contains("was terminated"),
-        "{failure:?}"
-    );
+    assert_exit(&lost.wait_with_output().unwrap(), 1, &["lost", "was terminated"]);
     for pid in fs::read_to_string(&pids).unwrap().lines() {
         let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         assert!(command.is_empty(), "process {pid} still runs");
@@ -147,19 +138,14 @@ fn snapshot_is_saved_inspected_and_restored() {
     fs::write(&damaged, bytes).unwrap();
     registry.run_ok(&["kv", "put", "a", "after"]);
     for verb in [&["snapshot", "verify", damaged_path][..], &["restore", damaged_path]] {
-        let failure = code_and_stderr(&registry.run(verb));
-        assert!(failure.0 == Some(1) && failure.1.contains("its checksum is wrong"), "{failure:?}");
+        assert_exit(&registry.run(verb), 1, &["its checksum is wrong"]);
     }
     assert_eq!(registry.run_ok(&["kv", "get", "a"]), "after");
     registry.run_ok(&["restore", path]);
     assert_eq!(registry.run_ok(&["kv", "get", "a"]), "before");
 
-    let busy = code_and_stderr(&registry.run(&[
-        "recover",
-        "--data",
-        registry.site.dir.join("data").to_str().unwrap(),
-    ]));
-    assert!(busy.0 == Some(1) && busy.1.contains("is another process running on it?"), "{busy:?}");
+    let busy = registry.run(&["recover", "--data", registry.site.dir.join("data").to_str().unwrap()]);
+    assert_exit(&busy, 1, &["is another process running on it?"]);
     let other = tempfile::tempdir().unwrap();
     let data = other.path().join("data");
     let stdout = registry.run_ok(&["restore", path, "--data", data.to_str().unwrap()]);
@@ -175,25 +161,14 @@ fn recover_turns_data_directory_into_single_node_cluster() {
     registry.run_ok(&["kv", "put", "a", "1"]);
     let members = registry.run_ok(&["members"]);
     assert!(members.contains("leader") && members.ends_with("1 voting; 0 may fail"), "{members}");
-    let join = code_and_stderr(&registry.run(&["join", "127.0.0.1:1"]));
-    assert!(join.0 == Some(1) && join.1.contains("registry.cluster.join"), "{join:?}");
-    let unknown = code_and_stderr(&registry.run(&["leave", "nobody"]));
-    assert!(unknown.0 == Some(1) && unknown.1.contains("nobody"), "{unknown:?}");
+    assert_exit(&registry.run(&["join", "127.0.0.1:1"]), 1, &["registry.cluster.join"]);
+    assert_exit(&registry.run(&["leave", "nobody"]), 1, &["nobody"]);
     let site = registry.stop();
     let data = site.dir.join("data");
-    let recover = |data: &Path| {
-        Command::new(binary()).args(["registry", "recover", "--data"]).arg(data).output().unwrap()
-    };
-    let stdout = stdout_of(&recover(&data));
-    assert!(
-        stdout.contains("previous voters: ") && stdout.contains("remove `registry` from the data directory"),
-        "{stdout}"
-    );
-    let no_state = code_and_stderr(&recover(dir.path()));
-    assert!(
-        no_state.0 == Some(1) && no_state.1.contains("there is no state in this directory"),
-        "{no_state:?}"
-    );
+    let recover = |data: &Path| seawall(&["registry", "recover", "--data", data.to_str().unwrap()]);
+    let stdout = trimmed_stdout(&recover(&data));
+    assert_contains(&stdout, &["previous voters: ", "remove `registry` from the data directory"]);
+    assert_exit(&recover(dir.path()), 1, &["there is no state in this directory"]);
     let registry = RegistryServer::start(dir.path());
     assert_eq!(registry.run_ok(&["kv", "get", "a"]), "1");
 }

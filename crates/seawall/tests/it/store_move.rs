@@ -1,27 +1,28 @@
 //! Tests `seawall store`: moves data to PostgreSQL and back while the systems run and processes are killed.
 
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seawall_testkit::servers::postgres::Cluster;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::harness::{Site, binary, eventually, request, seawall};
+use crate::harness::{
+    Site, assert_contains, assert_exit, binary, create_link, eventually, http_get, json_of, seawall,
+    stdout_of,
+};
 
 /// Creates a link, retrying until it exists. A 409 means that an earlier attempt succeeded but its response
 /// was lost.
 fn ensure_link(site: &Site, alias: &str) {
-    let body = json!({ "url": format!("https://example.com/{alias}"), "alias": alias }).to_string();
+    let link = json!({ "url": format!("https://example.com/{alias}"), "alias": alias });
     eventually("the link is created", || {
-        let json = ["Content-Type: application/json"];
-        let response = request(site.links, "POST", "/api/v1/links", "localhost", &json, body.as_bytes());
-        matches!(response.status, 201 | 409)
+        matches!(create_link(site.links, "localhost", &link).status, 201 | 409)
     });
 }
 
 fn resolves(site: &Site, alias: &str) -> bool {
-    let response = request(site.links, "GET", &format!("/api/v1/links/{alias}"), "localhost", &[], b"");
+    let response = http_get(site.links, &format!("/api/v1/links/{alias}"));
     response.status == 200 && response.json()["url"] == format!("https://example.com/{alias}")
 }
 
@@ -40,24 +41,17 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn stdout_of(output: &Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
 #[test]
 fn live_move_loses_nothing_when_processes_are_killed() {
     let server = seawall_drill::block_on(Cluster::start_new(&[])).unwrap().unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
+    let site = Site::temporary();
     let systems = ["registry", "links", "graph"];
-    let mut up = site.up(&systems);
-    up.wait_ready(&[site.registry, site.links, site.graph]);
+    let mut up = site.start(&systems);
     let graph =
         |args: &[&str]| stdout_of(&seawall(&[&["graph", "--addr", &site.graph.to_string()], args].concat()));
     let ada = graph(&["obj", "add", "user", "name=ada"]).trim().to_owned();
 
-    let from = format!("sqlite://{}", dir.path().join("data").display());
+    let from = format!("sqlite://{}", site.dir.join("data").display());
     let stop = AtomicBool::new(false);
     let created = std::thread::scope(|scope| {
         let writers = [0, 1].map(|writer| {
@@ -83,8 +77,7 @@ fn live_move_loses_nothing_when_processes_are_killed() {
                 let _ = mover.kill();
                 mover.wait().unwrap();
             }
-            let done = start_move(&from, &server.url(), step).wait_with_output().unwrap();
-            let done: Value = serde_json::from_str(&stdout_of(&done)).unwrap();
+            let done = json_of(&start_move(&from, &server.url(), step).wait_with_output().unwrap());
             assert_eq!(done[state].as_array().unwrap().len(), 2, "{done}");
         }
         stdout_of(&start_move(&from, &server.url(), &["--complete"]).wait_with_output().unwrap());
@@ -104,8 +97,7 @@ fn live_move_loses_nothing_when_processes_are_killed() {
     drop(up);
 
     let url = format!("store.url={}", server.url());
-    let mut up = site.up(&[&systems[..], &["--set", &url]].concat());
-    up.wait_ready(&[site.links, site.graph]);
+    let _up = site.start(&[&systems[..], &["--set", &url]].concat());
     assert!(created.iter().all(|alias| resolves(&site, alias)));
     assert!(graph(&["obj", "get", &ada]).contains("ada"));
 }
@@ -113,28 +105,21 @@ fn live_move_loses_nothing_when_processes_are_killed() {
 #[test]
 fn verify_checks_and_compares_two_stores() {
     let server = seawall_drill::block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let site = Site::new(dir.path());
-    let mut up = site.up(&["links"]);
-    up.wait_ready(&[site.links]);
+    let site = Site::temporary();
+    let up = site.start(&["links"]);
     (0..5).for_each(|n| ensure_link(&site, &format!("link-{n}")));
     drop(up);
-    let (from, to) = (format!("sqlite://{}", dir.path().join("data").display()), server.url());
+    let (from, to) = (format!("sqlite://{}", site.dir.join("data").display()), server.url());
     let verified = stdout_of(&seawall(&["store", "verify", &from]));
-    assert!(
-        verified.contains("links ")
-            && verified.contains(" 5 rows")
-            && verified.ends_with("all data is intact\n"),
-        "{verified}"
-    );
+    assert_contains(&verified, &["links ", " 5 rows"]);
+    assert!(verified.ends_with("all data is intact\n"), "{verified}");
 
     let moved = stdout_of(&start_move(&from, &to, &[]).wait_with_output().unwrap());
     assert!(moved.starts_with("links-0 moved: ") && moved.contains("store.url"), "{moved}");
     let same = stdout_of(&seawall(&["store", "verify", &from, &to]));
     assert!(same.ends_with("both stores are intact and identical\n"), "{same}");
 
-    let mut up = site.up(&["links"]);
-    up.wait_ready(&[site.links]);
+    let up = site.start(&["links"]);
     ensure_link(&site, "one-more");
     drop(up);
     let other = seawall(&["store", "verify", &from, &to]);
@@ -169,8 +154,7 @@ fn invalid_store_url_is_reported_in_one_line() {
         (["--from", &from, "--to", "mysql://x"], 1, "cannot use mysql://x: use postgres://"),
     ] {
         let output = seawall(&[&["store", "move"], &args[..]].concat());
-        assert_eq!(output.status.code(), Some(code));
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(stderr.contains(line) && stderr.trim_end().lines().count() == 1, "{stderr}");
+        let stderr = assert_exit(&output, code, &[line]);
+        assert_eq!(stderr.lines().count(), 1, "{stderr}");
     }
 }
