@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
-use seawall_store::{Batch, Freshness, Position, ReadError, RejectReason, Sql, Value, WriteOutcome, limits};
+use seawall_store::{Batch, Freshness, Position, ReadError, RejectReason, Sql, WriteOutcome, limits};
 
 use crate::support::{
-    Engine, HK, INSERT, ITEMS, WriteLock, batch, committed_at, count, insert, join_all, op, with_events,
+    BUSY, Engine, HK, ITEMS, WriteLock, batch, committed_at, count, insert, insert_op, join_all, op,
+    sleep_ms, with_events,
 };
 
-const BUSY: WriteOutcome = WriteOutcome::Rejected(RejectReason::Busy);
 const TOO_LARGE: WriteOutcome = WriteOutcome::Rejected(RejectReason::TooLarge);
 
 #[tokio::test]
@@ -20,10 +20,7 @@ async fn expired_batch_is_never_started() {
     let lock = WriteLock::new(&e);
     let soon = e.clock.now() + Duration::from_millis(20);
     let (expired, long_deadline, ()) =
-        tokio::join!(e.shard().write(insert(2), soon), e.write(insert(3)), async {
-            tokio::time::sleep(Duration::from_millis(60)).await;
-            lock.release();
-        });
+        tokio::join!(e.shard().write(insert(2), soon), e.write(insert(3)), lock.release_after(60));
     assert_eq!(expired, BUSY);
     committed_at(&long_deadline);
     assert_eq!(e.items().await, [3]);
@@ -36,9 +33,9 @@ async fn queued_batch_times_out_at_its_own_deadline() {
     let lock = WriteLock::new(&e);
     let (long_deadline, ()) = tokio::join!(e.write(insert(1)), async {
         while e.files.metrics().lock_waits.get() == 0 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            sleep_ms(1).await;
         }
-        assert_eq!(e.shard().write(insert(2), e.clock.now() + Duration::from_millis(20)).await, BUSY);
+        assert_eq!(e.write_within(insert(2), 20).await, BUSY);
         lock.release();
     });
     committed_at(&long_deadline);
@@ -70,9 +67,9 @@ async fn write_slow(e: &Engine, id: i64, grace: Duration) -> WriteOutcome {
 async fn stalled_writer_does_not_delay_callers_past_deadline() {
     let e = Engine::new(1);
     assert_eq!(write_slow(&e, 1, Duration::ZERO).await, WriteOutcome::Unknown);
-    assert_eq!(e.shard().write(insert(2), e.clock.now() + Duration::from_millis(20)).await, BUSY);
+    assert_eq!(e.write_within(insert(2), 20).await, BUSY);
     assert_eq!(e.files.metrics().commits.get(), 0, "both calls returned while the writer was still busy");
-    committed_at(&e.write(insert(3)).await);
+    e.commit(insert(3)).await;
     assert_eq!(e.items().await, [1, 3]);
     assert_eq!(e.files.metrics().unknown.get(), 1);
 }
@@ -82,10 +79,8 @@ async fn grace_applies_only_to_started_batches() {
     let (e, grace) = (Engine::new(1), Duration::from_secs(60));
     committed_at(&write_slow(&e, 1, grace).await);
     let _lock = WriteLock::new(&e);
-    assert_eq!(
-        e.shard().write_with_grace(insert(2), e.clock.now() + Duration::from_millis(20), grace).await,
-        BUSY
-    );
+    let deadline = e.clock.now() + Duration::from_millis(20);
+    assert_eq!(e.shard().write_with_grace(insert(2), deadline, grace).await, BUSY);
 }
 
 #[tokio::test]
@@ -95,7 +90,7 @@ async fn cancelled_batch_is_not_started() {
     let cancelled = tokio::time::timeout(Duration::from_millis(20), e.write(insert(1))).await;
     assert!(cancelled.is_err());
     lock.release();
-    committed_at(&e.write(insert(2)).await);
+    e.commit(insert(2)).await;
     assert_eq!(e.items().await, [2]);
 }
 
@@ -105,15 +100,12 @@ async fn full_queue_rejects_as_busy_immediately() {
     let lock = WriteLock::new(&e);
     let capacity = limits::GROUP_BATCHES_MAX + limits::WRITE_QUEUE_MAX;
     let writes = join_all((0..capacity + 50).map(|_| e.write(batch(vec![count()]))));
-    let (outcomes, ()) = tokio::join!(writes, async {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        lock.release();
-    });
+    let (outcomes, ()) = tokio::join!(writes, lock.release_after(10));
     let busy = outcomes.iter().filter(|w| **w == BUSY).count();
     // The writer has taken at most one group from the queue.
     assert!((50..=50 + limits::GROUP_BATCHES_MAX).contains(&busy), "{busy}");
     assert!(outcomes.iter().all(|w| *w == BUSY || matches!(w, WriteOutcome::Committed { .. })));
-    committed_at(&e.write(insert(1)).await);
+    e.commit(insert(1)).await;
 }
 
 #[tokio::test]
@@ -122,13 +114,10 @@ async fn write_queue_is_bounded_by_bytes() {
     let lock = WriteLock::new(&e);
     let large = |id: i64| {
         let body = "x".repeat(limits::BATCH_BYTES_MAX - 100);
-        batch(vec![op(&INSERT, vec![HK.into(), id.into(), body.into()])])
+        batch(vec![insert_op(id, body)])
     };
     let writes = join_all((0..40).map(|id| e.write(large(id))));
-    let (outcomes, ()) = tokio::join!(writes, async {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        lock.release();
-    });
+    let (outcomes, ()) = tokio::join!(writes, lock.release_after(10));
     let busy = outcomes.iter().filter(|w| **w == BUSY).count();
     assert!(
         (6..=8).contains(&busy),
@@ -141,12 +130,9 @@ async fn oversized_batch_is_rejected_before_queueing() {
     let e = Engine::new(1);
     let ops = |n| batch((0..n).map(|_| count()).collect());
     assert_eq!(e.write(ops(limits::BATCH_OPS_MAX + 1)).await, TOO_LARGE);
-    committed_at(&e.write(ops(limits::BATCH_OPS_MAX)).await);
+    e.commit(ops(limits::BATCH_OPS_MAX)).await;
     let body = "x".repeat(limits::BATCH_BYTES_MAX);
-    assert_eq!(
-        e.write(batch(vec![op(&INSERT, vec![HK.into(), Value::Int(1), body.into()])])).await,
-        TOO_LARGE
-    );
+    assert_eq!(e.write(batch(vec![insert_op(1, body)])).await, TOO_LARGE);
     let mut large_event = with_events(insert(1), &["t"]);
     large_event.tell[0].body = vec![0; limits::EVENT_BYTES_MAX];
     assert_eq!(e.write(large_event).await, TOO_LARGE);
@@ -163,6 +149,12 @@ async fn hash_key_of_another_shard_is_rejected() {
     assert_eq!(rejected, WriteOutcome::Rejected(RejectReason::Invalid(reason)));
 }
 
+/// Lets the reads start, then advances the clock past their deadline.
+async fn expire_reads(e: &Engine) {
+    sleep_ms(30).await;
+    e.clock.advance(limits::READ_TIME_MAX);
+}
+
 const ENDLESS: Sql = Sql {
     name: "endless",
     text: "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n",
@@ -171,12 +163,8 @@ const ENDLESS: Sql = Sql {
 #[tokio::test]
 async fn slow_read_is_interrupted_at_deadline() {
     let e = Engine::new(1);
-    let advance_clock = async {
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        e.clock.advance(limits::READ_TIME_MAX);
-    };
     let both = join_all((0..limits::READERS).map(|_| e.shard().read(Freshness::Any, &ENDLESS, vec![])));
-    let (stopped, ()) = tokio::join!(both, advance_clock);
+    let (stopped, ()) = tokio::join!(both, expire_reads(&e));
     assert!(stopped.iter().all(|s| *s == Err(ReadError::Deadline)), "{stopped:?}");
     // The readers still serve later reads.
     assert_eq!(e.shard().read(Freshness::Any, &ITEMS, vec![]).await.unwrap().rows.len(), 0);
@@ -197,15 +185,9 @@ async fn reader_busy_time_is_counted_per_shard() {
 #[tokio::test]
 async fn full_read_queue_rejects_as_busy() {
     let e = Engine::new(1);
-    let advance_clock = async {
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        e.clock.advance(limits::READ_TIME_MAX);
-    };
     let requests = limits::READ_QUEUE_MAX + limits::READERS + 10;
-    let (outcomes, ()) = tokio::join!(
-        join_all((0..requests).map(|_| e.shard().read(Freshness::Any, &ENDLESS, vec![]))),
-        advance_clock
-    );
+    let reads = join_all((0..requests).map(|_| e.shard().read(Freshness::Any, &ENDLESS, vec![])));
+    let (outcomes, ()) = tokio::join!(reads, expire_reads(&e));
     let busy = outcomes.iter().filter(|d| **d == Err(ReadError::Busy)).count();
     assert!((10..=10 + limits::READERS).contains(&busy), "{busy}");
 }
@@ -217,7 +199,7 @@ async fn parked_reads_do_not_block_other_reads() {
     // If each parked read cost a 1 ms sleep, one round would take a quarter of a second.
     let waiting = join_all((0..500).map(never));
     let others = async {
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep_ms(20).await;
         let started = e.clock.now();
         for _ in 0..20 {
             e.items().await;
@@ -234,11 +216,11 @@ async fn parked_reads_do_not_block_other_reads() {
 #[tokio::test]
 async fn parked_read_completes_when_position_commits() {
     let e = Engine::new(1);
-    let next = Position(committed_at(&e.write(insert(1)).await).0 + 1);
+    let next = Position(e.commit(insert(1)).await.0 + 1);
     let read = e.shard().read(Freshness::AtLeast(next), &ITEMS, vec![]);
     let (found, ()) = tokio::join!(read, async {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        assert_eq!(committed_at(&e.write(insert(2)).await), next);
+        sleep_ms(20).await;
+        assert_eq!(e.commit(insert(2)).await, next);
     });
     let found = found.unwrap();
     assert_eq!((found.rows.len(), found.at), (2, next));
@@ -250,19 +232,16 @@ async fn idle_shard_deletes_expired_rows_quickly() {
     let e = Engine::new(1);
     let topics = vec!["t"; 1000];
     for id in 0..BATCHES {
-        committed_at(&e.write(with_events(insert(id), &topics)).await);
+        e.commit(with_events(insert(id), &topics)).await;
     }
     e.clock.advance(limits::LOG_KEPT_MIN + Duration::from_secs(1));
     let expired = || e.files.metrics().expired_rows.get();
     // At one step per second this would take fifteen seconds.
     let started = e.clock.now();
     while expired() < 1000 * BATCHES as u64 {
-        assert!(
-            e.clock.now().since(started) < Duration::from_secs(10),
-            "only {} rows were deleted",
-            expired()
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        let took = e.clock.now().since(started);
+        assert!(took < Duration::from_secs(10), "only {} rows were deleted", expired());
+        sleep_ms(10).await;
     }
     assert_eq!(e.items().await.len() as i64, BATCHES);
 }

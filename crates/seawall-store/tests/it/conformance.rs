@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_store::{
-    ChangesError, ClaimError, Epoch, Expect, Freshness, OwnerEpoch, Position, ReadError, RejectReason, Scope,
-    Shard, Sql, Value, WriteOutcome, limits,
+    ChangesError, ClaimError, Epoch, Expect, Freshness, Op, Position, ReadError, RejectReason, Scope, Shard,
+    Sql, Value, WriteOutcome, limits,
 };
 
 use crate::support::{
-    Case, Engine, HK, INSERT, ITEMS, batch, committed_at, count, counter_value, insert, items, join_all, one,
-    op, rows, run_cases, with_events, with_key, write_as_group,
+    Case, Engine, HK, INSERT, ITEMS, TABLES, batch, committed_at, conflict, count, insert, is_replay,
+    join_all, one, op, rows, run_cases, sleep_ms, with_events, with_key, with_owner, write_as_group,
 };
 
 fn fenced(current: u64) -> WriteOutcome {
@@ -21,20 +21,18 @@ fn fenced(current: u64) -> WriteOutcome {
 async fn shard_fence_rejects_old_handles_only(e: &Engine) {
     let (one, two) = (e.other_process(), e.other_process());
     assert_eq!(one.get(0).epoch(), Epoch(1));
-    committed_at(&e.write(insert(1)).await);
+    e.commit(insert(1)).await;
     committed_at(&one.get(0).fence(Scope::Shard, Epoch(5)).await);
     for old in [&e.set, &one, &two] {
         assert_eq!(old.get(0).write(insert(2), e.deadline()).await, fenced(5));
-        assert_eq!(
-            old.get(0).claim("guild").await,
-            Err(ClaimError::Rejected(RejectReason::Fenced { current: Epoch(5) }))
-        );
+        let claimed = old.get(0).claim("guild").await;
+        assert_eq!(claimed, Err(ClaimError::Rejected(RejectReason::Fenced { current: Epoch(5) })));
     }
     let new = e.other_process();
     assert_eq!(new.get(0).epoch(), Epoch(5));
     committed_at(&new.get(0).write(insert(3), e.deadline()).await);
     // Reopening in the same process gives a working handle, but the old one stays fenced.
-    let reopened = e.files.open("test", 1, crate::support::TABLES).unwrap();
+    let reopened = e.files.open("test", 1, TABLES).unwrap();
     committed_at(&reopened.get(0).write(insert(4), e.deadline()).await);
     assert_eq!(e.write(insert(5)).await, fenced(5));
     assert_eq!(e.items().await, [1, 3, 4]);
@@ -52,7 +50,7 @@ async fn fence_never_lowers_the_epoch(e: &Engine) {
 
 async fn group_rejects_old_handle_and_commits_new(e: &Engine) {
     committed_at(&e.other_process().get(0).fence(Scope::Shard, Epoch(2)).await);
-    let new = e.files.open("test", 1, crate::support::TABLES).unwrap();
+    let new = e.files.open("test", 1, TABLES).unwrap();
     let (old, new) = (e.shard(), new.get(0));
     let write = |shard: &Shard, id| {
         let shard = shard.clone();
@@ -66,24 +64,14 @@ async fn group_rejects_old_handle_and_commits_new(e: &Engine) {
 }
 
 async fn old_owner_is_fenced_within_a_group(e: &Engine) {
-    let owned = |epoch| Some(OwnerEpoch { scope: "guild".to_owned(), epoch });
-    let owned_insert = |epoch, id| seawall_store::Batch { owned: owned(epoch), ..insert(id) };
-    assert_eq!(e.write(owned_insert(Epoch(1), 0)).await, fenced(0), "the scope was never claimed");
+    let owned = |epoch, id| with_owner(insert(id), epoch);
+    assert_eq!(e.write(owned(Epoch(1), 0)).await, fenced(0), "the scope was never claimed");
     let old = e.shard().claim("guild").await.unwrap();
-    committed_at(&e.write(owned_insert(old, 1)).await);
+    e.commit(owned(old, 1)).await;
     let new = e.other_process().get(0).claim("guild").await.unwrap();
     assert_eq!((old, new), (Epoch(1), Epoch(2)));
-    let outcomes = write_as_group(
-        e,
-        vec![
-            owned_insert(new, 2),
-            owned_insert(old, 3),
-            insert(4),
-            owned_insert(old, 5),
-            owned_insert(new, 6),
-        ],
-    )
-    .await;
+    let batches = [owned(new, 2), owned(old, 3), insert(4), owned(old, 5), owned(new, 6)];
+    let outcomes = write_as_group(e, batches.into()).await;
     assert_eq!((&outcomes[1], &outcomes[3]), (&fenced(2), &fenced(2)));
     assert_eq!(e.items().await, [1, 2, 4, 6]);
     // Each scope has its own epoch.
@@ -100,54 +88,46 @@ async fn retry_returns_the_original_result(e: &Engine) {
         let rows = vec![one(1), one(2)];
         assert_eq!(again, WriteOutcome::Committed { at: position, rows, again: true });
     }
-    assert_eq!(counter_value(e.shard(), "c").await, 2);
+    assert_eq!(e.counter().await, 2);
     assert_eq!(e.events(Position(0)).await.len(), 1);
 }
 
 async fn key_reuse_is_rejected(e: &Engine) {
-    committed_at(&e.write(with_key(insert(1), 1, 10)).await);
+    e.commit(with_key(insert(1), 1, 10)).await;
     assert_eq!(e.write(with_key(insert(2), 1, 11)).await, WriteOutcome::Rejected(RejectReason::KeyReused));
     assert_eq!(e.items().await, [1]);
 }
 
 async fn rejected_batch_does_not_consume_key(e: &Engine) {
-    committed_at(&e.write(insert(1)).await);
-    assert_eq!(
-        e.write(with_key(insert(1), 1, 10)).await,
-        WriteOutcome::Rejected(RejectReason::Conflict { op: 0 })
-    );
-    committed_at(&e.write(with_key(insert(2), 1, 11)).await);
+    e.commit(insert(1)).await;
+    assert_eq!(e.write(with_key(insert(1), 1, 10)).await, conflict(0));
+    e.commit(with_key(insert(2), 1, 11)).await;
 }
 
 async fn duplicates_in_one_group_commit_once(e: &Engine) {
     let duplicate = || with_key(batch(vec![count()]), 1, 10);
     let outcomes = write_as_group(e, vec![duplicate(), duplicate(), duplicate()]).await;
-    let replayed: Vec<bool> =
-        outcomes.iter().map(|w| matches!(w, WriteOutcome::Committed { again: true, .. })).collect();
+    let replayed: Vec<bool> = outcomes.iter().map(is_replay).collect();
     assert_eq!(replayed, [false, true, true]);
     assert!(outcomes.iter().all(|w| committed_at(w) == committed_at(&outcomes[0])));
-    assert_eq!(counter_value(e.shard(), "c").await, 1);
+    assert_eq!(e.counter().await, 1);
 }
 
 async fn fenced_owner_can_still_replay_result(e: &Engine) {
     let epoch = e.shard().claim("guild").await.unwrap();
-    let owned = Some(OwnerEpoch { scope: "guild".to_owned(), epoch });
-    let first = seawall_store::Batch { owned, ..with_key(insert(1), 1, 10) };
-    committed_at(&e.write(first.clone()).await);
+    let first = with_owner(with_key(insert(1), 1, 10), epoch);
+    e.commit(first.clone()).await;
     e.shard().claim("guild").await.unwrap();
-    assert!(matches!(e.write(first).await, WriteOutcome::Committed { again: true, .. }));
+    assert!(is_replay(&e.write(first).await));
 }
 
 async fn conflict_rolls_back_only_its_batch(e: &Engine) {
     let conflicting = with_events(batch(vec![count(), insert(1).ops.remove(0), count()]), &["never"]);
-    let outcomes = write_as_group(
-        e,
-        vec![with_events(insert(1), &["one"]), conflicting, with_events(insert(2), &["two"])],
-    )
-    .await;
-    assert_eq!(outcomes[1], WriteOutcome::Rejected(RejectReason::Conflict { op: 1 }));
+    let batches = vec![with_events(insert(1), &["one"]), conflicting, with_events(insert(2), &["two"])];
+    let outcomes = write_as_group(e, batches).await;
+    assert_eq!(outcomes[1], conflict(1));
     assert_eq!(e.items().await, [1, 2]);
-    assert_eq!(counter_value(e.shard(), "c").await, 0);
+    assert_eq!(e.counter().await, 0);
     let topics: Vec<String> = e.events(Position(0)).await.into_iter().map(|(_, topic)| topic).collect();
     assert_eq!(topics, ["one", "two"]);
 }
@@ -155,14 +135,12 @@ async fn conflict_rolls_back_only_its_batch(e: &Engine) {
 async fn expect_counts_changed_or_returned_rows(e: &Engine) {
     const TOUCH: Sql = Sql { name: "touch", text: "UPDATE item SET body = $2 WHERE hk = $1" };
     const TAKE: Sql = Sql { name: "take", text: "DELETE FROM item WHERE hk = $1 RETURNING id" };
-    committed_at(&e.write(insert(1)).await);
-    committed_at(&e.write(insert(2)).await);
-    let expecting =
-        |sql, args, n| batch(vec![seawall_store::Op { expect: Expect::Rows(n), ..op(sql, args) }]);
-    let conflict = WriteOutcome::Rejected(RejectReason::Conflict { op: 0 });
-    assert_eq!(e.write(expecting(&TOUCH, vec![HK.into(), "x".into()], 1)).await, conflict);
-    committed_at(&e.write(expecting(&TOUCH, vec![HK.into(), "y".into()], 2)).await);
-    assert_eq!(e.write(expecting(&TAKE, vec![HK.into()], 3)).await, conflict);
+    e.commit(insert(1)).await;
+    e.commit(insert(2)).await;
+    let expecting = |sql, args, n| batch(vec![Op { expect: Expect::Rows(n), ..op(sql, args) }]);
+    assert_eq!(e.write(expecting(&TOUCH, vec![HK.into(), "x".into()], 1)).await, conflict(0));
+    e.commit(expecting(&TOUCH, vec![HK.into(), "y".into()], 2)).await;
+    assert_eq!(e.write(expecting(&TAKE, vec![HK.into()], 3)).await, conflict(0));
     assert_eq!(rows(e.write(expecting(&TAKE, vec![HK.into()], 2)).await)[0].len(), 2);
 }
 
@@ -174,7 +152,7 @@ async fn invalid_batch_reports_the_reason(e: &Engine) {
     assert!(reason.starts_with("statement insert an item: "), "{reason}");
     let short = batch(vec![op(&INSERT, vec![HK.into()])]);
     assert!(matches!(e.write(short).await, WriteOutcome::Rejected(RejectReason::Invalid(_))));
-    committed_at(&e.write(insert(1)).await);
+    e.commit(insert(1)).await;
 }
 
 async fn changes_arrive_in_commit_order(e: &Engine) {
@@ -203,7 +181,7 @@ async fn changes_arrive_in_commit_order(e: &Engine) {
 
 async fn watcher_wakes_on_local_and_remote_commits(e: &Engine) {
     let mut watch = e.shard().changed();
-    let mine = committed_at(&e.write(insert(1)).await);
+    let mine = e.commit(insert(1)).await;
     let woken = tokio::time::timeout(Duration::from_secs(10), watch.wait_for(|p| *p >= mine)).await;
     assert!(woken.unwrap().is_ok());
     let theirs = committed_at(&e.other_process().get(0).write(insert(2), e.deadline()).await);
@@ -213,15 +191,15 @@ async fn watcher_wakes_on_local_and_remote_commits(e: &Engine) {
 }
 
 async fn saving_cursor_does_not_wake_watchers(e: &Engine) {
-    committed_at(&e.write(insert(1)).await);
+    e.commit(insert(1)).await;
     let watch = e.shard().changed();
     committed_at(&e.shard().cursor_save("follower", Position(1)).await);
-    tokio::time::sleep(Duration::from_millis(60)).await;
+    sleep_ms(60).await;
     assert!(!watch.has_changed().unwrap());
 }
 
 async fn committed_position_is_readable_everywhere(e: &Engine) {
-    let position = committed_at(&e.write(insert(1)).await);
+    let position = e.commit(insert(1)).await;
     let levels =
         [Freshness::Primary, Freshness::AtLeast(position), Freshness::Within(Duration::ZERO), Freshness::Any];
     for set in [e.set.clone(), e.other_process()] {
@@ -233,10 +211,10 @@ async fn committed_position_is_readable_everywhere(e: &Engine) {
 }
 
 async fn read_waits_for_uncommitted_position(e: &Engine) {
-    let position = committed_at(&e.write(insert(1)).await);
+    let position = e.commit(insert(1)).await;
     let next = Position(position.0 + 1);
     let write = async {
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep_ms(20).await;
         e.write(insert(2)).await
     };
     let (found, outcome) = tokio::join!(e.shard().read(Freshness::AtLeast(next), &ITEMS, vec![]), write);
@@ -270,7 +248,7 @@ async fn portable_values_round_trip(e: &Engine) {
             vec![id as u8; id].into(),
             (id % 2 == 0).into(),
         ];
-        committed_at(&e.write(batch(vec![op(&ADD, args)])).await);
+        e.commit(batch(vec![op(&ADD, args)])).await;
     }
     let found = e.shard().read(Freshness::Primary, &ALL, vec![HK.into()]).await.unwrap().rows;
     assert_eq!(found.len(), texts.len());
@@ -282,7 +260,7 @@ async fn portable_values_round_trip(e: &Engine) {
     // The same statements with NULLs, and an integer in a floating-point column.
     let nothing =
         || vec![HK.into(), Value::Int(100), Value::Null, Value::Int(3), "z".into(), Value::Null, Value::Null];
-    committed_at(&e.write(batch(vec![op(&ADD, nothing())])).await);
+    e.commit(batch(vec![op(&ADD, nothing())])).await;
     let found = e.shard().read(Freshness::Primary, &ALL, vec![HK.into()]).await.unwrap().rows;
     let row = found.iter().find(|row| row.text(2) == Ok("z")).unwrap();
     assert_eq!((row.opt_int(0), row.real(1), row.opt_blob(3)), (Ok(None), Ok(3.0), Ok(None)));
@@ -305,76 +283,71 @@ async fn read_is_bounded_by_row_limit(e: &Engine) {
 
 async fn read_cannot_write(e: &Engine) {
     const DELETE: Sql = Sql { name: "delete", text: "DELETE FROM item" };
-    committed_at(&e.write(insert(1)).await);
+    e.commit(insert(1)).await;
     let rejected = e.shard().read(Freshness::Primary, &DELETE, vec![]).await;
     assert_eq!(rejected, Err(ReadError::Invalid("statement delete: a read must not write".to_owned())));
     assert_eq!(e.items().await, [1]);
 }
 
-/// Waits for housekeeping, which runs after a write.
-async fn wait_for_changes(
-    e: &Engine,
-    from: Position,
-    is_expected: impl Fn(&Result<usize, ChangesError>) -> bool,
-) {
+/// Waits until housekeeping, which runs after a write, has deleted the events after `from` up to `oldest`.
+async fn until_trimmed(e: &Engine, from: Position, oldest: Position) {
     for _ in 0..500 {
-        let found = e.shard().changes(from, 10).await.map(|events| events.len());
-        if is_expected(&found) {
+        if e.shard().changes(from, 10).await == Err(ChangesError::TooOld { oldest }) {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep_ms(10).await;
     }
     panic!("not within 5 s");
 }
 
 async fn cursor_retains_events_up_to_seven_days(e: &Engine) {
-    let first = committed_at(&e.write(with_events(insert(1), &["one"])).await);
+    let first = e.commit(with_events(insert(1), &["one"])).await;
     committed_at(&e.shard().cursor_save("follower", Position(0)).await);
     e.clock.advance(Duration::from_secs(6 * 24 * 3600));
-    let second = committed_at(&e.write(with_events(insert(2), &["two"])).await);
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    let second = e.commit(with_events(insert(2), &["two"])).await;
+    sleep_ms(100).await;
     assert_eq!(e.events(Position(0)).await.len(), 2, "six days are within seven");
     e.clock.advance(Duration::from_secs(25 * 3600));
-    committed_at(&e.write(insert(3)).await);
-    wait_for_changes(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
+    e.commit(insert(3)).await;
+    until_trimmed(e, Position(0), first).await;
     assert_eq!(e.events(first).await, [(second, "two".to_owned())]);
     assert_eq!(e.shard().cursor("follower").await, Ok(Some(Position(0))));
     assert_eq!(e.shard().cursor("unknown").await, Ok(None));
 }
 
 async fn consumed_events_are_deleted_soon(e: &Engine) {
-    let first = committed_at(&e.write(with_events(insert(1), &["one"])).await);
-    let second = committed_at(&e.write(with_events(insert(2), &["two"])).await);
+    let first = e.commit(with_events(insert(1), &["one"])).await;
+    let second = e.commit(with_events(insert(2), &["two"])).await;
     committed_at(&e.shard().cursor_save("fast", second).await);
     committed_at(&e.shard().cursor_save("slow", first).await);
     e.clock.advance(Duration::from_secs(120));
-    committed_at(&e.write(insert(3)).await);
-    wait_for_changes(e, Position(0), |found| *found == Err(ChangesError::TooOld { oldest: first })).await;
+    e.commit(insert(3)).await;
+    until_trimmed(e, Position(0), first).await;
     assert_eq!(e.events(first).await.len(), 1, "the slow cursor has not passed it");
     committed_at(&e.shard().cursor_save("slow", second).await);
     e.clock.advance(Duration::from_secs(2));
-    committed_at(&e.write(insert(4)).await);
-    wait_for_changes(e, first, |found| *found == Err(ChangesError::TooOld { oldest: second })).await;
+    e.commit(insert(4)).await;
+    until_trimmed(e, first, second).await;
 }
 
 async fn idempotency_key_expires_after_a_day(e: &Engine) {
     let count_once = || with_key(batch(vec![count()]), 1, 10);
-    committed_at(&e.write(count_once()).await);
+    e.commit(count_once()).await;
     e.clock.advance(Duration::from_secs(23 * 3600));
-    assert!(matches!(e.write(count_once()).await, WriteOutcome::Committed { again: true, .. }));
+    assert!(is_replay(&e.write(count_once()).await));
     e.clock.advance(Duration::from_secs(2 * 3600));
     for _ in 0..500 {
         if matches!(e.write(count_once()).await, WriteOutcome::Committed { again: false, .. }) {
-            assert_eq!(items(e.shard()).await.len(), 0);
-            return assert_eq!(counter_value(e.shard(), "c").await, 2);
+            assert_eq!(e.items().await.len(), 0);
+            return assert_eq!(e.counter().await, 2);
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep_ms(10).await;
     }
     panic!("the key did not expire");
 }
 
 async fn batch_rejected_at_deadline_never_commits(e: &Engine) {
-    committed_at(&e.write(insert(-2)).await);
+    e.commit(insert(-2)).await;
     // Deadlines spread around the duration of a commit.
     let lane = async |lane: i64| {
         let mut outcomes = Vec::new();
@@ -385,16 +358,12 @@ async fn batch_rejected_at_deadline_never_commits(e: &Engine) {
         outcomes
     };
     let outcomes = join_all((0..8).map(lane)).await;
-    committed_at(&e.write(insert(-1)).await);
+    e.commit(insert(-1)).await;
     let items = e.items().await;
-    for (id, outcome) in
-        outcomes.into_iter().flatten().filter(|(_, outcome)| *outcome != WriteOutcome::Unknown)
-    {
-        assert_eq!(
-            items.contains(&id),
-            matches!(outcome, WriteOutcome::Committed { .. }),
-            "{id}: {outcome:?}"
-        );
+    let known = outcomes.into_iter().flatten().filter(|(_, outcome)| *outcome != WriteOutcome::Unknown);
+    for (id, outcome) in known {
+        let is_committed = matches!(outcome, WriteOutcome::Committed { .. });
+        assert_eq!(items.contains(&id), is_committed, "{id}: {outcome:?}");
     }
 }
 

@@ -6,14 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seawall_policy::Clock;
-use seawall_store::{
-    Epoch, Failpoints, Files, OpenError, Options, Scope, Server, ShardMap, ShardMapStore, ShardSet,
-    WriteOutcome,
-};
+use seawall_store::{Epoch, Files, OpenError, Scope, Server, ShardMap, ShardMapStore, ShardSet};
 use seawall_testkit::servers::postgres::Cluster;
 
-use crate::postgres::{database, fast_server, multi_host_url, runtime};
-use crate::support::{Client, INSERT, TABLES, TestClock, batch, items, no_registry, op};
+use crate::postgres::{database, fast_server, multi_host_url};
+use crate::support::{
+    Client, INSERT, TABLES, TestClock, batch, block_on, committed_at, items, no_registry, op, options,
+};
 
 /// An in-memory shard map store that behaves like a registry.
 #[derive(Default)]
@@ -37,18 +36,12 @@ fn open(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> Result<ShardSet
     static SEED: AtomicU64 = AtomicU64::new(1);
     let data = tempfile::tempdir().unwrap();
     let seed = SEED.fetch_add(1, Ordering::Relaxed);
-    let options = Options {
-        data: data.path().to_owned(),
-        clock: TestClock::new(),
-        seed,
-        plants: Failpoints::default(),
-    };
     let databases = urls.iter().map(|url| Server::parse(url, None).unwrap()).collect();
-    Files::on_servers(options, databases, maps).open("test", shards, TABLES)
+    Files::on_servers(options(data.path(), seed), databases, maps).open("test", shards, TABLES)
 }
 
-fn error_message(result: Result<ShardSet, OpenError>) -> String {
-    result.map(drop).unwrap_err().to_string()
+fn open_error(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> String {
+    open(urls, maps, shards).map(drop).unwrap_err().to_string()
 }
 
 /// Inserts one item per shard, with the shard's index as its id.
@@ -58,13 +51,12 @@ fn fill(set: &ShardSet) {
         let args = vec![shard.hk_min().into(), i64::from(shard.index()).into(), "x".into()];
         let mut insert = batch(vec![op(&INSERT, args)]);
         insert.hk = shard.hk_min();
-        let outcome = runtime().block_on(shard.write(insert, deadline));
-        assert!(matches!(outcome, WriteOutcome::Committed { .. }), "{outcome:?}");
+        committed_at(&block_on(shard.write(insert, deadline)));
     }
 }
 
 fn has_all(set: &ShardSet) -> bool {
-    set.iter().all(|shard| runtime().block_on(items(shard)) == [i64::from(shard.index())])
+    set.iter().all(|shard| block_on(items(shard)) == [i64::from(shard.index())])
 }
 
 /// How many shards a database has.
@@ -96,16 +88,14 @@ fn shard_in_another_database_is_not_recreated() {
     let [a, b, c] = &databases(&server);
     let registry = FakeRegistry::default();
     fill(&open(&[a, b], registry.maps(), 2).unwrap());
-    let message = error_message(open(&[a, c], registry.maps(), 2));
-    assert!(
-        message.starts_with("test_1 belongs to ") && message.contains("/b, and no database"),
-        "{message}"
-    );
-    let message = error_message(open(&[c], registry.maps(), 2));
+    let message = open_error(&[a, c], registry.maps(), 2);
+    assert!(message.starts_with("test_1 belongs to "), "{message}");
+    assert!(message.contains("/b, and no database"), "{message}");
+    let message = open_error(&[c], registry.maps(), 2);
     assert!(message.starts_with("test_0 belongs to "), "{message}");
-    let message = error_message(open(&[a, c], FakeRegistry::default().maps(), 2));
+    let message = open_error(&[a, c], FakeRegistry::default().maps(), 2);
     assert!(message.starts_with("shards of test are missing"), "{message}");
-    let message = error_message(open(&[a, b], registry.maps(), 4));
+    let message = open_error(&[a, b], registry.maps(), 4);
     assert!(message.contains("was created as one of 2 shards, not 4"), "{message}");
     assert_eq!([shards_in(a), shards_in(b), shards_in(c)], [1, 1, 0]);
 }
@@ -116,7 +106,7 @@ fn partial_url_list_without_map_creates_no_shards() {
     let [a, b, _] = &databases(&server);
     fill(&open(&[a, b], FakeRegistry::default().maps(), 2).unwrap());
     for one in [a, b] {
-        let message = error_message(open(&[one], no_registry(), 2));
+        let message = open_error(&[one], no_registry(), 2);
         assert!(message.starts_with("shards of test are missing"), "{message}");
         assert_eq!(shards_in(one), 1);
     }
@@ -135,7 +125,7 @@ fn interrupted_first_start_resumes_without_a_map() {
 fn several_databases_require_a_registry() {
     let server = fast_server();
     let [a, b, _] = &databases(&server);
-    let message = error_message(open(&[a, b], no_registry(), 2));
+    let message = open_error(&[a, b], no_registry(), 2);
     assert!(message.starts_with("cannot spread test") && message.contains("(no registry)"), "{message}");
     assert_eq!([shards_in(a), shards_in(b)], [0, 0]);
 }
@@ -173,7 +163,7 @@ fn another_installations_tables_are_rejected() {
     let registry = FakeRegistry::default();
     fill(&open(&[ours], registry.maps(), 1).unwrap());
     fill(&open(&[theirs], no_registry(), 1).unwrap());
-    let message = error_message(open(&[theirs], registry.maps(), 1));
+    let message = open_error(&[theirs], registry.maps(), 1);
     assert!(
         message.contains("/b is not the shard that was in ") && message.contains("/a; it belongs"),
         "{message}"
@@ -185,11 +175,10 @@ fn database_with_stale_epoch_is_rejected() {
     let server = fast_server();
     let registry = FakeRegistry::default();
     let set = open(&[&server.url()], registry.maps(), 1).unwrap();
-    let fenced = runtime().block_on(set.get(0).fence(Scope::Shard, Epoch(5)));
-    assert!(matches!(fenced, WriteOutcome::Committed { .. }), "{fenced:?}");
+    committed_at(&block_on(set.get(0).fence(Scope::Shard, Epoch(5))));
     assert_eq!(open(&[&server.url()], registry.maps(), 1).unwrap().get(0).epoch(), Epoch(5));
     // Simulate restoring an older backup.
     Client::new(&server.url()).run("UPDATE test_0.sw_shard SET epoch = 4").unwrap();
-    let message = error_message(open(&[&server.url()], registry.maps(), 1));
+    let message = open_error(&[&server.url()], registry.maps(), 1);
     assert!(message.contains("is an old copy: its epoch is 4, but 5 was seen before"), "{message}");
 }

@@ -3,19 +3,13 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use rusqlite::Connection;
-use seawall_policy::Clock;
-use seawall_store::moving::verify;
-use seawall_store::{Failpoints, Freshness, Migration, RejectReason, Sql, WriteOutcome, limits};
-use seawall_testkit::servers::postgres::Cluster;
+use seawall_store::{Freshness, Migration, Sql, WriteOutcome, limits};
 
-use crate::support::{
-    Client, Engine, HK, INSERT, ITEMS, TABLES, batch, committed_at, files, insert, items, op,
-};
-
-const READ_ONLY: WriteOutcome = WriteOutcome::Rejected(RejectReason::ReadOnly);
+use crate::postgres::start_engine;
+use crate::support::{Client, Engine, ITEMS, READ_ONLY, TABLES, batch, insert, insert_op, items, op};
 
 /// Captures the process's log output from all threads.
 struct LogCapture(File);
@@ -36,11 +30,6 @@ impl LogCapture {
         let all = String::from_utf8_lossy(&all);
         assert!(all.contains(expected), "{all}");
     }
-}
-
-/// The error that another process gets when it opens the same directory.
-fn open_error(e: &Engine, schema: &'static [Migration]) -> String {
-    files(e.data(), &e.clock, Failpoints::default()).open("test", 1, schema).unwrap_err().to_string()
 }
 
 /// Raw access to an open shard's file. Must live as long as the shard: closing any descriptor of a file
@@ -85,15 +74,15 @@ async fn full_disk_rejects_writes_until_space_is_free() {
         Migration { version: 2, sql: "PRAGMA max_page_count = 1; CREATE TABLE more (hk BIGINT)" },
     ];
     let (log, e) = (LogCapture::start(), Engine::new(1));
-    let large = || op(&INSERT, vec![HK.into(), 2.into(), "x".repeat(500_000).into()]);
-    committed_at(&e.write(insert(1)).await);
+    let large = || insert_op(2, "x".repeat(500_000));
+    e.commit(insert(1)).await;
     assert_eq!(e.write(batch(vec![op(&FULL, vec![]), large()])).await, READ_ONLY);
     assert_eq!(e.items().await, [1]);
     // The limit was dropped with the failed connection.
-    committed_at(&e.write(batch(vec![large()])).await);
+    e.commit(batch(vec![large()])).await;
     assert_eq!(e.items().await, [1, 2]);
     log.assert_contains("database or disk is full; free space on the disk");
-    let message = open_error(&e, MORE);
+    let message = e.open(None, MORE).unwrap_err().to_string();
     assert!(message.ends_with("test-0.db; free space on the disk"), "{message}");
 }
 
@@ -102,7 +91,7 @@ async fn read_only_file_rejects_writes_until_writable() {
     // Permissions do not stop root, but a write version above 2 in this header byte stops every writer.
     const WRITE_VERSION: u64 = 18;
     let (log, e) = (LogCapture::start(), Engine::new(1));
-    committed_at(&e.write(insert(1)).await);
+    e.commit(insert(1)).await;
     let raw = RawFile::open(&e);
     let writable = raw.replace(WRITE_VERSION, 3);
     raw.checkpoint();
@@ -110,7 +99,7 @@ async fn read_only_file_rejects_writes_until_writable() {
     assert_eq!(e.items().await, [1]);
     assert_eq!(items(e.other_process().get(0)).await, [1], "a newly started process can read too");
     raw.replace(WRITE_VERSION, writable);
-    committed_at(&e.write(insert(3)).await);
+    e.commit(insert(3)).await;
     assert_eq!(e.items().await, [1, 3]);
     log.assert_contains("that its disk is mounted for writing");
 }
@@ -119,10 +108,8 @@ async fn read_only_file_rejects_writes_until_writable() {
 async fn corrupt_page_is_reported_until_repaired() {
     const ADVICE: &str = "restore the file from a backup";
     let e = Engine::new(1);
-    committed_at(&e.write(insert(1)).await);
-    let (location, clock): (_, Arc<dyn Clock>) =
-        (format!("sqlite://{}", e.data().display()), e.clock.clone());
-    let findings = || verify(&location, None, &[("test", TABLES)], &clock).unwrap().wrong;
+    e.commit(insert(1)).await;
+    let findings = || e.verify(&e.file_url()).wrong;
     let raw = RawFile::open(&e);
     // A page's first byte is its type.
     let page = "SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = 'item'";
@@ -138,7 +125,7 @@ async fn corrupt_page_is_reported_until_repaired() {
     assert!(found.iter().any(|line| line.starts_with("test-0: ") && line.ends_with(ADVICE)), "{found:?}");
     raw.replace(page, kind);
     assert_eq!(e.items().await, [1]);
-    committed_at(&e.write(insert(2)).await);
+    e.commit(insert(2)).await;
     assert_eq!(findings(), [""; 0]);
 }
 
@@ -150,10 +137,10 @@ async fn postgres_reports_disk_faults_and_recovers() {
         CREATE FUNCTION damaged() RETURNS int8 LANGUAGE plpgsql AS 'BEGIN RAISE data_corrupted; END';
         CREATE FUNCTION no_room() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
         CREATE TRIGGER no_room BEFORE INSERT ON item EXECUTE FUNCTION no_room()";
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let (log, e, admin) =
-        (LogCapture::start(), Engine::on(Some(server.url()), 1), Client::new(&server.url()));
-    committed_at(&e.write(insert(1)).await);
+    let log = LogCapture::start();
+    let (server, e) = start_engine().await;
+    let admin = Client::new(&server.url());
+    e.commit(insert(1)).await;
     admin.run(FAULTS).unwrap();
     assert_eq!(e.write(insert(2)).await, READ_ONLY);
     log.assert_contains("free space on the server's disk");
@@ -161,6 +148,6 @@ async fn postgres_reports_disk_faults_and_recovers() {
     assert!(message.ends_with("restore the database from a backup"), "{message}");
     assert_eq!(e.items().await, [1]);
     admin.run("DROP TRIGGER no_room ON item").unwrap();
-    committed_at(&e.write(insert(3)).await);
+    e.commit(insert(3)).await;
     assert_eq!(e.items().await, [1, 3]);
 }

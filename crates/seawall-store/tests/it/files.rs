@@ -2,15 +2,24 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
 use rusqlite::Connection;
-use seawall_store::{Failpoints, Files, Migration, OpenError, Position, ShardSet, Spread, hk};
+use seawall_store::{
+    Failpoints, Files, Freshness, Migration, OpenError, Position, ShardSet, Spread, Sql, hk,
+};
+use tempfile::TempDir;
 
-use crate::support::{Engine, TABLES, TestClock, committed_at, files, insert};
+use crate::support::{BROKEN, Engine, NEXT, TABLES, TestClock, committed_at, files, insert, items};
 
 fn open(data: &Path, shards: u32, schema: &'static [Migration]) -> Result<ShardSet, OpenError> {
     store(data).open("test", shards, schema)
+}
+
+/// A directory with a closed set of this many shards.
+fn created(shards: u32) -> TempDir {
+    let data = tempfile::tempdir().unwrap();
+    drop(open(data.path(), shards, TABLES).unwrap());
+    data
 }
 
 fn store(data: &Path) -> Files {
@@ -35,7 +44,7 @@ async fn writes_survive_a_restart() {
         let store = files(&data, &clock, Failpoints::default());
         let set = store.open("test", 2, TABLES).unwrap();
         committed_at(&set.get(0).write(insert(round), deadline).await);
-        assert_eq!(crate::support::items(set.get(0)).await, (1..=round).collect::<Vec<_>>());
+        assert_eq!(items(set.get(0)).await, (1..=round).collect::<Vec<_>>());
     }
     let names: std::collections::BTreeSet<_> =
         fs::read_dir(&data).unwrap().map(|f| f.unwrap().file_name().into_string().unwrap()).collect();
@@ -65,18 +74,14 @@ fn keys_map_to_shards_by_hash_range() {
         let key = hk(format!("key {i}").as_bytes());
         assert_eq!(e.set.of(key).index(), e.set.index_of(key));
     }
-    assert_eq!(
-        (e.set.index_of(i64::MIN), e.set.index_of(-1), e.set.index_of(0), e.set.index_of(i64::MAX)),
-        (0, 1, 2, 3)
-    );
+    assert_eq!([i64::MIN, -1, 0, i64::MAX].map(|hk| e.set.index_of(hk)), [0, 1, 2, 3]);
     let lows: Vec<i64> = e.set.iter().map(|s| s.hk_min()).collect();
     assert_eq!(lows, [i64::MIN, i64::MIN / 2, 0, i64::MAX / 2 + 1]);
 }
 
 #[test]
 fn shard_count_is_fixed_at_creation() {
-    let data = tempfile::tempdir().unwrap();
-    drop(open(data.path(), 4, TABLES).unwrap());
+    let data = created(4);
     let text = "DATA/test-0.db was created as one of 4 shards, not 2; set the number back to 4";
     assert_eq!(open_error(data.path(), 2), text);
     let store = store(data.path());
@@ -100,8 +105,7 @@ fn key_distribution_is_fixed_at_creation() {
 
 #[test]
 fn renamed_file_is_detected() {
-    let data = tempfile::tempdir().unwrap();
-    drop(open(data.path(), 2, TABLES).unwrap());
+    let data = created(2);
     fs::rename(data.path().join("test-1.db"), data.path().join("test-0.db")).unwrap();
     assert_eq!(open_error(data.path(), 2), "DATA/test-0.db is shard 1 of the set \"test\"; was it renamed?");
 }
@@ -109,19 +113,14 @@ fn renamed_file_is_detected() {
 #[test]
 fn newer_file_is_rejected_with_advice() {
     let advice = "start the newer build, or restore a backup from before the upgrade";
-    let data = tempfile::tempdir().unwrap();
-    drop(open(data.path(), 1, TABLES).unwrap());
+    let data = created(1);
     let path = data.path().join("test-0.db");
     sql(&path, "PRAGMA user_version = 2");
-    assert_eq!(
-        open_error(data.path(), 1),
-        format!("DATA/test-0.db has format 2, this build supports up to 1; {advice}")
-    );
+    let expected = format!("DATA/test-0.db has format 2, this build supports up to 1; {advice}");
+    assert_eq!(open_error(data.path(), 1), expected);
     sql(&path, "PRAGMA user_version = 1; UPDATE sw_meta SET value = '7' WHERE name = 'schema'");
-    assert_eq!(
-        open_error(data.path(), 1),
-        format!("DATA/test-0.db has schema 7, this build supports up to 1; {advice}")
-    );
+    let expected = format!("DATA/test-0.db has schema 7, this build supports up to 1; {advice}");
+    assert_eq!(open_error(data.path(), 1), expected);
 }
 
 #[test]
@@ -130,26 +129,21 @@ fn foreign_file_is_rejected_and_untouched() {
     let path = data.path().join("test-0.db");
     fs::write(&path, "not a database at all, but long enough to have a header".repeat(100)).unwrap();
     let before = fs::read(&path).unwrap();
-    assert_eq!(
-        open_error(data.path(), 1),
-        "DATA/test-0.db is not a database; move it away, or restore it from a backup"
-    );
+    let expected = "DATA/test-0.db is not a database; move it away, or restore it from a backup";
+    assert_eq!(open_error(data.path(), 1), expected);
     assert_eq!(fs::read(&path).unwrap(), before);
 
     fs::remove_file(&path).unwrap();
     sql(&path, "CREATE TABLE diary (day TEXT)");
     let before = fs::read(&path).unwrap();
-    assert_eq!(
-        open_error(data.path(), 1),
-        "DATA/test-0.db has tables but is not a Seawall database; move it away"
-    );
+    let expected = "DATA/test-0.db has tables but is not a Seawall database; move it away";
+    assert_eq!(open_error(data.path(), 1), expected);
     assert_eq!(fs::read(&path).unwrap(), before);
 }
 
 #[test]
 fn corrupt_file_is_rejected() {
-    let data = tempfile::tempdir().unwrap();
-    drop(open(data.path(), 1, TABLES).unwrap());
+    let data = created(1);
     let path = data.path().join("test-0.db");
     let mut bytes = fs::read(&path).unwrap();
     bytes[100..4096].fill(0x5a);
@@ -174,34 +168,21 @@ fn unusable_directory_is_rejected() {
     );
 }
 
-const NEXT: &[Migration] =
-    &[TABLES[0], Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT" }];
-const BROKEN: &[Migration] = &[
-    TABLES[0],
-    Migration {
-        version: 2,
-        sql: "CREATE TABLE more (hk BIGINT NOT NULL); CREATE TABLE item (hk BIGINT NOT NULL)",
-    },
-];
-
 #[tokio::test]
 async fn migrations_run_once_and_in_order() {
     let e = Engine::new(1);
-    committed_at(&e.write(insert(1)).await);
+    e.commit(insert(1)).await;
     for _ in 0..2 {
         let upgraded = open(e.data(), 1, NEXT).unwrap();
-        assert_eq!(crate::support::items(upgraded.get(0)).await, [1]);
+        assert_eq!(items(upgraded.get(0)).await, [1]);
     }
-    assert!(matches!(
-        open(e.data(), 1, TABLES),
-        Err(OpenError::TooNew { what: "schema", found: 2, known: 1, .. })
-    ));
+    let older = open(e.data(), 1, TABLES);
+    assert!(matches!(older, Err(OpenError::TooNew { what: "schema", found: 2, known: 1, .. })));
 }
 
 #[test]
 fn failed_migration_leaves_file_unchanged() {
-    let data = tempfile::tempdir().unwrap();
-    drop(open(data.path(), 1, TABLES).unwrap());
+    let data = created(1);
     for _ in 0..2 {
         let error = open(data.path(), 1, BROKEN).map(drop).unwrap_err();
         assert!(matches!(error, OpenError::Migration { version: 2, .. }), "{error}");
@@ -211,34 +192,30 @@ fn failed_migration_leaves_file_unchanged() {
 
 #[test]
 fn concurrent_opens_of_new_directory_agree() {
-    let data = Arc::new(tempfile::tempdir().unwrap());
-    let openers: Vec<_> = (0..4)
-        .map(|_| {
-            let data = data.clone();
-            std::thread::spawn(move || open(data.path(), 3, TABLES).map(drop))
-        })
-        .collect();
-    for opener in openers {
-        opener.join().unwrap().unwrap();
-    }
+    let data = tempfile::tempdir().unwrap();
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| drop(open(data.path(), 3, TABLES).unwrap()));
+        }
+    });
     assert_eq!(open(data.path(), 3, TABLES).unwrap().len(), 3);
 }
 
 #[tokio::test]
 async fn tables_are_strict_synchronous_and_without_foreign_keys() {
     let e = Engine::new(1);
-    let raw = Connection::open(e.data().join("test-0.db")).unwrap();
+    let raw = e.file();
     let non_strict: i64 = raw
         .query_row("SELECT count(*) FROM pragma_table_list WHERE schema = 'main' AND strict = 0 AND name NOT LIKE 'sqlite_%'", [], |r| r.get(0))
         .unwrap();
     let mode: String = raw.pragma_query_value(None, "journal_mode", |r| r.get(0)).unwrap();
     assert_eq!((non_strict, mode.as_str()), (0, "wal"));
-    const PRAGMAS: seawall_store::Sql = seawall_store::Sql {
+    const PRAGMAS: Sql = Sql {
         name: "settings",
         text: "SELECT s.synchronous, f.foreign_keys, t.timeout
                FROM pragma_synchronous s, pragma_foreign_keys f, pragma_busy_timeout t",
     };
-    let found = e.shard().read(seawall_store::Freshness::Any, &PRAGMAS, vec![]).await.unwrap();
+    let found = e.shard().read(Freshness::Any, &PRAGMAS, vec![]).await.unwrap();
     let row = &found.rows[0];
     assert_eq!((row.int(0), row.int(1), row.int(2)), (Ok(2), Ok(0), Ok(0)));
     assert_eq!(found.at, Position(0));

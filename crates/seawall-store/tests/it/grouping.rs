@@ -4,10 +4,11 @@ use std::cell::Cell;
 
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
-use seawall_store::{Batch, Epoch, Expect, Op, OwnerEpoch, Position, RejectReason, Sql, WriteOutcome};
+use seawall_store::{Batch, Epoch, Expect, Op, Position, RejectReason, Sql, WriteOutcome};
 
 use crate::support::{
-    Engine, HK, batch, count, counter_value, insert, items, join_all, with_events, with_key, write_as_group,
+    BUSY, Engine, HK, batch, count, insert, join_all, runtime, with_events, with_key, with_owner,
+    write_as_group,
 };
 
 #[tokio::test]
@@ -17,7 +18,7 @@ async fn sixty_four_writers_share_commits() {
     let e = Engine::new(1);
     let writer = async |id: i64| {
         for round in 0..ROUNDS {
-            crate::support::committed_at(&e.write(insert(id * ROUNDS + round)).await);
+            e.commit(insert(id * ROUNDS + round)).await;
         }
     };
     join_all((0..WRITERS).map(writer)).await;
@@ -68,8 +69,10 @@ fn any_batch() -> impl Strategy<Value = Batch> {
             Some((key, fingerprint)) => with_key(plain, key, fingerprint),
             None => plain,
         };
-        let owned = owner.map(|epoch| OwnerEpoch { scope: "guild".to_owned(), epoch: Epoch(epoch) });
-        Batch { owned, ..keyed }
+        match owner {
+            Some(epoch) => with_owner(keyed, Epoch(epoch)),
+            None => keyed,
+        }
     })
 }
 
@@ -91,7 +94,7 @@ fn normalize(outcome: WriteOutcome) -> WriteOutcome {
 async fn observe(e: &Engine, outcomes: Vec<WriteOutcome>) -> (Vec<WriteOutcome>, Vec<i64>, i64, Vec<String>) {
     let topics = e.events(Position(0)).await.into_iter().map(|(_, topic)| topic).collect();
     let outcomes = outcomes.into_iter().map(normalize).collect();
-    (outcomes, items(e.shard()).await, counter_value(e.shard(), "c").await, topics)
+    (outcomes, e.items().await, e.counter().await, topics)
 }
 
 /// Writes the batches as one group, then one by one on SQLite, and compares.
@@ -115,12 +118,7 @@ async fn compare(together: &Engine, batches: Vec<Batch>) -> Result<(), TestCaseE
         alone.push(singly.write(batch).await);
     }
     let grouped = observe(together, grouped).await;
-    prop_assert!(
-        grouped
-            .0
-            .iter()
-            .all(|w| *w != WriteOutcome::Unknown && *w != WriteOutcome::Rejected(RejectReason::Busy))
-    );
+    prop_assert!(!grouped.0.contains(&WriteOutcome::Unknown) && !grouped.0.contains(&BUSY));
     prop_assert_eq!(grouped, observe(&singly, alone).await);
     Ok(())
 }
@@ -128,7 +126,7 @@ async fn compare(together: &Engine, batches: Vec<Batch>) -> Result<(), TestCaseE
 /// Checks that forty random groups behave like their batches written singly. `make` creates each case's
 /// engine.
 pub(crate) fn assert_groups_match_single_writes(make: impl Fn(usize) -> Engine) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = runtime();
     let number = Cell::new(0);
     let config = ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() };
     let groups = proptest::collection::vec(any_batch(), 1..25);

@@ -5,27 +5,33 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_policy::Clock;
-use seawall_store::{
-    Batch, Failpoints, Files, Migration, OpenError, Options, RejectReason, Server, WriteOutcome, limits,
-};
+use seawall_store::{Failpoints, Files, Migration, OpenError, Server, WriteOutcome, limits};
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
-use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::support::{
-    Client, Engine, TABLES, TestClock, WriteLock, batch, committed_at, count, counter_value, files_on,
-    insert, join_all, no_registry, run_cases, with_key, write_and_wait,
+    BROKEN, BUSY, Client, Engine, READ_ONLY, TABLES, TestClock, WriteLock, batch, block_on, committed_at,
+    conflict, increment, insert, is_replay, join_all, no_registry, options, run_cases, runtime, sleep_ms,
+    with_key, write_and_wait, write_as_group,
 };
 use crate::{conformance, grouping, use_cases};
 
-pub(crate) fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
-}
-
 /// A server with fsync off, for tests that need no crash durability.
 pub(crate) fn fast_server() -> Cluster {
-    runtime().block_on(Cluster::start_new(&["fsync=off"])).unwrap()
+    block_on(Cluster::start_new(&["fsync=off"])).unwrap()
+}
+
+/// A server with fsync off, and an engine on it.
+pub(crate) async fn start_engine() -> (Cluster, Engine) {
+    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
+    let e = engine_on(&[&server]);
+    (server, e)
+}
+
+/// An engine with one shard, whose URL lists these servers.
+pub(crate) fn engine_on(servers: &[&Cluster]) -> Engine {
+    Engine::on(Some(multi_host_url(servers)), 1)
 }
 
 /// Creates a database and returns its URL.
@@ -68,16 +74,6 @@ fn postgres_groups_match_single_sqlite_writes() {
     grouping::assert_groups_match_single_writes(|number| Engine::on(Some(name(number)), 1));
 }
 
-/// An idempotent increment of the counter.
-pub(crate) fn increment(key: u64) -> Batch {
-    with_key(batch(vec![count()]), key, key)
-}
-
-/// Writes with the given timeout.
-async fn write_within(e: &Engine, batch: Batch, timeout: Duration) -> WriteOutcome {
-    e.shard().write(batch, e.clock.now() + timeout).await
-}
-
 /// A primary whose commits wait for a standby.
 pub(crate) struct SyncPair {
     pub(crate) primary: Cluster,
@@ -103,14 +99,18 @@ impl SyncPair {
             if self.admin.number(query).is_some_and(|n| n > 0) {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            sleep_ms(10).await;
         }
         panic!("not within 10 s: {query}");
     }
 
+    async fn wait_for_blocked_commit(&self) {
+        self.wait_until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+    }
+
     /// Cancels the commits that wait for the standby, as an operator might.
     async fn cancel_commits(&self) {
-        self.wait_until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        self.wait_for_blocked_commit().await;
         let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
         self.admin.run(cancel).unwrap();
     }
@@ -119,8 +119,8 @@ impl SyncPair {
 #[tokio::test]
 async fn cancelled_commit_is_unknown_until_replicated() {
     let mut pair = SyncPair::start().await;
-    let e = Engine::on(Some(pair.primary.url()), 1);
-    committed_at(&e.write(increment(1)).await);
+    let e = engine_on(&[&pair.primary]);
+    e.commit(increment(1)).await;
     pair.standby.crash().await.unwrap();
     // The pitfall: the server reports success.
     let other = Client::new(&pair.primary.url());
@@ -129,25 +129,25 @@ async fn cancelled_commit_is_unknown_until_replicated() {
     assert!(result.recv().unwrap().is_ok());
 
     let (outcome, ()) = tokio::join!(e.write(increment(2)), async {
-        pair.wait_until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        pair.wait_for_blocked_commit().await;
         // A queued write returns at its own deadline, not when the stuck commit ends.
-        let queued = write_within(&e, increment(3), Duration::from_millis(50)).await;
-        assert_eq!(queued, WriteOutcome::Rejected(RejectReason::Busy));
+        let queued = e.write_within(increment(3), 50).await;
+        assert_eq!(queued, BUSY);
         pair.cancel_commits().await;
     });
     assert_eq!(outcome, WriteOutcome::Unknown);
     // The primary has it now, but a retry must still not report it as durable.
-    assert_eq!(write_within(&e, increment(2), Duration::from_secs(2)).await, WriteOutcome::Unknown);
+    assert_eq!(e.write_within(increment(2), 2000).await, WriteOutcome::Unknown);
     pair.standby.start().await.unwrap();
-    assert!(matches!(e.write(increment(2)).await, WriteOutcome::Committed { again: true, .. }));
-    assert_eq!(counter_value(e.shard(), "c").await, 2);
+    assert!(is_replay(&e.write(increment(2)).await));
+    assert_eq!(e.counter().await, 2);
 }
 
 #[tokio::test]
 async fn commit_without_standby_returns_at_its_deadline() {
     let mut pair = SyncPair::start().await;
-    let e = Engine::on(Some(pair.primary.url()), 1);
-    committed_at(&e.write(increment(1)).await);
+    let e = engine_on(&[&pair.primary]);
+    e.commit(increment(1)).await;
     pair.standby.crash().await.unwrap();
     // The pitfall: no server timeout bounds this wait.
     let other = Client::new(&pair.primary.url());
@@ -155,20 +155,20 @@ async fn commit_without_standby_returns_at_its_deadline() {
     let result = other.start("CREATE TABLE unique_to_this_test ()");
 
     let started = e.clock.now();
-    assert_eq!(write_within(&e, increment(2), Duration::from_secs(2)).await, WriteOutcome::Unknown);
+    assert_eq!(e.write_within(increment(2), 2000).await, WriteOutcome::Unknown);
     let took = e.clock.now().since(started);
     assert!((2..4).contains(&took.as_secs()), "{took:?}");
     assert!(result.try_recv().is_err(), "the server stopped waiting by itself");
     pair.standby.start().await.unwrap();
-    assert!(matches!(e.write(increment(2)).await, WriteOutcome::Committed { again: true, .. }));
-    assert_eq!(counter_value(e.shard(), "c").await, 2);
+    assert!(is_replay(&e.write(increment(2)).await));
+    assert_eq!(e.counter().await, 2);
 }
 
 #[tokio::test]
 async fn failed_transaction_is_not_reported_as_committed() {
     let pair = SyncPair::start().await;
-    let e = Engine::on(Some(pair.primary.url()), 1);
-    committed_at(&e.write(insert(1)).await);
+    let e = engine_on(&[&pair.primary]);
+    e.commit(insert(1)).await;
     // The pitfall: the server turns the COMMIT into a ROLLBACK, which no driver reports as an error.
     pair.admin.run("BEGIN").unwrap();
     let item = "INSERT INTO test_0.item VALUES (0, 0, '')";
@@ -178,27 +178,22 @@ async fn failed_transaction_is_not_reported_as_committed() {
     assert_eq!(e.items().await, [1]);
 
     let conflicting = with_key(insert(1), 7, 7);
-    let outcomes = crate::support::write_as_group(&e, vec![insert(2), conflicting.clone(), insert(3)]).await;
-    assert_eq!(outcomes[1], WriteOutcome::Rejected(RejectReason::Conflict { op: 0 }));
+    let outcomes = write_as_group(&e, vec![insert(2), conflicting.clone(), insert(3)]).await;
+    assert_eq!(outcomes[1], conflict(0));
     committed_at(&outcomes[0]);
     committed_at(&outcomes[2]);
     assert_eq!(e.items().await, [1, 2, 3]);
-    assert_eq!(
-        e.write(conflicting).await,
-        WriteOutcome::Rejected(RejectReason::Conflict { op: 0 }),
-        "its key was not consumed"
-    );
+    assert_eq!(e.write(conflicting).await, conflict(0), "its key was not consumed");
 }
 
 #[tokio::test]
 async fn retry_after_failover_resolves_unknown_outcome() {
     let mut pair = SyncPair::start().await;
-    let url = multi_host_url(&[&pair.primary, &pair.standby]);
-    let e = Engine::on(Some(url), 1);
-    committed_at(&e.write(increment(1)).await);
+    let e = engine_on(&[&pair.primary, &pair.standby]);
+    e.commit(increment(1)).await;
     pair.standby.crash().await.unwrap();
     let crash = async {
-        pair.wait_until("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
+        pair.wait_for_blocked_commit().await;
         pair.primary.crash().await.unwrap();
     };
     let (outcome, ()) = tokio::join!(e.write(increment(2)), crash);
@@ -206,13 +201,13 @@ async fn retry_after_failover_resolves_unknown_outcome() {
     pair.standby.start().await.unwrap();
     // There is no primary yet, so writes wait.
     let promote = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        sleep_ms(300).await;
         Client::new(&pair.standby.url()).run("SELECT pg_promote()").unwrap();
     };
     let (outcome, ()) = tokio::join!(e.write(increment(2)), promote);
     assert!(matches!(outcome, WriteOutcome::Committed { again: false, .. }), "{outcome:?}");
-    assert!(matches!(e.write(increment(1)).await, WriteOutcome::Committed { again: true, .. }));
-    assert_eq!(counter_value(e.shard(), "c").await, 2);
+    assert!(is_replay(&e.write(increment(1)).await));
+    assert_eq!(e.counter().await, 2);
 }
 
 /// Retries a write with the same key until it commits.
@@ -247,7 +242,7 @@ async fn count_through_crashes(failpoints: Failpoints) -> (i64, i64) {
             // Crash just after a reply, when the next commits are in flight.
             let before = acknowledged.get();
             while acknowledged.get() < before + 2 * LANES as i64 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                sleep_ms(1).await;
             }
             server.crash().await.unwrap();
             server.start().await.unwrap();
@@ -255,7 +250,7 @@ async fn count_through_crashes(failpoints: Failpoints) -> (i64, i64) {
         stop.set(true);
     };
     tokio::join!(join_all((0..LANES).map(lane)), crashes);
-    (acknowledged.get(), counter_value(e.shard(), "c").await)
+    (acknowledged.get(), e.counter().await)
 }
 
 #[tokio::test]
@@ -272,9 +267,8 @@ async fn server_crashes_expose_ack_before_commit() {
 
 #[tokio::test]
 async fn frozen_server_times_out_and_is_used_again() {
-    let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let e = Engine::on(Some(server.url()), 1);
-    committed_at(&e.write(increment(1)).await);
+    let (mut server, e) = start_engine().await;
+    e.commit(increment(1)).await;
     // `Busy` means that the writer never took the batch, for example because the freeze caught it in
     // housekeeping. That does not test an open transaction, so repeat the round.
     eventually("the writer takes a batch while the server is frozen", async || {
@@ -284,45 +278,40 @@ async fn frozen_server_times_out_and_is_used_again() {
         let took = e.clock.now().since(started);
         server.freeze(false).unwrap();
         assert!(took < Duration::from_secs(4), "{took:?}");
-        if outcome == WriteOutcome::Rejected(RejectReason::Busy) {
-            committed_at(&e.write(batch(Vec::new())).await);
+        if outcome == BUSY {
+            e.commit(batch(Vec::new())).await;
             return false;
         }
         // The writer gives up at the deadline too, and knows that it sent no COMMIT.
-        assert_eq!(outcome, WriteOutcome::Rejected(RejectReason::ReadOnly));
+        assert_eq!(outcome, READ_ONLY);
         true
     })
     .await;
-    committed_at(&e.write(increment(3)).await);
-    assert_eq!(counter_value(e.shard(), "c").await, 2);
+    e.commit(increment(3)).await;
+    assert_eq!(e.counter().await, 2);
 }
 
 #[tokio::test]
 async fn deadline_shorter_than_group_time_is_honoured() {
-    let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let e = Engine::on(Some(server.url()), 1);
-    committed_at(&e.write(increment(1)).await);
+    let (mut server, e) = start_engine().await;
+    e.commit(increment(1)).await;
     server.freeze(true).unwrap();
     let started = e.clock.now();
-    let outcome = write_within(&e, increment(2), Duration::from_millis(50)).await;
+    let outcome = e.write_within(increment(2), 50).await;
     let took = e.clock.now().since(started);
     server.freeze(false).unwrap();
     assert!(took < limits::GROUP_TIME_MIN, "{took:?}");
-    assert!(
-        matches!(outcome, WriteOutcome::Unknown | WriteOutcome::Rejected(RejectReason::Busy)),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, WriteOutcome::Unknown | BUSY), "{outcome:?}");
     write_until_committed(&e, 2).await;
-    assert_eq!(counter_value(e.shard(), "c").await, 2);
+    assert_eq!(e.counter().await, 2);
 }
 
 #[tokio::test]
 async fn duplicate_batch_times_out_at_its_own_deadline() {
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let e = Engine::on(Some(server.url()), 1);
+    let (server, e) = start_engine().await;
     let (other, lock) = (Client::new(&server.url()), WriteLock::new(&e));
     other.run("BEGIN; LOCK TABLE test_0.counter").unwrap();
-    let soon = || tokio::time::sleep(Duration::from_millis(50));
+    let soon = || sleep_ms(50);
     // Both queue behind an empty batch and form one group. The first then waits for the table lock.
     let long_deadline = async {
         soon().await;
@@ -330,8 +319,7 @@ async fn duplicate_batch_times_out_at_its_own_deadline() {
     };
     let short_deadline = async {
         soon().await;
-        let duplicate =
-            timeout(limits::STATEMENT_TIME_MAX, write_within(&e, increment(1), Duration::from_millis(300)));
+        let duplicate = timeout(limits::STATEMENT_TIME_MAX, e.write_within(increment(1), 300));
         let (outcome, ()) = tokio::join!(duplicate, async {
             soon().await;
             lock.release();
@@ -341,7 +329,7 @@ async fn duplicate_batch_times_out_at_its_own_deadline() {
     };
     let (_, long_deadline, short_deadline) =
         tokio::join!(biased; e.write(batch(vec![])), long_deadline, short_deadline);
-    assert_eq!(short_deadline, Ok(WriteOutcome::Rejected(RejectReason::Busy)));
+    assert_eq!(short_deadline, Ok(BUSY));
     committed_at(&long_deadline);
 }
 
@@ -352,13 +340,7 @@ fn open_error(url: &str, password: Option<&str>) -> String {
         Err(error) => return error.to_string(),
     };
     let data = tempfile::tempdir().unwrap();
-    let options = Options {
-        data: data.path().to_owned(),
-        clock: TestClock::new(),
-        seed: 7,
-        plants: Failpoints::default(),
-    };
-    let files = Files::on_servers(options, vec![server], no_registry());
+    let files = Files::on_servers(options(data.path(), 7), vec![server], no_registry());
     files.open("test", 1, TABLES).map(drop).unwrap_err().to_string()
 }
 
@@ -416,7 +398,7 @@ fn unusable_server_reports_the_fix() {
         );
     }
     // The primary is found even if its standby is listed first.
-    drop(Engine::on(Some(multi_host_url(&[&standby, &server])), 1));
+    drop(engine_on(&[&standby, &server]));
 }
 
 #[test]
@@ -425,53 +407,36 @@ fn restarting_server_is_awaited_then_reported() {
     let (mut server, clock) = (fast_server(), TestClock::new());
     // After SIGTERM the server accepts no connections and waits for this client.
     let open_client = Client::new(&server.url());
-    kill_process(Pid::from_raw(open_client.number(POSTMASTER).unwrap() as i32).unwrap(), Signal::TERM)
-        .unwrap();
+    let postmaster = Pid::from_raw(open_client.number(POSTMASTER).unwrap() as i32).unwrap();
+    kill_process(postmaster, Signal::TERM).unwrap();
     let started = clock.now();
     let message = open_error(&server.url(), None);
     assert!(message.contains("it is starting or stopping; try again in a moment"), "{message}");
     assert!(clock.now().since(started) >= limits::OPEN_TIME_MAX);
-    runtime().block_on(server.crash()).unwrap();
-    runtime().block_on(server.start()).unwrap();
-    drop(Engine::on(Some(server.url()), 1));
+    block_on(server.crash()).unwrap();
+    block_on(server.start()).unwrap();
+    drop(engine_on(&[&server]));
 }
 
 #[test]
 fn foreign_or_newer_schema_is_rejected_and_untouched() {
-    const BROKEN: &[Migration] = &[
-        TABLES[0],
-        Migration {
-            version: 2,
-            sql: "CREATE TABLE more (hk BIGINT NOT NULL); CREATE TABLE item (hk BIGINT NOT NULL)",
-        },
-    ];
     let server = fast_server();
     let admin = Client::new(&server.url());
     let location = format!("schema test_0 of {}/postgres", address(&server));
+    let assert_error = |expected: String| assert_eq!(open_error(&server.url(), None), expected);
     admin.run("CREATE SCHEMA test_0; CREATE TABLE test_0.diary (day TEXT)").unwrap();
-    assert_eq!(
-        open_error(&server.url(), None),
-        format!("{location} has tables but is not a Seawall database; move it away")
-    );
+    assert_error(format!("{location} has tables but is not a Seawall database; move it away"));
     admin.run("DROP TABLE test_0.diary").unwrap();
-    let e = Engine::on(Some(server.url()), 1);
+    let e = engine_on(&[&server]);
     for _ in 0..2 {
-        let data = tempfile::tempdir().unwrap();
-        let files = files_on(Some(&server.url()), data.path(), &e.clock, Failpoints::default());
-        let error = files.open("test", 1, BROKEN).map(drop).unwrap_err();
+        let error = e.open(Some(&server.url()), BROKEN).map(drop).unwrap_err();
         assert!(matches!(error, OpenError::Migration { version: 2, .. }), "{error}");
     }
     let advice = "start the newer build, or restore a backup from before the upgrade";
     admin.run("UPDATE test_0.sw_meta SET value = '7' WHERE name = 'schema'").unwrap();
-    assert_eq!(
-        open_error(&server.url(), None),
-        format!("{location} has schema 7, this build supports up to 1; {advice}")
-    );
+    assert_error(format!("{location} has schema 7, this build supports up to 1; {advice}"));
     admin.run("UPDATE test_0.sw_meta SET value = '2' WHERE name = 'format'").unwrap();
-    assert_eq!(
-        open_error(&server.url(), None),
-        format!("{location} has format 2, this build supports up to 1; {advice}")
-    );
+    assert_error(format!("{location} has format 2, this build supports up to 1; {advice}"));
 }
 
 #[tokio::test]
@@ -480,14 +445,13 @@ async fn migration_runs_once_while_older_build_keeps_writing() {
         TABLES[0],
         Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT; UPDATE item SET size = 7" },
     ];
-    let server = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    let e = Engine::on(Some(server.url()), 1);
-    committed_at(&e.write(insert(1)).await);
+    let (server, e) = start_engine().await;
+    e.commit(insert(1)).await;
     for id in [2, 3] {
-        let files = files_on(Some(&server.url()), e.data(), &e.clock, Failpoints::default());
-        committed_at(&files.open("test", 1, NEXT).unwrap().get(0).write(insert(id), e.deadline()).await);
+        let newer = e.open(Some(&server.url()), NEXT).unwrap();
+        committed_at(&newer.get(0).write(insert(id), e.deadline()).await);
     }
-    committed_at(&e.write(insert(4)).await);
+    e.commit(insert(4)).await;
     assert_eq!(e.items().await, [1, 2, 3, 4]);
     assert_eq!(Client::new(&server.url()).number("SELECT sum(size)::int8 FROM test_0.item"), Some(7));
 }
@@ -495,13 +459,10 @@ async fn migration_runs_once_while_older_build_keeps_writing() {
 #[test]
 fn concurrent_starts_create_tables_once() {
     let server = fast_server();
-    let openers: Vec<_> = (0..4)
-        .map(|_| {
-            let url = server.url();
-            std::thread::spawn(move || drop(Engine::on(Some(url), 3)))
-        })
-        .collect();
-    for opener in openers {
-        opener.join().unwrap();
-    }
+    let url = server.url();
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| drop(Engine::on(Some(url.clone()), 3)));
+        }
+    });
 }

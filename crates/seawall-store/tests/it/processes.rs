@@ -13,8 +13,8 @@ use seawall_policy::{Clock, Mono, Rng};
 use seawall_store::{Batch, Failpoints, Freshness, Position, Shard, WriteOutcome};
 
 use crate::support::{
-    Engine, HK, INSERT, ITEMS, TABLES, TestClock, batch, committed_at, count, counter_value, files, insert,
-    items, join_all, op, with_events, with_key,
+    Engine, ITEMS, TABLES, TestClock, batch, committed_at, count, counter_value, files, insert, insert_op,
+    items, join_all, with_events, with_key,
 };
 
 /// Concurrent writers per child, so that several batches are in flight when it dies.
@@ -93,8 +93,8 @@ async fn three_processes_lose_and_duplicate_nothing() {
     assert!(children.iter_mut().all(|c| c.wait().unwrap().success()));
     let expected: BTreeSet<i64> = acked.iter().flatten().copied().collect();
     assert_eq!(expected.len() as i64, 3 * WRITES_PER_LANE * LANES);
-    assert_eq!(items(e.shard()).await.into_iter().collect::<BTreeSet<_>>(), expected);
-    assert_eq!(counter_value(e.shard(), "c").await, expected.len() as i64);
+    assert_eq!(e.items().await.into_iter().collect::<BTreeSet<_>>(), expected);
+    assert_eq!(e.counter().await, expected.len() as i64);
     let events = e.events(Position(0)).await;
     assert!(events.is_sorted_by(|a, b| a.0 < b.0));
     let event_ids: Vec<i64> = events.into_iter().map(|(_, topic)| topic.parse().unwrap()).collect();
@@ -134,7 +134,7 @@ async fn retry(e: &Engine, writer: i64, acked: &[i64]) {
         let of_lane = acked.iter().filter(|id| *id / 10_000 == writer * 100 + lane);
         let next = of_lane.map(|id| id % 10_000 + 1).max().unwrap_or(0);
         for i in [next.saturating_sub(1), next] {
-            committed_at(&e.write(work(writer, lane, i)).await);
+            e.commit(work(writer, lane, i)).await;
         }
     }
 }
@@ -152,7 +152,7 @@ async fn kill_loses_no_acknowledged_write_and_retry_is_idempotent() {
         assert_eq!(lost(e.shard(), &all_acked).await, [0; 0], "seed {SEED:#x}, kill {writer}");
         retry(&e, writer, &acked).await;
         let stored = e.items().await;
-        assert_eq!(counter_value(e.shard(), "c").await, stored.len() as i64, "seed {SEED:#x}, kill {writer}");
+        assert_eq!(e.counter().await, stored.len() as i64, "seed {SEED:#x}, kill {writer}");
         assert_eq!(e.events(Position(0)).await.len(), stored.len(), "seed {SEED:#x}, kill {writer}");
     }
     assert!(all_acked.len() >= 8);
@@ -179,7 +179,7 @@ async fn fail_the_disk(shard: &Shard, deadline: Mono) {
     let _ignored = tokio::signal::unix::signal(signal).unwrap();
     let large = |id: i64| {
         let body = "x".repeat(500_000);
-        with_key(batch(vec![op(&INSERT, vec![HK.into(), id.into(), body.into()]), count()]), id as u64, 1)
+        with_key(batch(vec![insert_op(id, body), count()]), id as u64, 1)
     };
     committed_at(&shard.write(insert(1), deadline).await);
     let before = getrlimit(Resource::Fsize);
@@ -193,7 +193,7 @@ async fn fail_the_disk(shard: &Shard, deadline: Mono) {
         let retried = shard.write(large(id), deadline).await;
         assert!(matches!(retried, WriteOutcome::Committed { again: false, .. }), "{retried:?}");
     }
-    assert_eq!((items(shard).await, counter_value(shard, "c").await), (vec![1, 2, 3], 2));
+    assert_eq!((items(shard).await, counter_value(shard).await), (vec![1, 2, 3], 2));
     print_line("ack 1");
 }
 

@@ -1,24 +1,24 @@
 //! What follows a switchover: soaking, rolling back to the file, and completing the move.
 
 use std::ops::ControlFlow;
-use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_policy::Clock;
 use seawall_policy::placement::hash::hk;
-use seawall_store::moving::{Move, MoveError, MoveFailpoints, Phase, Progress, TableChecksum, verify};
+use seawall_store::moving::{Move, MoveError, MoveFailpoints, Phase, Progress};
 use seawall_store::{
     Epoch, Failpoints, Migration, OpenError, Position, Scope, ShardSet, WriteOutcome, limits,
 };
 use seawall_testkit::servers::postgres::Cluster;
+use tempfile::TempDir;
 
-use crate::moving::{StopOnDrop, job, run_move};
-use crate::postgres::{database, fast_server, runtime};
+use crate::moving::{
+    StopOnDrop, before_switchover, job, keep_going, run_move, source_and_target, stop_after,
+};
 use crate::support::{
-    Client, Engine, HK, TABLES, batch, committed_at, count, counter_value, files_on, insert, items,
-    with_events, with_key, write_and_wait,
+    Client, Engine, HK, TABLES, block_on, committed_at, counter_value, files, increment_with_event, insert,
+    is_replay, items, write_and_wait,
 };
 
 /// A moved shard, with item 1 written to its file and item 2 to the server.
@@ -31,8 +31,7 @@ struct MovedShard {
 
 impl MovedShard {
     fn new() -> MovedShard {
-        let server = fast_server();
-        let (e, to) = (Engine::new(1), database(&server, "moved"));
+        let (server, e, to) = source_and_target(1, "moved");
         let moved = MovedShard { job: job(&e, &to), client: Client::new(&to), e, server };
         moved.insert(1);
         run_move(&moved.job).unwrap();
@@ -41,80 +40,62 @@ impl MovedShard {
     }
 
     fn insert(&self, id: i64) -> Position {
-        committed_at(&runtime().block_on(self.e.write(insert(id))))
+        block_on(self.e.commit(insert(id)))
     }
 
     fn items(&self) -> Vec<i64> {
-        runtime().block_on(self.e.items())
+        block_on(self.e.items())
     }
 
-    fn file(&self) -> rusqlite::Connection {
-        rusqlite::Connection::open(self.e.data().join("test-0.db")).unwrap()
-    }
-
-    fn copy_of_file(&self) -> tempfile::TempDir {
+    fn copy_of_file(&self) -> TempDir {
         let copy = tempfile::tempdir().unwrap();
-        self.file().execute("VACUUM INTO $1", [copy.path().join("test-0.db").to_str()]).unwrap();
+        self.e.file().execute("VACUUM INTO $1", [copy.path().join("test-0.db").to_str()]).unwrap();
         copy
     }
 
-    /// Runs a query on the file. `None` while the shard is inactive there.
-    fn in_file(&self, query: &str) -> Option<i64> {
-        self.file().query_row(query, [], |row| row.get(0)).ok()
+    fn open_copy(&self, copy: &TempDir) -> Result<ShardSet, OpenError> {
+        files(copy.path(), &self.e.clock, Failpoints::default()).open("test", 1, TABLES)
     }
 
-    fn open(&self, url: Option<&str>, data: &Path) -> Result<ShardSet, OpenError> {
-        files_on(url, data, &self.e.clock, Failpoints::default()).open("test", 1, TABLES)
+    /// Runs statements on the server.
+    fn run(&self, text: &str) {
+        self.client.run(text).unwrap();
+    }
+
+    fn roll_back(&self) {
+        self.job.roll_back(keep_going).unwrap();
     }
 
     fn sides_match(&self) -> bool {
-        let clock: Arc<dyn Clock> = self.e.clock.clone();
-        let sums = |location: &str| -> Vec<TableChecksum> {
-            verify(location, None, &self.job.sets, &clock).unwrap().tables
-        };
-        sums(&format!("sqlite://{}", self.e.data().display())) == sums(&self.job.to)
+        self.e.verify(&self.e.file_url()).tables == self.e.verify(&self.job.to).tables
     }
 
     /// A rollback that fails after deactivating the server's copy and before activating the file.
     fn roll_back_halfway(&self) {
         let refuse = "CREATE TRIGGER refuse BEFORE DELETE ON sw_meta BEGIN SELECT raise(FAIL, 'killed'); END";
-        self.file().execute_batch(refuse).unwrap();
+        self.e.file().execute_batch(refuse).unwrap();
         let halfway = self.job.roll_back(keep_going);
         assert!(matches!(halfway, Err(MoveError::Unfinished { .. })), "{halfway:?}");
-        self.file().execute_batch("DROP TRIGGER refuse").unwrap();
+        self.e.file().execute_batch("DROP TRIGGER refuse").unwrap();
     }
 }
 
 const ITEMS: &str = "SELECT count(*) FROM item";
-
-fn keep_going(_: &Progress<'_>) -> ControlFlow<()> {
-    ControlFlow::Continue(())
-}
-
-fn before_switchover(mut work: impl FnMut()) -> impl FnMut(&Progress<'_>) -> ControlFlow<()> {
-    move |progress| {
-        if progress.phase == Phase::Switching {
-            work();
-        }
-        ControlFlow::Continue(())
-    }
-}
 
 #[test]
 fn repeated_moves_and_rollbacks_lose_no_calls() {
     let m = MovedShard::new();
     let (e, other) = (&m.e, m.e.other_process());
     let (stop, committed) = (AtomicBool::new(false), AtomicU64::new(0));
-    let once = |key| with_key(with_events(batch(vec![count()]), &["counted"]), key, key);
     std::thread::scope(|scope| {
         for (set, from) in [(&e.set, 0), (&other, 1 << 32)] {
             let (stop, committed) = (&stop, &committed);
             scope.spawn(move || {
-                runtime().block_on(async {
+                block_on(async {
                     for key in (from..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                        committed_at(&set.get(0).write(once(key), e.deadline()).await);
+                        committed_at(&set.get(0).write(increment_with_event(key), e.deadline()).await);
                         let acknowledged = committed.fetch_add(1, Ordering::SeqCst) + 1;
-                        assert!(counter_value(set.get(0), "c").await >= acknowledged as i64, "a stale read");
+                        assert!(counter_value(set.get(0)).await >= acknowledged as i64, "a stale read");
                     }
                 });
             });
@@ -123,16 +104,16 @@ fn repeated_moves_and_rollbacks_lose_no_calls() {
         for _ in 0..3 {
             run_move(&m.job).unwrap();
             m.job.soak(Duration::from_millis(200), keep_going).unwrap();
-            m.job.roll_back(keep_going).unwrap();
+            m.roll_back();
             std::thread::sleep(Duration::from_millis(100));
         }
     });
     let all = committed.into_inner() as i64;
     assert!(all > 20, "{all}");
-    assert_eq!(m.in_file("SELECT n FROM counter"), Some(all));
-    assert_eq!(m.in_file("SELECT count(*) FROM sw_log"), Some(all));
-    let again = runtime().block_on(e.write(once(0)));
-    assert!(matches!(again, WriteOutcome::Committed { again: true, .. }), "{again:?}");
+    assert_eq!(m.e.in_file("SELECT n FROM counter"), Some(all));
+    assert_eq!(m.e.in_file("SELECT count(*) FROM sw_log"), Some(all));
+    let again = block_on(e.write(increment_with_event(0)));
+    assert!(is_replay(&again), "{again:?}");
 }
 
 #[test]
@@ -150,7 +131,7 @@ fn soak_streams_every_kind_of_change() {
         if progress.phase == Phase::Streaming {
             assert!(m.sides_match());
             let Some(change) = changes.next() else { return ControlFlow::Break(()) };
-            m.client.run(&change).unwrap();
+            m.run(&change);
             assert!(!m.sides_match(), "{change}");
         }
         ControlFlow::Continue(())
@@ -169,50 +150,41 @@ fn soak_streams_every_kind_of_change() {
 fn interrupted_rollback_resumes() {
     let m = MovedShard::new();
     let rows = limits::MOVE_ROWS_MAX as i64 + 10;
-    m.client
-        .run(&format!("INSERT INTO test_0.item SELECT {HK}, i, 'x' FROM generate_series(3, {rows}) AS i"))
-        .unwrap();
+    m.run(&format!("INSERT INTO test_0.item SELECT {HK}, i, 'x' FROM generate_series(3, {rows}) AS i"));
     let mut steps = 0;
     loop {
         m.insert(-steps);
         steps += 1;
-        let mut steps_left = 0..steps;
-        match m
-            .job
-            .roll_back(|_| steps_left.next().map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(())))
-        {
-            Err(MoveError::Stopped) => assert_eq!(m.in_file(ITEMS), None),
+        match m.job.roll_back(stop_after(steps)) {
+            Err(MoveError::Stopped) => assert_eq!(m.e.in_file(ITEMS), None),
             result => break drop(result.unwrap()),
         }
     }
     assert!(steps > 10, "{steps}");
-    assert_eq!(m.in_file(ITEMS), Some(rows + steps));
+    assert_eq!(m.e.in_file(ITEMS), Some(rows + steps));
     assert_eq!(m.job.roll_back(keep_going).unwrap()[0].rows, 0, "repeating the rollback does nothing");
 }
 
 #[test]
 fn any_access_finishes_a_killed_rollback() {
     let m = MovedShard::new();
-    let accessors: [&dyn Fn(); 4] = [
-        &|| assert_eq!(m.items(), [1, 2]),
-        &|| drop(m.e.other_process()),
-        &|| drop(m.job.roll_back(keep_going).unwrap()),
-        &|| assert!(m.insert(3) > Position(2)),
-    ];
+    let write = || assert!(m.insert(3) > Position(2));
+    let accessors: [&dyn Fn(); 4] =
+        [&|| assert_eq!(m.items(), [1, 2]), &|| drop(m.e.other_process()), &|| m.roll_back(), &write];
     for access in accessors {
         run_move(&m.job).unwrap();
         m.roll_back_halfway();
-        assert_eq!(m.in_file(ITEMS), None);
+        assert_eq!(m.e.in_file(ITEMS), None);
         access();
-        assert!(m.in_file(ITEMS) >= Some(2));
+        assert!(m.e.in_file(ITEMS) >= Some(2));
     }
 }
 
 #[test]
 fn writer_finishes_a_killed_move() {
     let m = MovedShard::new();
-    m.client.run("ALTER TABLE test_0.sw_meta RENAME TO sw_arriving").unwrap();
-    m.client.run("ALTER TABLE test_0.sw_shard RENAME TO moved_sw_shard").unwrap();
+    m.run("ALTER TABLE test_0.sw_meta RENAME TO sw_arriving");
+    m.run("ALTER TABLE test_0.sw_shard RENAME TO moved_sw_shard");
     m.insert(3);
     assert_eq!(m.items(), [1, 2, 3]);
 }
@@ -222,38 +194,37 @@ fn file_stays_inactive_until_standby_has_the_rollback() {
     let m = MovedShard::new();
     m.roll_back_halfway();
     let wait_for = |standby: &str| {
-        m.client.run(&format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'")).unwrap();
-        m.client.run("SELECT pg_reload_conf(), pg_sleep(1)").unwrap();
+        m.run(&format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'"));
+        m.run("SELECT pg_reload_conf(), pg_sleep(1)");
     };
     wait_for("away");
-    let rejected =
-        runtime().block_on(write_and_wait(m.e.shard(), insert(3), m.e.clock.now() + Duration::from_secs(1)));
+    let rejected = block_on(write_and_wait(m.e.shard(), insert(3), m.e.clock.now() + Duration::from_secs(1)));
     assert!(matches!(rejected, WriteOutcome::Rejected(_)), "{rejected:?}");
-    assert_eq!(m.in_file(ITEMS), None);
+    assert_eq!(m.e.in_file(ITEMS), None);
     wait_for("");
     m.insert(3);
-    assert_eq!(m.in_file(ITEMS), Some(3));
+    assert_eq!(m.e.in_file(ITEMS), Some(3));
 }
 
 #[test]
 fn stale_file_copy_cannot_activate_either_side() {
     let m = MovedShard::new();
     let copy = m.copy_of_file();
-    m.job.roll_back(keep_going).unwrap();
-    let old = m.open(None, copy.path());
+    m.roll_back();
+    let old = m.open_copy(&copy);
     assert!(matches!(old, Err(OpenError::OtherFile { .. })), "{old:?}");
     m.job.prepare(keep_going).unwrap();
-    let old = m.open(None, copy.path());
+    let old = m.open_copy(&copy);
     assert!(matches!(old, Err(OpenError::Arriving { .. })), "{old:?}");
 }
 
 #[test]
 fn writer_that_missed_rollback_skips_the_next_copy() {
     let m = MovedShard::new();
-    m.job.roll_back(keep_going).unwrap();
+    m.roll_back();
     assert_eq!(m.job.prepare(keep_going).unwrap()[0].rows, 2);
     m.insert(3);
-    assert_eq!(m.in_file(ITEMS), Some(3));
+    assert_eq!(m.e.in_file(ITEMS), Some(3));
     assert_eq!(m.client.number("SELECT count(*) FROM test_0.item"), Some(2));
 }
 
@@ -262,10 +233,10 @@ fn server_is_not_needed_after_rollback() {
     let mut m = MovedShard::new();
     let mut changed = m.e.shard().changed();
     assert_eq!((m.items(), m.items()), (vec![1, 2], vec![1, 2]));
-    m.job.roll_back(keep_going).unwrap();
-    runtime().block_on(m.server.crash()).unwrap();
+    m.roll_back();
+    block_on(m.server.crash()).unwrap();
     let other = m.e.other_process();
-    runtime().block_on(async {
+    block_on(async {
         let position = committed_at(&other.get(0).write(insert(3), m.e.deadline()).await);
         let notified = changed.wait_for(|newest| *newest >= position);
         tokio::time::timeout(Duration::from_secs(10), notified).await.unwrap().unwrap();
@@ -277,18 +248,18 @@ fn server_is_not_needed_after_rollback() {
 #[test]
 fn fence_survives_rollback() {
     let m = MovedShard::new();
-    committed_at(&runtime().block_on(m.e.shard().fence(Scope::Shard, Epoch(5))));
-    m.job.roll_back(keep_going).unwrap();
+    committed_at(&block_on(m.e.shard().fence(Scope::Shard, Epoch(5))));
+    m.roll_back();
     assert_eq!(m.e.other_process().get(0).epoch(), Epoch(5));
-    assert!(matches!(runtime().block_on(m.e.write(insert(3))), WriteOutcome::Rejected(_)));
+    assert!(matches!(block_on(m.e.write(insert(3))), WriteOutcome::Rejected(_)));
 }
 
 #[test]
 fn direct_connection_blocks_rollback_and_fails_after_it() {
     let m = MovedShard::new();
-    let open_directly = || m.open(Some(&m.job.to), m.e.data());
+    let open_directly = || m.e.open(Some(&m.job.to), TABLES);
     let (busy, idle) = (open_directly().unwrap(), open_directly().unwrap());
-    let connect = || assert_eq!(runtime().block_on(items(busy.get(0))), [1, 2]);
+    let connect = || assert_eq!(block_on(items(busy.get(0))), [1, 2]);
     for rejected in [m.job.roll_back(before_switchover(connect)), m.job.roll_back(|_| ControlFlow::Break(()))]
     {
         assert!(matches!(rejected, Err(MoveError::Named { .. })), "{rejected:?}");
@@ -297,12 +268,9 @@ fn direct_connection_blocks_rollback_and_fails_after_it() {
     while m.client.number("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'") != Some(0) {
         std::thread::sleep(Duration::from_millis(10));
     }
-    m.job.roll_back(keep_going).unwrap();
-    let outcome = runtime().block_on(write_and_wait(
-        idle.get(0),
-        insert(3),
-        m.e.clock.now() + Duration::from_millis(300),
-    ));
+    m.roll_back();
+    let deadline = m.e.clock.now() + Duration::from_millis(300);
+    let outcome = block_on(write_and_wait(idle.get(0), insert(3), deadline));
     assert!(matches!(outcome, WriteOutcome::Rejected(_)), "{outcome:?}");
     assert!(open_directly().unwrap_err().to_string().contains("start there without store.url"));
     m.job.cancel().unwrap();
@@ -313,17 +281,12 @@ fn direct_connection_blocks_rollback_and_fails_after_it() {
 #[test]
 fn change_log_overflow_makes_rollback_copy_again() {
     let m = MovedShard::new();
-    m.client
-        .run(&format!("SELECT setval('test_0.sw_touched_item_n', {})", limits::MOVE_CHANGES_MAX))
-        .unwrap();
+    m.run(&format!("SELECT setval('test_0.sw_touched_item_n', {})", limits::MOVE_CHANGES_MAX));
     m.insert(0);
-    assert_eq!(
-        m.client.number("SELECT count(*) FROM test_0.sw_touched_item"),
-        Some(1),
-        "only item 2 was logged"
-    );
+    let logged = m.client.number("SELECT count(*) FROM test_0.sw_touched_item");
+    assert_eq!(logged, Some(1), "only item 2 was logged");
     m.job.roll_back(before_switchover(|| assert!(m.insert(-1) > Position(0)))).unwrap();
-    assert_eq!(m.in_file(ITEMS), Some(4));
+    assert_eq!(m.e.in_file(ITEMS), Some(4));
 }
 
 #[test]
@@ -337,56 +300,55 @@ fn rollback_keeps_migrations_applied_on_server() {
         },
     ];
     let m = MovedShard::new();
-    let start =
-        || files_on(None, m.e.data(), &m.e.clock, Failpoints::default()).open("test", 1, NEWER).unwrap();
+    let start = || m.e.open(None, NEWER).unwrap();
     start();
-    m.client.run("UPDATE test_0.item SET number = 10 * number; UPDATE test_0.extra SET hk = 2").unwrap();
+    m.run("UPDATE test_0.item SET number = 10 * number; UPDATE test_0.extra SET hk = 2");
     let older = m.job.roll_back(keep_going);
     assert!(matches!(older, Err(MoveError::Open(OpenError::TooNew { .. }))), "{older:?}");
     Move { sets: vec![("test", NEWER)], ..job(&m.e, &m.job.to) }.roll_back(keep_going).unwrap();
     start();
-    assert_eq!(m.in_file("SELECT sum(number) FROM item"), Some(30));
-    assert_eq!(m.in_file("SELECT sum(hk) FROM extra"), Some(2));
+    assert_eq!(m.e.in_file("SELECT sum(number) FROM item"), Some(30));
+    assert_eq!(m.e.in_file("SELECT sum(hk) FROM extra"), Some(2));
 }
 
 #[test]
 fn differing_row_in_file_prevents_rollback() {
     let m = MovedShard::new();
-    m.file().execute_batch("UPDATE moved_item SET body = 'another'").unwrap();
+    m.e.file().execute_batch("UPDATE moved_item SET body = 'another'").unwrap();
     let rejected = m.job.roll_back(keep_going);
     assert!(matches!(rejected, Err(MoveError::Differs { .. })), "{rejected:?}");
     m.insert(3);
-    m.job.roll_back(keep_going).unwrap();
+    m.roll_back();
     assert!(m.sides_match());
 }
 
 #[test]
 fn writers_stay_on_server_if_backup_blocks_switchover() {
     let m = MovedShard::new();
-    m.client.run("BEGIN; SELECT * FROM test_0.sw_shard").unwrap();
+    m.run("BEGIN; SELECT * FROM test_0.sw_shard");
     let rejected = m.job.roll_back(keep_going);
     assert!(matches!(rejected, Err(MoveError::Server(_))), "{rejected:?}");
     m.insert(0);
     drop(m.e.other_process());
-    assert_eq!(m.in_file(ITEMS), None);
+    assert_eq!(m.e.in_file(ITEMS), None);
     let copy = m.copy_of_file();
-    m.client.run("COMMIT").unwrap();
-    m.job.roll_back(keep_going).unwrap();
-    assert_eq!(m.in_file(ITEMS), Some(3));
-    let old = m.open(None, copy.path());
+    m.run("COMMIT");
+    m.roll_back();
+    assert_eq!(m.e.in_file(ITEMS), Some(3));
+    let old = m.open_copy(&copy);
     assert!(matches!(old, Err(OpenError::OtherFile { .. })), "copied during the failed attempt: {old:?}");
 }
 
 #[test]
 fn writers_stay_on_file_if_backup_blocks_switchover() {
     let m = MovedShard::new();
-    m.job.roll_back(keep_going).unwrap();
+    m.roll_back();
     m.job.prepare(keep_going).unwrap();
-    m.client.run("BEGIN; SELECT * FROM test_0.moved_sw_shard").unwrap();
+    m.run("BEGIN; SELECT * FROM test_0.moved_sw_shard");
     let rejected = run_move(&m.job);
     assert!(matches!(rejected, Err(MoveError::Slow { .. })), "{rejected:?}");
     m.insert(3);
-    assert_eq!(m.in_file(ITEMS), Some(3));
+    assert_eq!(m.e.in_file(ITEMS), Some(3));
 }
 
 const KILL_CONNECTIONS: &str = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity
@@ -396,27 +358,25 @@ const KILL_CONNECTIONS: &str = "SELECT pg_terminate_backend(pid, 5000) FROM pg_s
 fn disconnected_rollback_still_excludes_other_moves() {
     let m = MovedShard::new();
     let result = m.job.roll_back(before_switchover(|| {
-        m.client.run(KILL_CONNECTIONS).unwrap();
+        m.run(KILL_CONNECTIONS);
         assert!(matches!(m.job.roll_back(keep_going), Err(MoveError::Another { .. })));
     }));
     assert!(matches!(result, Err(MoveError::Server(_))), "{result:?}");
-    m.job.roll_back(keep_going).unwrap();
-    m.job
-        .run(before_switchover(|| assert!(matches!(m.job.cancel(), Err(MoveError::Another { .. })))))
-        .unwrap();
+    m.roll_back();
+    let cancel = || assert!(matches!(m.job.cancel(), Err(MoveError::Another { .. })));
+    m.job.run(before_switchover(cancel)).unwrap();
     assert_eq!(m.items(), [1, 2]);
 }
 
 #[test]
 fn forwarded_open_waits_for_long_migration() {
     let m = MovedShard::new();
-    m.client.run(&format!("BEGIN; SELECT pg_advisory_xact_lock({})", hk(b"test_0"))).unwrap();
-    let files = files_on(None, m.e.data(), &m.e.clock, Failpoints::default());
+    m.run(&format!("BEGIN; SELECT pg_advisory_xact_lock({})", hk(b"test_0")));
     std::thread::scope(|scope| {
-        let opening = scope.spawn(|| files.open("test", 1, TABLES));
+        let opening = scope.spawn(|| m.e.open(None, TABLES));
         std::thread::sleep(limits::STATEMENT_TIME_MAX + Duration::from_secs(1));
         let has_waited = !opening.is_finished();
-        m.client.run("COMMIT").unwrap();
+        m.run("COMMIT");
         opening.join().unwrap().unwrap();
         assert!(has_waited);
     });
@@ -426,11 +386,11 @@ fn forwarded_open_waits_for_long_migration() {
 fn server_that_lost_the_rollback_is_not_used() {
     let m = MovedShard::new();
     assert_eq!((m.items(), m.items()), (vec![1, 2], vec![1, 2]));
-    m.job.roll_back(keep_going).unwrap();
-    m.client.run("ALTER TABLE test_0.moved_sw_shard RENAME TO sw_shard").unwrap();
-    m.client.run(KILL_CONNECTIONS).unwrap();
+    m.roll_back();
+    m.run("ALTER TABLE test_0.moved_sw_shard RENAME TO sw_shard");
+    m.run(KILL_CONNECTIONS);
     m.insert(3);
-    assert_eq!((m.in_file(ITEMS), m.items()), (Some(3), vec![1, 2, 3]));
+    assert_eq!((m.e.in_file(ITEMS), m.items()), (Some(3), vec![1, 2, 3]));
 }
 
 #[test]
@@ -447,10 +407,10 @@ fn completed_move_keeps_only_the_forwarding_address() {
     let fill = format!(
         "INSERT INTO test_0.sample (hk, id, text) SELECT {HK}, i, repeat('x', 100000) FROM generate_series(1, 50) AS i"
     );
-    m.client.run(&fill).unwrap();
-    m.job.roll_back(keep_going).unwrap();
+    m.run(&fill);
+    m.roll_back();
     assert!(matches!(m.job.complete(), Err(MoveError::NotMoved { .. })));
-    assert_eq!(m.in_file("SELECT count(*) FROM sample"), Some(50));
+    assert_eq!(m.e.in_file("SELECT count(*) FROM sample"), Some(50));
     run_move(&m.job).unwrap();
     m.job.complete().unwrap();
     m.job.complete().unwrap();
@@ -458,14 +418,12 @@ fn completed_move_keeps_only_the_forwarding_address() {
     let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
     assert!(bytes < 200_000, "{bytes}");
     for (catalog, name) in [("pg_class", "relname"), ("pg_proc", "proname"), ("pg_trigger", "tgname")] {
-        assert_eq!(
-            m.client.number(&format!("SELECT count(*) FROM {catalog} WHERE {name} LIKE 'sw_touch%'")),
-            Some(0)
-        );
+        let capture_objects = format!("SELECT count(*) FROM {catalog} WHERE {name} LIKE 'sw_touch%'");
+        assert_eq!(m.client.number(&capture_objects), Some(0));
     }
     assert!(matches!(m.job.roll_back(keep_going), Err(MoveError::Completed { .. })));
     m.insert(3);
-    assert_eq!(runtime().block_on(items(m.e.other_process().get(0))), [1, 2, 3]);
+    assert_eq!(block_on(items(m.e.other_process().get(0))), [1, 2, 3]);
 }
 
 #[test]
@@ -475,11 +433,11 @@ fn file_keeps_rows_if_server_is_stale_empty_or_foreign() {
         for error in [m.job.complete().unwrap_err(), m.job.roll_back(keep_going).unwrap_err()] {
             assert!(error.to_string().contains(expected), "{error}");
         }
-        assert_eq!(m.in_file("SELECT count(*) FROM moved_item"), Some(1));
+        assert_eq!(m.e.in_file("SELECT count(*) FROM moved_item"), Some(1));
     };
-    m.client.run("UPDATE test_0.sw_shard SET seq = 0").unwrap();
+    m.run("UPDATE test_0.sw_shard SET seq = 0");
     assert_rejected("is older in the database");
-    m.client.run("DROP SCHEMA test_0 CASCADE").unwrap();
+    m.run("DROP SCHEMA test_0 CASCADE");
     assert_rejected("restore a backup");
     drop(Engine::on(Some(m.job.to.clone()), 1));
     assert_rejected("another set");

@@ -9,27 +9,31 @@ use seawall_store::{Freshness, Position, ReadError, RejectReason, Sql, WriteOutc
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 
-use crate::postgres::{SyncPair, increment, multi_host_url};
-use crate::support::{COUNTER, Client, Engine, ITEMS, committed_at, counter_value, insert, join_all};
+use crate::postgres::{SyncPair, engine_on};
+use crate::support::{COUNTER, Client, Engine, ITEMS, counter_value, increment, insert, join_all, sleep_ms};
 
 /// A primary, an asynchronous standby, and a shard with one item on both.
 async fn pair() -> (Cluster, Cluster, Engine) {
     let primary = Cluster::start_new(&["fsync=off"]).await.unwrap();
     let standby = primary.start_standby("s1", &["fsync=off"]).await.unwrap();
-    let e = Engine::on(Some(multi_host_url(&[&primary, &standby])), 1);
-    committed_at(&e.write(insert(1)).await);
+    let e = engine_on(&[&primary, &standby]);
+    e.commit(insert(1)).await;
     let follower = Client::new(&standby.url());
     eventually("the standby has the item", async || {
         follower.number("SELECT count(*) FROM pg_class WHERE relname = 'item'") == Some(1)
             && follower.number("SELECT count(*) FROM test_0.item") == Some(1)
     })
     .await;
-    eventually("the standby serves reads", async || {
+    until_standby_serves(&e, Freshness::Any).await;
+    (primary, standby, e)
+}
+
+async fn until_standby_serves(e: &Engine, freshness: Freshness) {
+    eventually(&format!("the standby serves reads at {freshness:?}"), async || {
         let before = e.files.metrics().standby_reads.get();
-        read(&e, Freshness::Any).await == Ok(1) && e.files.metrics().standby_reads.get() > before
+        read(e, freshness).await == Ok(1) && e.files.metrics().standby_reads.get() > before
     })
     .await;
-    (primary, standby, e)
 }
 
 async fn read(e: &Engine, freshness: Freshness) -> Result<usize, ReadError> {
@@ -41,15 +45,10 @@ async fn standby_serves_reads_within_their_freshness() {
     let (_primary, standby, e) = pair().await;
     // Standby lag is measured only while the primary is watched.
     let _changed = e.shard().changed();
-    eventually("the standby's lag is known", async || {
-        let before = e.files.metrics().standby_reads.get();
-        read(&e, Freshness::Within(Duration::from_secs(3600))).await == Ok(1)
-            && e.files.metrics().standby_reads.get() > before
-    })
-    .await;
+    until_standby_serves(&e, Freshness::Within(Duration::from_secs(3600))).await;
     Client::new(&standby.url()).run("SELECT pg_wal_replay_pause()").unwrap();
-    let old = committed_at(&e.write(insert(2)).await);
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let old = e.commit(insert(2)).await;
+    sleep_ms(300).await;
 
     let before = e.files.metrics().standby_reads.get();
     // On a busy machine the standby may time out and be skipped briefly.
@@ -81,7 +80,7 @@ async fn nearest_standby_is_used_whatever_the_url_order() {
     // This one takes a second to accept connections, which is within the timeout.
     let far = primary.start_standby("s1", &["fsync=off", "pre_auth_delay=1"]).await.unwrap();
     let near = primary.start_standby("s2", &["fsync=off", "cluster_name=near"]).await.unwrap();
-    let e = Engine::on(Some(multi_host_url(&[&primary, &far, &near])), 1);
+    let e = engine_on(&[&primary, &far, &near]);
     eventually("the near standby serves reads", async || {
         e.shard().read(Freshness::Any, &CLUSTER_NAME, vec![]).await.unwrap().rows[0].text(0) == Ok("near")
     })
@@ -116,11 +115,9 @@ async fn lost_standby_connection_is_replaced_under_load() {
     let (_primary, standby, e) = pair().await;
     let admin = Client::new(&standby.url());
     until_all_are_connected(&e, &admin, 0).await;
-    let lost = admin.number(&format!("SELECT min(pid)::int8 {READER_BACKENDS}")).unwrap();
+    let lost = first_reader(&admin);
     // A closed connection is replaced immediately; an unresponsive one only after a pause.
-    let pid = Pid::from_raw(lost as i32).unwrap();
-    kill_process(pid, Signal::STOP).unwrap();
-    let _resume = ResumeOnDrop(pid);
+    let _resume = pause(lost);
     until_all_are_connected(&e, &admin, lost).await;
 }
 
@@ -129,16 +126,24 @@ async fn disconnected_reader_leaves_reads_to_connected_one() {
     let (mut primary, standby, e) = pair().await;
     let admin = Client::new(&standby.url());
     until_all_are_connected(&e, &admin, 0).await;
-    let lost = admin.number(&format!("SELECT min(pid)::int8 {READER_BACKENDS}")).unwrap();
+    let lost = first_reader(&admin);
     primary.crash().await.unwrap();
-    let pid = Pid::from_raw(lost as i32).unwrap();
-    kill_process(pid, Signal::STOP).unwrap();
-    let _resume = ResumeOnDrop(pid);
+    let _resume = pause(lost);
     eventually("a reader has given up its connection", async || read(&e, Freshness::Any).await.is_err())
         .await;
     for _ in 0..20 {
         assert_eq!(read(&e, Freshness::Any).await, Ok(1));
     }
+}
+
+fn first_reader(standby: &Client) -> i64 {
+    standby.number(&format!("SELECT min(pid)::int8 {READER_BACKENDS}")).unwrap()
+}
+
+fn pause(pid: i64) -> ResumeOnDrop {
+    let pid = Pid::from_raw(pid as i32).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    ResumeOnDrop(pid)
 }
 
 /// Resumes a stopped process when the test ends, so that its server can shut down.
@@ -162,14 +167,10 @@ async fn frozen_standby_delays_reads_only_briefly() {
         assert_eq!(read(&e, Freshness::Any).await, Ok(1));
         let took = e.clock.now().since(read_started);
         assert!(took < Duration::from_secs(1), "{took:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep_ms(20).await;
     }
     standby.freeze(false).unwrap();
-    eventually("the standby serves reads again", async || {
-        let before = e.files.metrics().standby_reads.get();
-        read(&e, Freshness::Any).await == Ok(1) && e.files.metrics().standby_reads.get() > before
-    })
-    .await;
+    until_standby_serves(&e, Freshness::Any).await;
 }
 
 /// The timeout of a call, and the extra time allowed for a busy machine.
@@ -241,7 +242,7 @@ impl Load {
     async fn wait_for_progress(&self) {
         let before = self.acknowledged.get();
         while self.acknowledged.get() < before + 2 * LANES as i64 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            sleep_ms(1).await;
         }
     }
 }
@@ -254,10 +255,10 @@ async fn rolling_failures_cause_no_loss_duplicates_or_stale_reads() {
     let admin = Client::new(&primary.url());
     admin.run("ALTER SYSTEM SET synchronous_standby_names = 's1'").unwrap();
     admin.run("SELECT pg_reload_conf()").unwrap();
-    let e = Engine::on(Some(multi_host_url(&[&primary, &near, &far])), 1);
+    let e = engine_on(&[&primary, &near, &far]);
     let _changed = e.shard().changed();
     let load = Load::on(e);
-    let a_while = || tokio::time::sleep(Duration::from_millis(500));
+    let a_while = || sleep_ms(500);
     let faults = async {
         load.wait_for_progress().await;
         far.freeze(true).unwrap();
@@ -285,14 +286,14 @@ async fn rolling_failures_cause_no_loss_duplicates_or_stale_reads() {
         load.stop.set(true);
     };
     tokio::join!(join_all((0..LANES).map(|lane| load.write(lane))), load.read(), faults);
-    assert_eq!(counter_value(load.e.shard(), "c").await, load.acknowledged.get());
+    assert_eq!(load.e.counter().await, load.acknowledged.get());
     assert!(load.reads.get() > 20, "{} reads", load.reads.get());
 }
 
 #[tokio::test]
 async fn clients_fail_over_from_frozen_primary() {
     let SyncPair { mut primary, standby, .. } = SyncPair::start().await;
-    let load = Load::on(Engine::on(Some(multi_host_url(&[&primary, &standby])), 1));
+    let load = Load::on(engine_on(&[&primary, &standby]));
     // Another process, which sees commits only by polling. Skipping the frozen host takes longer than a
     // poll's timeout.
     let other = load.e.other_process();
@@ -307,7 +308,7 @@ async fn clients_fail_over_from_frozen_primary() {
     tokio::join!(join_all((0..LANES).map(|lane| load.write(lane))), load.read(), faults);
     eventually("the follower has seen the newest position", async || *changed.borrow() >= load.newest.get())
         .await;
-    assert_eq!(counter_value(other.get(0), "c").await, load.acknowledged.get());
+    assert_eq!(counter_value(other.get(0)).await, load.acknowledged.get());
     primary.freeze(false).unwrap();
 }
 
@@ -315,7 +316,7 @@ async fn clients_fail_over_from_frozen_primary() {
 async fn calls_meet_deadlines_while_trying_unresponsive_hosts() {
     let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
     // Trying all of them takes a minute.
-    let e = Engine::on(Some(multi_host_url(&[&server; 30])), 1);
+    let e = engine_on(&[&server; 30]);
     server.freeze(true).unwrap();
     let started = e.clock.now();
     let write = async |id| e.shard().write(insert(id), e.clock.now() + Duration::from_millis(100)).await;

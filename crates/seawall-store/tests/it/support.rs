@@ -4,17 +4,20 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::Poll;
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
+use seawall_store::moving::{VerifyReport, verify};
 use seawall_store::{
-    Batch, Event, Expect, Failpoints, Files, Freshness, IdempotencyKey, Migration, Op, Options, Position,
-    Row, Rows, Server, Shard, ShardMapStore, ShardSet, Sql, Value, WriteOutcome,
+    Batch, Epoch, Event, Expect, Failpoints, Files, Freshness, IdempotencyKey, Migration, Op, OpenError,
+    Options, OwnerEpoch, Position, RejectReason, Row, Rows, Server, Shard, ShardMapStore, ShardSet, Sql,
+    Value, WriteOutcome,
 };
 pub(crate) use seawall_testkit::clock::TestClock;
 use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
 
 /// The tables of the tests.
 pub(crate) const TABLES: &[Migration] = &[Migration {
@@ -29,12 +32,37 @@ pub(crate) const TABLES: &[Migration] = &[Migration {
           );",
 }];
 
+/// A valid second migration.
+pub(crate) const NEXT: &[Migration] =
+    &[TABLES[0], Migration { version: 2, sql: "ALTER TABLE item ADD COLUMN size BIGINT" }];
+
+/// A second migration that fails halfway.
+pub(crate) const BROKEN: &[Migration] = &[
+    TABLES[0],
+    Migration {
+        version: 2,
+        sql: "CREATE TABLE more (hk BIGINT NOT NULL); CREATE TABLE item (hk BIGINT NOT NULL)",
+    },
+];
+
+pub(crate) fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+    runtime().block_on(future)
+}
+
+pub(crate) async fn sleep_ms(millis: u64) {
+    tokio::time::sleep(Duration::from_millis(millis)).await;
+}
+
 /// A test case that every engine must pass, with its own fixture.
 pub(crate) type Case<T> = fn(&T) -> Pin<Box<dyn Future<Output = ()> + '_>>;
 
 /// Runs all cases, each with the fixture that `make` creates for its index, and reports those that fail.
 pub(crate) fn run_cases<T>(cases: &[(&str, Case<T>)], make: impl Fn(usize) -> T) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = runtime();
     let mut failed = Vec::new();
     for (number, (name, case)) in cases.iter().enumerate() {
         let result = catch_unwind(AssertUnwindSafe(|| {
@@ -79,8 +107,35 @@ impl Engine {
 
     /// Opens the set as another process, or this one after a restart, would.
     pub(crate) fn other_process(&self) -> ShardSet {
-        let files = files_on(self.url.as_deref(), self.data.path(), &self.clock, Failpoints::default());
-        files.open("test", self.set.len(), TABLES).unwrap()
+        self.open(self.url.as_deref(), TABLES).unwrap()
+    }
+
+    /// The same, with an explicit URL and schema.
+    pub(crate) fn open(
+        &self,
+        url: Option<&str>,
+        schema: &'static [Migration],
+    ) -> Result<ShardSet, OpenError> {
+        files_on(url, self.data(), &self.clock, Failpoints::default()).open("test", self.set.len(), schema)
+    }
+
+    /// A direct connection to the first shard's file.
+    pub(crate) fn file(&self) -> rusqlite::Connection {
+        rusqlite::Connection::open(self.data().join("test-0.db")).unwrap()
+    }
+
+    /// Runs a query on that file. `None` while the shard is inactive there.
+    pub(crate) fn in_file(&self, query: &str) -> Option<i64> {
+        self.file().query_row(query, [], |row| row.get(0)).ok()
+    }
+
+    pub(crate) fn file_url(&self) -> String {
+        format!("sqlite://{}", self.data().display())
+    }
+
+    pub(crate) fn verify(&self, location: &str) -> VerifyReport {
+        let clock: Arc<dyn Clock> = self.clock.clone();
+        verify(location, None, &[("test", TABLES)], &clock).unwrap()
     }
 
     pub(crate) fn data(&self) -> &Path {
@@ -106,6 +161,19 @@ impl Engine {
 
     pub(crate) async fn write(&self, batch: Batch) -> WriteOutcome {
         self.shard().write(batch, self.deadline()).await
+    }
+
+    pub(crate) async fn write_within(&self, batch: Batch, millis: u64) -> WriteOutcome {
+        self.shard().write(batch, self.clock.now() + Duration::from_millis(millis)).await
+    }
+
+    /// Writes a batch that must commit.
+    pub(crate) async fn commit(&self, batch: Batch) -> Position {
+        committed_at(&self.write(batch).await)
+    }
+
+    pub(crate) async fn counter(&self) -> i64 {
+        counter_value(self.shard()).await
     }
 
     pub(crate) async fn items(&self) -> Vec<i64> {
@@ -135,6 +203,10 @@ pub(crate) fn files_on(
     }
 }
 
+pub(crate) fn options(data: &Path, seed: u64) -> Options {
+    Options { data: data.to_owned(), clock: TestClock::new(), seed, plants: Failpoints::default() }
+}
+
 /// A shard map store with no registry and no cache.
 pub(crate) fn no_registry() -> Box<ShardMapStore> {
     Box::new(|_, _, _| Err("no registry".to_owned()))
@@ -160,8 +232,8 @@ pub(crate) async fn write_and_wait(shard: &Shard, batch: Batch, deadline: Mono) 
     shard.write_with_grace(batch, deadline, Duration::from_secs(60)).await
 }
 
-pub(crate) async fn counter_value(shard: &Shard, name: &str) -> i64 {
-    let found = shard.read(Freshness::Primary, &COUNTER, vec![name.into()]).await.unwrap();
+pub(crate) async fn counter_value(shard: &Shard) -> i64 {
+    let found = shard.read(Freshness::Primary, &COUNTER, vec!["c".into()]).await.unwrap();
     found.rows.first().map_or(0, |row| row.int(0).unwrap())
 }
 
@@ -178,12 +250,29 @@ pub(crate) fn op(sql: &'static Sql, args: Vec<Value>) -> Op {
 
 /// Inserts an item; repeating it conflicts.
 pub(crate) fn insert(id: i64) -> Batch {
-    batch(vec![op(&INSERT, vec![HK.into(), id.into(), format!("item {id}").into()])])
+    batch(vec![insert_op(id, format!("item {id}"))])
+}
+
+pub(crate) fn insert_op(id: i64, body: String) -> Op {
+    op(&INSERT, vec![HK.into(), id.into(), body.into()])
 }
 
 /// Increments the counter; can be repeated.
 pub(crate) fn count() -> Op {
     op(&COUNT, vec![HK.into(), "c".into()])
+}
+
+/// An idempotent increment of the counter.
+pub(crate) fn increment(key: u64) -> Batch {
+    with_key(batch(vec![count()]), key, key)
+}
+
+pub(crate) fn increment_with_event(key: u64) -> Batch {
+    with_events(increment(key), &["counted"])
+}
+
+pub(crate) fn with_owner(batch: Batch, epoch: Epoch) -> Batch {
+    Batch { owned: Some(OwnerEpoch { scope: "guild".to_owned(), epoch }), ..batch }
 }
 
 pub(crate) fn with_events(mut batch: Batch, topics: &[&str]) -> Batch {
@@ -195,6 +284,17 @@ pub(crate) fn with_events(mut batch: Batch, topics: &[&str]) -> Batch {
 pub(crate) fn with_key(mut batch: Batch, key: u64, fingerprint: u64) -> Batch {
     batch.key = Some(IdempotencyKey { hk: HK, key: (u128::from(key)).to_le_bytes(), fingerprint });
     batch
+}
+
+pub(crate) const BUSY: WriteOutcome = WriteOutcome::Rejected(RejectReason::Busy);
+pub(crate) const READ_ONLY: WriteOutcome = WriteOutcome::Rejected(RejectReason::ReadOnly);
+
+pub(crate) fn conflict(op: usize) -> WriteOutcome {
+    WriteOutcome::Rejected(RejectReason::Conflict { op })
+}
+
+pub(crate) fn is_replay(outcome: &WriteOutcome) -> bool {
+    matches!(outcome, WriteOutcome::Committed { again: true, .. })
 }
 
 pub(crate) fn committed_at(outcome: &WriteOutcome) -> Position {
@@ -245,9 +345,14 @@ impl WriteLock {
             client.run("BEGIN; UPDATE test_0.sw_shard SET seq = seq").unwrap();
             return WriteLock::Server(client);
         }
-        let connection = rusqlite::Connection::open(e.data().join("test-0.db")).unwrap();
+        let connection = e.file();
         connection.execute_batch("BEGIN IMMEDIATE").unwrap();
         WriteLock::File(connection)
+    }
+
+    pub(crate) async fn release_after(self, millis: u64) {
+        sleep_ms(millis).await;
+        self.release();
     }
 
     pub(crate) fn release(self) {
@@ -261,14 +366,13 @@ impl WriteLock {
 /// An independent PostgreSQL connection, usable inside and outside a runtime.
 pub(crate) struct Client {
     client: Arc<tokio_postgres::Client>,
-    runtime: Option<tokio::runtime::Runtime>,
+    runtime: Option<Runtime>,
 }
 
 impl Client {
     pub(crate) fn new(url: &str) -> Client {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (sender, receiver) = std::sync::mpsc::channel();
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let (sender, receiver) = mpsc::channel();
         let url = url.to_owned();
         runtime.spawn(async move {
             let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await.unwrap();
@@ -284,9 +388,9 @@ impl Client {
     }
 
     /// Runs some statements without waiting.
-    pub(crate) fn start(&self, text: &str) -> std::sync::mpsc::Receiver<Result<(), tokio_postgres::Error>> {
+    pub(crate) fn start(&self, text: &str) -> mpsc::Receiver<Result<(), tokio_postgres::Error>> {
         let (client, text) = (self.client.clone(), text.to_owned());
-        let (sender, receiver) = std::sync::mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         self.runtime.as_ref().unwrap().spawn(async move {
             // The caller may have dropped the receiver.
             let _ = sender.send(client.batch_execute(&text).await);
@@ -297,7 +401,7 @@ impl Client {
     /// The first number that a query returns, if any.
     pub(crate) fn number(&self, text: &str) -> Option<i64> {
         let (client, text) = (self.client.clone(), text.to_owned());
-        let (sender, receiver) = std::sync::mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         self.runtime.as_ref().unwrap().spawn(async move {
             let rows = client.query(&text, &[]).await.unwrap();
             sender.send(rows.first().and_then(|row| row.get(0))).unwrap();
@@ -319,7 +423,7 @@ pub(crate) async fn write_as_group(engine: &Engine, batches: Vec<Batch>) -> Vec<
     let lock = WriteLock::new(engine);
     let first = engine.write(batch(vec![]));
     let rest = async {
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        sleep_ms(5).await;
         tokio::join!(join_all(batches.into_iter().map(|b| engine.write(b))), async { lock.release() }).0
     };
     tokio::join!(first, rest).1

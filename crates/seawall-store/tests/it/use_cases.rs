@@ -9,7 +9,9 @@ use seawall_store::{
 };
 use tempfile::TempDir;
 
-use crate::support::{Case, TestClock, committed_at, files_on, join_all, rows, run_cases};
+use crate::support::{
+    Case, TestClock, committed_at, conflict, files_on, is_replay, join_all, rows, run_cases,
+};
 
 const SCHEMA: &[Migration] = &[Migration {
     version: 1,
@@ -100,10 +102,10 @@ mod link {
         for i in 0..30 {
             committed_at(&f.write(add(&format!("code{i}"), "https://example.com/")).await);
         }
-        let conflict = f.write(add("code7", "https://example.org/")).await;
-        assert_eq!(conflict, WriteOutcome::Rejected(RejectReason::Conflict { op: 0 }));
+        let taken = f.write(add("code7", "https://example.org/")).await;
+        assert_eq!(taken, conflict(0));
         let retried = f.write(add("code7", "https://example.com/")).await;
-        assert!(matches!(retried, WriteOutcome::Committed { again: true, .. }));
+        assert!(is_replay(&retried));
         let hk = hk_of("code7");
         let found = f.set.of(hk).read(Freshness::Any, &FIND, vec![hk.into(), "code7".into()]).await.unwrap();
         assert_eq!(found.rows[0].text(0), Ok("https://example.com/"));
@@ -119,11 +121,8 @@ mod link {
             let hk = shard.hk_min();
             let take =
                 || f.write(batch(hk, vec![single_row(&TAKE_BLOCK, vec![hk.into(), Value::Int(10_000)])]));
-            let starts: BTreeSet<i64> = join_all((0..40).map(|_| take()))
-                .await
-                .into_iter()
-                .map(|d| rows(d)[0][0].int(0).unwrap())
-                .collect();
+            let outcomes = join_all((0..40).map(|_| take())).await;
+            let starts: BTreeSet<i64> = outcomes.into_iter().map(|d| rows(d)[0][0].int(0).unwrap()).collect();
             assert_eq!(starts, (0..40).map(|i| i * 10_000).collect());
         }
     }
@@ -165,16 +164,14 @@ mod chat {
         assert_eq!(fenced, WriteOutcome::Rejected(RejectReason::Fenced { current: new }));
         // The client resends a message that the old owner stored but did not acknowledge.
         let again = f.write(send(new, "general", 4, "world")).await;
-        assert!(matches!(again, WriteOutcome::Committed { again: true, .. }));
+        assert!(is_replay(&again));
         let args = vec![hk_of("guild").into(), "general".into(), Value::Int(i64::MAX)];
         let found = shard.read(Freshness::Primary, &NEWEST, args).await.unwrap();
         let texts: Vec<&str> = found.rows.iter().map(|r| r.text(1).unwrap()).collect();
         assert_eq!(texts, ["from the new owner", "world", "hello"]);
         let events = shard.changes(Position(0), 100).await.unwrap();
-        assert_eq!(
-            events.iter().map(|(_, e)| &e.body[..]).collect::<Vec<_>>(),
-            [&b"hello"[..], b"world", b"from the new owner"]
-        );
+        let bodies: Vec<_> = events.iter().map(|(_, e)| &e.body[..]).collect();
+        assert_eq!(bodies, [&b"hello"[..], b"world", b"from the new owner"]);
     }
 }
 
@@ -214,14 +211,10 @@ mod graph {
         let outcomes = join_all((1..=20).map(|a| f.write(follow(hk, a, 99, a)))).await;
         assert!(outcomes.iter().all(|d| matches!(d, WriteOutcome::Committed { again: false, .. })));
         let twice = f.write(follow(hk, 5, 99, 100)).await;
-        assert_eq!(twice, WriteOutcome::Rejected(RejectReason::Conflict { op: 0 }));
+        assert_eq!(twice, conflict(0));
         let query = async |sql: &'static Sql, id: i64, kind: &str| {
-            f.set
-                .of(hk)
-                .read(Freshness::Primary, sql, vec![hk.into(), id.into(), kind.into()])
-                .await
-                .unwrap()
-                .rows
+            let args = vec![hk.into(), id.into(), kind.into()];
+            f.set.of(hk).read(Freshness::Primary, sql, args).await.unwrap().rows
         };
         assert_eq!(query(&COUNTED, 99, "followed_by").await[0].int(0), Ok(20));
         assert_eq!(query(&COUNTED, 5, "follows").await[0].int(0), Ok(1));
@@ -238,11 +231,7 @@ mod graph {
             Batch { tell: vec![event], ..follow(hk, a, 99, a) }
         };
         let outcomes = join_all((1..=20).map(|a| f.write(follow_with_event(a)))).await;
-        let returned = outcomes.iter().map(|outcome| match outcome {
-            WriteOutcome::Committed { rows, .. } => rows[3][0].int(0).unwrap(),
-            other => panic!("{other:?}"),
-        });
-        let returned: Vec<i64> = returned.collect();
+        let returned: Vec<i64> = outcomes.into_iter().map(|d| rows(d)[3][0].int(0).unwrap()).collect();
         let events = f.set.of(hk).changes(Position(0), 100).await.unwrap();
         assert_eq!(events.len(), 20);
         for ((_, event), n) in events.iter().zip(1_i64..) {

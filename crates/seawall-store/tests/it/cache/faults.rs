@@ -10,12 +10,15 @@ use seawall_testkit::servers::redis::nodes::{Cluster, Node, SentinelGroup};
 
 use super::shared::{cluster, sentinels, url};
 use super::{Fixture, Process, eventually};
+use crate::support::sleep_ms;
 
 /// Keys that each process writes, and all read.
 const KEYS: u64 = 20;
 /// Upper bound on a lookup: two calls to a frozen Redis, the wait for another process's load, and the source,
 /// with slack for a busy machine.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
+
+const GET_MASTER: &[&str] = &["sentinel", "get-master-addr-by-name", "main"];
 
 /// Counters of the workload.
 #[derive(Default)]
@@ -51,10 +54,10 @@ async fn load(p: &Process, number: u64, stop: &AtomicBool, stats: &Stats) {
 /// Runs two processes under load during `inject_fault`. Afterwards Redis must be used again, and a new
 /// process must read current values.
 pub(super) async fn under_load(fixture: &Fixture, url: &str, inject_fault: impl AsyncFnOnce()) {
-    let (a, b) = (fixture.process(url).await, fixture.process(url).await);
+    let (a, b) = fixture.two_processes(url).await;
     let (stop, stats) = (AtomicBool::new(false), Stats::default());
     let faults = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        sleep_ms(300).await;
         inject_fault().await;
         let before = stats.from_redis.load(Ordering::SeqCst);
         eventually("redis is used again", async || stats.from_redis.load(Ordering::SeqCst) > before + 100)
@@ -78,9 +81,9 @@ async fn survives_redis_restarts() {
     under_load(&Fixture::new(), &url(&redis), async || {
         for _ in 0..3 {
             redis.kill().await.unwrap();
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            sleep_ms(200).await;
             redis.restart().await.unwrap();
-            tokio::time::sleep(Duration::from_millis(700)).await;
+            sleep_ms(700).await;
         }
     })
     .await;
@@ -92,9 +95,9 @@ async fn survives_redis_pauses() {
     under_load(&Fixture::new(), &url(&redis), async || {
         for _ in 0..3 {
             redis.process().pause().unwrap();
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            sleep_ms(500).await;
             redis.process().resume().unwrap();
-            tokio::time::sleep(Duration::from_millis(700)).await;
+            sleep_ms(700).await;
         }
     })
     .await;
@@ -110,7 +113,7 @@ async fn survives_redis_flushes() {
 pub(super) async fn flush_repeatedly(redis: &Node) {
     for _ in 0..10 {
         redis.cli(&["flushall"]).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep_ms(100).await;
     }
 }
 
@@ -120,10 +123,7 @@ async fn survives_sentinel_failover() {
     under_load(&Fixture::new(), &sentinels(&watched), async || {
         let port = watched.servers[1].address().port().to_string();
         watched.servers[0].kill().await.unwrap();
-        watched.sentinels[0]
-            .wait_for_output(&["sentinel", "get-master-addr-by-name", "main"], &port)
-            .await
-            .unwrap();
+        watched.sentinels[0].wait_for_output(GET_MASTER, &port).await.unwrap();
         // The old master returns as a replica, and must be neither written to nor trusted.
         watched.servers[0].restart().await.unwrap();
     })
@@ -149,10 +149,7 @@ async fn survives_frozen_master_and_sentinel() {
         let port = watched.servers[1].address().port().to_string();
         watched.servers[0].process().pause().unwrap();
         watched.sentinels[0].process().pause().unwrap();
-        watched.sentinels[1]
-            .wait_for_output(&["sentinel", "get-master-addr-by-name", "main"], &port)
-            .await
-            .unwrap();
+        watched.sentinels[1].wait_for_output(GET_MASTER, &port).await.unwrap();
     })
     .await;
 }

@@ -19,7 +19,7 @@ use seawall_store::{
 use seawall_testkit::wait::eventually;
 use tempfile::TempDir;
 
-use crate::support::{TestClock, committed_at, files_on};
+use crate::support::{TestClock, committed_at, files_on, sleep_ms};
 
 const FACTS: &[Migration] = &[Migration {
     version: 1,
@@ -52,13 +52,12 @@ impl Fixture {
 
     /// Starts a process. `redis` is the Redis URL, or empty for none.
     async fn process(&self, redis: &str) -> Process {
-        let redis = Redis {
-            url: redis.to_owned(),
-            timeout: REDIS_TIMEOUT,
-            breaker: fast_breaker(),
-            ..Redis::default()
-        };
-        Process::start(self, redis).await
+        let (url, breaker) = (redis.to_owned(), fast_breaker());
+        Process::start(self, Redis { url, timeout: REDIS_TIMEOUT, breaker, ..Redis::default() }).await
+    }
+
+    async fn two_processes(&self, redis: &str) -> (Process, Process) {
+        (self.process(redis).await, self.process(redis).await)
     }
 }
 
@@ -170,7 +169,7 @@ impl Process {
             let found = shard.read(Freshness::Primary, &GET, args).await.map_err(|_| LoadError::Source)?;
             source.reads.fetch_add(1, Ordering::SeqCst);
             // Read first, then sleep, so that the result is stale when it arrives.
-            tokio::time::sleep(Duration::from_millis(source.delay_ms.load(Ordering::SeqCst))).await;
+            sleep_ms(source.delay_ms.load(Ordering::SeqCst)).await;
             let value = found.rows.first().map(|row| Bytes::from(row.text(0).unwrap().to_owned()));
             Ok((value, found.at))
         }
@@ -179,6 +178,11 @@ impl Process {
     /// Waits until a slow load has read its value.
     async fn until_read(&self, before: u32) {
         eventually("it was read", async || self.source.reads.load(Ordering::SeqCst) > before).await;
+    }
+
+    async fn until_value(&self, name: &str, value: &str) {
+        eventually(&format!("{name} is {value}"), async || self.get(name).await.0.as_deref() == Some(value))
+            .await;
     }
 
     fn loads(&self) -> u32 {
@@ -217,4 +221,8 @@ fn fast_breaker() -> breaker::Policy {
 
 fn text(value: Bytes) -> String {
     String::from_utf8(value.to_vec()).unwrap()
+}
+
+fn some(value: &str, tier: Tier) -> (Option<String>, Tier) {
+    (Some(value.to_owned()), tier)
 }

@@ -6,24 +6,24 @@ use seawall_testkit::servers::redis::nodes::Node;
 
 use super::faults::{flush_repeatedly, under_load};
 use super::shared::url;
-use super::{Fixture, eventually, text};
+use super::{Fixture, text};
 
 #[tokio::test]
 async fn follows_postgres_changes_and_serves_stale_during_outage() {
     let mut server = Cluster::start_new(&[]).await.unwrap();
     let redis = Node::start().await.unwrap();
     let fixture = Fixture::on(Some(server.url()));
-    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
+    let (a, b) = fixture.two_processes(&url(&redis)).await;
     for value in ["1", "2", "3"] {
         a.put("a", value).await;
-        eventually("the change", async || b.get("a").await.0.as_deref() == Some(value)).await;
+        b.until_value("a", value).await;
     }
     server.crash().await.unwrap();
     let stale = b.cache.fetch(0, &"a".into(), false, b.load("a")).await.unwrap();
     assert_eq!((stale.value.map(text).as_deref(), stale.tier, stale.is_stale), (Some("3"), Tier::App, true));
     server.start().await.unwrap();
     a.put("a", "4").await;
-    eventually("the change after the crash", async || b.get("a").await.0.as_deref() == Some("4")).await;
+    b.until_value("a", "4").await;
 }
 
 #[tokio::test]

@@ -4,15 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_store::Sql;
-use seawall_store::cache::{Redis, Tier};
+use seawall_store::cache::{Lookup, Redis, Tier};
 use seawall_testkit::servers::redis::nodes::{Cluster, MASTER, Node, SentinelGroup};
 
-use super::{Fixture, LoadError, Process, eventually, text};
-use crate::support::{batch, committed_at, join_all, op};
-
-fn some(value: &str, tier: Tier) -> (Option<String>, Tier) {
-    (Some(value.to_owned()), tier)
-}
+use super::{Fixture, LoadError, Process, eventually, some};
+use crate::support::{batch, committed_at, join_all, op, sleep_ms};
 
 pub(super) fn url(node: &Node) -> String {
     format!("redis://{}", node.address())
@@ -28,6 +24,10 @@ pub(super) fn cluster(cluster: &Cluster) -> String {
     format!("redis-cluster://{},{}", cluster.nodes[0].address(), cluster.nodes[1].address())
 }
 
+async fn has_entry_a(redis: &Node) -> bool {
+    redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a")
+}
+
 /// The floor stored in a standalone Redis.
 async fn redis_floor(redis: &Node) -> u64 {
     let key = redis.cli(&["keys", "*:heard"]).await.unwrap();
@@ -38,7 +38,7 @@ async fn redis_floor(redis: &Node) -> u64 {
 #[tokio::test]
 async fn entry_loaded_by_one_process_is_shared() {
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
-    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
+    let (a, b) = fixture.two_processes(&url(&redis)).await;
     a.put("a", 1).await;
     assert_eq!(a.get("a").await, some("1", Tier::Source));
     eventually("the entry", async || b.fetch("a").await == some("1", Tier::Redis)).await;
@@ -53,7 +53,7 @@ async fn entry_loaded_by_one_process_is_shared() {
 #[tokio::test]
 async fn change_invalidates_entry_for_all_processes() {
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
-    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
+    let (a, b) = fixture.two_processes(&url(&redis)).await;
     for value in 1..20 {
         let at = a.put("a", value).await;
         assert_eq!(a.get("a").await.0, Some(value.to_string()), "its own change at once");
@@ -66,7 +66,7 @@ async fn change_invalidates_entry_for_all_processes() {
 #[tokio::test]
 async fn slow_load_from_before_change_is_not_cached() {
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
-    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
+    let (a, b) = fixture.two_processes(&url(&redis)).await;
     a.put("a", "old").await;
     b.source.delay_ms.store(300, Ordering::SeqCst);
     let read = b.source.reads.load(Ordering::SeqCst);
@@ -76,7 +76,7 @@ async fn slow_load_from_before_change_is_not_cached() {
     });
     assert_eq!(slow, some("old", Tier::Source), "it was current when it was read");
     // A new process must not get the old value from Redis or from the source.
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    sleep_ms(50).await;
     let c = fixture.process(&url(&redis)).await;
     assert_eq!(c.get("a").await.0.as_deref(), Some("new"), "changed at {at:?}");
 }
@@ -84,7 +84,7 @@ async fn slow_load_from_before_change_is_not_cached() {
 #[tokio::test]
 async fn two_processes_share_one_load() {
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
-    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
+    let (a, b) = fixture.two_processes(&url(&redis)).await;
     for p in [&a, &b] {
         p.source.delay_ms.store(20, Ordering::SeqCst);
     }
@@ -105,19 +105,15 @@ async fn two_processes_share_one_load() {
 #[tokio::test]
 async fn redis_serves_stale_value_when_source_fails() {
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
-    let (a, b) = (fixture.process(&url(&redis)).await, fixture.process(&url(&redis)).await);
+    let (a, b) = fixture.two_processes(&url(&redis)).await;
     a.put("a", 1).await;
     a.get("a").await;
-    eventually("the entry", async || redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a"))
-        .await;
+    eventually("the entry", async || has_entry_a(&redis).await).await;
     b.source.fails.store(true, Ordering::SeqCst);
     // Invalidations are not arriving either, so the cached value is only a fallback.
     let key = "a".into();
     let stale = b.cache.fetch(0, &key, false, b.load("a")).await.unwrap();
-    assert_eq!(
-        (stale.value.map(text).as_deref(), stale.tier, stale.is_stale),
-        (Some("1"), Tier::Redis, true)
-    );
+    assert_eq!(stale, Lookup { value: Some("1".into()), tier: Tier::Redis, is_stale: true });
     assert_eq!(b.try_get("new").await, Err(LoadError::Source));
 }
 
@@ -130,14 +126,13 @@ async fn entries_from_before_a_stream_gap_are_never_served() {
     a.put("a", "old").await;
     eventually("the entry", async || a.fetch("a").await == some("old", Tier::Redis)).await;
     let changed = a.write("a", "new", vec![]).await;
-    committed_at(
-        &a.shard().write(batch(vec![op(&TRIM, vec![])]), a.host.clock.now() + Duration::from_secs(60)).await,
-    );
+    let deadline = a.host.clock.now() + Duration::from_secs(60);
+    committed_at(&a.shard().write(batch(vec![op(&TRIM, vec![])]), deadline).await);
     eventually("both tiers know of the gap", async || {
         a.cache.invalidated_up_to(0).0 >= changed.0 + 5 && redis_floor(&redis).await >= changed.0 + 5
     })
     .await;
-    assert!(redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a"));
+    assert!(has_entry_a(&redis).await);
     a.source.fails.store(true, Ordering::SeqCst);
     assert_eq!(a.try_get("a").await, Err(LoadError::Source));
     a.source.fails.store(false, Ordering::SeqCst);
@@ -150,8 +145,7 @@ async fn rolled_back_redis_is_distrusted_until_replayed() {
     let a = fixture.process(&url(&redis)).await;
     a.put("a", "old").await;
     a.get("a").await;
-    eventually("the entry", async || redis.cli(&["keys", "*entry:a"]).await.unwrap().contains("entry:a"))
-        .await;
+    eventually("the entry", async || has_entry_a(&redis).await).await;
     // Take a snapshot, like a lagging replica or a dump that Redis restarts from.
     let keys = redis.cli(&["keys", "*"]).await.unwrap();
     let mut copy = Vec::new();
@@ -167,7 +161,7 @@ async fn rolled_back_redis_is_distrusted_until_replayed() {
     }
     for _ in 0..100 {
         assert_eq!(a.fetch("a").await.0.as_deref(), Some("new"));
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep_ms(20).await;
     }
     assert_eq!(a.fetch("a").await.1, Tier::Redis, "and is used again");
 }
@@ -191,7 +185,7 @@ async fn sentinel_and_cluster_share_and_invalidate_entries() {
     let six = Cluster::start().await.unwrap();
     for url in [sentinels(&watched), cluster(&six)] {
         let fixture = Fixture::new();
-        let (a, b) = (fixture.process(&url).await, fixture.process(&url).await);
+        let (a, b) = fixture.two_processes(&url).await;
         // Enough keys to reach every master.
         for i in 0..50 {
             a.put(&format!("k{i}"), i).await;
@@ -202,7 +196,7 @@ async fn sentinel_and_cluster_share_and_invalidate_entries() {
             eventually("the entry", async || b.fetch(&name).await == some(&i.to_string(), Tier::Redis)).await;
         }
         a.put("k7", "new").await;
-        eventually("the change", async || b.get("k7").await.0.as_deref() == Some("new")).await;
+        b.until_value("k7", "new").await;
     }
 }
 
@@ -262,7 +256,7 @@ async fn calls_beyond_in_flight_limit_go_to_source() {
     tokio::join!(join_all(names.iter().map(|name| p.fetch(name))), async {
         eventually("all but three have gone to the source", async || p.loads() >= 7).await;
         // The three wait for the configured timeout, which is longer than the Redis client's default.
-        tokio::time::sleep(Duration::from_millis(600)).await;
+        sleep_ms(600).await;
         redis.process().resume().unwrap();
     });
     assert_eq!((p.loads(), calls(&p, "failed")), (10, 0));

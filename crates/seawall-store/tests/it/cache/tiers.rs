@@ -8,11 +8,8 @@ use seawall_policy::Clock;
 use seawall_policy::cache::Age;
 use seawall_store::cache::Tier;
 
-use super::{Fixture, LoadError, eventually, text};
-
-fn some(value: &str, tier: Tier) -> (Option<String>, Tier) {
-    (Some(value.to_owned()), tier)
-}
+use super::{Fixture, LoadError, eventually, some, text};
+use crate::support::join_all;
 
 #[tokio::test]
 async fn source_is_read_once_then_cached() {
@@ -33,7 +30,7 @@ async fn callers_share_one_load_even_if_first_is_cancelled() {
     p.source.delay_ms.store(500, Ordering::SeqCst);
     let first = tokio::time::timeout(Duration::from_millis(10), p.get("a"));
     assert!(first.await.is_err(), "the first caller was cancelled");
-    let results = crate::support::join_all((0..100).map(|_| p.get("a"))).await;
+    let results = join_all((0..100).map(|_| p.get("a"))).await;
     assert!(results.iter().all(|result| *result == some("1", Tier::Source)), "{results:?}");
     assert_eq!((p.loads(), p.metric("seawall_test_cache_joined_total")), (1, 100));
 }
@@ -57,11 +54,11 @@ async fn lookup_after_change_does_not_join_older_load() {
 #[tokio::test]
 async fn change_by_another_process_invalidates_entry() {
     let fixture = Fixture::new();
-    let (a, b) = (fixture.process("").await, fixture.process("").await);
+    let (a, b) = fixture.two_processes("").await;
     a.put("a", 1).await;
     assert_eq!((b.get("a").await, b.get("a").await), (some("1", Tier::Source), some("1", Tier::App)));
     a.put("a", 2).await;
-    eventually("the change", async || b.get("a").await.0.as_deref() == Some("2")).await;
+    b.until_value("a", "2").await;
 }
 
 #[tokio::test]
@@ -80,9 +77,8 @@ async fn entry_near_expiry_is_served_and_refreshed_once() {
     eventually("renewed", async || p.metric("seawall_test_cache_renewed_total") == 1 && p.loads() == 2).await;
     // The entry is valid for another five minutes.
     eventually("the refreshed entry is cached", async || {
-        p.cache
-            .get("a", fixture.clock.now() + Duration::from_secs(200))
-            .is_some_and(|(_, age)| age == Age::Fresh)
+        let later = fixture.clock.now() + Duration::from_secs(200);
+        p.cache.get("a", later).is_some_and(|(_, age)| age == Age::Fresh)
     })
     .await;
     assert_eq!(p.loads(), 2);
@@ -100,10 +96,8 @@ async fn stale_value_is_served_when_source_fails() {
     let stale = p.try_get("a").await.unwrap();
     assert_eq!((stale.value.map(text).as_deref(), stale.tier, stale.is_stale), (Some("1"), Tier::App, true));
     // A negative entry must not outlive its ten seconds.
-    assert_eq!(
-        (p.try_get("none").await, p.try_get("new").await),
-        (Err(LoadError::Source), Err(LoadError::Source))
-    );
+    assert_eq!(p.try_get("none").await, Err(LoadError::Source));
+    assert_eq!(p.try_get("new").await, Err(LoadError::Source));
 }
 
 #[tokio::test]
@@ -112,9 +106,7 @@ async fn panicking_load_is_aborted_and_retried() {
     let p = fixture.process("").await;
     p.put("a", 1).await;
     let key: Arc<str> = "a".into();
-    assert_eq!(
-        p.cache.fetch(0, &key, true, async { panic!("injected panic") }).await,
-        Err(LoadError::Aborted)
-    );
+    let result = p.cache.fetch(0, &key, true, async { panic!("injected panic") }).await;
+    assert_eq!(result, Err(LoadError::Aborted));
     assert_eq!(p.get("a").await, some("1", Tier::Source));
 }

@@ -106,10 +106,8 @@ fn corrupt_atomic_file_is_rejected() {
     for (_, bits) in bits(&disk) {
         for bit in 0..bits {
             assert!(disk.flip("vote", bit));
-            assert!(
-                matches!(atomic_file::open(&disk, "vote"), Err(OpenError::Unreadable { .. })),
-                "bit {bit}"
-            );
+            let opened = atomic_file::open(&disk, "vote");
+            assert!(matches!(opened, Err(OpenError::Unreadable { .. })), "bit {bit}");
             assert!(disk.flip("vote", bit));
         }
     }

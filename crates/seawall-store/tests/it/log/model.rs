@@ -144,12 +144,8 @@ impl Model {
             (self.first, self.first_max, self.synced, required) = (log.first(), log.first(), 0, 0);
             self.records.clear();
         }
-        assert!(
-            (self.first..=self.first_max).contains(&log.first()),
-            "{} of {}",
-            log.first(),
-            self.first_max
-        );
+        let first = log.first();
+        assert!((self.first..=self.first_max).contains(&first), "{first} of {}", self.first_max);
         let removed = (log.first() - self.first) as usize;
         self.records.drain(..removed);
         self.synced = self.synced.saturating_sub(removed);
