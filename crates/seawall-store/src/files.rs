@@ -142,10 +142,8 @@ impl Files {
         shards: u32,
         schema: &'static [Migration],
     ) -> Result<ShardSet, OpenError> {
-        assert!(
-            schema.is_sorted_by(|a, b| a.version < b.version),
-            "migration versions of {set} must increase"
-        );
+        let is_sorted = schema.is_sorted_by(|a, b| a.version < b.version);
+        assert!(is_sorted, "migration versions of {set} must increase");
         if !(1..=limits::SHARDS_MAX).contains(&shards) {
             return Err(OpenError::ShardsRange { asked: shards });
         }
@@ -173,18 +171,13 @@ impl Inner {
                 sets.entry(set).or_insert((spread, open_shards))
             }
         };
+        let place = || open_shards[0].running.core.location.clone();
         if open_shards.len() != shards as usize {
-            let description = open_shards[0].running.core.location.clone();
-            return Err(OpenError::Shards {
-                place: description,
-                found: open_shards.len() as i64,
-                asked: shards,
-            });
+            return Err(OpenError::Shards { place: place(), found: open_shards.len() as i64, asked: shards });
         }
         if *found != spread {
-            let (description, found) =
-                (open_shards[0].running.core.location.clone(), found.as_str().to_owned());
-            return Err(OpenError::Spread { place: description, found, asked: spread.as_str() });
+            let found = found.as_str().to_owned();
+            return Err(OpenError::Spread { place: place(), found, asked: spread.as_str() });
         }
         let placement = Arc::new(Shards::new(spread, shards));
         let handles = (0..shards).zip(open_shards).map(|(index, OpenShard { location, running })| {
@@ -279,9 +272,7 @@ impl Inner {
         });
         let bodies = match location {
             ShardLocation::File(path) => self.sqlite_threads(&core, path)?,
-            ShardLocation::Schema(schema_location) => {
-                postgres_threads(&core, schema_location, location.standbys())
-            }
+            ShardLocation::Schema(primary) => postgres_threads(&core, primary, location.standbys()),
         };
         let mut threads: Vec<JoinHandle<()>> = Vec::new();
         for (role, body) in bodies {
@@ -323,23 +314,23 @@ type ThreadBody = Box<dyn FnOnce() + Send>;
 /// The thread bodies for a PostgreSQL shard, in the same order. Each thread connects on first use.
 fn postgres_threads(
     core: &Arc<Core>,
-    schema_location: &SchemaLocation,
+    primary: &SchemaLocation,
     standbys: Option<SchemaLocation>,
 ) -> Vec<(String, ThreadBody)> {
-    let watch = (core.clone(), schema_location.clone());
+    let watch = (core.clone(), primary.clone());
     let mut bodies: Vec<(String, ThreadBody)> =
         vec![("watch".to_owned(), Box::new(move || postgres::watch(&watch.0, &watch.1)))];
     for i in 0..limits::READERS_REMOTE {
-        let engine = reader::Engine::Postgres(Box::new(postgres::ReadConnection::new(core, schema_location)));
+        let engine = reader::Engine::Postgres(Box::new(postgres::ReadConnection::new(core, primary)));
         let reader = Reader::new(core, engine);
         bodies.push((format!("read-{i}"), Box::new(|| reader.run())));
     }
     for i in 0..limits::READERS_STANDBY {
-        let Some(schema_location) = &standbys else { break };
-        let reader = StandbyReader::new(core, postgres::ReadConnection::new(core, schema_location));
+        let Some(standbys) = &standbys else { break };
+        let reader = StandbyReader::new(core, postgres::ReadConnection::new(core, standbys));
         bodies.push((format!("standby-{i}"), Box::new(|| reader.run())));
     }
-    let engine = writer::Engine::Postgres(Box::new(postgres::WriteConnection::new(core, schema_location)));
+    let engine = writer::Engine::Postgres(Box::new(postgres::WriteConnection::new(core, primary)));
     let writer = Writer::new(core, engine);
     bodies.push(("write".to_owned(), Box::new(|| writer.run())));
     bodies

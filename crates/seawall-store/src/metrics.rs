@@ -90,16 +90,10 @@ impl Metrics {
         for (name, help, counter) in counters {
             registry.register(format!("seawall_store_{name}"), help, counter.clone());
         }
-        registry.register(
-            "seawall_store_readers",
-            "Reader threads, each with one connection",
-            self.readers.clone(),
-        );
-        registry.register(
-            "seawall_store_readers_busy_seconds",
-            "Time reader threads were busy",
-            self.readers_busy_seconds.clone(),
-        );
+        let help = "Reader threads, each with one connection";
+        registry.register("seawall_store_readers", help, self.readers.clone());
+        let help = "Time reader threads were busy";
+        registry.register("seawall_store_readers_busy_seconds", help, self.readers_busy_seconds.clone());
         let histograms = [
             ("group_batches", "Batches per group", &self.group_batches),
             (

@@ -53,11 +53,11 @@ pub enum ReadError {
 
 /// A queued read and its reply channel.
 pub(crate) struct ReadRequest {
-    deadline: Mono,
-    kind: ReadKind,
+    pub(crate) deadline: Mono,
+    pub(crate) kind: ReadKind,
 }
 
-enum ReadKind {
+pub(crate) enum ReadKind {
     Rows {
         freshness: Freshness,
         sql: &'static Sql,
@@ -72,25 +72,6 @@ enum ReadKind {
 }
 
 impl ReadRequest {
-    pub(crate) fn rows(
-        freshness: Freshness,
-        sql: &'static Sql,
-        args: Vec<Value>,
-        deadline: Mono,
-        reply: oneshot::Sender<Result<ReadResponse<Rows>, ReadError>>,
-    ) -> ReadRequest {
-        ReadRequest { deadline, kind: ReadKind::Rows { freshness, sql, args, reply } }
-    }
-
-    pub(crate) fn changes(
-        from: Position,
-        max: usize,
-        deadline: Mono,
-        reply: oneshot::Sender<Result<Vec<(Position, Event)>, ChangesError>>,
-    ) -> ReadRequest {
-        ReadRequest { deadline, kind: ReadKind::Changes { from, max, reply } }
-    }
-
     /// Passes the request to a standby if one is ready and the freshness allows it; otherwise returns it.
     pub(crate) fn offer(self, standbys: &Standbys) -> Option<ReadRequest> {
         match &self.kind {
@@ -244,13 +225,10 @@ impl Reader {
         let now = self.core.clock.now();
         // If the engine cannot be read, only deadlines end the wait.
         let newest = self.engine.newest(now + limits::POLL_TIME_MAX).unwrap_or_default();
-        let is_ready = |at_least: Position, request: &ReadRequest| {
-            at_least <= newest || now >= request.deadline || request.is_abandoned()
+        let is_ready = |(at_least, request): &mut (Position, ReadRequest)| {
+            *at_least <= newest || now >= request.deadline || request.is_abandoned()
         };
-        self.parked
-            .extract_if(.., |(at_least, request)| is_ready(*at_least, request))
-            .map(|(_, request)| request)
-            .collect()
+        self.parked.extract_if(.., is_ready).map(|(_, request)| request).collect()
     }
 
     /// A panic loses only the requests being handled.
@@ -271,8 +249,8 @@ impl Reader {
                 let result = self.engine.rows(request.deadline, sql, &args);
                 let at_least = freshness.at_least();
                 if matches!(&result, Ok(response) if response.at < at_least) {
-                    return self
-                        .park(at_least, ReadRequest::rows(freshness, sql, args, request.deadline, reply));
+                    let kind = ReadKind::Rows { freshness, sql, args, reply };
+                    return self.park(at_least, ReadRequest { deadline: request.deadline, kind });
                 }
                 let is_ok = result.is_ok();
                 // Here and below, the send fails only if the caller has stopped waiting.
@@ -290,11 +268,8 @@ impl Reader {
         let seconds = self.core.clock.now().since(started).as_secs_f64();
         metrics.read_seconds.observe(seconds);
         self.busy_seconds.inc_by(seconds);
-        if is_ok {
-            metrics.reads.inc()
-        } else {
-            metrics.read_failures.inc()
-        };
+        let counter = if is_ok { &metrics.reads } else { &metrics.read_failures };
+        counter.inc();
     }
 
     /// Parks a read whose position is still being committed.

@@ -19,7 +19,7 @@ use crate::job_state::JobState;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
-use crate::reader::{ReadError, ReadRequest, Standbys};
+use crate::reader::{ReadError, ReadKind, ReadRequest, Standbys};
 use crate::sql::{fence, statements};
 use crate::types::{
     Batch, Epoch, Event, Expect, Freshness, Op, Position, ReadResponse, RejectReason, Scope, Sql,
@@ -76,7 +76,6 @@ impl Core {
         }
     }
 
-    /// Records a successful write.
     pub(crate) fn record_write_success(&self) {
         if self.is_failing.swap(false, Ordering::AcqRel) {
             tracing::info!(shard = self.name, "writes recovered");
@@ -168,13 +167,9 @@ impl Shard {
 
     fn validate(&self, batch: &Batch) -> Option<RejectReason> {
         let keys = [Some(batch.hk), batch.key.as_ref().map(|k| k.hk)];
-        if let Some(foreign_hk) =
-            keys.into_iter().flatten().find(|hk| self.placement.shard_of(*hk) != self.index)
-        {
-            let name = &self.core().name;
-            return Some(RejectReason::Invalid(format!(
-                "hash key {foreign_hk} belongs to another shard than {name}"
-            )));
+        if let Some(hk) = keys.into_iter().flatten().find(|hk| self.placement.shard_of(*hk) != self.index) {
+            let reason = format!("hash key {hk} belongs to another shard than {}", self.core().name);
+            return Some(RejectReason::Invalid(reason));
         }
         if batch.tell.iter().any(|event| event.numbers.is_some_and(|op| op >= batch.ops.len())) {
             return Some(RejectReason::Invalid(
@@ -240,7 +235,7 @@ impl Shard {
             subscription
         });
         let (reply, receiver) = oneshot::channel();
-        self.enqueue_read(ReadRequest::rows(freshness, sql, args, self.read_deadline(), reply))?;
+        self.enqueue_read(ReadKind::Rows { freshness, sql, args, reply })?;
         await_reply(receiver).await?
     }
 
@@ -248,7 +243,7 @@ impl Shard {
     /// [`limits::ROWS_BYTES_MAX`]. Resume from the position of the last one.
     pub async fn changes(&self, from: Position, max: usize) -> Result<Vec<(Position, Event)>, ChangesError> {
         let (reply, receiver) = oneshot::channel();
-        self.enqueue_read(ReadRequest::changes(from, max, self.read_deadline(), reply))?;
+        self.enqueue_read(ReadKind::Changes { from, max, reply })?;
         await_reply(receiver).await?
     }
 
@@ -350,20 +345,17 @@ impl Shard {
             .await
     }
 
-    fn enqueue_read(&self, enqueue_read: ReadRequest) -> Result<(), ReadError> {
+    fn enqueue_read(&self, kind: ReadKind) -> Result<(), ReadError> {
+        let request = ReadRequest { deadline: self.core().clock.now() + limits::READ_TIME_MAX, kind };
         let for_primary = match &self.core().standbys {
-            Some(standbys) => enqueue_read.offer(standbys),
-            None => Some(enqueue_read),
+            Some(standbys) => request.offer(standbys),
+            None => Some(request),
         };
         for_primary.map_or(Ok(()), |request| self.core().reads.push(request, 0)).map_err(|_| ReadError::Busy)
     }
 
     fn core(&self) -> &Core {
         &self.running.core
-    }
-
-    fn read_deadline(&self) -> Mono {
-        self.core().clock.now() + limits::READ_TIME_MAX
     }
 
     fn control_deadline(&self) -> Mono {

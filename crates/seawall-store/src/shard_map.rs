@@ -113,11 +113,8 @@ impl ShardMap {
         }
         let known = &mut self.shards[index as usize];
         if epoch < known.epoch {
-            return Err(OpenError::OldCopy {
-                place: location.to_string(),
-                found: epoch.0,
-                known: known.epoch.0,
-            });
+            let (found, known) = (epoch.0, known.epoch.0);
+            return Err(OpenError::OldCopy { place: location.to_string(), found, known });
         }
         *known = Entry { database: location.server.to_string(), epoch };
         Ok(())
@@ -193,10 +190,8 @@ impl Servers {
         if (0..shards).all(|index| holders(index).count() == 1)
             || self.is_only_database(options, set, found)?
         {
-            return Ok(ShardMap::new(
-                id,
-                (0..shards).map(|index| address(holders(index).next().unwrap_or(0))),
-            ));
+            let databases = (0..shards).map(|index| address(holders(index).next().unwrap_or(0)));
+            return Ok(ShardMap::new(id, databases));
         }
         // Processes that start together may list the databases in different orders: the first plan stored
         // wins.
@@ -216,10 +211,8 @@ impl Servers {
     fn is_only_database(&self, options: &Options, set: &str, found: &[Vec<u32>]) -> Result<bool, OpenError> {
         let ([server], [present]) = (&self.all[..], found) else { return Ok(false) };
         let Some(index) = present.first() else { return Ok(true) };
-        postgres::is_colocated(
-            &SchemaLocation { server: server.clone(), schema: format!("{set}_{index}") },
-            &options.clock,
-        )
+        let location = SchemaLocation { server: server.clone(), schema: format!("{set}_{index}") };
+        postgres::is_colocated(&location, &options.clock)
     }
 
     /// The database that holds a shard or should create it. If none matches the recorded address, picks one

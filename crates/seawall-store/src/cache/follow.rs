@@ -25,7 +25,6 @@ const FAILED_PAUSE: Duration = Duration::from_millis(200);
 pub(super) enum Subscriber {
     /// The in-process tier, with a callback that reports whether the change stream is readable.
     Local(Box<dyn Fn(bool) + Send + Sync>),
-    /// The Redis tier.
     Shared(Arc<SharedCache>),
 }
 
@@ -76,12 +75,8 @@ impl<E: Send + Sync + 'static> Follower<E> {
             }
             Err(ChangesError::TooOld { oldest }) => {
                 self.handle_gap(oldest).await?;
-                tracing::warn!(
-                    shard = self.shard.index(),
-                    from = self.from.0,
-                    oldest = oldest.0,
-                    "missed change events"
-                );
+                let (shard, from) = (self.shard.index(), self.from.0);
+                tracing::warn!(shard, from, oldest = oldest.0, "missed change events");
                 self.from = oldest;
                 Ok(true)
             }

@@ -77,14 +77,9 @@ impl LocalCache {
         evictions: Counter,
     ) -> LocalCache {
         let floor = |shard| Mutex::new(Floor { at: Position(0), rng: Rng::new(seed ^ u64::from(shard)) });
+        let hasher = DefaultHashBuilder::default();
         LocalCache {
-            entries: Entries::with(
-                entries_max,
-                entries_max as u64,
-                UnitWeighter,
-                DefaultHashBuilder::default(),
-                Evictions,
-            ),
+            entries: Entries::with(entries_max, entries_max as u64, UnitWeighter, hasher, Evictions),
             evictions,
             floors: (0..shards).map(floor).collect(),
             ttl,

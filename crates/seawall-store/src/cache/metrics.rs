@@ -3,10 +3,8 @@
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 
-/// The outcome of a Redis call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum CallOutcome {
-    /// Redis replied.
     Succeeded,
     /// A timeout or an error.
     Failed,

@@ -132,9 +132,6 @@ pub struct Cache<E> {
 
 impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
     /// Creates an empty cache in front of `shards`. Reads the Redis password file, if one is configured.
-    ///
-    /// # Errors
-    /// See [`CacheError`].
     pub fn open(settings: Settings, shards: &ShardSet, host: &Host) -> Result<Arc<Cache<E>>, CacheError> {
         let Settings { entries_max, ttl, absent_ttl, redis, name } = settings;
         let metrics = Metrics::new(&host.metrics);
@@ -150,15 +147,9 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
             host.tasks.critical("cache-redis", tier.clone().keep_connected(host.tasks.clone()));
             shared = Some(tier);
         }
+        let evictions = metrics.evictions.clone();
         Ok(Arc::new(Cache {
-            local: LocalCache::new(
-                entries_max,
-                shards.len(),
-                ttl,
-                absent_ttl,
-                host.seed,
-                metrics.evictions.clone(),
-            ),
+            local: LocalCache::new(entries_max, shards.len(), ttl, absent_ttl, host.seed, evictions),
             shared,
             flights: Flights::new(),
             hottest: Mutex::new(Hottest::new(HOTTEST_MAX)),

@@ -185,13 +185,9 @@ pub(super) struct Contents {
 
 /// Validates a whole segment: up to record `until`, where the next segment starts, or to the last record of
 /// the newest segment.
-pub(super) fn read(
-    bytes: &[u8],
-    segment_header: &SegmentHeader,
-    until: Option<u64>,
-) -> Result<Contents, Damage> {
-    let file = SegmentSlice { bytes, sequence: segment_header.sequence, offset: 0 };
-    let (mut at, mut index, mut synced) = (UNIT, segment_header.first, segment_header.first);
+pub(super) fn read(bytes: &[u8], segment: &SegmentHeader, until: Option<u64>) -> Result<Contents, Damage> {
+    let file = SegmentSlice { bytes, sequence: segment.sequence, offset: 0 };
+    let (mut at, mut index, mut synced) = (UNIT, segment.first, segment.first);
     let mut bounds = vec![1];
     while until != Some(index) {
         match file.parse_record(at, index) {
@@ -284,30 +280,30 @@ mod tests {
     proptest! {
         #[test]
         fn fuzz_segment_is_read_consistently_or_rejected(
-            segment_header in any_segment_header(),
+            segment in any_segment_header(),
             parts in vec(part(), 0..9),
             until in proptest::option::of(0_u64..9),
         ) {
-            let mut bytes = segment_header.encode().to_vec();
-            prop_assert_eq!(SegmentHeader::decode(&segment_header.encode()), Ok(segment_header));
+            let mut bytes = segment.encode().to_vec();
+            prop_assert_eq!(SegmentHeader::decode(&segment.encode()), Ok(segment));
             for (i, part) in parts.into_iter().enumerate() {
                 match part {
                     Part::Record { sequence, shift, skip, synced, body } => {
-                        let index = segment_header.first.wrapping_add(i as u64).wrapping_add(skip);
-                        encode_record(&mut bytes, shift / 2, sequence, index, segment_header.first.saturating_add(synced), &body);
+                        let index = segment.first.wrapping_add(i as u64).wrapping_add(skip);
+                        encode_record(&mut bytes, shift / 2, sequence, index, segment.first.saturating_add(synced), &body);
                     }
                     Part::Bytes(more) => bytes.extend(more),
                     Part::Zeros(count) => bytes.resize(bytes.len() + count, 0),
                     Part::Cut(count) => bytes.truncate(bytes.len().saturating_sub(count).max(UNIT)),
                 }
             }
-            let until = until.map(|records| segment_header.first.saturating_add(records));
-            if let Ok(contents) = read(&bytes, &segment_header, until) {
-                let next = segment_header.first + (contents.bounds.len() as u64 - 1);
+            let until = until.map(|records| segment.first.saturating_add(records));
+            if let Ok(contents) = read(&bytes, &segment, until) {
+                let next = segment.first + (contents.bounds.len() as u64 - 1);
                 prop_assert!(until.is_none_or(|until| until == next));
-                prop_assert!(contents.unsynced_from.is_none_or(|from| (segment_header.first..=next).contains(&from)));
+                prop_assert!(contents.unsynced_from.is_none_or(|from| (segment.first..=next).contains(&from)));
                 let end = contents.bounds[contents.bounds.len() - 1] as usize * UNIT;
-                let records = records(bytes[UNIT..end].to_vec(), segment_header.sequence, UNIT as u64, segment_header.first);
+                let records = records(bytes[UNIT..end].to_vec(), segment.sequence, UNIT as u64, segment.first);
                 prop_assert_eq!(records.map(|records| records.len()), Ok(contents.bounds.len() - 1));
             }
         }

@@ -188,10 +188,7 @@ impl Source for SqliteSource {
         result
     }
 
-    fn transaction<T>(
-        &mut self,
-        work: impl FnOnce(&SqliteSource) -> Result<T, MoveError>,
-    ) -> Result<T, MoveError> {
+    fn transaction<T>(&mut self, work: impl FnOnce(&Self) -> Result<T, MoveError>) -> Result<T, MoveError> {
         self.lock()?;
         let result = work(self).and_then(|result| {
             self.connection.execute_batch("COMMIT")?;

@@ -123,8 +123,7 @@ type OnProgress<'t> = dyn FnMut(&Progress<'_>) -> ControlFlow<()> + 't;
 impl Move {
     /// Moves all shards, one after another.
     ///
-    /// # Errors
-    /// See [`MoveError`]. Shards that moved before the error stay moved.
+    /// Shards that moved before the error stay moved.
     pub fn run(
         &self,
         mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
@@ -138,9 +137,6 @@ impl Move {
 
     /// Does everything except the switchover. Changes are captured from then on, so [`Move::run`] need not
     /// copy again.
-    ///
-    /// # Errors
-    /// See [`MoveError`].
     pub fn prepare(
         &self,
         mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
@@ -157,12 +153,9 @@ impl Move {
         for shard in shards.iter().filter(|shard| !shard.has_moved) {
             shard.transfer()?;
         }
-        let move_one = |shard: &MovingShard<'_>| {
-            if shard.has_moved {
-                Ok(shard.unchanged_report())
-            } else {
-                shard.transfer()?.run(address, on_progress)
-            }
+        let move_one = |shard: &MovingShard<'_>| match shard.has_moved {
+            true => Ok(shard.unchanged_report()),
+            false => shard.transfer()?.run(address, on_progress),
         };
         shards.iter().map(move_one).collect()
     }
@@ -170,8 +163,7 @@ impl Move {
     /// Streams changes from the server back to the files for `time`, so that a rollback has little left to
     /// do.
     ///
-    /// # Errors
-    /// See [`MoveError`]. All shards must have moved.
+    /// All shards must have moved.
     pub fn soak(
         &self,
         time: Duration,
@@ -185,11 +177,8 @@ impl Move {
         transfers.iter_mut().try_for_each(|transfer| transfer.copy(&mut on_progress))?;
         let end = self.clock.now() + time;
         while self.clock.now() < end {
-            let backlog = transfers
-                .iter_mut()
-                .map(|transfer| transfer.stream(&mut on_progress))
-                .sum::<Result<u64, _>>()?;
-            if backlog <= limits::SWITCH_CHANGES_MAX {
+            let backlogs = transfers.iter_mut().map(|transfer| transfer.stream(&mut on_progress));
+            if backlogs.sum::<Result<u64, _>>()? <= limits::SWITCH_CHANGES_MAX {
                 thread::sleep(limits::SOAK_PAUSE);
             }
         }
@@ -199,8 +188,7 @@ impl Move {
     /// Moves shards back into their files, including everything written since the move. The server keeps its
     /// rows until [`Move::cancel`] or the next move.
     ///
-    /// # Errors
-    /// See [`MoveError`]. Shards that moved back before the error stay in their files.
+    /// Shards that moved back before the error stay in their files.
     pub fn roll_back(
         &self,
         mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
@@ -224,8 +212,7 @@ impl Move {
     /// Makes the move final: the server stops capturing changes, and the files keep only the forwarding
     /// address.
     ///
-    /// # Errors
-    /// See [`MoveError`]. All shards must have moved.
+    /// All shards must have moved.
     pub fn complete(&self) -> Result<(), MoveError> {
         let shards = self.recovered_shards()?;
         ensure_moved(&shards)?;
@@ -234,9 +221,6 @@ impl Move {
 
     /// Cancels the move of shards that have not switched yet, and deletes their copies. Fails if other shards
     /// of the same set have moved, because the set would be split between two locations.
-    ///
-    /// # Errors
-    /// See [`MoveError`].
     pub fn cancel(&self) -> Result<(), MoveError> {
         let shards = self.shards()?;
         for shard in shards.iter().filter(|shard| !shard.has_moved) {

@@ -24,11 +24,8 @@ pub(super) struct SqliteTarget(pub(super) SqliteSource);
 impl SqliteTarget {
     /// The file's tables, under their active names.
     pub(super) fn tables(&self) -> Vec<Table> {
-        self.0
-            .tables
-            .iter()
-            .map(|table| Table { name: forward::active_name(table).to_owned(), ..table.clone() })
-            .collect()
+        let active = |table: &Table| Table { name: forward::active_name(table).to_owned(), ..table.clone() };
+        self.0.tables.iter().map(active).collect()
     }
 
     /// Recreates all tables empty, at the schema version of `migrations`.
@@ -84,7 +81,7 @@ impl Target for SqliteTarget {
     fn apply_changes(
         &mut self,
         changes: &[(usize, ChangeBatch)],
-        head: Option<SwitchoverState>,
+        state: Option<SwitchoverState>,
     ) -> Result<Option<String>, MoveError> {
         self.0.transaction(|file| {
             for (table, changed) in changes {
@@ -92,8 +89,8 @@ impl Target for SqliteTarget {
                     return Ok(Some(differing));
                 }
             }
-            if let Some(head) = head {
-                file.connection.execute_batch(&head.to_sql("sw_meta"))?;
+            if let Some(state) = state {
+                file.connection.execute_batch(&state.to_sql("sw_meta"))?;
             }
             Ok(None)
         })

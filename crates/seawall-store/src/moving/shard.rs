@@ -97,13 +97,8 @@ impl MovingShard<'_> {
             postgres::drop_copy(&self.location, &self.job.clock, self.id)?;
             file.start_capture(&self.job.to, self.id, schema)?;
         }
-        let target = PostgresTarget::open(
-            connection,
-            &self.identity,
-            self.id,
-            self.migrations_up_to(schema),
-            &file.tables,
-        );
+        let migrations = self.migrations_up_to(schema);
+        let target = PostgresTarget::open(connection, &self.identity, self.id, migrations, &file.tables);
         if matches!(target, Err(OpenError::Occupied { .. })) {
             // This target is unusable, so leave the file free to move elsewhere.
             file.stop_capture()?;

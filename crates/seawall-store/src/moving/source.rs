@@ -170,12 +170,11 @@ pub(crate) trait Source {
         }
         // A join finds each row by its full key. IN would use only the first column, while writers may be
         // blocked.
-        let join_terms = table.key.iter().map(|at| format!("t.\"{0}\" = c.\"{0}\"", table.columns[*at]));
         let changed_rows = format!(
             "SELECT {} FROM ({changed_keys}) AS c CROSS JOIN \"{}\" AS t WHERE {}",
             table.columns("t."),
             table.name,
-            join_terms.collect::<Vec<_>>().join(" AND ")
+            table.same_key()
         );
         let all = |text: &str| self.rows(text, &args, usize::MAX, usize::MAX);
         Ok(Some(ChangeBatch { last, is_all, keys: all(&changed_keys)?.rows, rows: all(&changed_rows)?.rows }))

@@ -7,7 +7,6 @@ use rusqlite::Connection;
 use crate::sql::codec;
 use crate::value::{Row, Value};
 
-/// One table of a shard.
 #[derive(Debug, Clone)]
 pub(crate) struct Table {
     pub(crate) name: String,
@@ -41,7 +40,6 @@ impl Table {
         Ok(Ok(tables))
     }
 
-    /// The key of a row.
     pub(crate) fn key_of(&self, row: &Row) -> Row {
         Row::from(self.key.iter().map(|at| row.values()[*at].clone()).collect::<Vec<_>>())
     }
@@ -74,6 +72,12 @@ impl Table {
     /// The same for the key columns.
     pub(crate) fn keys(&self, prefix: &str) -> String {
         list(&self.key, |at| format!("{prefix}\"{}\"", self.columns[*at]))
+    }
+
+    /// The join condition that rows of `t` and `c` have the same key.
+    pub(crate) fn same_key(&self) -> String {
+        let terms = self.key.iter().map(|at| format!("t.\"{0}\" = c.\"{0}\"", self.columns[*at]));
+        terms.collect::<Vec<_>>().join(" AND ")
     }
 
     /// Placeholders for a key, starting at `$first`.

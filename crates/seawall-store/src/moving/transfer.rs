@@ -335,9 +335,8 @@ impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
             throttle.on_release(moved, source.backlog()?);
             Ok((moved, result))
         })?;
-        thread::sleep(
-            throttle.writer_time(started.map_or(Duration::ZERO, |started| clock.now().since(started))),
-        );
+        let blocked = started.map_or(Duration::ZERO, |started| clock.now().since(started));
+        thread::sleep(throttle.writer_time(blocked));
         Ok(result)
     }
 
@@ -376,7 +375,6 @@ impl MovingShard<'_> {
         difference.map_or(Ok(()), |row| Err(MoveError::Differs { shard: self.name.clone(), row }))
     }
 
-    /// Applies changes to the target.
     fn apply_to(&self, target: &mut impl Target, changed: &[(usize, ChangeBatch)]) -> Result<(), MoveError> {
         match changed.iter().all(|(_, changed)| changed.keys.is_empty()) {
             true => Ok(()),

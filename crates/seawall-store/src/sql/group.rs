@@ -9,29 +9,19 @@ use std::borrow::Cow;
 use rusqlite::{Connection, OptionalExtension, params};
 use seawall_policy::Wall;
 
-use super::{ResultBudget, codec, fence, sqlite, statements};
+use super::{Failure, ResultBudget, codec, fence, sqlite, statements};
 use crate::types::{Batch, Event, Expect, IdempotencyKey, Position, RejectReason, WriteOutcome};
 use crate::value::{Rows, Value};
-
-/// An error that aborts the whole transaction.
-#[derive(Debug)]
-pub(crate) struct TransactionError(pub(crate) rusqlite::Error);
-
-impl From<rusqlite::Error> for TransactionError {
-    fn from(error: rusqlite::Error) -> TransactionError {
-        TransactionError(error)
-    }
-}
 
 /// How a batch failed: alone, or aborting the transaction.
 enum BatchError {
     Rejected(RejectReason),
-    Aborted(TransactionError),
+    Aborted(rusqlite::Error),
 }
 
 impl From<rusqlite::Error> for BatchError {
     fn from(error: rusqlite::Error) -> BatchError {
-        BatchError::Aborted(TransactionError(error))
+        BatchError::Aborted(error)
     }
 }
 
@@ -41,16 +31,17 @@ impl From<RejectReason> for BatchError {
     }
 }
 
-/// Applies a batch. Its events take the positions after `before`, which the group has already reserved.
+/// Applies a batch. Its events take the positions after `before`, which the group has already reserved. An
+/// error aborts the whole transaction.
 pub(crate) fn apply(
     connection: &Connection,
     batch: &Batch,
     before: Position,
     at: Position,
     wall: Wall,
-) -> Result<WriteOutcome, TransactionError> {
-    if let Some(idempotency_key) = &batch.key
-        && let Some(outcome) = find_stored_outcome(connection, idempotency_key)?
+) -> rusqlite::Result<WriteOutcome> {
+    if let Some(key) = &batch.key
+        && let Some(outcome) = find_stored_outcome(connection, key)?
     {
         return Ok(outcome);
     }
@@ -86,10 +77,10 @@ fn attempt(
     for (index, op) in batch.ops.iter().enumerate() {
         let (rows, row_count) = match sqlite::run(connection, op.sql, &op.args, &mut budget) {
             Ok(result) => result,
-            Err(sqlite::Failure::Conflict) => return Err(RejectReason::Conflict { op: index }.into()),
-            Err(sqlite::Failure::TooMany) => return Err(RejectReason::TooLarge.into()),
-            Err(sqlite::Failure::Invalid(message)) => return Err(RejectReason::Invalid(message).into()),
-            Err(sqlite::Failure::Engine(error)) => return Err(error.into()),
+            Err(Failure::Conflict) => return Err(RejectReason::Conflict { op: index }.into()),
+            Err(Failure::TooMany) => return Err(RejectReason::TooLarge.into()),
+            Err(Failure::Invalid(message)) => return Err(RejectReason::Invalid(message).into()),
+            Err(Failure::Engine(error)) => return Err(error.into()),
         };
         if matches!(op.expect, Expect::Rows(n) if n != row_count) {
             return Err(RejectReason::Conflict { op: index }.into());
@@ -97,8 +88,8 @@ fn attempt(
         results.push(rows);
     }
     insert_events(connection, batch, &results, before, wall)?;
-    if let Some(idempotency_key) = &batch.key {
-        store_result(connection, idempotency_key, at, &results, wall)?;
+    if let Some(key) = &batch.key {
+        store_result(connection, key, at, &results, wall)?;
     }
     Ok(results)
 }
@@ -135,25 +126,20 @@ pub(crate) fn event_body<'a>(event: &'a Event, results: &[Rows]) -> Cow<'a, [u8]
 /// The stored outcome of an earlier attempt, if any.
 fn find_stored_outcome(
     connection: &Connection,
-    idempotency_key: &IdempotencyKey,
+    key: &IdempotencyKey,
 ) -> rusqlite::Result<Option<WriteOutcome>> {
     let found = connection
         .prepare_cached(statements::FIND_KEY.text)?
-        .query_row(params![idempotency_key.hk, idempotency_key.key.as_slice()], |row| {
+        .query_row(params![key.hk, key.key.as_slice()], |row| {
             Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?, row.get::<_, Vec<u8>>(2)?))
         })
         .optional()?;
-    Ok(found.map(|(fingerprint, seq, encoded)| replay(idempotency_key, fingerprint, seq, &encoded)))
+    Ok(found.map(|(fingerprint, seq, encoded)| replay(key, fingerprint, seq, &encoded)))
 }
 
 /// The outcome for a batch whose idempotency key is already stored.
-pub(crate) fn replay(
-    idempotency_key: &IdempotencyKey,
-    fingerprint: i64,
-    seq: i64,
-    encoded: &[u8],
-) -> WriteOutcome {
-    if fingerprint as u64 != idempotency_key.fingerprint {
+pub(crate) fn replay(key: &IdempotencyKey, fingerprint: i64, seq: i64, encoded: &[u8]) -> WriteOutcome {
+    if fingerprint as u64 != key.fingerprint {
         return WriteOutcome::Rejected(RejectReason::KeyReused);
     }
     match codec::decode(encoded) {
@@ -166,20 +152,12 @@ pub(crate) fn replay(
 
 fn store_result(
     connection: &Connection,
-    idempotency_key: &IdempotencyKey,
+    key: &IdempotencyKey,
     at: Position,
     results: &[Rows],
     wall: Wall,
 ) -> rusqlite::Result<()> {
-    connection
-        .prepare_cached(statements::INSERT_KEY.text)?
-        .execute(params![
-            idempotency_key.hk,
-            idempotency_key.key.as_slice(),
-            idempotency_key.fingerprint as i64,
-            at.to_sql(),
-            codec::encode(results),
-            wall.0
-        ])
-        .map(drop)
+    let (fingerprint, encoded) = (key.fingerprint as i64, codec::encode(results));
+    let args = params![key.hk, key.key.as_slice(), fingerprint, at.to_sql(), encoded, wall.0];
+    connection.prepare_cached(statements::INSERT_KEY.text)?.execute(args).map(drop)
 }

@@ -2,11 +2,9 @@
 
 use crate::types::Sql;
 
-/// Reads all shard metadata.
 pub(crate) const READ_META: Sql =
     Sql { name: "read shard metadata", text: "SELECT name, value FROM sw_meta" };
 
-/// Sets one metadata entry.
 pub(crate) const SET_META: Sql = Sql {
     name: "set shard metadata",
     text: "INSERT INTO sw_meta (name, value) VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET value = $2",
@@ -17,7 +15,6 @@ pub(crate) const SET_META: Sql = Sql {
 pub(crate) const ADVANCE: Sql =
     Sql { name: "advance", text: "UPDATE sw_shard SET seq = seq + $1 WHERE epoch = $2 RETURNING seq" };
 
-/// The shard's current epoch.
 pub(crate) const EPOCH: Sql = Sql { name: "the shard's epoch", text: "SELECT epoch FROM sw_shard" };
 
 /// Raises the shard's epoch, never lowers it.
@@ -34,7 +31,6 @@ pub(crate) const FIND_KEY: Sql = Sql {
     text: "SELECT fingerprint, seq, answer FROM sw_idem WHERE hk = $1 AND key = $2",
 };
 
-/// Stores a result with its idempotency key.
 pub(crate) const INSERT_KEY: Sql = Sql {
     name: "store an idempotency key",
     text: "INSERT INTO sw_idem (hk, key, fingerprint, seq, answer, at) VALUES ($1, $2, $3, $4, $5, $6)",
@@ -51,7 +47,6 @@ pub(crate) const NEWEST: Sql = Sql { name: "the newest position", text: "SELECT 
 /// The highest position whose event was deleted.
 pub(crate) const TRIMMED: Sql = Sql { name: "the oldest position", text: "SELECT trimmed FROM sw_shard" };
 
-/// The events after a position.
 pub(crate) const EVENTS_AFTER: Sql = Sql {
     name: "changes",
     text: "SELECT seq, topic, key, body FROM sw_log WHERE seq > $1 ORDER BY seq LIMIT $2",
@@ -75,7 +70,6 @@ pub(crate) const TRIM: Sql = Sql {
            WHERE epoch = $2 RETURNING one",
 };
 
-/// Deletes events up to a position.
 pub(crate) const DELETE_EVENTS: Sql =
     Sql { name: "delete events", text: "DELETE FROM sw_log WHERE seq <= $1" };
 

@@ -57,12 +57,7 @@ pub use config::Config;
 const LOAD_MARKER_TTL: Duration = Duration::from_millis(250);
 /// Pauses between probes while another process loads the key. After 75 ms in total the caller reads the
 /// source itself.
-const PROBE_PAUSES: [Duration; 4] = [
-    Duration::from_millis(5),
-    Duration::from_millis(10),
-    Duration::from_millis(20),
-    Duration::from_millis(40),
-];
+const PROBE_PAUSES_MS: [u64; 4] = [5, 10, 20, 40];
 /// Hash slots per shard in a cluster: about five for each of three masters. Each slot costs one call per
 /// batch of invalidations.
 const SLOTS: u64 = 16;
@@ -109,7 +104,6 @@ if tonumber(applied) < to then applied = ARGV[2] end
 redis.call('SET', KEYS[1], base .. ' ' .. applied, 'PX', ARGV[4])
 return applied";
 
-/// The Redis tier.
 pub(super) struct SharedCache {
     link: Link,
     admission: Chain,
@@ -122,7 +116,6 @@ pub(super) struct SharedCache {
     slots: u64,
 }
 
-/// The result of one probe.
 enum Probe {
     /// A value that is valid up to the given position.
     Hit(Option<Bytes>, Position),
@@ -132,7 +125,6 @@ enum Probe {
     Loading,
 }
 
-/// Redis is unavailable.
 #[derive(Debug)]
 pub(super) struct Unavailable;
 
@@ -157,16 +149,8 @@ impl SharedCache {
             ..Parts::default()
         });
         let link = Link::new(topology, password);
-        Ok(SharedCache {
-            link,
-            admission,
-            clock,
-            metrics,
-            ttl: config.ttl,
-            timeout: config.timeout,
-            prefixes,
-            slots,
-        })
+        let Config { ttl, timeout, .. } = *config;
+        Ok(SharedCache { link, admission, clock, metrics, ttl, timeout, prefixes, slots })
     }
 
     /// Maintains the connection until shutdown.
@@ -183,7 +167,7 @@ impl SharedCache {
         key: &str,
         floor: Position,
     ) -> Option<(Option<Bytes>, Position)> {
-        for pause in PROBE_PAUSES {
+        for pause in PROBE_PAUSES_MS.map(Duration::from_millis) {
             match self.probe(shard, key, floor).await.ok()? {
                 Probe::Hit(value, at) => return Some((value, at)),
                 Probe::Miss => return None,

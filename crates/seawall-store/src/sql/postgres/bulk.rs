@@ -30,10 +30,7 @@ pub(crate) struct BulkConnection {
 }
 
 impl BulkConnection {
-    pub(crate) fn new(
-        location: &SchemaLocation,
-        clock: &Arc<dyn Clock>,
-    ) -> Result<BulkConnection, ServerError> {
+    pub(crate) fn new(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Self, ServerError> {
         let mut connection = BulkConnection {
             session: connect(location, clock)?,
             location: location.clone(),
@@ -62,10 +59,8 @@ impl BulkConnection {
     /// Whether a process that has this database in its configuration is connected; see
     /// [`SchemaLocation::direct_use_lock`].
     pub(crate) fn is_used_directly(&mut self) -> Result<bool, ServerError> {
-        let free = self.query(
-            "SELECT pg_try_advisory_xact_lock($1)",
-            &[(&self.location.direct_use_lock(), Type::INT8)],
-        )?;
+        let lock = self.location.direct_use_lock();
+        let free = self.query("SELECT pg_try_advisory_xact_lock($1)", &[(&lock, Type::INT8)])?;
         Ok(free.first().is_none_or(|row| row.bool(0) != Ok(true)))
     }
 
@@ -138,10 +133,9 @@ impl BulkConnection {
         &mut self,
         work: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, ServerError> {
-        let result = self
-            .session
-            .with_client(work, self.deadline)
-            .map_err(|TimedOut| self.location.server.no_response())?;
-        result.map_err(|error| self.location.server.classify(error))
+        let server = &self.location.server;
+        let result =
+            self.session.with_client(work, self.deadline).map_err(|TimedOut| server.no_response())?;
+        result.map_err(|error| server.classify(error))
     }
 }

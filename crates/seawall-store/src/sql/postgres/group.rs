@@ -59,21 +59,14 @@ pub(super) fn apply(
     let advance = vec![Value::Int(positions as i64), epoch.to_sql().into()];
     let keys: Vec<_> = batches.iter().filter_map(|pending| pending.batch.key.as_ref()).collect();
     let mut calls: Vec<Call<'_>> = vec![call_no_args(&BEGIN), call(&statements::ADVANCE, advance)];
-    calls.extend(keys.iter().map(|idempotency_key| {
-        call(&statements::FIND_KEY, vec![idempotency_key.hk.into(), idempotency_key.key.into()])
-    }));
-    let mut results =
-        session.run(&calls, deadline)?.into_results()?.into_iter().skip(1).map(|result| result.rows);
+    calls.extend(keys.iter().map(|key| call(&statements::FIND_KEY, vec![key.hk.into(), key.key.into()])));
+    let mut results = session.run_all(&calls, deadline)?.into_iter().skip(1).map(|result| result.rows);
     let Some(last) = first_int(&results.next().unwrap_or_default()) else {
         return Ok((vec![fenced(session, core, deadline)?; group.len()], None));
     };
     let mut next = Position(last as u64 - positions);
     for (job, pending) in group.iter().zip(&mut batches) {
-        let stored = pending
-            .batch
-            .key
-            .as_ref()
-            .and_then(|idempotency_key| Some((idempotency_key, results.next()?.pop()?)));
+        let stored = pending.batch.key.as_ref().and_then(|key| Some((key, results.next()?.pop()?)));
         if job.epoch != epoch {
             pending.outcome = Some(WriteOutcome::Rejected(RejectReason::Fenced { current: epoch }));
             continue;
@@ -81,8 +74,8 @@ pub(super) fn apply(
         pending.before = next;
         next = Position(next.0 + job.work.positions());
         pending.at = next;
-        if let Some((idempotency_key, row)) = stored {
-            let replayed = row.int(0).and_then(|f| Ok(replay(idempotency_key, f, row.int(1)?, row.blob(2)?)));
+        if let Some((key, row)) = stored {
+            let replayed = row.int(0).and_then(|f| Ok(replay(key, f, row.int(1)?, row.blob(2)?)));
             pending.outcome = Some(replayed.map_err(|mismatch| Abort::Failed(mismatch.to_string()))?);
         }
     }
@@ -109,8 +102,7 @@ fn prepare(session: &mut Session, batch: &Batch, deadline: Mono) -> Result<Optio
 /// Rolls back after finding another writer's epoch, and returns the rejection.
 fn fenced(session: &mut Session, core: &Core, deadline: Mono) -> Result<WriteOutcome, Abort> {
     let calls = [call_no_args(&statements::EPOCH), call_no_args(&ROLLBACK)];
-    let current =
-        session.run(&calls, deadline)?.into_results()?.first().and_then(|result| first_int(&result.rows));
+    let current = session.run_all(&calls, deadline)?.first().and_then(|result| first_int(&result.rows));
     let current = Epoch(current.unwrap_or(0) as u64);
     core.record_fenced(current);
     Ok(WriteOutcome::Rejected(RejectReason::Fenced { current }))
@@ -143,7 +135,7 @@ fn attempt(
         match evaluate(pending.batch, pending.invalid.as_ref(), &mut results, &mut failed)? {
             Ok(rows) => all_rows.push(rows),
             Err(reason) => {
-                session.run(&[call_no_args(&ROLLBACK_TO_SAVEPOINT)], deadline)?.into_results()?;
+                session.run_all(&[call_no_args(&ROLLBACK_TO_SAVEPOINT)], deadline)?;
                 if let [pending] = batches {
                     pending.outcome = Some(WriteOutcome::Rejected(reason));
                     return Ok(());
@@ -216,25 +208,15 @@ fn record(
             let args = vec![Value::Int(seq as i64), hk, wall.0.into(), topic, key, body.into()];
             calls.push(call(&statements::INSERT_EVENT, args));
         }
-        if let Some(idempotency_key) = &pending.batch.key {
-            let (hk, key, fingerprint) = (
-                idempotency_key.hk.into(),
-                idempotency_key.key.into(),
-                Value::Int(idempotency_key.fingerprint as i64),
-            );
-            let args = vec![
-                hk,
-                key,
-                fingerprint,
-                pending.at.to_sql().into(),
-                codec::encode(rows).into(),
-                wall.0.into(),
-            ];
+        if let Some(key) = &pending.batch.key {
+            let (hk, at, result) = (key.hk.into(), pending.at.to_sql().into(), codec::encode(rows).into());
+            let fingerprint = Value::Int(key.fingerprint as i64);
+            let args = vec![hk, key.key.into(), fingerprint, at, result, wall.0.into()];
             calls.push(call(&statements::INSERT_KEY, args));
         }
     }
     if !calls.is_empty() {
-        session.run(&calls, deadline)?.into_results()?;
+        session.run_all(&calls, deadline)?;
     }
     Ok(())
 }

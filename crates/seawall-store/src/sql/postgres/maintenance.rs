@@ -15,7 +15,7 @@ pub(super) fn raise_epoch(session: &mut Session, to: Epoch, deadline: Mono) -> R
     let args = vec![to.to_sql().into()];
     let calls =
         [call_no_args(&BEGIN), call(&statements::RAISE_EPOCH, args), call_no_args(&statements::EPOCH)];
-    let results = session.run(&calls, deadline)?.into_results()?;
+    let results = session.run_all(&calls, deadline)?;
     let [_, raised, current] = &results[..] else { unreachable!("one result per statement") };
     let seq = first_int(&raised.rows).map(|seq| Position(seq as u64));
     let outcome = match seq {
@@ -36,19 +36,17 @@ pub(super) fn delete_expired(
 ) -> Result<usize, Abort> {
     let first = |n: usize| call(&statements::OLDEST_EVENTS, vec![Value::Int(n as i64)]);
     let old_key = call(&statements::HAS_EXPIRED_KEY, vec![cutoffs.keys.into()]);
-    let results =
-        session.run(&[call_no_args(&statements::MIN_CURSOR), first(1), old_key], deadline)?.into_results()?;
+    let results = session.run_all(&[call_no_args(&statements::MIN_CURSOR), first(1), old_key], deadline)?;
     if last_expired_event(&results[0], &results[1], cutoffs).is_none() && results[2].rows.is_empty() {
         return Ok(0);
     }
     // Allocating zero positions still locks out other writers and checks the fence.
     let lock = call(&statements::ADVANCE, vec![Value::Int(0), epoch.to_sql().into()]);
     let rows_max = limits::HOUSEKEEPING_ROWS_MAX;
-    let results = session
-        .run(&[call_no_args(&BEGIN), lock, call_no_args(&statements::MIN_CURSOR), first(rows_max)], deadline)?
-        .into_results()?;
+    let calls = [call_no_args(&BEGIN), lock, call_no_args(&statements::MIN_CURSOR), first(rows_max)];
+    let results = session.run_all(&calls, deadline)?;
     if results[1].rows.is_empty() {
-        session.run(&[call_no_args(&ROLLBACK)], deadline)?.into_results()?;
+        session.run_all(&[call_no_args(&ROLLBACK)], deadline)?;
         return Ok(0);
     }
     let last = Value::Int(last_expired_event(&results[2], &results[3], cutoffs).unwrap_or(0));
@@ -57,7 +55,7 @@ pub(super) fn delete_expired(
         call(&statements::DELETE_EVENTS, vec![last]),
         call(&statements::DELETE_KEYS, vec![cutoffs.keys.into(), Value::Int(rows_max as i64)]),
     ];
-    let deleted = session.run(&calls, deadline)?.into_results()?;
+    let deleted = session.run_all(&calls, deadline)?;
     match session.commit(deadline) {
         CommitOutcome::Durable => Ok((deleted[1].row_count + deleted[2].row_count) as usize),
         CommitOutcome::Unknown(_) => Err(Abort::TimedOut),

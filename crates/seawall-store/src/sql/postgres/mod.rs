@@ -18,6 +18,7 @@ mod write;
 
 use std::sync::atomic::Ordering;
 
+use seawall_net::host::chain;
 use seawall_policy::placement::hash::hk;
 use tokio_postgres::error::SqlState;
 
@@ -46,16 +47,13 @@ impl SchemaLocation {
     fn connect(&self, core: &Core) -> Result<Session, ServerError> {
         let mut session = Session::open(&self.server, &self.schema, &core.name, &core.clock)?;
         let deadline = core.clock.now() + limits::CONNECT_TIME_MAX;
+        let mut run = |call| session.run(&[call], deadline).map_err(|TimedOut| self.server.no_response());
         if core.file.is_none() && !self.server.is_standby() {
-            session
-                .run(&[call(&LOCK_SHARED, vec![self.direct_use_lock()])], deadline)
-                .map_err(|TimedOut| self.server.no_response())?;
+            run(call(&LOCK_SHARED, vec![self.direct_use_lock()]))?;
         }
         if let Some(standbys) = core.standbys.as_ref().filter(|_| !self.server.is_standby()) {
             // Each newly promoted primary starts its own timeline.
-            let results = session
-                .run(&[call_no_args(&TIMELINE)], deadline)
-                .map_err(|TimedOut| self.server.no_response())?;
+            let results = run(call_no_args(&TIMELINE))?;
             let timeline = results.results.first().and_then(|result| first_int(&result.rows)).unwrap_or(0);
             standbys.timeline.store(timeline, Ordering::Release);
         }
@@ -127,10 +125,4 @@ fn advice(error: &tokio_postgres::Error) -> Option<&'static str> {
 /// The server's error, with the fix if one is known.
 fn with_advice(error: &tokio_postgres::Error) -> String {
     advice(error).map_or_else(|| chain(error), |advice| format!("{}; {advice}", chain(error)))
-}
-
-/// Formats an error with its causes, which its own message omits.
-fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

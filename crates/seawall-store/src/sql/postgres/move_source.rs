@@ -150,18 +150,15 @@ impl Source for PostgresSource {
     }
 
     fn snapshot<T>(&self, work: impl FnOnce() -> Result<T, MoveError>) -> Result<T, MoveError> {
-        self.in_transaction(
-            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE sw_shard IN ACCESS SHARE MODE",
-            work,
-        )
+        let begin =
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE sw_shard IN ACCESS SHARE MODE";
+        self.in_transaction(begin, work)
     }
 
     /// Locks the table, not its row: a writer waiting for the row would block the table's rename.
     fn transaction<T>(&mut self, work: impl FnOnce(&Self) -> Result<T, MoveError>) -> Result<T, MoveError> {
-        self.in_transaction(
-            "BEGIN ISOLATION LEVEL READ COMMITTED; LOCK TABLE sw_shard IN EXCLUSIVE MODE",
-            || work(self),
-        )
+        let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; LOCK TABLE sw_shard IN EXCLUSIVE MODE";
+        self.in_transaction(begin, || work(self))
     }
 
     /// Takes the row lock like any writer, so that a vacuum cannot block it.

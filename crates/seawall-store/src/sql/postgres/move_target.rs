@@ -51,10 +51,10 @@ impl PostgresTarget {
         tables: &[Table],
     ) -> Result<PostgresTarget, OpenError> {
         let location = &connection.location.clone();
-        transaction(&mut connection.session, location, |schema_session| {
-            let found = schema_session.tables()?.unwrap_or_default();
+        transaction(&mut connection.session, location, |shard| {
+            let found = shard.tables()?.unwrap_or_default();
             if found.iter().any(|table| table == ARRIVING) {
-                let is_ours = schema_session.read_meta(&READ_ARRIVING_META)?.number("id") == id;
+                let is_ours = shard.read_meta(&READ_ARRIVING_META)?.number("id") == id;
                 return if is_ours {
                     Ok(())
                 } else {
@@ -65,16 +65,14 @@ impl PostgresTarget {
                 return Err(OpenError::Occupied { place: location.to_string() });
             }
             // All shards of a directory move to one database.
-            schema_session.create(identity, id, true)?;
-            migrations.iter().try_for_each(|migration| schema_session.migrate(migration))?;
+            shard.create(identity, id, true)?;
+            migrations.iter().try_for_each(|migration| shard.migrate(migration))?;
             // A migration may have inserted rows, which the source has too.
-            tables
-                .iter()
-                .try_for_each(|table| schema_session.execute(&format!("TRUNCATE \"{}\"", table.name)))?;
+            tables.iter().try_for_each(|table| shard.execute(&format!("TRUNCATE \"{}\"", table.name)))?;
             // Change capture for a rollback. Installed now, because at the switchover it would block writers.
-            schema_session.execute(&capture_sql(&location.schema, tables))?;
-            schema_session.execute("ALTER TABLE sw_shard RENAME TO moved_sw_shard")?;
-            schema_session.execute(&format!("ALTER TABLE sw_meta RENAME TO {ARRIVING}"))
+            shard.execute(&capture_sql(&location.schema, tables))?;
+            shard.execute("ALTER TABLE sw_shard RENAME TO moved_sw_shard")?;
+            shard.execute(&format!("ALTER TABLE sw_meta RENAME TO {ARRIVING}"))
         })?;
         connection.execute(SKIP_CAPTURE)?;
         let mut target = PostgresTarget { connection, tables: Vec::new() };
@@ -96,15 +94,13 @@ impl PostgresTarget {
         changes: &[(usize, ChangeBatch)],
         state: Option<SwitchoverState>,
     ) -> Result<Option<String>, MoveError> {
-        for (at, ChangeBatch { keys, rows, .. }) in
-            changes.iter().filter(|(_, changed)| !changed.keys.is_empty())
-        {
+        let changes = changes.iter().filter(|(_, changed)| !changed.keys.is_empty());
+        for (at, ChangeBatch { keys, rows, .. }) in changes {
             let (table, types) = self.tables[*at].clone();
             let (name, log) = (&table.name, changed_keys_table(&table));
             let key_types: Vec<Type> = table.key.iter().map(|at| types[*at].clone()).collect();
             self.connection.copy(&format!("\"{log}\""), &key_types, &convert_rows(&key_types, keys))?;
-            let is_same = table.key.iter().map(|at| format!("t.\"{0}\" = c.\"{0}\"", table.columns[*at]));
-            let is_same = is_same.collect::<Vec<_>>().join(" AND ");
+            let is_same = table.same_key();
             self.connection
                 .execute(&format!("DELETE FROM \"{name}\" AS t USING \"{log}\" AS c WHERE {is_same}"))?;
             self.add(*at, rows)?;
@@ -182,11 +178,9 @@ impl Target for PostgresTarget {
         let (table, types) = &self.tables[table];
         let text = table.select_range(after.is_some(), up_to.is_some());
         let key_types: Vec<Type> = table.key.iter().map(|at| types[*at].clone()).collect();
-        let args: Vec<(&Value, Type)> = [after, up_to]
-            .into_iter()
-            .flatten()
-            .flat_map(|key| key.values().iter().zip(key_types.iter().cloned()))
-            .collect();
+        let bounds = [after, up_to].into_iter().flatten();
+        let args: Vec<(&Value, Type)> =
+            bounds.flat_map(|key| key.values().iter().zip(key_types.iter().cloned())).collect();
         Ok(self.connection.query(&text, &args)?)
     }
 
@@ -243,44 +237,40 @@ pub(crate) fn finish_switchover(
     if is_active(&mut SchemaSession::new(&mut session, location, deadline), id)? {
         return Ok(None);
     }
-    transaction_until(&mut session, location, deadline, |schema_session| activate(schema_session, id, switch))
+    transaction_until(&mut session, location, deadline, |shard| activate(shard, id, switch))
 }
 
-fn is_active(schema_session: &mut SchemaSession<'_>, id: i64) -> Result<bool, OpenError> {
-    if !schema_session.tables()?.unwrap_or_default().iter().any(|table| table == "sw_shard") {
+fn is_active(shard: &mut SchemaSession<'_>, id: i64) -> Result<bool, OpenError> {
+    if !shard.tables()?.unwrap_or_default().iter().any(|table| table == "sw_shard") {
         return Ok(false);
     }
-    let meta = schema_session.meta()?;
+    let meta = shard.meta()?;
     Ok(meta.number("id") == id && !meta.0.contains_key(forward::URL))
 }
 
 /// Never creates a missing shard.
-fn activate(schema_session: &mut SchemaSession<'_>, id: i64, switch: i64) -> Result<Option<i64>, OpenError> {
-    let (location, found) = (schema_session.location, schema_session.tables()?.unwrap_or_default());
+fn activate(shard: &mut SchemaSession<'_>, id: i64, switch: i64) -> Result<Option<i64>, OpenError> {
+    let (location, found) = (shard.location, shard.tables()?.unwrap_or_default());
     let has = |name: &str| found.iter().any(|table| table == name);
-    let missing =
-        || OpenError::Missing { shard: location.schema.clone(), database: location.server.to_string() };
+    let database = location.server.to_string();
+    let missing = || OpenError::Missing { shard: location.schema.clone(), database: database.clone() };
     if !has(ARRIVING) && !has("sw_meta") {
         return Err(missing());
     }
-    let meta =
-        if has(ARRIVING) { schema_session.read_meta(&READ_ARRIVING_META)? } else { schema_session.meta()? };
+    let meta = if has(ARRIVING) { shard.read_meta(&READ_ARRIVING_META)? } else { shard.meta()? };
     if meta.number("id") != id {
-        return Err(OpenError::OtherSet {
-            place: location.to_string(),
-            database: location.server.to_string(),
-        });
+        return Err(OpenError::OtherSet { place: location.to_string(), database });
     }
     if has(ARRIVING) {
         if meta.number(forward::SWITCH) != switch {
             return Err(OpenError::Arriving { place: location.to_string() });
         }
-        return schema_session.execute(ACTIVATE).map(|()| None);
+        return shard.execute(ACTIVATE).map(|()| None);
     }
     match meta.0.get(forward::URL) {
         // Write it again, so that the commit waits for the standby. A standby promoted without it would be a
         // second active copy.
-        Some(to) => schema_session.set_meta(forward::URL, to).map(|()| Some(meta.number(forward::SWITCH))),
+        Some(to) => shard.set_meta(forward::URL, to).map(|()| Some(meta.number(forward::SWITCH))),
         None if has("sw_shard") => Ok(None),
         None => Err(missing()),
     }
@@ -288,16 +278,16 @@ fn activate(schema_session: &mut SchemaSession<'_>, id: i64, switch: i64) -> Res
 
 /// Drops a copy of the set `id` that is incomplete or was rolled back, and nothing else.
 pub(crate) fn drop_copy(location: &SchemaLocation, clock: &Arc<dyn Clock>, id: i64) -> Result<(), OpenError> {
-    transaction(&mut connect(location, clock)?, location, |schema_session| {
-        let found = schema_session.tables()?.unwrap_or_default();
+    transaction(&mut connect(location, clock)?, location, |shard| {
+        let found = shard.tables()?.unwrap_or_default();
         let has = |name: &str| found.iter().any(|table| table == name);
         let meta = match (has(ARRIVING), has("moved_sw_shard")) {
-            (true, _) => schema_session.read_meta(&READ_ARRIVING_META)?,
-            (false, true) => schema_session.meta()?,
+            (true, _) => shard.read_meta(&READ_ARRIVING_META)?,
+            (false, true) => shard.meta()?,
             (false, false) => return Ok(()),
         };
         if meta.number("id") == id {
-            schema_session.execute(&format!("DROP SCHEMA \"{}\" CASCADE", location.schema))?;
+            shard.execute(&format!("DROP SCHEMA \"{}\" CASCADE", location.schema))?;
         }
         Ok(())
     })

@@ -77,20 +77,15 @@ impl ReadConnection {
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
         let args = vec![from.to_sql().into(), Value::Int(max.min(limits::ROWS_MAX) as i64)];
-        let [trimmed, result] = self.snapshot(
-            deadline,
-            [call_no_args(&statements::TRIMMED), call(&statements::EVENTS_AFTER, args)],
-        )?;
+        let queries = [call_no_args(&statements::TRIMMED), call(&statements::EVENTS_AFTER, args)];
+        let [trimmed, result] = self.snapshot(deadline, queries)?;
         let oldest = position(&trimmed)?;
         if from < oldest {
             return Err(ChangesError::TooOld { oldest });
         }
         // If the result was truncated, the next call reads the rest.
-        result
-            .rows
-            .iter()
-            .map(|row| event(row).map_err(|mismatch| corrupt_tables(&mismatch).into()))
-            .collect()
+        let events = result.rows.iter().map(event);
+        events.map(|event| event.map_err(|mismatch| corrupt_tables(&mismatch).into())).collect()
     }
 
     pub(crate) fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {

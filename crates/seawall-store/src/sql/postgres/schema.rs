@@ -69,24 +69,24 @@ pub(crate) fn open_shard(
     // Migrating a large table takes long, and so does waiting for another process to do it.
     let result = session.execute("SET statement_timeout = 0");
     result.map_err(|error| location.server.classify(error))?;
-    transaction(&mut session, location, |schema_session| {
-        schema_session.create(identity, map.id(), map.is_colocated())?;
-        let meta = schema_session.meta()?;
+    transaction(&mut session, location, |shard| {
+        shard.create(identity, map.id(), map.is_colocated())?;
+        let meta = shard.meta()?;
         meta.check(&location.to_string(), identity, migrations)?;
-        map.record_shard(location, identity.index, meta.number("id"), schema_session.epoch()?)?;
+        map.record_shard(location, identity.index, meta.number("id"), shard.epoch()?)?;
         if migrations.last().is_some_and(|last| meta.number("schema") < i64::from(last.version)) {
             // A move's triggers assume the old schema. Drop them before the migration, or their locks would
             // block clients until it ends.
-            schema_session.execute(&format!("{}; {DROP_CAPTURE}", lock_timeout_sql()))?;
+            shard.execute(&format!("{}; {DROP_CAPTURE}", lock_timeout_sql()))?;
         }
         Ok(())
     })?;
     for migration in migrations {
-        transaction(&mut session, location, |schema_session| {
-            if schema_session.meta()?.number("schema") < i64::from(migration.version) {
+        transaction(&mut session, location, |shard| {
+            if shard.meta()?.number("schema") < i64::from(migration.version) {
                 // A rollback may have recreated them since.
-                schema_session.execute(DROP_CAPTURE)?;
-                schema_session.migrate(migration)?;
+                shard.execute(DROP_CAPTURE)?;
+                shard.migrate(migration)?;
             }
             Ok(())
         })?;
@@ -138,14 +138,14 @@ pub(super) fn transaction_until<T>(
     deadline: Mono,
     work: impl FnOnce(&mut SchemaSession<'_>) -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
-    let mut schema_session = SchemaSession { session, location, deadline };
-    schema_session.execute("BEGIN ISOLATION LEVEL READ COMMITTED")?;
-    schema_session.execute(&schema_lock_sql(location))?;
-    let result = work(&mut schema_session);
+    let mut shard = SchemaSession { session, location, deadline };
+    shard.execute("BEGIN ISOLATION LEVEL READ COMMITTED")?;
+    shard.execute(&schema_lock_sql(location))?;
+    let result = work(&mut shard);
     match &result {
         Ok(_) => session.commit_by(deadline, &location.server)?,
         // Report the first error.
-        Err(_) => drop(schema_session.execute("ROLLBACK")),
+        Err(_) => drop(shard.execute("ROLLBACK")),
     }
     result
 }
@@ -159,11 +159,7 @@ pub(super) struct SchemaSession<'a> {
 
 impl<'a> SchemaSession<'a> {
     /// For queries outside a transaction.
-    pub(super) fn new(
-        session: &'a mut Session,
-        location: &'a SchemaLocation,
-        deadline: Mono,
-    ) -> SchemaSession<'a> {
+    pub(super) fn new(session: &'a mut Session, location: &'a SchemaLocation, deadline: Mono) -> Self {
         SchemaSession { session, location, deadline }
     }
 

@@ -87,7 +87,6 @@ pub struct ServerError {
 /// The kind of error, from least to most informative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ServerErrorKind {
-    /// No response.
     NoResponse,
     /// The server is starting or stopping.
     Starting,
@@ -98,8 +97,7 @@ pub(super) enum ServerErrorKind {
 impl Server {
     /// Parses `postgres://USER@HOST:PORT,HOST:PORT/DATABASE`, without connecting.
     ///
-    /// # Errors
-    /// See [`UrlError`]. No error repeats the URL, which may contain a password.
+    /// No error repeats the URL, which may contain a password.
     pub fn parse(url: &str, password: Option<&str>) -> Result<Server, UrlError> {
         if !["postgres://", "postgresql://"].iter().any(|scheme| url.starts_with(scheme)) {
             return Err(UrlError::Form(None));
@@ -177,62 +175,49 @@ impl Server {
     /// Classifies an error and attaches a fix.
     pub(super) fn classify(&self, source: tokio_postgres::Error) -> ServerError {
         let io = std::error::Error::source(&source).and_then(|cause| cause.downcast_ref::<io::Error>());
+        let refused = |advice| (ServerErrorKind::Refused, advice);
         let (kind, advice) = match (source.code(), io.map(io::Error::kind)) {
-            (Some(&SqlState::INVALID_PASSWORD | &SqlState::INVALID_AUTHORIZATION_SPECIFICATION), _) => (
-                ServerErrorKind::Refused,
-                "it rejected the user or the password; correct store.url or store.password_file",
-            ),
-            (Some(&SqlState::INVALID_CATALOG_NAME), _) => {
-                (ServerErrorKind::Refused, "it has no such database; create it with createdb")
+            (Some(&SqlState::INVALID_PASSWORD | &SqlState::INVALID_AUTHORIZATION_SPECIFICATION), _) => {
+                refused("it rejected the user or the password; correct store.url or store.password_file")
             }
-            (Some(&SqlState::INSUFFICIENT_PRIVILEGE), _) => (
-                ServerErrorKind::Refused,
-                "the user may not create schemas there; GRANT CREATE ON DATABASE to it",
-            ),
+            (Some(&SqlState::INVALID_CATALOG_NAME), _) => {
+                refused("it has no such database; create it with createdb")
+            }
+            (Some(&SqlState::INSUFFICIENT_PRIVILEGE), _) => {
+                refused("the user may not create schemas there; GRANT CREATE ON DATABASE to it")
+            }
             (Some(&SqlState::CANNOT_CONNECT_NOW), _) => {
                 (ServerErrorKind::Starting, "it is starting or stopping; try again in a moment")
             }
             (Some(&SqlState::TOO_MANY_CONNECTIONS), _) => {
-                (ServerErrorKind::Refused, "it has no connection left; raise its max_connections")
+                refused("it has no connection left; raise its max_connections")
             }
-            (Some(_), _) => {
-                (ServerErrorKind::Refused, super::advice(&source).unwrap_or("see the server's error"))
-            }
+            (Some(_), _) => refused(super::advice(&source).unwrap_or("see the server's error")),
             // The driver reports this when it needs a writable server and finds a read-only one.
-            (None, Some(io::ErrorKind::PermissionDenied)) => (
-                ServerErrorKind::Refused,
-                "it is read-only; add the primary to store.url, or promote this one",
-            ),
+            (None, Some(io::ErrorKind::PermissionDenied)) => {
+                refused("it is read-only; add the primary to store.url, or promote this one")
+            }
             (None, Some(_)) => (ServerErrorKind::NoResponse, NO_RESPONSE),
             (None, None) if source.is_closed() => (ServerErrorKind::NoResponse, NO_RESPONSE),
-            (None, None) => {
-                (ServerErrorKind::Refused, "it requires a password; put it in store.password_file")
-            }
+            (None, None) => refused("it requires a password; put it in store.password_file"),
         };
         self.error(kind, advice, source.into())
     }
 
-    /// The error for a server that did not respond.
     pub(super) fn no_response(&self) -> ServerError {
         self.error(ServerErrorKind::NoResponse, NO_RESPONSE, io::Error::from(io::ErrorKind::TimedOut).into())
     }
 
     /// The error for unexpected contents in the internal tables.
     pub(super) fn corrupt_tables(&self, detail: String) -> ServerError {
-        self.error(
-            ServerErrorKind::Refused,
-            "the store's internal tables are corrupt; restore a backup",
-            detail.into(),
-        )
+        let advice = "the store's internal tables are corrupt; restore a backup";
+        self.error(ServerErrorKind::Refused, advice, detail.into())
     }
 
     /// The error for missing operating system resources.
     pub(super) fn no_runtime(&self, error: io::Error) -> ServerError {
-        self.error(
-            ServerErrorKind::NoResponse,
-            "this process cannot open more files or threads",
-            error.into(),
-        )
+        let advice = "this process cannot open more files or threads";
+        self.error(ServerErrorKind::NoResponse, advice, error.into())
     }
 
     fn error(

@@ -20,6 +20,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Connection, Socket, Statement};
 
 use super::server::{Server, ServerError};
+use super::transaction::Abort;
 use super::{Failure, values};
 use crate::limits;
 use crate::sql::{ResultBudget, invalid, with_statement_name};
@@ -46,7 +47,6 @@ const SETTINGS: &str = "
 #[derive(Debug)]
 pub(super) struct TimedOut;
 
-/// The result of one statement.
 #[derive(Debug, Default)]
 pub(super) struct StatementResult {
     pub(super) rows: Rows,
@@ -59,12 +59,10 @@ pub(super) struct StatementResult {
 /// A statement and its arguments.
 pub(super) type Call<'a> = (&'static Sql, Cow<'a, [Value]>);
 
-/// A call with arguments.
 pub(super) fn call<'a>(sql: &'static Sql, args: impl Into<Cow<'a, [Value]>>) -> Call<'a> {
     (sql, args.into())
 }
 
-/// A call without arguments.
 pub(super) fn call_no_args(sql: &'static Sql) -> Call<'static> {
     (sql, Cow::Borrowed(&[]))
 }
@@ -190,6 +188,16 @@ impl Session {
         self.driver.drive(pin!(pipeline(queries)), deadline)
     }
 
+    /// The same, for statements that must all succeed.
+    pub(super) fn run_all(
+        &mut self,
+        calls: &[Call<'_>],
+        deadline: Mono,
+    ) -> Result<Vec<StatementResult>, Abort> {
+        let PipelineOutput { results, failed } = self.run(calls, deadline)?;
+        failed.map_or(Ok(results), |failure| Err(failure.into()))
+    }
+
     /// Commits, waiting until `deadline` at most. Never cancels the COMMIT: a server told to stop waiting for
     /// its standby reports success.
     pub(super) fn commit(&mut self, deadline: Mono) -> CommitOutcome {
@@ -211,11 +219,9 @@ impl Session {
     }
 }
 
-/// The outcome of a COMMIT.
 pub(super) enum CommitOutcome {
     /// As durable as the server is configured to make it.
     Durable,
-    /// The outcome is unknown.
     Unknown(Option<tokio_postgres::Error>),
 }
 
@@ -294,23 +300,21 @@ async fn pipeline(
         Poll::Ready(())
     })
     .await;
-    let mut pipeline_output = PipelineOutput { results: Vec::with_capacity(started.len()), failed: None };
+    let mut all = PipelineOutput { results: Vec::with_capacity(started.len()), failed: None };
     for (query, output) in started {
         let result = match output {
             Some(result) => result,
             None => query.await,
         };
         match result {
-            Ok(result) => pipeline_output.results.push(result),
-            Err(failure) => pipeline_output.failed = Some(failure),
+            Ok(result) => all.results.push(result),
+            Err(failure) => all.failed = Some(failure),
         }
-        if pipeline_output.failed.is_some()
-            || pipeline_output.results.last().is_some_and(|result| result.is_truncated)
-        {
+        if all.failed.is_some() || all.results.last().is_some_and(|result| result.is_truncated) {
             break;
         }
     }
-    pipeline_output
+    all
 }
 
 async fn run_statement(

@@ -2,7 +2,7 @@
 
 use tokio_postgres::error::SqlState;
 
-use super::session::{PipelineOutput, StatementResult, TimedOut};
+use super::session::TimedOut;
 use super::{Failure, is_inactive, with_advice};
 use crate::types::{Position, Sql, WriteOutcome};
 use crate::value::Rows;
@@ -40,16 +40,6 @@ impl From<Failure> for Abort {
             Failure::Engine(error) => Abort::Failed(with_advice(&error)),
             // The store's own statements cannot conflict or be invalid on intact tables.
             other => Abort::Failed(format!("the store's internal tables are corrupt: {other:?}")),
-        }
-    }
-}
-
-impl PipelineOutput {
-    /// The results, if no statement failed.
-    pub(super) fn into_results(self) -> Result<Vec<StatementResult>, Abort> {
-        match self.failed {
-            None => Ok(self.results),
-            Some(failure) => Err(failure.into()),
         }
     }
 }

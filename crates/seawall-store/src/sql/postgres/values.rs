@@ -6,6 +6,8 @@ use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
 use super::Failure;
 use crate::value::{Row, Value};
 
+type BoxError = Box<dyn std::error::Error + Sync + Send>;
+
 /// The PostgreSQL type of a value. Sent with each statement, because an untyped placeholder is inferred from
 /// its context and would accept an integer in one place but not another.
 pub(crate) fn type_of(value: &Value) -> Type {
@@ -41,11 +43,7 @@ pub(super) fn check_arguments(text: &str, given: usize) -> Result<(), String> {
 }
 
 impl ToSql for Value {
-    fn to_sql(
-        &self,
-        _: &Type,
-        out: &mut BytesMut,
-    ) -> Result<IsNull, Box<dyn std::error::Error + Sync + Send>> {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, BoxError> {
         match self {
             Value::Null => return Ok(IsNull::Yes),
             Value::Int(v) => out.put_i64(*v),
@@ -66,10 +64,7 @@ impl ToSql for Value {
 }
 
 impl<'a> FromSql<'a> for Value {
-    fn from_sql(
-        column_type: &Type,
-        raw: &'a [u8],
-    ) -> Result<Value, Box<dyn std::error::Error + Sync + Send>> {
+    fn from_sql(column_type: &Type, raw: &'a [u8]) -> Result<Value, BoxError> {
         Ok(match *column_type {
             Type::INT8 => Value::Int(i64::from_sql(column_type, raw)?),
             Type::INT4 => Value::Int(i32::from_sql(column_type, raw)?.into()),
@@ -81,7 +76,7 @@ impl<'a> FromSql<'a> for Value {
         })
     }
 
-    fn from_sql_null(_: &Type) -> Result<Value, Box<dyn std::error::Error + Sync + Send>> {
+    fn from_sql_null(_: &Type) -> Result<Value, BoxError> {
         Ok(Value::Null)
     }
 

@@ -52,12 +52,8 @@ impl WriteConnection {
     pub(crate) fn commit(&mut self, mut group: Vec<Job>) -> Result<(), Redirect> {
         while !group.is_empty() {
             let mut seen = HashSet::new();
-            let is_duplicate = |job: &Job| {
-                job.batch()
-                    .key
-                    .as_ref()
-                    .is_some_and(|idempotency_key| !seen.insert((idempotency_key.hk, idempotency_key.key)))
-            };
+            let is_duplicate =
+                |job: &Job| job.batch().key.as_ref().is_some_and(|key| !seen.insert((key.hk, key.key)));
             let duplicate_at = group.iter().position(is_duplicate).unwrap_or(group.len());
             let rest = group.split_off(duplicate_at);
             if let Err(mut redirect) = self.transact(group, group::apply) {
@@ -115,10 +111,9 @@ impl WriteConnection {
                     return Ok(());
                 }
                 Ok((outcomes, None)) => {
-                    group
-                        .into_iter()
-                        .zip(outcomes)
-                        .for_each(|(job, outcome)| self.core.send_reply((job.reply, outcome)));
+                    for (job, outcome) in group.into_iter().zip(outcomes) {
+                        self.core.send_reply((job.reply, outcome));
+                    }
                     return Ok(());
                 }
                 Err(Abort::TimedOut) => self.core.record_write_failure(&NO_RESPONSE),

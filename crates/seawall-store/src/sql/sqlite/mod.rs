@@ -113,10 +113,10 @@ pub(crate) fn run(
     budget: &mut ResultBudget,
 ) -> Result<(Rows, u64), Failure> {
     let mut statement =
-        connection.prepare_cached(sql.text).map_err(|e| with_statement_name(sql, Failure::from(e)))?;
+        connection.prepare_cached(sql.text).map_err(|e| with_statement_name(sql, e.into()))?;
     bind(&mut statement, sql, args)?;
     if statement.column_count() == 0 {
-        let row_count = statement.raw_execute().map_err(|e| with_statement_name(sql, Failure::from(e)))?;
+        let row_count = statement.raw_execute().map_err(|e| with_statement_name(sql, e.into()))?;
         return Ok((Rows::new(), row_count as u64));
     }
     let rows = collect(&mut statement, budget).map_err(|e| with_statement_name(sql, e))?;
@@ -132,7 +132,7 @@ pub(crate) fn query(
     budget: &mut ResultBudget,
 ) -> Result<Rows, Failure> {
     let mut statement =
-        connection.prepare_cached(sql.text).map_err(|e| with_statement_name(sql, Failure::from(e)))?;
+        connection.prepare_cached(sql.text).map_err(|e| with_statement_name(sql, e.into()))?;
     if !statement.readonly() {
         return Err(Failure::Invalid(format!("statement {}: a read must not write", sql.name)));
     }
@@ -168,7 +168,7 @@ fn bind(statement: &mut Statement<'_>, sql: &Sql, args: &[Value]) -> Result<(), 
         let Some(arg) = args.get(number - 1) else {
             return Err(invalid(sql, &format!("${number} has no argument among {}", args.len())));
         };
-        statement.raw_bind_parameter(index, arg).map_err(|e| with_statement_name(sql, Failure::from(e)))?;
+        statement.raw_bind_parameter(index, arg).map_err(|e| with_statement_name(sql, e.into()))?;
     }
     if highest < args.len() {
         return Err(invalid(sql, &format!("{} arguments for {highest} placeholders", args.len())));
@@ -248,14 +248,9 @@ mod tests {
     fn result_is_bounded_by_rows_and_bytes() {
         let series =
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < $1) SELECT i FROM n";
-        assert_eq!(
-            run_in_memory(series, &[Value::Int(limits::ROWS_MAX as i64)]).unwrap().len(),
-            limits::ROWS_MAX
-        );
-        assert!(matches!(
-            run_in_memory(series, &[Value::Int(limits::ROWS_MAX as i64 + 1)]),
-            Err(Failure::TooMany)
-        ));
+        let select = |rows: usize| run_in_memory(series, &[Value::Int(rows as i64)]);
+        assert_eq!(select(limits::ROWS_MAX).unwrap().len(), limits::ROWS_MAX);
+        assert!(matches!(select(limits::ROWS_MAX + 1), Err(Failure::TooMany)));
         let wide = [Value::Int(limits::ROWS_BYTES_MAX as i64 + 1)];
         assert!(matches!(run_in_memory("SELECT zeroblob($1)", &wide), Err(Failure::TooMany)));
     }

@@ -11,9 +11,8 @@ use crate::files::ShardLocation;
 use crate::housekeeping;
 use crate::moving::forward;
 use crate::shard::Core;
-use crate::sql::fence;
-use crate::sql::group::{self, TransactionError};
 use crate::sql::schema::PrepareError;
+use crate::sql::{fence, group};
 use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
 use crate::writer::{FAILPOINT_PAUSE, Job, PendingReply, Redirect, lock_backoff};
 
@@ -32,12 +31,7 @@ impl WriteConnection {
 
     /// Opens the file on the first write.
     pub(crate) fn new(core: &Arc<Core>, path: &Path) -> WriteConnection {
-        WriteConnection {
-            core: core.clone(),
-            path: path.to_owned(),
-            connection: None,
-            rng: Rng::new(core.seed),
-        }
+        Self { core: core.clone(), path: path.to_owned(), connection: None, rng: Rng::new(core.seed) }
     }
 
     pub(crate) fn disconnect(&mut self) {
@@ -60,7 +54,7 @@ impl WriteConnection {
                 self.core.record_write_success();
                 self.connection = Some(connection);
             }
-            Err(TransactionError(error)) => {
+            Err(error) => {
                 // Dropping the connection rolls back whatever SQLite has not; the next group reconnects.
                 self.core.record_write_failure(&with_advice(&error));
             }
@@ -171,14 +165,14 @@ struct Transaction<'a> {
 }
 
 impl Transaction<'_> {
-    fn run(&self, group: Vec<Job>) -> Result<(), TransactionError> {
+    fn run(&self, group: Vec<Job>) -> rusqlite::Result<()> {
         self.core.metrics.group_batches.observe(group.len() as f64);
         let epoch = Core::max_epoch(&group);
         let positions = group.iter().filter(|j| j.epoch == epoch).map(|j| j.work.positions()).sum::<u64>();
         let last = match fence::advance(self.connection, epoch, positions) {
             Ok(Ok(last)) => last,
             Ok(Err(current)) => return self.reject_fenced(group, current),
-            Err(error) => return self.abort(group, Vec::new(), error.into()),
+            Err(error) => return self.abort(group, Vec::new(), error),
         };
         let mut next = Position(last - positions);
         // Only for client writes: a process that cannot trust its own leases would not even start.
@@ -197,7 +191,7 @@ impl Transaction<'_> {
         self.finish(replies, Position(last), ack_early)
     }
 
-    fn apply(&self, job: &Job, epoch: Epoch, next: &mut Position) -> Result<WriteOutcome, TransactionError> {
+    fn apply(&self, job: &Job, epoch: Epoch, next: &mut Position) -> rusqlite::Result<WriteOutcome> {
         if job.epoch != epoch {
             return Ok(WriteOutcome::Rejected(RejectReason::Fenced { current: epoch }));
         }
@@ -209,12 +203,7 @@ impl Transaction<'_> {
         group::apply(self.connection, job.batch(), before, *next, self.core.clock.wall())
     }
 
-    fn finish(
-        &self,
-        replies: Vec<PendingReply>,
-        last: Position,
-        ack_early: bool,
-    ) -> Result<(), TransactionError> {
+    fn finish(&self, replies: Vec<PendingReply>, last: Position, ack_early: bool) -> rusqlite::Result<()> {
         let is_changed = |a: &PendingReply| matches!(a.1, WriteOutcome::Committed { again: false, .. });
         if !replies.iter().any(is_changed) {
             self.connection.execute_batch("ROLLBACK")?;
@@ -229,8 +218,8 @@ impl Transaction<'_> {
             replies
         };
         if let Err(error) = self.connection.execute_batch("COMMIT") {
-            self.send_replies(replies.into_iter().map(|(reply, _)| (reply, WriteOutcome::Unknown)).collect());
-            return Err(error.into());
+            self.send_replies(replies.into_iter().map(|(reply, _)| (reply, WriteOutcome::Unknown)));
+            return Err(error);
         }
         self.core.metrics.commits.inc();
         self.core.advance_to(last);
@@ -238,15 +227,11 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn reject_fenced(&self, group: Vec<Job>, current: Epoch) -> Result<(), TransactionError> {
+    fn reject_fenced(&self, group: Vec<Job>, current: Epoch) -> rusqlite::Result<()> {
         self.core.record_fenced(current);
-        self.send_replies(
-            group
-                .into_iter()
-                .map(|j| (j.reply, WriteOutcome::Rejected(RejectReason::Fenced { current })))
-                .collect(),
-        );
-        Ok(self.connection.execute_batch("ROLLBACK")?)
+        let fenced = WriteOutcome::Rejected(RejectReason::Fenced { current });
+        self.send_replies(group.into_iter().map(|job| (job.reply, fenced.clone())));
+        self.connection.execute_batch("ROLLBACK")
     }
 
     /// Aborts the transaction before COMMIT was sent. A full disk is a definite rejection; after any other
@@ -255,21 +240,19 @@ impl Transaction<'_> {
         &self,
         rest: Vec<Job>,
         applied: Vec<PendingReply>,
-        error: TransactionError,
-    ) -> Result<(), TransactionError> {
-        let outcome = || {
-            if is_read_only(&error.0) {
-                WriteOutcome::Rejected(RejectReason::ReadOnly)
-            } else {
-                WriteOutcome::Unknown
-            }
+        error: rusqlite::Error,
+    ) -> rusqlite::Result<()> {
+        let outcome = if is_read_only(&error) {
+            WriteOutcome::Rejected(RejectReason::ReadOnly)
+        } else {
+            WriteOutcome::Unknown
         };
         let senders = applied.into_iter().map(|(reply, _)| reply).chain(rest.into_iter().map(|j| j.reply));
-        self.send_replies(senders.map(|reply| (reply, outcome())).collect());
+        self.send_replies(senders.map(|reply| (reply, outcome.clone())));
         Err(error)
     }
 
-    fn send_replies(&self, replies: Vec<PendingReply>) {
+    fn send_replies(&self, replies: impl IntoIterator<Item = PendingReply>) {
         for reply in replies {
             self.core.send_reply(reply);
         }
