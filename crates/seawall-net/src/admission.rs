@@ -53,10 +53,8 @@ impl Admission {
     #[must_use]
     pub fn shedding(in_flight_max: usize, policy: shed::Policy, metrics: &Scope) -> Arc<Admission> {
         let permits = ConcurrencyLimit::Fixed(Limit::new(in_flight_max));
-        Admission::from_parts(
-            Parts { shed: Some(Shedder::new(policy)), places: permits, ..Parts::default() },
-            metrics,
-        )
+        let shed = Some(Shedder::new(policy));
+        Admission::from_parts(Parts { shed, places: permits, ..Parts::default() }, metrics)
     }
 
     fn from_parts(parts: Parts, metrics: &Scope) -> Arc<Admission> {

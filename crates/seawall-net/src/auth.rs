@@ -103,8 +103,8 @@ pub(crate) fn is_local_host(authority: &str) -> bool {
 #[must_use]
 pub fn redact(text: &str) -> String {
     const KEY: &str = "password=";
-    let redact_word = |redact_word: &str| {
-        let mut word = redact_word.to_owned();
+    let redact_word = |word: &str| {
+        let mut word = word.to_owned();
         if let Some(start) = word.to_ascii_lowercase().find(KEY).map(|at| at + KEY.len()) {
             word.replace_range(start..word.trim_end().len(), "***");
         }
@@ -124,10 +124,8 @@ mod tests {
     use super::*;
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
-        pairs
-            .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
-            .collect()
+        let header = |&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
+        pairs.iter().map(header).collect()
     }
 
     #[test]

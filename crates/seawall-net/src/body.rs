@@ -88,8 +88,8 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     })
 }
 
-fn bad_request(code: &'static str, message: String) -> Problem {
-    Problem::new(StatusCode::BAD_REQUEST, code, message)
+pub(crate) fn bad_request(code: &'static str, message: impl Into<String>) -> Problem {
+    Problem::new(StatusCode::BAD_REQUEST, code, message.into())
 }
 
 #[doc(hidden)]

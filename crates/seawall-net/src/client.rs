@@ -84,6 +84,10 @@ impl ClientError {
     fn new(outcome: Outcome, reached: bool, message: &'static str) -> ClientError {
         ClientError { outcome, reached, message, source: None }
     }
+
+    fn timed_out() -> ClientError {
+        ClientError::new(Outcome::Timeout, true, "timed out waiting for the response")
+    }
 }
 
 /// A request body: either buffered and replayable, or streamed and consumed by the first attempt that sends
@@ -142,10 +146,7 @@ impl Client {
                 }
             }
         };
-        match timeout(total_timeout, response_future).await {
-            Ok(result) => result,
-            Err(_) => Err(ClientError::new(Outcome::Timeout, true, "timed out waiting for the response")),
-        }
+        timeout(total_timeout, response_future).await.unwrap_or_else(|_| Err(ClientError::timed_out()))
     }
 
     /// Sends a request and returns once the response head arrives. If connecting fails, `payload` is left
@@ -163,10 +164,7 @@ impl Client {
         response_timeout: Duration,
     ) -> Result<Response<ResponseBody>, ClientError> {
         let response_future = self.send_untimed(addr, head, payload, connect_timeout);
-        match timeout(response_timeout, response_future).await {
-            Ok(result) => result,
-            Err(_) => Err(ClientError::new(Outcome::Timeout, true, "timed out waiting for the response")),
-        }
+        timeout(response_timeout, response_future).await.unwrap_or_else(|_| Err(ClientError::timed_out()))
     }
 
     async fn send_untimed(
@@ -208,8 +206,8 @@ impl Client {
     ) -> Result<Response<ResponseBody>, FailedAttempt> {
         match sender.try_send_request(request).await {
             Ok(response) => {
-                let pool_return = PoolReturn { pool: self.clone(), addr, sender: Some(sender) };
-                Ok(response.map(|body| ResponseBody { body, has_ended: false, pool_return }))
+                let (client, sender) = (self.clone(), Some(sender));
+                Ok(response.map(|body| ResponseBody { body, has_ended: false, client, addr, sender }))
             }
             Err(mut e) => {
                 let request = e.take_message();
@@ -316,11 +314,7 @@ pub struct ResponseBody {
     body: Incoming,
     /// End of stream was seen. A chunked body gives no other indication.
     has_ended: bool,
-    pool_return: PoolReturn,
-}
-
-struct PoolReturn {
-    pool: Client,
+    client: Client,
     addr: SocketAddr,
     sender: Option<SendRequest<Body>>,
 }
@@ -351,9 +345,9 @@ impl Drop for ResponseBody {
     fn drop(&mut self) {
         // Only after a fully read body do the next bytes belong to the next response.
         if http_body::Body::is_end_stream(self)
-            && let Some(sender) = self.pool_return.sender.take()
+            && let Some(sender) = self.sender.take()
         {
-            self.pool_return.pool.checkin(self.pool_return.addr, sender);
+            self.client.checkin(self.addr, sender);
         }
     }
 }

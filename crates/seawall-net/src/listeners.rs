@@ -152,9 +152,6 @@ impl Listeners {
     }
 
     /// Binds the socket for the configuration key `key`, or reuses the one from an earlier incarnation.
-    ///
-    /// # Errors
-    /// See [`BindError`].
     pub fn tcp(&self, key: &'static str, addr: SocketAddr, purpose: Purpose) -> Result<Bound, BindError> {
         let writes = self.write_access(key, addr, purpose)?;
         let io_error = |source| BindError::Refused { key, addr, source };

@@ -1,6 +1,7 @@
 //! The operational endpoints of every system: `/-/healthy`, `/-/ready` and `/metrics`.
 
 use axum::body::Body;
+use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,8 @@ use crate::host::{Host, Record, RestartHistory, State};
 use crate::problem::Problem;
 use crate::tasks::Tasks;
 use crate::telemetry::Scope;
-use axum::response::IntoResponse;
+
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The response body of `/-/ready`; read by `seawall status`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -44,13 +46,8 @@ impl Ops {
     /// Creates the endpoints for `system`.
     #[must_use]
     pub fn new(system: &'static str, state: watch::Receiver<State>, host: &Host) -> Ops {
-        Ops {
-            system,
-            state,
-            metrics: host.metrics.clone(),
-            restarts: host.life.clone(),
-            tasks: host.tasks.clone(),
-        }
+        let Host { metrics, life, tasks, .. } = host;
+        Ops { system, state, metrics: metrics.clone(), restarts: life.clone(), tasks: tasks.clone() }
     }
 
     /// Handles the request, or returns `None` if `path` is not an operational endpoint.
@@ -59,11 +56,7 @@ impl Ops {
         let response = match path {
             "/-/healthy" => text_response(StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
             "/-/ready" => self.ready(),
-            "/metrics" => text_response(
-                StatusCode::OK,
-                "application/openmetrics-text; version=1.0.0; charset=utf-8",
-                self.metrics.encode(),
-            ),
+            "/metrics" => text_response(StatusCode::OK, OPENMETRICS, self.metrics.encode()),
             _ => return None,
         };
         if method == Method::GET || method == Method::HEAD {

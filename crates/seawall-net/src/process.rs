@@ -41,11 +41,8 @@ impl Collector for Process {
             put("process_resident_memory_bytes", "Resident memory", &ConstGauge::new(resident * 1024))?;
         }
         if let Some(limit) = memory_max() {
-            put(
-                "process_memory_max_bytes",
-                "Memory available to the process: its cgroup limit, or physical memory",
-                &ConstGauge::new(limit),
-            )?;
+            let help = "Memory available to the process: its cgroup limit, or physical memory";
+            put("process_memory_max_bytes", help, &ConstGauge::new(limit))?;
         }
         let io = read("/proc/self/io");
         for (key, name, help) in [
@@ -57,11 +54,8 @@ impl Collector for Process {
             }
         }
         if let Some([received, sent]) = network(&read("/proc/self/net/netstat")) {
-            put(
-                "process_network_receive_bytes",
-                "Bytes received over the network",
-                &ConstCounter::new(received),
-            )?;
+            let help = "Bytes received over the network";
+            put("process_network_receive_bytes", help, &ConstCounter::new(received))?;
             put("process_network_transmit_bytes", "Bytes sent over the network", &ConstCounter::new(sent))?;
         }
         Ok(())

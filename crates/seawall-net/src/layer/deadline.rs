@@ -1,6 +1,5 @@
 //! Deadline enforcement: a request that outlives its deadline is cancelled and gets a 504.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -61,11 +60,14 @@ where
         let call = self.inner.call(request);
         Box::pin(async move {
             let Some(remaining) = remaining else { return call.await };
-            match tokio::time::timeout(remaining, call).await {
-                Ok(result) => result,
-                Err(_) => Ok(Problem::deadline_exceeded("deadline exceeded before the request completed")
-                    .into_response()),
-            }
+            tokio::time::timeout(remaining, call)
+                .await
+                .unwrap_or_else(|_| Ok(deadline_exceeded().into_response()))
         })
     }
+}
+
+pub(crate) fn deadline_exceeded() -> Problem {
+    let message = "deadline exceeded before the request completed";
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, "deadline_exceeded", message)
 }

@@ -55,6 +55,8 @@ const USERNAME: Argument = Argument::new("username", Kind::Text);
 const PASSWORD: Argument = Argument::new("password", Kind::Text);
 const MESSAGE: Argument = Argument::new("message", Kind::Text);
 const NAME: Argument = Argument::new("connection-name", Kind::Text);
+const COMMAND_NAMES: Argument =
+    Argument { is_optional: true, ..Argument::new("command-name", Kind::Text).many() };
 
 const HELLO_OPTIONS: &[Argument] = &[
     Argument::new("protover", Kind::Integer),
@@ -164,20 +166,14 @@ pub(super) const SPECS: &[Spec] = &[
                 name: "command|docs",
                 summary: "Returns command documentation",
                 arity: -2,
-                arguments: &[Argument {
-                    is_optional: true,
-                    ..Argument::new("command-name", Kind::Text).many()
-                }],
+                arguments: &[COMMAND_NAMES],
                 ..SERVER
             },
             Spec {
                 name: "command|info",
                 summary: "Returns the arity, flags and key positions of commands",
                 arity: -2,
-                arguments: &[Argument {
-                    is_optional: true,
-                    ..Argument::new("command-name", Kind::Text).many()
-                }],
+                arguments: &[COMMAND_NAMES],
                 ..SERVER
             },
             Spec { name: "command|list", summary: "Lists the command names", arity: 2, ..SERVER },
@@ -355,18 +351,12 @@ impl<C: Commands> BuiltinContext<'_, C> {
         self.set_protocol(protocol, reply);
         let (server, version) = self.port.commands.name();
         reply.map(7);
-        for (key, value) in [("server", server), ("version", version)] {
-            reply.bulk(key.as_bytes());
-            reply.bulk(value.as_bytes());
-        }
+        reply.pairs(&[("server", server), ("version", version)]);
         reply.bulk(b"proto");
         reply.int(protocol.number());
         reply.bulk(b"id");
         reply.int(self.session.client.id);
-        for (key, value) in [("mode", "standalone"), ("role", "master")] {
-            reply.bulk(key.as_bytes());
-            reply.bulk(value.as_bytes());
-        }
+        reply.pairs(&[("mode", "standalone"), ("role", "master")]);
         reply.bulk(b"modules");
         reply.array(0);
     }

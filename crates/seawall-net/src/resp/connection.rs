@@ -360,13 +360,14 @@ impl<C: Commands> Connection<C> {
             }
         }
         port.metrics.commands.inc_by(commands);
-        let outcome = match () {
-            () if is_aborted => ServeOutcome::Abort,
-            () if !deferred.is_empty() => {
-                ServeOutcome::Wait(Batch { replies: Vec::new(), deferred, is_exclusive })
-            }
-            () if must_flush => ServeOutcome::Flush,
-            () => ServeOutcome::NeedInput,
+        let outcome = if is_aborted {
+            ServeOutcome::Abort
+        } else if !deferred.is_empty() {
+            ServeOutcome::Wait(Batch { replies: Vec::new(), deferred, is_exclusive })
+        } else if must_flush {
+            ServeOutcome::Flush
+        } else {
+            ServeOutcome::NeedInput
         };
         (consumed, outcome)
     }
@@ -376,22 +377,19 @@ impl<C: Commands> Connection<C> {
         let Batch { replies, deferred, is_exclusive } = batch;
         let port = &self.port;
         let (offsets, deferred): (Vec<_>, Vec<_>) = deferred.into_iter().unzip();
-        let mut results = match (is_exclusive, deferred) {
-            (true, deferred) => {
-                let mut results = Vec::with_capacity(1);
-                for Deferred { command, delay, protocol } in deferred {
-                    let reply_future = port.commands.wait_alone(command, &mut self.state, protocol);
-                    results.push(with_permit(port, delay, reply_future).await);
-                }
-                results
+        let mut results = if is_exclusive {
+            let mut results = Vec::with_capacity(1);
+            for Deferred { command, delay, protocol } in deferred {
+                let reply_future = port.commands.wait_alone(command, &mut self.state, protocol);
+                results.push(with_permit(port, delay, reply_future).await);
             }
-            (false, deferred) => {
-                let state = &self.state;
-                let futures = deferred.into_iter().map(|Deferred { command, delay, protocol }| {
-                    with_permit(port, delay, port.commands.wait(command, state, protocol))
-                });
-                JoinAll::new(futures).await
-            }
+            results
+        } else {
+            let state = &self.state;
+            let futures = deferred.into_iter().map(|Deferred { command, delay, protocol }| {
+                with_permit(port, delay, port.commands.wait(command, state, protocol))
+            });
+            JoinAll::new(futures).await
         };
         if let ([0], true, [_]) = (&offsets[..], replies.is_empty(), &results[..]) {
             return results.swap_remove(0);

@@ -8,19 +8,12 @@ fn info(spec: &Spec, reply: &mut Reply<'_>) {
     reply.array(10);
     reply.bulk(spec.name.as_bytes());
     reply.int(i64::from(spec.arity));
-    reply.set(spec.flags.len());
-    for flag in spec.flags {
-        reply.simple(flag);
-    }
+    simple_set(spec.flags, reply);
     let (first, last, step) = spec.keys.unwrap_or_default();
     for number in [first, last, step] {
         reply.int(i64::from(number));
     }
-    let categories = categories(spec);
-    reply.set(categories.len());
-    for category in &categories {
-        reply.simple(category);
-    }
+    simple_set(&categories(spec), reply);
     // No tips, and no key specifications beyond first, last and step.
     reply.array(0);
     reply.array(0);
@@ -28,6 +21,11 @@ fn info(spec: &Spec, reply: &mut Reply<'_>) {
     for spec in spec.subcommands {
         info(spec, reply);
     }
+}
+
+fn simple_set(members: &[&str], reply: &mut Reply<'_>) {
+    reply.set(members.len());
+    members.iter().for_each(|member| reply.simple(member));
 }
 
 fn categories(spec: &Spec) -> Vec<&'static str> {
@@ -45,15 +43,8 @@ fn categories(spec: &Spec) -> Vec<&'static str> {
 fn docs(spec: &Spec, reply: &mut Reply<'_>) {
     reply.bulk(spec.name.as_bytes());
     reply.map(4 + usize::from(!spec.arguments.is_empty()) + usize::from(!spec.subcommands.is_empty()));
-    for (key, value) in [
-        ("summary", spec.summary),
-        ("since", spec.since),
-        ("group", spec.group),
-        ("complexity", spec.complexity),
-    ] {
-        reply.bulk(key.as_bytes());
-        reply.bulk(value.as_bytes());
-    }
+    let Spec { summary, since, group, complexity, .. } = *spec;
+    reply.pairs(&[("summary", summary), ("since", since), ("group", group), ("complexity", complexity)]);
     if !spec.arguments.is_empty() {
         reply.bulk(b"arguments");
         arguments(spec.arguments, reply);
@@ -75,20 +66,13 @@ fn arguments(list: &[Argument], reply: &mut Reply<'_>) {
         flags.extend(argument.is_multiple.then_some("multiple"));
         let extra = [argument.token.is_some(), !flags.is_empty(), !argument.parts.is_empty()];
         reply.map(2 + extra.into_iter().filter(|is_present| *is_present).count());
-        reply.bulk(b"name");
-        reply.bulk(argument.name.as_bytes());
-        reply.bulk(b"type");
-        reply.bulk(argument.kind.as_str().as_bytes());
+        reply.pairs(&[("name", argument.name), ("type", argument.kind.as_str())]);
         if let Some(token) = argument.token {
-            reply.bulk(b"token");
-            reply.bulk(token.as_bytes());
+            reply.pairs(&[("token", token)]);
         }
         if !flags.is_empty() {
             reply.bulk(b"flags");
-            reply.set(flags.len());
-            for flag in flags {
-                reply.simple(flag);
-            }
+            simple_set(&flags, reply);
         }
         if !argument.parts.is_empty() {
             reply.bulk(b"arguments");
@@ -99,7 +83,7 @@ fn arguments(list: &[Argument], reply: &mut Reply<'_>) {
 
 /// Finds a command by name, or a subcommand by `command|subcommand`.
 fn find<'t>(tables: &[&'t [Spec]], name: &[u8]) -> Option<&'t Spec> {
-    let all = || tables.iter().flat_map(|table| table.iter());
+    let all = || tables.iter().copied().flatten();
     let subcommands = || all().flat_map(|spec| spec.subcommands);
     all().chain(subcommands()).find(|spec| name.eq_ignore_ascii_case(spec.name.as_bytes()))
 }
@@ -107,7 +91,7 @@ fn find<'t>(tables: &[&'t [Spec]], name: &[u8]) -> Option<&'t Spec> {
 /// Plain `COMMAND`.
 pub(super) fn all(tables: &[&[Spec]], reply: &mut Reply<'_>) {
     reply.array(count(tables));
-    tables.iter().flat_map(|table| table.iter()).for_each(|spec| info(spec, reply));
+    tables.iter().copied().flatten().for_each(|spec| info(spec, reply));
 }
 
 /// `COMMAND COUNT`.
@@ -118,7 +102,7 @@ pub(super) fn count(tables: &[&[Spec]]) -> usize {
 /// `COMMAND LIST`.
 pub(super) fn list(tables: &[&[Spec]], reply: &mut Reply<'_>) {
     reply.array(count(tables));
-    tables.iter().flat_map(|table| table.iter()).for_each(|spec| reply.bulk(spec.name.as_bytes()));
+    tables.iter().copied().flatten().for_each(|spec| reply.bulk(spec.name.as_bytes()));
 }
 
 /// `COMMAND INFO` for the named commands, or for all if none is named.
@@ -148,7 +132,7 @@ pub(super) fn docs_of<'n>(
 ) {
     if names.clone().next().is_none() {
         reply.map(count(tables));
-        return tables.iter().flat_map(|table| table.iter()).for_each(|spec| docs(spec, reply));
+        return tables.iter().copied().flatten().for_each(|spec| docs(spec, reply));
     }
     reply.map(names.clone().filter(|name| find(tables, name).is_some()).count());
     names.filter_map(|name| find(tables, name)).for_each(|spec| docs(spec, reply));

@@ -129,6 +129,14 @@ impl<'o> Reply<'o> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    /// Map entries whose keys and values are bulk strings.
+    pub(super) fn pairs(&mut self, pairs: &[(&str, &str)]) {
+        for (key, value) in pairs {
+            self.bulk(key.as_bytes());
+            self.bulk(value.as_bytes());
+        }
+    }
+
     /// An integer as a bulk string.
     #[inline]
     pub fn bulk_int(&mut self, value: i64) {

@@ -20,7 +20,6 @@
 //!
 //! Connections do not migrate between event loops. A new one goes to the loop with the fewest connections.
 
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;

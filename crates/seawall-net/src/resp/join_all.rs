@@ -1,6 +1,5 @@
 //! Runs several futures concurrently.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 

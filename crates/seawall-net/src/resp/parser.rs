@@ -231,12 +231,7 @@ mod tests {
             b"*99999999\r\n",
             b"+a\rb\r\n",
         ] {
-            assert_eq!(
-                ReplyScanner::new(1).end(bytes),
-                Err(Malformed),
-                "{:?}",
-                String::from_utf8_lossy(bytes)
-            );
+            assert_eq!(ReplyScanner::new(1).end(bytes), Err(Malformed), "{}", bytes.escape_ascii());
         }
         assert_eq!(ReplyScanner::new(1).end(&[b'+'; LINE_MAX + 2]), Err(Malformed), "line length is limited");
     }

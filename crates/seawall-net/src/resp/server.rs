@@ -3,7 +3,6 @@
 
 use std::convert::Infallible;
 use std::fmt::Write;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seawall_policy::Mono;
 
@@ -83,33 +83,32 @@ struct ClientTable {
 }
 
 impl ClientList {
+    fn lock(&self) -> MutexGuard<'_, ClientTable> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn add(&self, peer: SocketAddr, local: SocketAddr, connected_at: Mono) -> Arc<ClientInfo> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.lock();
         table.last_id += 1;
-        let client = Arc::new(ClientInfo {
-            id: table.last_id,
-            peer,
-            local,
-            connected_at,
-            attributes: Mutex::default(),
-        });
-        table.clients.insert(client.id, client.clone());
+        let id = table.last_id;
+        let client = Arc::new(ClientInfo { id, peer, local, connected_at, attributes: Mutex::default() });
+        table.clients.insert(id, client.clone());
         client
     }
 
     pub(super) fn remove(&self, id: i64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clients.remove(&id);
+        self.lock().clients.remove(&id);
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clients.len()
+        self.lock().clients.len()
     }
 
     /// Formats the clients with these ids, or all clients if `ids` is empty.
     pub(super) fn lines(&self, ids: &[i64], now: Mono) -> String {
         // Format outside the lock, so that connections can open and close meanwhile.
         let clients: Vec<_> = {
-            let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let table = self.lock();
             match ids {
                 [] => table.clients.values().cloned().collect(),
                 ids => ids.iter().filter_map(|id| table.clients.get(id).cloned()).collect(),

@@ -18,6 +18,8 @@ use tokio::time::{Sleep, sleep};
 use crate::admission::{AdmissionPermit, Admitted};
 use crate::exchange::{Exchange, Finish};
 
+type PollFrame<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
+
 /// A body that holds a value until it is fully consumed or the client disconnects.
 struct GuardedBody<B, T> {
     body: B,
@@ -27,10 +29,7 @@ struct GuardedBody<B, T> {
 impl<B: http_body::Body<Data = Bytes> + Unpin, T: Unpin> http_body::Body for GuardedBody<B, T> {
     type Data = Bytes;
     type Error = B::Error;
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame<B::Error> {
         Pin::new(&mut self.body).poll_frame(cx)
     }
     fn is_end_stream(&self) -> bool {
@@ -63,10 +62,7 @@ impl http_body::Body for TimeoutBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame<BoxError> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame.map(|f| f.map_err(Into::into)));
         }
@@ -116,10 +112,7 @@ impl http_body::Body for ProgressBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame<hyper::Error> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         let state = match &polled {
             Poll::Pending => Progress::WAITS_FOR_CLIENT,
@@ -155,7 +148,7 @@ impl<E: Exchange> ForwardGuard<E> {
         clock: Arc<dyn Clock>,
         held: E::Held,
         permit: AdmissionPermit,
-    ) -> ForwardGuard<E> {
+    ) -> Self {
         ForwardGuard { exchange, clock, held: Some(held), _permit: permit }
     }
 
@@ -215,10 +208,7 @@ where
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame<BoxError> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
             std::task::ready!(self.poll_stall(cx));
             self.held.end(Finish::Broken);

@@ -27,6 +27,7 @@ use super::head;
 use crate::admission::AdmissionPermit;
 use crate::client::{Payload, ResponseBody};
 use crate::exchange::{Exchange, Finish, Step, Target, Upstream};
+use crate::layer::deadline::deadline_exceeded;
 use crate::problem::Problem;
 
 /// Maximum attempts per request, regardless of what the exchange requests.
@@ -72,12 +73,9 @@ impl<E: Exchange> Port<E> {
             }
             set_attempt_headers(&mut parts.headers, upstream_attempt, remaining);
             upstream_attempt = upstream_attempt.next();
-            let (connect_timeout, response_timeout) =
-                (target.connect.min(remaining), target.respond.min(remaining));
-            let result = self
-                .client
-                .send(target.addr, parts.clone(), &mut body.payload, connect_timeout, response_timeout)
-                .await;
+            let (connect, respond) = (target.connect.min(remaining), target.respond.min(remaining));
+            let result =
+                self.client.send(target.addr, parts.clone(), &mut body.payload, connect, respond).await;
             if let Err(e) = &result {
                 // These failures are not the backend's fault, so they are not reported to the exchange.
                 if body.progress.is_broken() {
@@ -204,10 +202,6 @@ fn incomplete_body() -> Problem {
 
 fn body_timed_out() -> Problem {
     Problem::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", "the request body did not arrive in time")
-}
-
-fn deadline_exceeded() -> Problem {
-    Problem::deadline_exceeded("deadline exceeded before the request completed")
 }
 
 /// Prepares the head for forwarding: origin-form target, no hop-by-hop headers, and `X-Forwarded-*` headers.

@@ -11,6 +11,7 @@ use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::priority::{self, Priority};
 use seawall_policy::retry::{self, Attempt};
 
+use crate::body::bad_request;
 use crate::exchange::Head;
 use crate::problem::Problem;
 
@@ -21,11 +22,8 @@ const TARGET_MAX: usize = 16 * 1024;
 pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(), Problem> {
     let headers = request.headers();
     if headers.len() > headers_max {
-        return Err(Problem::new(
-            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            "head_too_large",
-            format!("{} headers; at most {headers_max} are accepted", headers.len()),
-        ));
+        let message = format!("{} headers; at most {headers_max} are accepted", headers.len());
+        return Err(Problem::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "head_too_large", message));
     }
     if request.method() == Method::CONNECT {
         return Err(Problem::method_not_allowed("CONNECT is not supported"));
@@ -36,11 +34,8 @@ pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(
         return Err(bad_request("bad_target", "the request target must be a path"));
     }
     if uri.path_and_query().is_some_and(|p| p.as_str().len() > TARGET_MAX) {
-        return Err(Problem::new(
-            StatusCode::URI_TOO_LONG,
-            "target_too_long",
-            format!("the request target is longer than {TARGET_MAX} bytes"),
-        ));
+        let message = format!("the request target is longer than {TARGET_MAX} bytes");
+        return Err(Problem::new(StatusCode::URI_TOO_LONG, "target_too_long", message));
     }
     if headers.get_all(HOST).iter().count() > 1 {
         return Err(bad_request("bad_host", "more than one Host header"));
@@ -95,29 +90,22 @@ pub(super) fn deadline(request: &Request<Incoming>, now: Mono, limit: Duration) 
     for (name, parse) in headers {
         let Some(value) = request.headers().get(name) else { continue };
         let requested = parse(value.to_str().unwrap_or_default(), now);
-        let requested =
-            requested.map_err(|e| Problem::new(StatusCode::BAD_REQUEST, "bad_deadline", e.to_string()))?;
-        strictest = strictest.min(requested);
+        strictest = strictest.min(requested.map_err(|e| bad_request("bad_deadline", e.to_string()))?);
     }
     Ok(strictest)
 }
 
 pub(super) fn attempt(headers: &HeaderMap) -> Result<Attempt, Problem> {
     let Some(value) = headers.get(retry::HEADER) else { return Ok(Attempt::FIRST) };
-    Attempt::parse(value.to_str().unwrap_or_default())
-        .map_err(|e| Problem::new(StatusCode::BAD_REQUEST, "bad_attempt", e.to_string()))
+    Attempt::parse(value.to_str().unwrap_or_default()).map_err(|e| bad_request("bad_attempt", e.to_string()))
 }
 
 /// The priority that the client requests.
 pub(super) fn priority(headers: &HeaderMap) -> Result<Option<Priority>, Problem> {
     let Some(value) = headers.get(priority::HEADER) else { return Ok(None) };
     let parsed = value.to_str().ok().and_then(|v| Priority::parse(v).ok());
-    let invalid = || Problem::new(StatusCode::BAD_REQUEST, "bad_priority", priority::ParseError.to_string());
+    let invalid = || bad_request("bad_priority", priority::ParseError.to_string());
     parsed.map(Some).ok_or_else(invalid)
-}
-
-fn bad_request(code: &'static str, message: &'static str) -> Problem {
-    Problem::new(StatusCode::BAD_REQUEST, code, message)
 }
 
 #[cfg(test)]

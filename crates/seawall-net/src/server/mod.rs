@@ -253,9 +253,8 @@ impl<E: Exchange> Port<E> {
         // First reject requests that no legitimate client sends.
         head::check(&request, self.server.limits.headers_max)?;
         // The operational endpoints stay available when everything else is shed.
-        if let Some(mut response) =
-            self.server.ops.as_ref().and_then(|o| o.handle(request.method(), request.uri().path()))
-        {
+        let ops = self.server.ops.as_ref();
+        if let Some(mut response) = ops.and_then(|o| o.handle(request.method(), request.uri().path())) {
             response.extensions_mut().insert(Untimed);
             return Ok(response);
         }
@@ -263,14 +262,10 @@ impl<E: Exchange> Port<E> {
         self.write_guard.check(&request, &*self.server.exchange)?;
         let deadline = head::deadline(&request, now, self.server.limits.deadline)?;
         let requested = head::priority(request.headers())?;
-        let priority = {
-            let head = head::view(&request, peer, deadline.at)?;
-            self.server.exchange.priority(&head).lowered_to(requested)
-        };
-        let permit = match self
-            .admit(AdmissionRequest { deadline: Some(deadline), ..AdmissionRequest::new(priority) }, now)
-            .await
-        {
+        let priority =
+            self.server.exchange.priority(&head::view(&request, peer, deadline.at)?).lowered_to(requested);
+        let admission = AdmissionRequest { deadline: Some(deadline), ..AdmissionRequest::new(priority) };
+        let permit = match self.admit(admission, now).await {
             Ok(permit) => permit,
             Err(problem) => {
                 let head = head::view(&request, peer, deadline.at)?;
@@ -278,10 +273,7 @@ impl<E: Exchange> Port<E> {
             }
         };
         let mut out = InlineResponse::default();
-        let next = {
-            let head = head::view(&request, peer, deadline.at)?;
-            self.server.exchange.on_head(&head, now, &mut out)
-        };
+        let next = self.server.exchange.on_head(&head::view(&request, peer, deadline.at)?, now, &mut out);
         match next {
             Next::Replied => Ok(out.into()),
             Next::Refuse(problem) => Err(problem),

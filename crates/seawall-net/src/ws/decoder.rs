@@ -85,6 +85,12 @@ impl Decoder {
         Limits { partial_len: message.map(|message| message.bytes.len()), message_max: self.message_max }
     }
 
+    /// Ignores all input after a close frame or an error; sections 1.4 and 7.1.7.
+    fn end(&mut self) {
+        self.is_closed = true;
+        self.partial = None;
+    }
+
     fn free_if_empty(&mut self) {
         if self.partial.as_ref().is_some_and(|p| p.frame.is_empty() && p.message.is_none()) {
             self.partial = None;
@@ -227,14 +233,6 @@ impl Events<'_> {
                 Ok(None)
             }
         }
-    }
-}
-
-impl Decoder {
-    /// Ignores all input after a close frame or an error; sections 1.4 and 7.1.7.
-    fn end(&mut self) {
-        self.is_closed = true;
-        self.partial = None;
     }
 }
 

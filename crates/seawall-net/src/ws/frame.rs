@@ -174,19 +174,13 @@ pub(super) fn parse_header(bytes: &[u8], limits: Limits) -> Result<ParsedHeader,
     if !is_control && len > remaining {
         return Err(ProtocolError::TooLong { max: limits.message_max });
     }
-    let begin = 2 + extended.len();
-    let Some(&[a, b, c, d]) = bytes.get(begin..begin + 4) else {
-        return Ok(ParsedHeader::Incomplete(begin + 4));
+    let header_len = 2 + extended.len() + 4;
+    let Some(&[a, b, c, d]) = bytes.get(header_len - 4..header_len) else {
+        return Ok(ParsedHeader::Incomplete(header_len));
     };
     // The cast is safe: `len` is at most `message_max`, a `u32`.
-    let frame_len = begin + 4 + len as usize;
-    Ok(ParsedHeader::Complete(FrameHeader {
-        opcode,
-        is_final,
-        key: [a, b, c, d],
-        header_len: begin + 4,
-        frame_len,
-    }))
+    let frame_len = header_len + len as usize;
+    Ok(ParsedHeader::Complete(FrameHeader { opcode, is_final, key: [a, b, c, d], header_len, frame_len }))
 }
 
 fn parse_first_byte(byte: u8, in_message: bool) -> Result<(Option<Opcode>, bool), ProtocolError> {

@@ -38,11 +38,8 @@ pub fn is_upgrade(head: &Head<'_>) -> bool {
 /// otherwise 400.
 pub fn accept(head: &Head<'_>, out: &mut InlineResponse) -> Result<(), Problem> {
     if !is_upgrade(head) {
-        return Err(Problem::new(
-            StatusCode::UPGRADE_REQUIRED,
-            "upgrade_required",
-            "this is a WebSocket endpoint: send `Connection: Upgrade` and `Upgrade: websocket`",
-        ));
+        let message = "this is a WebSocket endpoint: send `Connection: Upgrade` and `Upgrade: websocket`";
+        return Err(Problem::new(StatusCode::UPGRADE_REQUIRED, "upgrade_required", message));
     }
     let bad_upgrade = |message| Problem::new(StatusCode::BAD_REQUEST, "bad_upgrade", message);
     if *head.method != Method::GET {
@@ -52,11 +49,8 @@ pub fn accept(head: &Head<'_>, out: &mut InlineResponse) -> Result<(), Problem> 
         return Err(bad_upgrade("a WebSocket requires a Host header"));
     }
     if single_value(head.headers, &SEC_WEBSOCKET_VERSION) != Some(b"13") {
-        return Err(Problem::new(
-            StatusCode::UPGRADE_REQUIRED,
-            "bad_websocket_version",
-            "only WebSocket version 13 is supported",
-        ));
+        let message = "only WebSocket version 13 is supported";
+        return Err(Problem::new(StatusCode::UPGRADE_REQUIRED, "bad_websocket_version", message));
     }
     let key = single_value(head.headers, &SEC_WEBSOCKET_KEY)
         .filter(|key| is_valid_key(key))

@@ -19,41 +19,31 @@ fn start_server() -> TestServer {
 }
 
 async fn get_with_priority(server: &TestServer, path: &str, priority: &str) -> String {
-    server
-        .send_raw(
-            format!("GET {path} HTTP/1.1\r\nHost: a\r\nx-seawall-priority: {priority}\r\n\r\n").as_bytes(),
-        )
-        .await
+    let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nx-seawall-priority: {priority}\r\n\r\n");
+    server.send_raw(request.as_bytes()).await
 }
 
 /// Runs `action` while nine of the ten permits are taken.
 async fn at_90_percent_load<T>(server: &TestServer, action: impl Future<Output = T>) -> T {
-    let first = async { tokio::join!(server.get("/slow"), server.get("/slow"), server.get("/slow")) };
-    let second = async { tokio::join!(server.get("/slow"), server.get("/slow"), server.get("/slow")) };
-    let third = async { tokio::join!(server.get("/slow"), server.get("/slow"), server.get("/slow")) };
+    let slow = futures_util::future::join_all((0..9).map(|_| server.get("/slow")));
     let action = async {
         tokio::time::sleep(Duration::from_millis(80)).await;
         action.await
     };
-    tokio::time::timeout(HANG, async { tokio::join!(first, second, third, action).3 }).await.unwrap()
+    tokio::time::timeout(HANG, async { tokio::join!(slow, action).1 }).await.unwrap()
 }
 
 #[tokio::test]
 async fn high_load_sheds_p3_and_serves_p0() {
     let server = start_server();
-    let (low, high) = at_90_percent_load(&server, async {
-        (server.send_raw(b"GET /echo HTTP/1.1\r\nHost: a\r\n\r\n").await, server.get("/fast").await)
-    })
-    .await;
+    let (low, high) =
+        at_90_percent_load(&server, async { (server.get("/echo").await, server.get("/fast").await) }).await;
     assert!(low.starts_with("HTTP/1.1 503") && low.contains(r#""code":"shed""#), "{low}");
     assert!(low.to_ascii_lowercase().contains("retry-after: 1"), "{low}");
     assert!(high.starts_with("HTTP/1.1 302"), "{high}");
     let metrics = server.get("/metrics").await;
     assert!(metrics.contains(r#"seawall_test_requests_refused_total{reason="shed"} 1"#), "{metrics}");
-    assert!(
-        server.send_raw(b"GET /echo HTTP/1.1\r\nHost: a\r\n\r\n").await.starts_with("HTTP/1.1 405"),
-        "admitted again once the load is gone"
-    );
+    assert!(server.get("/echo").await.starts_with("HTTP/1.1 405"), "admitted again once the load is gone");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use crate::{HANG, host};
 
 /// Starts a backend that handles each connection with `serve`, and counts connections.
 pub(crate) async fn backend<F>(
-    serve: impl Fn(TcpStream, usize) -> F + Send + Sync + 'static,
+    serve: impl Fn(TcpStream) -> F + Send + Sync + 'static,
 ) -> (SocketAddr, Arc<AtomicUsize>)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -28,7 +28,8 @@ where
     tasks.critical("backend", async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            spawner.connection("backend", serve(stream, count.fetch_add(1, Ordering::SeqCst)));
+            count.fetch_add(1, Ordering::SeqCst);
+            spawner.connection("backend", serve(stream));
         }
     });
     (addr, accepted)
@@ -38,13 +39,14 @@ where
 pub(crate) async fn read_head(stream: &mut TcpStream) -> bool {
     let mut received = Vec::new();
     while !received.ends_with(b"\r\n\r\n") {
-        let mut byte = [0];
-        match stream.read(&mut byte).await {
-            Ok(1) => received.push(byte[0]),
-            _ => return false,
-        }
+        let Ok(byte) = stream.read_u8().await else { return false };
+        received.push(byte);
     }
     true
+}
+
+pub(crate) async fn close_after_head(mut stream: TcpStream) {
+    read_head(&mut stream).await;
 }
 
 pub(crate) const OK: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
@@ -60,7 +62,7 @@ fn client() -> Client {
 
 #[tokio::test]
 async fn connection_is_reused_after_a_complete_response() {
-    let (addr, accepted) = backend(|mut s, _| async move {
+    let (addr, accepted) = backend(|mut s| async move {
         while read_head(&mut s).await {
             s.write_all(OK).await.unwrap();
         }
@@ -76,7 +78,7 @@ async fn connection_is_reused_after_a_complete_response() {
 
 #[tokio::test]
 async fn dead_pooled_connection_is_replaced_transparently() {
-    let (addr, accepted) = backend(|mut s, _| async move {
+    let (addr, accepted) = backend(|mut s| async move {
         read_head(&mut s).await;
         s.write_all(OK).await.unwrap();
         // Close without notice, as a restarting server does.
@@ -91,10 +93,7 @@ async fn dead_pooled_connection_is_replaced_transparently() {
 
 #[tokio::test]
 async fn failure_on_a_new_connection_is_not_retried() {
-    let (addr, accepted) = backend(|mut s, _| async move {
-        let _ = read_head(&mut s).await;
-    })
-    .await;
+    let (addr, accepted) = backend(close_after_head).await;
     let error = client().call(addr, request(), HANG, 100).await.unwrap_err();
     assert_eq!((error.outcome, error.reached), (Outcome::Unreachable, true));
     assert_eq!(accepted.load(Ordering::SeqCst), 1);
@@ -109,7 +108,7 @@ async fn refused_connection_is_reported_as_not_reached() {
 
 #[tokio::test]
 async fn silent_backend_times_out() {
-    let (addr, _) = backend(|mut s, _| async move {
+    let (addr, _) = backend(|mut s| async move {
         read_head(&mut s).await;
         std::future::pending::<()>().await;
     })
@@ -120,7 +119,7 @@ async fn silent_backend_times_out() {
 
 #[tokio::test]
 async fn oversized_response_is_an_error() {
-    let (addr, _) = backend(|mut s, _| async move {
+    let (addr, _) = backend(|mut s| async move {
         read_head(&mut s).await;
         s.write_all(OK).await.unwrap();
         std::future::pending::<()>().await;
@@ -131,7 +130,7 @@ async fn oversized_response_is_an_error() {
 
 #[tokio::test]
 async fn connection_with_unread_response_is_not_reused() {
-    let (addr, accepted) = backend(|mut s, _| async move {
+    let (addr, accepted) = backend(|mut s| async move {
         while read_head(&mut s).await {
             s.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nab").await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::{OK, backend, read_head};
+use crate::client::{OK, backend, close_after_head, read_head};
 use crate::{HANG, host};
 
 /// Tries each backend in order, whether or not the request is replayable.
@@ -80,12 +80,9 @@ impl Proxy {
         let addr = bound.addr;
         let events = Arc::new(Mutex::new(Vec::new()));
         let admission = Admission::new(64, &host.metrics);
+        let exchange = SequentialBackends { backends: backends.to_vec(), keep_body, events: events.clone() };
         let server = Server {
-            exchange: Arc::new(SequentialBackends {
-                backends: backends.to_vec(),
-                keep_body,
-                events: events.clone(),
-            }),
+            exchange: Arc::new(exchange),
             general: Router::new().route("/general", post(async |body: Bytes| body)),
             admission: admission.clone(),
             limits: Limits { deadline, ..Limits::default() },
@@ -113,7 +110,7 @@ impl Proxy {
 }
 
 async fn delayed_backend(delay: Duration) -> SocketAddr {
-    let serve = move |mut s: TcpStream, _| async move {
+    let serve = move |mut s: TcpStream| async move {
         while read_head(&mut s).await {
             tokio::time::sleep(delay).await;
             drop(s.write_all(OK).await);
@@ -153,16 +150,12 @@ async fn stalled_or_broken_upload_is_a_client_error() {
 
 #[tokio::test]
 async fn consumed_body_is_never_resent() {
-    let failing = backend(|mut s, _| async move {
-        let _ = read_head(&mut s).await;
+    let (failing, _) = backend(|mut s| async move {
+        read_head(&mut s).await;
         drop(s.read_exact(&mut [0; 5]).await);
     })
-    .await
-    .0;
-    let (second, accepted) = backend(|mut s, _| async move {
-        let _ = read_head(&mut s).await;
-    })
     .await;
+    let (second, accepted) = backend(close_after_head).await;
     let proxy = Proxy::start(&[failing, second], false, HANG);
     let request = b"POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello";
     assert!(proxy.send_raw(request).await.starts_with("HTTP/1.1 502"));
@@ -172,14 +165,13 @@ async fn consumed_body_is_never_resent() {
 
 #[tokio::test]
 async fn streamed_body_is_retried_after_connect_failure() {
-    let echo = backend(|mut s, _| async move {
-        let _ = read_head(&mut s).await;
+    let (echo, _) = backend(|mut s| async move {
+        read_head(&mut s).await;
         let mut body = vec![0; 100_000];
         s.read_exact(&mut body).await.unwrap();
         s.write_all(OK).await.unwrap();
     })
-    .await
-    .0;
+    .await;
     let proxy = Proxy::start(&[seawall_testkit::free_address().unwrap(), echo], true, HANG);
     let mut request =
         b"POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 100000\r\n\r\n".to_vec();
@@ -218,21 +210,17 @@ async fn slow_request_body_releases_its_permit() {
 async fn content_resembling_a_parse_error_is_unchanged() {
     const LOOKALIKE: &str = "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
     // The response is too large to be buffered, and its last chunk arrives separately.
-    let upstream = backend(|mut s, _| async move {
-        let _ = read_head(&mut s).await;
+    let (upstream, _) = backend(|mut s| async move {
+        read_head(&mut s).await;
         let length = 20_000 + LOOKALIKE.len();
         let begin = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{}", "x".repeat(20_000));
         s.write_all(begin.as_bytes()).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
         s.write_all(LOOKALIKE.as_bytes()).await.unwrap();
     })
-    .await
-    .0;
+    .await;
     let proxy = Proxy::start(&[upstream], true, HANG);
     let response = proxy.send_raw(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
-    assert!(
-        response.ends_with(&format!("x{LOOKALIKE}")),
-        "{}",
-        &response[response.len().saturating_sub(300)..]
-    );
+    let tail = &response[response.len().saturating_sub(300)..];
+    assert!(response.ends_with(&format!("x{LOOKALIKE}")), "{tail}");
 }

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
+use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::sample::Index;
 use seawall_net::ws::{Decoder, Event, MESSAGE_MAX, Opcode, ProtocolError, header};
 
 const FIN: u8 = 0x80;
@@ -170,10 +172,8 @@ fn length_must_be_minimally_encoded() {
 #[test]
 fn top_bit_of_length_must_be_zero() {
     assert_eq!(decode_error(&[0x82, 0xff, 0x80, 0, 0, 0, 0, 1, 0, 0]), ProtocolError::Length);
-    assert_eq!(
-        decode_error(&[0x82, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]),
-        ProtocolError::Length
-    );
+    let bytes = [0x82, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
+    assert_eq!(decode_error(&bytes), ProtocolError::Length);
 }
 
 #[test]
@@ -227,10 +227,8 @@ fn close_between_fragments_discards_the_message() {
 #[test]
 fn interleaved_message_is_rejected() {
     for kind in [TEXT, FIN | TEXT, BINARY, FIN | BINARY] {
-        assert_eq!(
-            decode_error(&[frame(TEXT, b"a"), frame(kind, b"b")].concat()),
-            ProtocolError::Interleaved
-        );
+        let bytes = [frame(TEXT, b"a"), frame(kind, b"b")].concat();
+        assert_eq!(decode_error(&bytes), ProtocolError::Interleaved);
     }
 }
 
@@ -249,10 +247,8 @@ fn text_must_be_utf_8() {
         [&b"\xff"[..], b"\xc0\x80", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"abc\xce\xba\xe1", b"\xe2\x82"]
     {
         assert_eq!(decode_error(&frame(FIN | TEXT, bad)), ProtocolError::Text, "{bad:02x?}");
-        assert_eq!(
-            decode_error(&[frame(TEXT, bad), frame(FIN | CONTINUATION, b"")].concat()),
-            ProtocolError::Text
-        );
+        let bytes = [frame(TEXT, bad), frame(FIN | CONTINUATION, b"")].concat();
+        assert_eq!(decode_error(&bytes), ProtocolError::Text);
         assert_eq!(decode(&frame(FIN | BINARY, bad)), [OwnedEvent::Binary(bad.to_vec())]);
     }
     assert_eq!(ProtocolError::Text.close_code(), 1007);
@@ -280,11 +276,8 @@ fn close_code_must_be_absent_or_valid() {
         assert_eq!(decode(&frame(FIN | CLOSE, &payload)), [OwnedEvent::Close(Some(code), "bye".to_owned())]);
     }
     for code in [0, 999, 1004, 1005, 1006, 1015, 1016, 1100, 2000, 2999, 5000, 65_535] {
-        assert_eq!(
-            decode_error(&frame(FIN | CLOSE, &u16::to_be_bytes(code))),
-            ProtocolError::Close,
-            "{code}"
-        );
+        let bytes = frame(FIN | CLOSE, &u16::to_be_bytes(code));
+        assert_eq!(decode_error(&bytes), ProtocolError::Close, "{code}");
     }
     assert_eq!(decode_error(&frame(FIN | CLOSE, b"\x03")), ProtocolError::Close);
 }
@@ -343,13 +336,11 @@ struct Sample {
 }
 
 fn control() -> impl Strategy<Value = Sample> {
-    let payload = proptest::collection::vec(any::<u8>(), 0..=125);
+    let payload = vec(any::<u8>(), 0..=125);
     (any::<bool>(), payload, any::<[u8; 4]>()).prop_map(|(ping, payload, key)| {
         let bytes = masked(FIN | if ping { PING } else { PONG }, &payload, key);
-        Sample {
-            bytes,
-            events: vec![if ping { OwnedEvent::Ping(payload) } else { OwnedEvent::Pong(payload) }],
-        }
+        let event = if ping { OwnedEvent::Ping(payload) } else { OwnedEvent::Pong(payload) };
+        Sample { bytes, events: vec![event] }
     })
 }
 
@@ -358,10 +349,10 @@ fn message() -> impl Strategy<Value = Sample> {
     let content = prop_oneof![
         "\\PC{0,60}".prop_map(OwnedEvent::Text),
         "[a-z]{120,130}".prop_map(OwnedEvent::Text),
-        proptest::collection::vec(any::<u8>(), 0..300).prop_map(OwnedEvent::Binary),
+        vec(any::<u8>(), 0..300).prop_map(OwnedEvent::Binary),
     ];
-    let cut = (any::<prop::sample::Index>(), proptest::option::of(control()), any::<[u8; 4]>());
-    (content, proptest::collection::vec(cut, 0..4)).prop_map(|(content, mut cuts)| {
+    let cut = (any::<Index>(), proptest::option::of(control()), any::<[u8; 4]>());
+    (content, vec(cut, 0..4)).prop_map(|(content, mut cuts)| {
         let (kind, payload) = match &content {
             OwnedEvent::Binary(bytes) => (BINARY, bytes.clone()),
             OwnedEvent::Text(s) => (TEXT, s.clone().into_bytes()),
@@ -386,7 +377,7 @@ fn message() -> impl Strategy<Value = Sample> {
     })
 }
 
-fn cuts(bytes: &[u8], at: &[prop::sample::Index]) -> Vec<usize> {
+fn cuts(bytes: &[u8], at: &[Index]) -> Vec<usize> {
     let mut cuts: Vec<_> = at.iter().map(|at| at.index(bytes.len() + 1)).collect();
     cuts.sort_unstable();
     cuts
@@ -395,8 +386,8 @@ fn cuts(bytes: &[u8], at: &[prop::sample::Index]) -> Vec<usize> {
 proptest! {
     #[test]
     fn fuzz_valid_frames_decode_under_any_split(
-        samples in proptest::collection::vec(prop_oneof![message(), control()], 0..6),
-        at in proptest::collection::vec(any::<prop::sample::Index>(), 0..12),
+        samples in vec(prop_oneof![message(), control()], 0..6),
+        at in vec(any::<Index>(), 0..12),
     ) {
         let bytes: Vec<u8> = samples.iter().flat_map(|sample| sample.bytes.clone()).collect();
         let expected: Vec<OwnedEvent> = samples.into_iter().flat_map(|sample| sample.events).collect();
@@ -407,10 +398,10 @@ proptest! {
 
     #[test]
     fn fuzz_corrupt_frames_decode_identically_under_any_split(
-        samples in proptest::collection::vec(prop_oneof![message(), control()], 0..4),
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
-        noise in proptest::collection::vec(any::<u8>(), 0..40),
-        at in proptest::collection::vec(any::<prop::sample::Index>(), 0..12),
+        samples in vec(prop_oneof![message(), control()], 0..4),
+        damage in vec((any::<Index>(), any::<u8>()), 0..4),
+        noise in vec(any::<u8>(), 0..40),
+        at in vec(any::<Index>(), 0..12),
     ) {
         let mut bytes: Vec<u8> = samples.into_iter().flat_map(|sample| sample.bytes).chain(noise).collect();
         for (at, byte) in damage {
@@ -438,12 +429,8 @@ fn fuzz_corpus_decodes_as_expected() {
         let path = file.unwrap().path();
         let case = std::fs::read_to_string(&path).unwrap();
         let (hex, expected) = case.split_once("\n----\n").unwrap();
-        let hex: String = hex
-            .lines()
-            .map(|line| line.split('#').next().unwrap_or_default())
-            .flat_map(str::chars)
-            .filter(|c| !c.is_whitespace())
-            .collect();
+        let lines = hex.lines().map(|line| line.split('#').next().unwrap_or_default());
+        let hex: String = lines.flat_map(str::chars).filter(|c| !c.is_whitespace()).collect();
         let bytes: Vec<u8> =
             (0..hex.len() / 2).map(|i| u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).unwrap()).collect();
         let decoded: Vec<String> = decode(&bytes).iter().map(|decoded| format!("{decoded:?}")).collect();

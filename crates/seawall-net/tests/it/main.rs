@@ -81,14 +81,12 @@ impl TestServer {
         let bound =
             host.listeners.tcp("test.listen", SocketAddr::from(([127, 0, 0, 1], 0)), Purpose::Api).unwrap();
         let addr = bound.addr;
+        let slow = || async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            "slow"
+        };
         let general = Router::new()
-            .route(
-                "/slow",
-                get(|| async {
-                    tokio::time::sleep(Duration::from_millis(300)).await;
-                    "slow"
-                }),
-            )
+            .route("/slow", get(slow))
             .route("/panic", get(async || -> &'static str { panic!("injected panic") }))
             .route("/echo", post(async |body: Bytes| body));
         let (state, state_rx) = watch::channel(State::Ready);

@@ -165,6 +165,13 @@ impl TestServer {
         peer
     }
 
+    /// Sends an upgrade request and reads the response head.
+    async fn upgrade(&self, path: &str) -> TcpStream {
+        let mut peer = self.send_raw(&upgrade_request(path)).await;
+        read_head(&mut peer).await;
+        peer
+    }
+
     async fn next_upgrade(&mut self) -> Upgraded {
         timeout(HANG, self.upgrades.recv()).await.expect("no connection was upgraded").unwrap()
     }
@@ -272,10 +279,8 @@ async fn connection_can_upgrade_after_other_requests() {
     let old = b"GET /echo HTTP/1.1\r\nHost: test\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 8\r\n\r\n";
     let mut peer = server.send_raw(old).await;
     let rejected = read_head(&mut peer).await;
-    assert!(
-        rejected.starts_with("HTTP/1.1 426 ") && rejected.contains("sec-websocket-version: 13\r\n"),
-        "{rejected}"
-    );
+    assert!(rejected.starts_with("HTTP/1.1 426 "), "{rejected}");
+    assert!(rejected.contains("sec-websocket-version: 13\r\n"), "{rejected}");
     let len = rejected.split_once("content-length: ").unwrap().1.split_once("\r\n").unwrap().0;
     read_exactly(&mut peer, len.parse().unwrap()).await;
     peer.write_all(&upgrade_request("/held")).await.unwrap();
@@ -306,8 +311,7 @@ async fn upgrade_releases_the_permit_and_http_task() {
     // There is only one admission permit, so leaking it would fail the next upgrade.
     let mut peers = Vec::new();
     for _ in 0..3 {
-        let mut peer = server.send_raw(&upgrade_request("/held")).await;
-        read_head(&mut peer).await;
+        let peer = server.upgrade("/held").await;
         peers.push((peer, server.next_upgrade().await));
         assert_eq!(server.admission.in_flight(), 0);
     }
@@ -324,8 +328,7 @@ async fn upgrade_releases_the_permit_and_http_task() {
 #[tokio::test]
 async fn upgraded_connection_counts_until_dropped() {
     let mut server = TestServer::start(1);
-    let mut first = server.send_raw(&upgrade_request("/held")).await;
-    read_head(&mut first).await;
+    let _first = server.upgrade("/held").await;
     let upgraded = server.next_upgrade().await;
     let mut second = server.send_raw(b"GET /none HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let result = timeout(Duration::from_millis(100), second.read_u8()).await;
@@ -337,8 +340,7 @@ async fn upgraded_connection_counts_until_dropped() {
 #[tokio::test]
 async fn upgrade_callback_panic_closes_only_its_connection() {
     let server = TestServer::start(1);
-    let mut peer = server.send_raw(&upgrade_request("/panic")).await;
-    read_head(&mut peer).await;
+    let mut peer = server.upgrade("/panic").await;
     assert_eq!(timeout(HANG, peer.read(&mut [0; 1])).await.expect("the connection stayed open").unwrap(), 0);
     let mut next = server.connect("/echo").await;
     next.send(Message::text("still here")).await.unwrap();
@@ -363,8 +365,7 @@ async fn drain_waits_for_upgraded_connections_to_close() {
 #[tokio::test]
 async fn drain_times_out_and_counts_remaining_connections() {
     let mut server = TestServer::start(10);
-    let mut peer = server.send_raw(&upgrade_request("/held")).await;
-    read_head(&mut peer).await;
+    let _peer = server.upgrade("/held").await;
     let upgraded = server.next_upgrade().await;
     server.host.tasks.stop(Duration::from_millis(200));
     assert_eq!(timeout(HANG, server.drained).await.expect("draining did not finish").unwrap().left, 1);

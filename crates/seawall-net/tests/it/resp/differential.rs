@@ -63,22 +63,14 @@ async fn compare(redis: &Redis, server: &TestServer, cases: Vec<Case>) {
         for case in &cases {
             let (expected, actual) = (run_case(redis_addr, case), run_case(server_addr, case));
             if expected != actual {
-                let input = &case.input[..case.input.len().min(100)];
-                let follow_up = &case.follow_up[..case.follow_up.len().min(100)];
-                differences.push(format!(
-                    "{} … {}\n  redis: {expected:?}\n  ours:  {actual:?}",
-                    input.escape_ascii(),
-                    follow_up.escape_ascii()
-                ));
+                let input = case.input[..case.input.len().min(100)].escape_ascii();
+                let follow_up = case.follow_up[..case.follow_up.len().min(100)].escape_ascii();
+                differences
+                    .push(format!("{input} … {follow_up}\n  redis: {expected:?}\n  ours:  {actual:?}"));
             }
         }
-        assert!(
-            differences.is_empty(),
-            "{} of {}:\n{}",
-            differences.len(),
-            cases.len(),
-            differences.join("\n")
-        );
+        let (failed, total) = (differences.len(), cases.len());
+        assert!(differences.is_empty(), "{failed} of {total}:\n{}", differences.join("\n"));
     });
     comparison.await.unwrap();
 }

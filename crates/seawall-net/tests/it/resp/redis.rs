@@ -16,21 +16,10 @@ impl Redis {
     /// Starts the server and waits until it accepts connections.
     pub(crate) fn start(options: &[&str]) -> Redis {
         let dir = tempfile::tempdir().unwrap();
-        let addr = {
-            let free = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
-            free.local_addr().unwrap()
-        };
+        let addr = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap();
         let process = Command::new("redis-server")
-            .args([
-                "--port",
-                &addr.port().to_string(),
-                "--bind",
-                "127.0.0.1",
-                "--save",
-                "",
-                "--appendonly",
-                "no",
-            ])
+            .args(["--port", &addr.port().to_string(), "--bind", "127.0.0.1"])
+            .args(["--save", "", "--appendonly", "no"])
             .args(options)
             .current_dir(dir.path())
             .stdin(Stdio::null())

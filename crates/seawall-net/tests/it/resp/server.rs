@@ -6,9 +6,31 @@ use std::time::Duration;
 use seawall_net::listeners::WriteAccess;
 use seawall_net::resp::Limits;
 use seawall_net::resp::decoder;
+use tokio::io::AsyncWriteExt;
 
-use super::{SHORT, TestServer, command};
+use super::{RawClient, SHORT, TestServer, command};
 use crate::HANG;
+
+async fn start() -> (TestServer, RawClient) {
+    let server = TestServer::start(Limits::default()).await;
+    let peer = server.connect().await;
+    (server, peer)
+}
+
+/// Encodes commands whose arguments are separated by spaces.
+fn pipeline(lines: &[&str]) -> Vec<u8> {
+    lines.iter().flat_map(|line| command(&line.split(' ').collect::<Vec<_>>())).collect()
+}
+
+/// The number of commands that the server ran before this client's next one.
+async fn commands_processed(peer: &mut RawClient) -> usize {
+    peer.send("INFO stats\r\n").await;
+    loop {
+        if let Some(count) = peer.line().await.strip_prefix("total_commands_processed:") {
+            return count.parse().unwrap();
+        }
+    }
+}
 
 fn has_metric(server: &TestServer, line: &str) -> bool {
     server.host.metrics.encode().lines().any(|actual| actual == line)
@@ -27,17 +49,9 @@ async fn wait_for_metric(server: &TestServer, line: &str) {
 
 #[tokio::test]
 async fn replies_stay_in_order_with_deferred_commands() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
-    let pipeline = [
-        command(&["shelf.fast", "a"]),
-        command(&["SHELF.SLOW", "b"]),
-        command(&["shelf.fast", "c"]),
-        command(&["shelf.slow", "d"]),
-        command(&["ping"]),
-        command(&["nosuch"]),
-    ];
-    peer.send(pipeline.concat()).await;
+    let (server, mut peer) = start().await;
+    peer.send(pipeline(&["shelf.fast a", "SHELF.SLOW b", "shelf.fast c", "shelf.slow d", "ping", "nosuch"]))
+        .await;
     // Both deferred commands run concurrently.
     server.release.add_permits(2);
     peer.expect_bytes(
@@ -49,8 +63,7 @@ async fn replies_stay_in_order_with_deferred_commands() {
 
 #[tokio::test]
 async fn ready_replies_are_sent_before_deferred_ones() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (server, mut peer) = start().await;
     // One more than the limit of concurrent deferred commands.
     peer.send([command(&["shelf.fast", "a"]), command(&["shelf.slow", "b"]).repeat(65)].concat()).await;
     peer.expect_bytes("$1\r\na\r\n").await;
@@ -60,17 +73,9 @@ async fn ready_replies_are_sent_before_deferred_ones() {
 
 #[tokio::test]
 async fn writes_are_ordered_against_other_commands() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
-    let pipeline = [
-        command(&["shelf.slow", "a"]),
-        command(&["shelf.put", "x"]),
-        command(&["shelf.log"]),
-        command(&["shelf.put", "y"]),
-        command(&["shelf.fast", "b"]),
-        command(&["shelf.log"]),
-    ];
-    peer.send(pipeline.concat()).await;
+    let (server, mut peer) = start().await;
+    let commands = ["shelf.slow a", "shelf.put x", "shelf.log", "shelf.put y", "shelf.fast b", "shelf.log"];
+    peer.send(pipeline(&commands)).await;
     server.release.add_permits(1);
     peer.expect_bytes("$1\r\na\r\n").await;
     server.release.add_permits(1);
@@ -85,8 +90,7 @@ async fn writes_are_ordered_against_other_commands() {
 
 #[tokio::test]
 async fn deferred_commands_beyond_the_limit_all_complete() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (server, mut peer) = start().await;
     let names: Vec<_> = (0..500).map(|n| format!("name-{n}")).collect();
     peer.send(names.iter().map(|name| command(&["shelf.slow", name])).collect::<Vec<_>>().concat()).await;
     server.release.add_permits(500);
@@ -97,8 +101,7 @@ async fn deferred_commands_beyond_the_limit_all_complete() {
 
 #[tokio::test]
 async fn commands_can_be_large_or_arrive_bytewise() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (_server, mut peer) = start().await;
     for byte in command(&["shelf.fast", "hello"]).iter().chain(b"PING\r\n") {
         peer.send([*byte]).await;
     }
@@ -110,8 +113,7 @@ async fn commands_can_be_large_or_arrive_bytewise() {
 
 #[tokio::test]
 async fn long_pipeline_can_be_sent_before_reading() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (server, mut peer) = start().await;
     let request = command(&["shelf.long", "200"]);
     // 5 MB of requests and 21 MB of replies; the client reads only after sending everything.
     peer.send(request.repeat(100_000)).await;
@@ -127,10 +129,7 @@ async fn client_that_does_not_read_is_disconnected() {
     let mut other = server.connect().await;
     // The kernel buffers a few megabytes, and the server one more.
     for _ in 0..1000 {
-        if tokio::io::AsyncWriteExt::write_all(&mut peer.0, &command(&["shelf.long", "100000"]))
-            .await
-            .is_err()
-        {
+        if peer.0.write_all(&command(&["shelf.long", "100000"])).await.is_err() {
             break;
         }
     }
@@ -144,8 +143,7 @@ async fn client_that_does_not_read_is_disconnected() {
 
 #[tokio::test]
 async fn protocol_error_is_the_last_reply() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (server, mut peer) = start().await;
     peer.send([&command(&["shelf.slow", "a"])[..], b"*x\r\nPING\r\n"].concat()).await;
     server.release.add_permits(1);
     peer.expect_close("$1\r\na\r\n-ERR Protocol error: invalid multibulk length\r\n").await;
@@ -221,12 +219,7 @@ async fn long_pipeline_does_not_starve_other_clients() {
     // The stall lets all input arrive first. Each command is deferred but completes immediately.
     third.send(command(&["shelf.stall"])).await;
     first.send("shelf.slow a\r\n".repeat(MANY)).await;
-    second.send("INFO stats\r\n").await;
-    let before = loop {
-        if let Some(count) = second.line().await.strip_prefix("total_commands_processed:") {
-            break count.parse::<usize>().unwrap();
-        }
-    };
+    let before = commands_processed(&mut second).await;
     assert!(before < MANY / 2, "{before} came first");
 }
 
@@ -236,15 +229,10 @@ async fn large_replies_do_not_starve_other_clients() {
     let server = TestServer::start(Limits::default()).await;
     let (mut first, mut second) = (server.connect().await, server.connect().await);
     assert!(first.ping().await && second.ping().await);
-    let request = [command(&["shelf.stall"]), command(&["shelf.long", "300000"])].concat();
+    let request = pipeline(&["shelf.stall", "shelf.long 300000"]);
     first.send(request.repeat(MANY)).await;
     tokio::time::sleep(SHORT / 2).await;
-    second.send("INFO stats\r\n").await;
-    let before = loop {
-        if let Some(count) = second.line().await.strip_prefix("total_commands_processed:") {
-            break count.parse::<usize>().unwrap();
-        }
-    };
+    let before = commands_processed(&mut second).await;
     assert!(before < MANY, "{before} came first");
 }
 
@@ -277,11 +265,10 @@ async fn stop_finishes_deferred_commands_and_closes_idle_clients() {
 
 #[tokio::test]
 async fn panic_closes_only_its_connection() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (server, mut peer) = start().await;
     let mut other = server.connect().await;
     // The reply buffered before the panic must not leak to the other connection.
-    peer.send([command(&["shelf.fast", "a"]), command(&["shelf.panic"])].concat()).await;
+    peer.send(pipeline(&["shelf.fast a", "shelf.panic"])).await;
     peer.expect_close("").await;
     other.send("PING\r\nCLIENT LIST ID 1 2\r\n").await;
     other.expect_bytes("+PONG\r\n").await;
@@ -297,7 +284,7 @@ async fn deferred_command_without_a_permit_gets_tryagain() {
     let (mut first, mut second) = (server.connect().await, server.connect().await);
     first.send(command(&["shelf.slow", "a"])).await;
     wait_for_metric(&server, "seawall_test_resp_commands_total 1").await;
-    second.send([command(&["shelf.slow", "b"]), command(&["shelf.fast", "c"])].concat()).await;
+    second.send(pipeline(&["shelf.slow b", "shelf.fast c"])).await;
     second.expect_bytes("-TRYAGAIN the server is overloaded; retry in 1000 ms\r\n$1\r\nc\r\n").await;
     server.release.add_permits(1);
     first.expect_bytes("$1\r\na\r\n").await;
@@ -312,7 +299,7 @@ async fn exposed_port_requires_auth_only_for_writes() {
     let server = TestServer::with(Limits::default(), writes, 100).await;
     server.release.add_permits(10);
     let mut peer = server.connect().await;
-    peer.send([command(&["shelf.fast", "a"]), command(&["shelf.put", "x"])].concat()).await;
+    peer.send(pipeline(&["shelf.fast a", "shelf.put x"])).await;
     peer.expect_bytes("$1\r\na\r\n-NOAUTH Authentication required.\r\n").await;
     peer.send("AUTH s3cre\r\nAUTH s3cret\r\nshelf.put x\r\nshelf.log\r\n").await;
     peer.expect_bytes(
@@ -325,8 +312,7 @@ async fn exposed_port_requires_auth_only_for_writes() {
 
 #[tokio::test]
 async fn hello_negotiates_resp3() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (server, mut peer) = start().await;
     peer.send("HELLO 3 AUTH default any SETNAME bob\r\nCLIENT GETNAME\r\nCONFIG GET sav?\r\nDBSIZE\r\n")
         .await;
     peer.expect_bytes(
@@ -344,8 +330,7 @@ async fn hello_negotiates_resp3() {
 
 #[tokio::test]
 async fn introspection_commands_describe_the_server() {
-    let server = TestServer::start(Limits::default()).await;
-    let mut peer = server.connect().await;
+    let (_server, mut peer) = start().await;
     peer.send(
         "COMMAND COUNT\r\nCOMMAND INFO shelf.put nosuch\r\nCLIENT SETINFO LIB-NAME x\r\nINFO shelf\r\n",
     )
