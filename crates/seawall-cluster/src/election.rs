@@ -77,7 +77,7 @@ pub trait Candidate: Send + Sync {
     /// Reports on every poll that another process leads, or that none does and this one has resigned.
     fn follow(&self, _leader: Option<Lease>) {}
 
-    /// Completes when this process should release the lease and stop competing for it. Called anew on every turn of
+    /// Completes when this process should release the lease and stop competing for it. Called again on every turn of
     /// the loop.
     fn resign(&self, term: Option<&Self::Term>) -> impl Future<Output = ()> + Send;
 }
@@ -101,17 +101,7 @@ impl<C: Candidate> Election<C> {
     pub fn new(system: &'static str, candidate: C, ours: Lease, host: &Host) -> Election<C> {
         let core = Core::new(ours.holder.clone(), ours.address.clone());
         let (clock, tasks) = (host.clock.clone(), host.tasks.clone());
-        Election {
-            system,
-            candidate,
-            clock,
-            tasks,
-            core,
-            ours,
-            term: None,
-            followed: None,
-            has_resigned: false,
-        }
+        Self { system, candidate, clock, tasks, core, ours, term: None, followed: None, has_resigned: false }
     }
 
     /// Acquires and renews the lease until [`Candidate::resign`] completes or the shutdown grace period is nearly

@@ -265,11 +265,8 @@ mod tests {
         assert_eq!([0, 1, 2, 3].map(|start| port(start, at(1))), [1, 2, 3, 1]);
         trip_breaker(&pool, 2, at(1));
         assert_eq!([0, 1, 2, 4].map(|start| port(start, at(2))), [1, 3, 3, 3]);
-        assert_eq!(
-            [1, 5].map(|start| pool.choose_from(start, at(2)).unwrap().0),
-            [2, 2],
-            "index of the selected instance"
-        );
+        let indexes = [1, 5].map(|start| pool.choose_from(start, at(2)).unwrap().0);
+        assert_eq!(indexes, [2, 2], "index of the selected instance");
         [1, 3].into_iter().for_each(|other| trip_breaker(&pool, other, at(2)));
         assert_eq!([0, 1, 2].map(|start| port(start, at(2))), [1, 2, 3]);
         assert!(pool.choose_from(0, at(2)).unwrap().1.is_last_resort());

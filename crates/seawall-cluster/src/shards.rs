@@ -59,19 +59,14 @@ fn merge(current: Option<ShardMap>, update: Option<&ShardMap>) -> Option<ShardMa
 
 /// Reads the cache file, if it exists and is valid.
 fn read_cache(file: &Path) -> Option<ShardMap> {
-    let text = match fs::read(file) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return None,
-        Err(error) => {
-            tracing::warn!(path = %file.display(), %error, "ignoring unreadable shard map cache");
-            return None;
-        }
-    };
-    let map = serde_json::from_slice(&text);
-    map.inspect_err(
-        |error| tracing::warn!(path = %file.display(), %error, "ignoring invalid shard map cache"),
-    )
-    .ok()
+    let path = file.display();
+    match fs::read(file).map(|text| serde_json::from_slice(&text)) {
+        Ok(Ok(map)) => return Some(map),
+        Ok(Err(error)) => tracing::warn!(%path, %error, "ignoring invalid shard map cache"),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => tracing::warn!(%path, %error, "ignoring unreadable shard map cache"),
+    }
+    None
 }
 
 /// A client for any of the configured registries.
@@ -85,7 +80,6 @@ struct Registry {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Entry {
-    #[serde(default)]
     value: Option<String>,
     modify_index: u64,
 }

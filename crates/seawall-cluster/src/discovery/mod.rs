@@ -23,6 +23,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use http::header::{AUTHORIZATION, HOST};
+use http::{Method, Request, request};
 use seawall_net::client::Client;
 use seawall_net::host::Host;
 use seawall_policy::{Wall, breaker};
@@ -201,27 +203,17 @@ impl Discovery {
     /// Registers this process as an instance, keeps it passing, and deregisters it when the system stops.
     pub fn register(&self, registration: Registration) {
         let this = self.clone();
-        self.0
-            .host
-            .tasks
-            .critical("discovery-register", async move { this.keep_registered(registration).await });
+        let task = async move { this.keep_registered(registration).await };
+        self.0.host.tasks.critical("discovery-register", task);
     }
 }
 
 impl Settings {
     /// Starts a request to a registry. Every request carries the token, because a registry may require one for reads.
-    pub(crate) fn request(
-        &self,
-        method: http::Method,
-        registry: SocketAddr,
-        path: &str,
-    ) -> http::request::Builder {
-        let request = http::Request::builder()
-            .method(method)
-            .uri(path)
-            .header(http::header::HOST, registry.to_string());
+    pub(crate) fn request(&self, method: Method, registry: SocketAddr, path: &str) -> request::Builder {
+        let request = Request::builder().method(method).uri(path).header(HOST, registry.to_string());
         match &self.token {
-            Some(token) => request.header(http::header::AUTHORIZATION, format!("Bearer {token}")),
+            Some(token) => request.header(AUTHORIZATION, format!("Bearer {token}")),
             None => request,
         }
     }
@@ -242,22 +234,17 @@ impl Settings {
 
     /// The snapshot to publish until a registry has responded for the first time.
     fn fallback(&self, service: &str) -> Snapshot {
-        match self.config.fixed.get(service) {
-            None => Snapshot { instances: Arc::default(), freshness: Freshness::Unknown },
-            Some(addrs) => Snapshot {
-                instances: addrs
-                    .iter()
-                    .map(|addr| Instance {
-                        id: format!("{service}-{addr}"),
-                        addr: *addr,
-                        weight: 1,
-                        tags: Vec::new(),
-                        meta: BTreeMap::new(),
-                    })
-                    .collect(),
-                freshness: Freshness::Static,
-            },
-        }
+        let Some(addrs) = self.config.fixed.get(service) else {
+            return Snapshot { instances: Arc::default(), freshness: Freshness::Unknown };
+        };
+        let instance = |addr: &SocketAddr| Instance {
+            id: format!("{service}-{addr}"),
+            addr: *addr,
+            weight: 1,
+            tags: Vec::new(),
+            meta: BTreeMap::new(),
+        };
+        Snapshot { instances: addrs.iter().map(instance).collect(), freshness: Freshness::Static }
     }
 }
 
@@ -308,11 +295,8 @@ mod tests {
             let config = Config { when_unreachable, ..Config::default() };
             let settings = Settings { config, token: None, cache_dir: PathBuf::new() };
             let snapshot = settings.without_registry("web", Some(&entry), Wall(age_ms));
-            assert_eq!(
-                (snapshot.instances.len(), snapshot.freshness),
-                (instances, freshness),
-                "after {age_ms} ms"
-            );
+            let found = (snapshot.instances.len(), snapshot.freshness);
+            assert_eq!(found, (instances, freshness), "after {age_ms} ms");
             assert_eq!(settings.without_registry("web", None, Wall(0)).freshness, Freshness::Unknown);
         }
     }

@@ -51,9 +51,7 @@ impl Registration {
         let id = format!("{service}-{}-{}", addr.ip(), addr.port());
         Registration { service: service.to_owned(), id, addr, tags: Vec::new(), meta: BTreeMap::new(), ttl }
     }
-}
 
-impl Registration {
     fn body(&self) -> Bytes {
         let body = json!({
             "ID": self.id,
@@ -70,14 +68,6 @@ impl Registration {
         });
         Bytes::from(body.to_string())
     }
-
-    fn path(&self, verb: &str) -> String {
-        let id = utf8_percent_encode(&self.id, NON_ALPHANUMERIC);
-        match verb {
-            "pass" => format!("/v1/agent/check/pass/service%3A{id}"),
-            _ => format!("/v1/agent/service/deregister/{id}"),
-        }
-    }
 }
 
 impl Discovery {
@@ -88,9 +78,12 @@ impl Discovery {
         // Stick to a registry that responds; move to the next only after a failure.
         let mut registry_index: usize = 0;
         let mut registered = false;
+        let id = utf8_percent_encode(&registration.id, NON_ALPHANUMERIC);
+        let pass = format!("/v1/agent/check/pass/service%3A{id}");
+        let deregister = format!("/v1/agent/service/deregister/{id}");
         while !tasks.is_stopping() {
             let result = if registered {
-                self.put(&mut registry_index, &registration.path("pass"), Bytes::new()).await
+                self.put(&mut registry_index, &pass, Bytes::new()).await
             } else {
                 self.put(&mut registry_index, "/v1/agent/service/register", registration.body()).await
             };
@@ -110,7 +103,11 @@ impl Discovery {
                 failure => {
                     let reason = failure.map_or_else(|e| e, |status| format!("registry returned {status}"));
                     registry_index += 1;
-                    self.record_failure(&registration, &reason, &mut failures);
+                    failures += 1;
+                    if failures == 1 {
+                        let id = &registration.id;
+                        tracing::warn!(id, reason, "registry unreachable, continuing unregistered");
+                    }
                     // A longer pause could let the TTL expire.
                     back_off(failures, &mut rng).min(registration.ttl / HEARTBEATS_PER_TTL)
                 }
@@ -118,7 +115,7 @@ impl Discovery {
             tasks.sleep(pause).await;
         }
         if registered {
-            match self.put(&mut registry_index, &registration.path("deregister"), Bytes::new()).await {
+            match self.put(&mut registry_index, &deregister, Bytes::new()).await {
                 Ok(_) => tracing::info!(service = registration.service, id = registration.id, "deregistered"),
                 Err(reason) => tracing::warn!(
                     id = registration.id,
@@ -126,13 +123,6 @@ impl Discovery {
                     "cannot deregister; the registration will expire"
                 ),
             }
-        }
-    }
-
-    fn record_failure(&self, registration: &Registration, reason: &str, failures: &mut u32) {
-        *failures += 1;
-        if *failures == 1 {
-            tracing::warn!(id = registration.id, reason, "registry unreachable, continuing unregistered");
         }
     }
 
@@ -149,10 +139,8 @@ impl Discovery {
             .header(http::header::CONTENT_TYPE, "application/json");
         let request = request.body(body).map_err(|e| e.to_string())?;
         let response = self.0.client.call(registry, request, REQUEST_TIMEOUT, BODY_MAX).await;
-        self.report_outcome(
-            selection,
-            response.as_ref().is_ok_and(|response| !response.status().is_server_error()),
-        );
+        let is_success = response.as_ref().is_ok_and(|response| !response.status().is_server_error());
+        self.report_outcome(selection, is_success);
         Ok(response.map_err(|e| chain(&e))?.status())
     }
 }

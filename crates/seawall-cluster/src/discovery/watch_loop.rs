@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use seawall_net::host::chain;
 use seawall_policy::{Mono, Outcome, Rng, retry};
 use tokio::sync::watch;
 
@@ -126,11 +127,7 @@ impl Discovery {
         out: &watch::Sender<Snapshot>,
     ) {
         let fresh = Snapshot { instances: instances.as_slice().into(), freshness: Freshness::Fresh };
-        out.send_if_modified(|current| {
-            let changed = *current != fresh;
-            *current = fresh;
-            changed
-        });
+        send_if_changed(out, fresh);
         let now = self.0.host.clock.wall();
         if let Some(previous) = last
             && previous.cached.instances == instances
@@ -160,11 +157,7 @@ impl Discovery {
         let now = self.0.host.clock.wall();
         let next = self.0.settings.without_registry(service, last.map(|m| &m.cached), now);
         let is_expired = next.freshness == Freshness::Expired;
-        let changed = out.send_if_modified(|current| {
-            let changed = *current != next;
-            *current = next;
-            changed
-        });
+        let changed = send_if_changed(out, next);
         if changed && is_expired {
             tracing::error!(
                 service,
@@ -176,38 +169,20 @@ impl Discovery {
     async fn query(&self, registry: SocketAddr, service: &str, index: u64) -> Result<QueryResponse, String> {
         let name = utf8_percent_encode(service, NON_ALPHANUMERIC);
         let path = format!("/v1/health/service/{name}?passing&index={index}&wait={}s", WAIT.as_secs());
-        let request = self
-            .0
-            .settings
-            .request(Method::GET, registry, &path)
-            .body(Bytes::new())
-            .map_err(|e| e.to_string())?;
-        let response = self
-            .0
-            .client
-            .call(
-                registry,
-                request,
-                if index == 0 { QUERY_TIMEOUT } else { BLOCKING_QUERY_TIMEOUT },
-                BODY_MAX,
-            )
-            .await
-            .map_err(|e| seawall_net::host::chain(&e))?;
+        let request = self.0.settings.request(Method::GET, registry, &path);
+        let request = request.body(Bytes::new()).map_err(|e| e.to_string())?;
+        let timeout = if index == 0 { QUERY_TIMEOUT } else { BLOCKING_QUERY_TIMEOUT };
+        let response =
+            self.0.client.call(registry, request, timeout, BODY_MAX).await.map_err(|e| chain(&e))?;
         if response.status() != StatusCode::OK {
             return Err(format!("registry returned {}", response.status()));
         }
-        let index = response
-            .headers()
-            .get("x-consul-index")
-            .and_then(|v| v.to_str().ok())
-            .and_then(|v| v.parse().ok())
-            .unwrap_or(0);
+        let index = response.headers().get("x-consul-index");
+        let index = index.and_then(|v| v.to_str().ok()?.parse().ok()).unwrap_or(0);
         let instances = wire::instances(response.body()).map_err(|e| e.to_string())?;
         Ok(QueryResponse { index, instances })
     }
-}
 
-impl Discovery {
     /// Reports a call's outcome to the registry's breaker.
     pub(super) fn report_outcome(&self, selection: Selection, is_success: bool) {
         let registry = selection.addr();
@@ -217,6 +192,15 @@ impl Discovery {
             tracing::info!(%registry, from, to, "breaker changed state");
         }
     }
+}
+
+/// Wakes the watchers only if the snapshot differs, and returns whether it did.
+fn send_if_changed(out: &watch::Sender<Snapshot>, next: Snapshot) -> bool {
+    out.send_if_modified(|current| {
+        let changed = *current != next;
+        *current = next;
+        changed
+    })
 }
 
 struct QueryResponse {

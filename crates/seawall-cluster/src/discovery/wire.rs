@@ -30,11 +30,8 @@ struct Service {
     address: String,
     #[serde(default)]
     port: u16,
-    #[serde(default)]
     tags: Option<Vec<String>>,
-    #[serde(default)]
     meta: Option<BTreeMap<String, String>>,
-    #[serde(default)]
     weights: Option<Weights>,
 }
 

@@ -1,6 +1,5 @@
 //! Failover between registries when the first one is dead.
 
-use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +11,6 @@ use seawall_cluster::{Discovery, Freshness, Registration, Settings};
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_testkit::wait::HANG;
-use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 /// [`FakeRegistry`] responds with 503 to a registration with this id.
@@ -78,14 +76,8 @@ fn serve(mut stream: TcpStream, requests: &Mutex<Vec<String>>) {
 }
 
 fn registration(id: &str) -> Registration {
-    Registration {
-        service: "web".into(),
-        id: id.into(),
-        addr: SocketAddr::from(([127, 0, 0, 1], 1)),
-        tags: Vec::new(),
-        meta: BTreeMap::new(),
-        ttl: Duration::from_millis(60),
-    }
+    let addr = SocketAddr::from(([127, 0, 0, 1], 1));
+    Registration { id: id.into(), ..Registration::new("web", addr, Duration::from_millis(60)) }
 }
 
 fn unused_address() -> SocketAddr {
@@ -93,11 +85,10 @@ fn unused_address() -> SocketAddr {
 }
 
 fn client(registry: Vec<SocketAddr>, cache_dir: &std::path::Path) -> (Discovery, Tasks) {
-    let tasks = Tasks::new(Handle::current());
-    let host = Host { tasks: tasks.clone(), seed: 7, ..seawall_testkit::host("test") };
+    let host = Host { seed: 7, ..seawall_testkit::host("test") };
     let config = Config { registry, ..Config::default() };
     let settings = Settings { config, token: None, cache_dir: cache_dir.to_owned() };
-    (Discovery::start(settings, &host), tasks)
+    (Discovery::start(settings, &host), host.tasks)
 }
 
 #[tokio::test]
