@@ -68,6 +68,5 @@ where
 }
 
 pub(crate) fn deadline_exceeded() -> Problem {
-    let message = "deadline exceeded before the request completed";
-    Problem::new(StatusCode::GATEWAY_TIMEOUT, "deadline_exceeded", message)
+    Problem::deadline_exceeded("deadline exceeded before the request completed")
 }
