@@ -1,29 +1,34 @@
 //! The graph's data model, write operations and errors, with schema names already resolved to numbers.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::id::Id;
 pub use crate::time::Time;
 
 /// The schema's number for an object type (TAO's `otype`). Never reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct ObjectType(pub u16);
 
 /// The schema's number for an association type (TAO's `atype`). Never reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct AssocType(pub u16);
 
 /// The version of an object or association list. Each change adds one; 0 means it never existed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Version(pub u64);
 
 /// Field values in the encoding of [`crate::schema`].
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Data(Bytes);
 
 /// A typed node of the graph.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
     /// The object's id.
     pub id: Id,
@@ -36,7 +41,7 @@ pub struct Object {
 }
 
 /// An association as an element of its list, which implies `id1` and the type.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edge {
     /// The destination id.
     pub id2: Id,
@@ -47,7 +52,7 @@ pub struct Edge {
 }
 
 /// The unit of caching, versioning and invalidation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
     /// An object.
     Object(Id),
@@ -56,7 +61,7 @@ pub enum Key {
 }
 
 /// How the id, and so the shard, of a new object is chosen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
     /// In a random shard.
     Anywhere,
@@ -67,7 +72,7 @@ pub enum Placement {
 }
 
 /// A write operation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {
     /// Creates an object.
     ObjectAdd {
@@ -131,7 +136,7 @@ pub enum Write {
 }
 
 /// The result of a [`Write`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteResult {
     /// The new object's id.
     ObjectAdded(Id),
@@ -148,7 +153,7 @@ pub enum WriteResult {
 }
 
 /// Makes a write safe to retry for 24 h: a request with the same key gets the original result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Idempotency {
     /// Hash of the client's idempotency key.
     pub key: [u8; 16],
@@ -157,7 +162,7 @@ pub struct Idempotency {
 }
 
 /// A write as the follower sends it to the leader.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteRequest {
     /// The operation.
     pub write: Write,
@@ -166,7 +171,7 @@ pub struct WriteRequest {
 }
 
 /// Why a request failed. Shared by the RESP and HTTP APIs.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum GraphError {
     /// The request is invalid; the message says why.
     #[error("{0}")]

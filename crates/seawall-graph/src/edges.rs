@@ -5,13 +5,14 @@
 //! ```
 //!
 //! Little-endian. An edge takes 16 bytes plus its data and there are no pointers, so the buffer can be shared
-//! between caches. An entry has no room for a data offset, so a range read sums the
+//! between caches or sent as it is. An entry has no room for a data offset, so a range read sums the
 //! preceding lengths, unless there is no data at all.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::call::Time;
 use crate::id::Id;
@@ -32,7 +33,8 @@ const _: () = assert!(EDGE_DATA_MAX <= LEN_MAX);
 pub const DATA_MAX: usize = 64 << 20;
 
 /// Edges of one list, ordered by descending time and then descending `id2`. Each `id2` appears at most once.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Bytes", into = "Bytes")]
 pub struct Edges(Bytes);
 
 /// A borrowed edge.
@@ -45,6 +47,11 @@ pub struct EdgeRef<'a> {
     /// The encoded fields.
     pub data: &'a [u8],
 }
+
+/// The bytes are not a valid [`Edges`] encoding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("malformed edge list encoding")]
+pub struct Malformed;
 
 impl EdgeRef<'_> {
     /// Compares list positions: `Greater` if this edge comes after (`time`, `id2`).
@@ -209,6 +216,15 @@ fn unpack(entry: &[u8; ENTRY_LEN]) -> (u64, u64, usize) {
     ((key >> ID_BITS) as u64, key as u64 & ((1 << ID_BITS) - 1), entry as usize & LEN_MAX)
 }
 
+impl TryFrom<Bytes> for Edges {
+    type Error = Malformed;
+
+    fn try_from(bytes: Bytes) -> Result<Edges, Malformed> {
+        let edges = Edges(bytes);
+        if edges.is_valid() { Ok(edges) } else { Err(Malformed) }
+    }
+}
+
 impl From<Edges> for Bytes {
     fn from(edges: Edges) -> Bytes {
         edges.0
@@ -269,13 +285,12 @@ mod tests {
             let without = packed.without(Id::try_from(removed).unwrap());
             prop_assert_eq!(all(&without), expected.iter().filter(|e| e.1 != removed).cloned().collect::<Vec<_>>());
             prop_assert_eq!(all(&packed.truncated(3)), expected.iter().take(3).cloned().collect::<Vec<_>>());
-            prop_assert!(packed.is_valid());
+            prop_assert_eq!(Edges::try_from(Bytes::from(packed.clone())), Ok(packed));
         }
 
         #[test]
         fn arbitrary_bytes_are_rejected_or_iterable(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let packed = Edges(bytes.into());
-            if packed.is_valid() {
+            if let Ok(packed) = Edges::try_from(Bytes::from(bytes)) {
                 prop_assert_eq!(packed.iter().count(), packed.len());
             }
         }

@@ -1,17 +1,19 @@
-//! Messages between a follower and its leader. They are passed by value and share their buffers.
+//! Messages between a follower and its leader. All are serializable, so the two can later run on different
+//! machines. Within one process they are passed directly and share their buffers.
 //!
 //! A follower sends cache misses ([`FillRequest`], [`RangeQuery`], [`PointQuery`]) and writes
 //! ([`WriteRequest`](crate::call::WriteRequest)), and gets a [`Changeset`] for each write. It learns of other
 //! writers' changes from each shard's change stream ([`ChangeRecord`]).
 
 use seawall_store::Position;
+use serde::{Deserialize, Serialize};
 
 use crate::call::{AssocType, Data, Key, ObjectType, Time, Version, WriteResult};
 use crate::edges::Edges;
 use crate::id::Id;
 
 /// An object's state, including its absence.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ObjectState {
     /// 0 if the object never existed.
     pub version: Version,
@@ -20,7 +22,7 @@ pub struct ObjectState {
 }
 
 /// The head of an association list: its newest edges, with the total count.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ListHead {
     /// 0 if the list was never written.
     pub version: Version,
@@ -39,7 +41,7 @@ impl ListHead {
 }
 
 /// The value of a [`Key`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyState {
     /// For [`Key::Object`].
     Object(ObjectState),
@@ -59,7 +61,7 @@ impl KeyState {
 }
 
 /// Requests a key's state after a cache miss.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FillRequest {
     /// The key to read.
     pub key: Key,
@@ -72,7 +74,7 @@ pub struct FillRequest {
 }
 
 /// Reads a range beyond the cached head of a list from the store. The result is not cached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeQuery {
     /// The source id.
     pub id1: Id,
@@ -89,7 +91,7 @@ pub struct RangeQuery {
 }
 
 /// Reads individual associations of a long list from the store. The result is not cached.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PointQuery {
     /// The source id.
     pub id1: Id,
@@ -100,7 +102,7 @@ pub struct PointQuery {
 }
 
 /// A change event. Events of one shard are ordered by commit.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// An object was created, updated or deleted.
     Object {
@@ -160,7 +162,7 @@ impl Change {
 }
 
 /// A change with its position in a shard's change stream.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRecord {
     /// The shard that committed it.
     pub shard: u32,
@@ -172,7 +174,7 @@ pub struct ChangeRecord {
 
 /// The effects of a write. The forwarding follower applies them before it responds, so its clients read their
 /// own writes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changeset {
     /// The result for the client.
     pub result: WriteResult,
@@ -180,4 +182,37 @@ pub struct Changeset {
     pub changes: Vec<ChangeRecord>,
     /// Whether this is the stored result of an earlier request with the same idempotency key.
     pub replayed: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::edges::EdgeRef;
+
+    #[test]
+    fn messages_round_trip_through_serde() {
+        let id = Id::try_from(77_u64).unwrap();
+        let edges = Edges::from_sorted([EdgeRef { id2: id, time: Time::from_seconds(5), data: b"x" }]);
+        let head = ListHead { version: Version(3), count: 9, edges };
+        assert!(!head.is_complete());
+        let state = KeyState::List(head);
+        let json = serde_json::to_vec(&state).unwrap();
+        assert_eq!(serde_json::from_slice::<KeyState>(&json).unwrap(), state);
+        let data = Data::from(Bytes::from_static(b"abc"));
+        let change = Change::Edge {
+            id1: id,
+            atype: AssocType(2),
+            version: Version(4),
+            count: 10,
+            id2: id,
+            new: Some((Time::from_seconds(1), data)),
+        };
+        let record = ChangeRecord { shard: 1, position: Position(9), change };
+        let changeset =
+            Changeset { result: WriteResult::AssocAdded(true), changes: vec![record], replayed: false };
+        let json = serde_json::to_vec(&changeset).unwrap();
+        assert_eq!(serde_json::from_slice::<Changeset>(&json).unwrap(), changeset);
+    }
 }

@@ -7,11 +7,13 @@
 use std::sync::{Mutex, PoisonError};
 
 use seawall_policy::{Clock, Wall};
+use serde::{Deserialize, Serialize};
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// Microseconds since 1970, at most [`Time::MAX`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Time(u64);
 
 impl Time {

@@ -59,7 +59,7 @@ use crate::storage::{ChangeBatch, Storage, StorageError};
 const READ_RETRY_MS: u64 = 1000;
 
 /// The response to a [`FillRequest`].
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct FillResponse {
     /// The key's state.
     pub state: KeyState,
@@ -67,7 +67,7 @@ pub struct FillResponse {
     pub is_stale: bool,
 }
 
-/// A follower's handle to the leader. Cheap to clone.
+/// A follower's handle to the leader. Only serializable values cross it. Cheap to clone.
 #[derive(Clone)]
 pub struct Upstream(Arc<Leader>);
 

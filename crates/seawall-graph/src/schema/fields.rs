@@ -51,6 +51,19 @@ impl FieldValue<'_> {
             FieldValue::Bytes(bytes) => Value::from(STANDARD.encode(bytes)),
         }
     }
+
+    /// Appends the text form that RESP uses and [`encode_text`] parses.
+    pub fn write_text(&self, out: &mut Vec<u8>) {
+        use std::io::Write;
+        // Writing to a `Vec` cannot fail.
+        let _ = match *self {
+            FieldValue::Int(number) => write!(out, "{number}"),
+            FieldValue::Real(number) => write!(out, "{number}"),
+            FieldValue::Bool(flag) => write!(out, "{flag}"),
+            FieldValue::Text(text) => out.write_all(text.as_bytes()),
+            FieldValue::Bytes(bytes) => out.write_all(bytes),
+        };
+    }
 }
 
 /// Collects fields in any order and encodes them.
@@ -545,11 +558,8 @@ mod tests {
             let fields = fields();
             let texts: Vec<(&Field, Vec<u8>)> = decode(&fields, data.bytes())
                 .map(|(field, value)| {
-                    let text = match value {
-                        FieldValue::Text(text) => text.as_bytes().to_vec(),
-                        FieldValue::Bytes(bytes) => bytes.to_vec(),
-                        other => other.to_json().to_string().into_bytes(),
-                    };
+                    let mut text = Vec::new();
+                    value.write_text(&mut text);
                     (field, text)
                 })
                 .collect();
