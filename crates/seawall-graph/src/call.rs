@@ -30,31 +30,25 @@ pub struct Data(Bytes);
 /// A typed node of the graph.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
-    /// The object's id.
     pub id: Id,
-    /// The object's type.
     pub otype: ObjectType,
     /// The number of changes so far.
     pub version: Version,
-    /// The encoded fields.
     pub data: Data,
 }
 
 /// An association as an element of its list, which implies `id1` and the type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edge {
-    /// The destination id.
     pub id2: Id,
     /// The list's sort key.
     pub time: Time,
-    /// The encoded fields.
     pub data: Data,
 }
 
 /// The unit of caching, versioning and invalidation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
-    /// An object.
     Object(Id),
     /// An association list: all associations of one type from one id.
     List(Id, AssocType),
@@ -71,23 +65,16 @@ pub enum Placement {
     Exactly(Id),
 }
 
-/// A write operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {
-    /// Creates an object.
     ObjectAdd {
-        /// The object's type.
         otype: ObjectType,
-        /// The encoded fields.
         data: Data,
-        /// How to choose the id.
         placement: Placement,
     },
     /// Updates some fields of an object.
     ObjectUpdate {
-        /// The object's id.
         id: Id,
-        /// Fields to set.
         set: Data,
         /// Numbers of the fields to remove.
         unset: Vec<u8>,
@@ -96,16 +83,12 @@ pub enum Write {
     },
     /// Deletes an object. As in TAO, its associations remain and dangle.
     ObjectDelete {
-        /// The object's id.
         id: Id,
     },
     /// Adds or overwrites an association, and its inverse if the schema defines one.
     AssocAdd {
-        /// The source id.
         id1: Id,
-        /// The association type.
         atype: AssocType,
-        /// The destination id.
         id2: Id,
         /// The sort key in both lists.
         time: Time,
@@ -114,28 +97,20 @@ pub enum Write {
     },
     /// Deletes an association and its inverse.
     AssocDelete {
-        /// The source id.
         id1: Id,
-        /// The association type.
         atype: AssocType,
-        /// The destination id.
         id2: Id,
     },
     /// Changes the type of an association and of its inverse. Overwrites an existing association of the new
     /// type.
     AssocChangeType {
-        /// The source id.
         id1: Id,
-        /// The current type.
         from: AssocType,
-        /// The destination id.
         id2: Id,
-        /// The new type.
         to: AssocType,
     },
 }
 
-/// The result of a [`Write`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteResult {
     /// The new object's id.
@@ -164,42 +139,29 @@ pub struct Idempotency {
 /// A write as the follower sends it to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteRequest {
-    /// The operation.
     pub write: Write,
-    /// The client's idempotency key, if any.
     pub key: Option<Idempotency>,
 }
 
 /// Why a request failed. Shared by the RESP and HTTP APIs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum GraphError {
-    /// The request is invalid; the message says why.
     #[error("{0}")]
     Invalid(String),
-    /// The object does not exist.
     #[error("there is no object {0}")]
     NoObject(Id),
     /// The object's type differs from the one that the fields or the caller assume.
     #[error("object {0} has a different type")]
     WrongType(Id),
-    /// The object's version differs from the expected one.
     #[error("object {id} has version {}", current.0)]
-    VersionConflict {
-        /// The object's id.
-        id: Id,
-        /// The object's current version.
-        current: Version,
-    },
-    /// The id has already been used in this graph.
+    VersionConflict { id: Id, current: Version },
     #[error("the id {0} was used before")]
     IdUsed(Id),
-    /// The idempotency key was used for a different request.
     #[error("the idempotency key was already used for a different request")]
     KeyReused,
     /// The shard is rejecting writes, for example at degradation level 3 or with a full disk.
     #[error("shard {shard} is temporarily read-only")]
     ReadOnly {
-        /// The affected shard.
         shard: u32,
         /// Suggested delay before a retry, in milliseconds.
         retry_ms: u64,
@@ -207,12 +169,10 @@ pub enum GraphError {
     /// Neither the cache nor the shard can serve the read.
     #[error("shard {shard} is temporarily unavailable")]
     Unavailable {
-        /// The affected shard.
         shard: u32,
         /// Suggested delay before a retry, in milliseconds.
         retry_ms: u64,
     },
-    /// The server is overloaded.
     #[error("the server is overloaded")]
     Busy,
     /// The caller's deadline passed. If the request was a write, it was not started.
@@ -254,7 +214,6 @@ impl Key {
 }
 
 impl Version {
-    /// The following version.
     #[must_use]
     pub fn next(self) -> Version {
         Version(self.0 + 1)
@@ -262,7 +221,6 @@ impl Version {
 }
 
 impl Data {
-    /// The encoded fields.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.0

@@ -61,9 +61,7 @@ const NO_WRITES: u8 = 2;
 /// Selects a shard's read breaker or write breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallKind {
-    /// A read.
     Read,
-    /// A write.
     Write,
 }
 
@@ -144,7 +142,6 @@ pub struct CallPermit<'a> {
 }
 
 impl CallPermit<'_> {
-    /// Reports the call's outcome.
     pub fn report(mut self, outcome: Outcome) {
         self.finish(outcome);
     }
@@ -209,7 +206,6 @@ impl Degradation {
         self.0.state.subscribe()
     }
 
-    /// Records a change of role.
     pub fn set_role(&self, role: Role) {
         *self.0.role.lock().unwrap_or_else(PoisonError::into_inner) = role;
         self.0.metrics.is_leader.set(i64::from(role == Role::Leading));

@@ -37,14 +37,11 @@ pub const DATA_MAX: usize = 64 << 20;
 #[serde(try_from = "Bytes", into = "Bytes")]
 pub struct Edges(Bytes);
 
-/// A borrowed edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EdgeRef<'a> {
-    /// The destination id.
     pub id2: Id,
     /// The list's sort key.
     pub time: Time,
-    /// The encoded fields.
     pub data: &'a [u8],
 }
 
@@ -92,13 +89,11 @@ impl Edges {
         Edges(bytes)
     }
 
-    /// The number of edges.
     #[must_use]
     pub fn len(&self) -> usize {
         self.u32_at(0) as usize
     }
 
-    /// Whether there are no edges.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

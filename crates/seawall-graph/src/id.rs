@@ -16,7 +16,6 @@ use seawall_policy::Rng;
 use seawall_store::hk;
 use serde::{Deserialize, Serialize};
 
-/// Bits of the number.
 const NUMBER_BITS: u32 = 47;
 
 /// One of the 2^16 logical shards. An object stays in the one it was created in.
@@ -37,7 +36,6 @@ impl LogicalShard {
 #[serde(try_from = "u64", into = "u64")]
 pub struct Id(u64);
 
-/// The value is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an id is a whole number from 1 to 9223372036854775807")]
 pub struct InvalidId;
@@ -68,7 +66,6 @@ impl Id {
         self.shard().hk()
     }
 
-    /// The id as an integer.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0

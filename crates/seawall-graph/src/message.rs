@@ -43,9 +43,7 @@ impl ListHead {
 /// The value of a [`Key`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyState {
-    /// For [`Key::Object`].
     Object(ObjectState),
-    /// For [`Key::List`].
     List(ListHead),
 }
 
@@ -63,11 +61,9 @@ impl KeyState {
 /// Requests a key's state after a cache miss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FillRequest {
-    /// The key to read.
     pub key: Key,
     /// For a list, the minimum number of newest edges to return, if it has that many.
     pub edges: u32,
-    /// The oldest acceptable version.
     pub min_version: Version,
     /// A critical read: bypass the caches and read the store.
     pub critical: bool,
@@ -76,9 +72,7 @@ pub struct FillRequest {
 /// Reads a range beyond the cached head of a list from the store. The result is not cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeQuery {
-    /// The source id.
     pub id1: Id,
-    /// The association type.
     pub atype: AssocType,
     /// Inclusive upper time bound.
     pub high: Time,
@@ -93,9 +87,7 @@ pub struct RangeQuery {
 /// Reads individual associations of a long list from the store. The result is not cached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PointQuery {
-    /// The source id.
     pub id1: Id,
-    /// The association type.
     pub atype: AssocType,
     /// The destination ids, at most [`crate::limits::POINT_QUERY_MAX`].
     pub id2s: Vec<Id>,
@@ -106,9 +98,7 @@ pub struct PointQuery {
 pub enum Change {
     /// An object was created, updated or deleted.
     Object {
-        /// The object's id.
         id: Id,
-        /// The new version.
         version: Version,
         /// The new state. Set in the writer's changeset; `None` in the change stream, which only invalidates
         /// objects.
@@ -116,32 +106,20 @@ pub enum Change {
     },
     /// One association was added, overwritten or deleted.
     Edge {
-        /// The source id.
         id1: Id,
-        /// The association type.
         atype: AssocType,
-        /// The list's new version.
         version: Version,
         /// The list's new length.
         count: u64,
-        /// The destination id.
         id2: Id,
         /// The new time and fields; `None` if it was deleted.
         new: Option<(Time, Data)>,
     },
     /// Any other change to a list. Invalidates older versions.
-    List {
-        /// The source id.
-        id1: Id,
-        /// The association type.
-        atype: AssocType,
-        /// The list's new version.
-        version: Version,
-    },
+    List { id1: Id, atype: AssocType, version: Version },
 }
 
 impl Change {
-    /// The key that changed.
     #[must_use]
     pub fn key(&self) -> Key {
         match self {
@@ -166,9 +144,7 @@ impl Change {
 pub struct ChangeRecord {
     /// The shard that committed it.
     pub shard: u32,
-    /// The position in that shard's stream.
     pub position: Position,
-    /// The change event.
     pub change: Change,
 }
 

@@ -23,7 +23,6 @@ pub enum CacheTier {
 /// Outcome of a read from the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FillOutcome {
-    /// It succeeded.
     Succeeded,
     /// It failed or timed out.
     Failed,
@@ -31,10 +30,8 @@ pub enum FillOutcome {
     Rejected,
 }
 
-/// Outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// Committed.
     Committed,
     /// Already committed by a request with the same idempotency key.
     Replayed,
@@ -76,7 +73,6 @@ impl WriteOutcome {
         }
     }
 
-    /// Classifies a write's result.
     #[must_use]
     pub fn from_result(result: &Result<Changeset, GraphError>) -> WriteOutcome {
         match result {
@@ -111,7 +107,6 @@ struct ShardLabel {
     shard: u32,
 }
 
-/// A gauge in seconds.
 type SecondsGauge = gauge::Gauge<f64, AtomicU64>;
 
 /// Metric handles, created once per incarnation.
@@ -135,14 +130,11 @@ pub struct Metrics {
     pub is_leader: Gauge,
     /// Leadership terms that this process has started.
     pub terms: Counter,
-    /// Store read latency.
     pub store_read_seconds: Histogram,
-    /// Store write latency.
     pub store_write_seconds: Histogram,
 }
 
 impl Metrics {
-    /// Registers the metrics in `scope`.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
@@ -184,7 +176,6 @@ impl Metrics {
         self.fills.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
     }
 
-    /// Counts a write.
     pub fn count_write(&self, outcome: WriteOutcome) {
         self.writes.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
     }
@@ -202,7 +193,6 @@ impl Metrics {
         self.bytes.get_or_create(&cache).set(i64::try_from(usage.bytes).unwrap_or(i64::MAX));
     }
 
-    /// Exports a shard's degradation level.
     pub fn set_level(&self, shard: u32, level: u8) {
         self.degradation_level.get_or_create(&ShardLabel { shard }).set(i64::from(level));
     }

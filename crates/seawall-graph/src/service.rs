@@ -24,23 +24,17 @@ use crate::time::TimeSource;
 /// The tier whose version of a key is queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tier {
-    /// The follower's cache.
     Follower,
-    /// The leader's cache.
     Leader,
     /// The store, which is the source of truth.
     Source,
 }
 
-/// The dependencies of a [`Service`].
 pub struct ServiceDeps {
     /// The entry point for reads and writes.
     pub follower: Arc<Follower>,
-    /// The handle to the leader.
     pub upstream: Upstream,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// The metric handles.
     pub metrics: Metrics,
 }
 
@@ -54,13 +48,11 @@ pub struct Service {
 }
 
 impl Service {
-    /// Creates the service.
     #[must_use]
     pub fn new(deps: ServiceDeps) -> Arc<Service> {
         Arc::new(Service { deps, times: TimeSource::default(), schema_lock: RwLock::new(()) })
     }
 
-    /// The current schema.
     #[must_use]
     pub fn schema(&self) -> Arc<Schema> {
         self.deps.upstream.schema()
@@ -95,13 +87,11 @@ impl Service {
         &self.deps.upstream
     }
 
-    /// The clock.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.deps.clock
     }
 
-    /// The metric handles.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
         &self.deps.metrics
@@ -213,8 +203,7 @@ fn assoc_kind(schema: &Schema, atype: AssocType) -> Result<&AssocKind, String> {
     schema.assoc_kind(atype).ok_or_else(|| format!("the schema has no association type {}", atype.0))
 }
 
-/// Hashes a write. Must be stable across processes and releases, because it is stored with the result for 24
-/// h.
+/// Hashes a write. Must be stable across processes and releases: it is stored with the result for 24 h.
 fn fingerprint(write: &Write) -> u64 {
     let data = |data: &Data| xxh3_64(data.bytes());
     let (tag, numbers) = match write {
@@ -256,14 +245,8 @@ mod tests {
     }
 
     fn likes(id1: u64, time: u32, data: &[u8]) -> Write {
-        let data = Data::from(data.to_vec());
-        Write::AssocAdd {
-            id1: id(id1),
-            atype: AssocType(5),
-            id2: id(9),
-            time: Time::from_seconds(time),
-            data,
-        }
+        let (time, data) = (Time::from_seconds(time), Data::from(data.to_vec()));
+        Write::AssocAdd { id1: id(id1), atype: AssocType(5), id2: id(9), time, data }
     }
 
     #[test]
@@ -295,14 +278,9 @@ mod tests {
         let unknown = Write::AssocDelete { id1: id(1), atype: AssocType(999), id2: id(2) };
         assert_eq!(error(&unknown), "the schema has no association type 999");
         let friend = schema.assoc("friend").unwrap();
+        let time = Time::from_seconds(1);
         let large = Data::from(vec![0; friend.data_max as usize + 1]);
-        let large = Write::AssocAdd {
-            id1: id(1),
-            atype: friend.atype,
-            id2: id(2),
-            time: Time::from_seconds(1),
-            data: large,
-        };
+        let large = Write::AssocAdd { id1: id(1), atype: friend.atype, id2: id(2), time, data: large };
         assert!(error(&large).contains("bytes"), "{}", error(&large));
         let same = Write::AssocChangeType { id1: id(1), from: friend.atype, id2: id(2), to: friend.atype };
         assert_eq!(error(&same), "the association already has type `friend`");

@@ -49,7 +49,6 @@ impl Exchange for PortHandler {
     }
 }
 
-/// Builds the HTTP server.
 pub(crate) fn http(
     service: &Arc<Service>,
     config: &Config,

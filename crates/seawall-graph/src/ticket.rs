@@ -69,7 +69,6 @@ struct ShardEntry {
     at: u32,
 }
 
-/// The text is not a valid ticket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid ticket")]
 pub struct InvalidTicket;

@@ -17,7 +17,6 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 pub struct Time(u64);
 
 impl Time {
-    /// The earliest time.
     pub const MIN: Time = Time(0);
     /// The end of the last second that fits 32 bits. Below 2^52, so a double holds every time exactly.
     pub const MAX: Time = Time::from_seconds(u32::MAX).end_of_second();

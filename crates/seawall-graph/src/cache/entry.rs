@@ -23,7 +23,6 @@ pub(super) const SLOT_BYTES: u64 = 72;
 pub(super) const FRAGMENTATION_BYTES: u64 = 16;
 /// Data up to this size shares an allocation with its reference count.
 const INLINE_MAX: usize = 256;
-/// Size of a CPU cache line.
 const CACHE_LINE: usize = 64;
 /// Versions and counts from here on do not fit next to the timestamp. That takes nine years at a million
 /// changes a second.

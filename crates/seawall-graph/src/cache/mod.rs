@@ -27,6 +27,7 @@ use seawall_policy::Mono;
 
 use crate::call::{AssocType, Key, ObjectType, Version};
 use crate::id::Id;
+use crate::leader::FillResponse;
 use crate::message::{Change, KeyState, ListHead, ObjectState};
 use entry::{Entry, HashedKey};
 use segment::Segment;
@@ -44,21 +45,18 @@ const READ_IN_PLACE_MAX: usize = 4096;
 /// Batch size of [`Cache::prefetch`]: about the number of cache misses that a core can have outstanding.
 pub const PREFETCH_MAX: usize = 16;
 
-/// The result of a cache lookup.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Lookup<T> {
     /// Usable for a response.
     Fresh(T),
     /// Expired, or older than the requested version. Usable only as a fallback.
     Stale(T),
-    /// Not cached.
     Absent,
 }
 
 /// The effect of a change on the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplyOutcome {
-    /// The key was not cached.
     NotCached,
     /// The entry already reflected the change.
     AlreadyApplied,
@@ -76,11 +74,9 @@ pub enum ApplyOutcome {
 pub struct Requirement {
     /// For a list, the minimum number of newest edges, if it has that many.
     pub edges: u32,
-    /// The oldest acceptable version.
     pub min_version: Version,
 }
 
-/// Cache size and counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CacheUsage {
     /// Cached keys.
@@ -231,6 +227,23 @@ impl Cache {
     /// removed.
     pub fn invalidate_where(&self, predicate: impl Fn(Key) -> bool) -> u64 {
         self.lock_each().map(|mut segment| segment.invalidate_where(&predicate)).sum()
+    }
+
+    /// The cached state even if it is stale, for when the next tier cannot serve the read.
+    pub(crate) fn fallback(&self, key: Key, need: Requirement, now: Mono) -> Option<FillResponse> {
+        let (state, is_stale) = match key {
+            Key::Object(id) => match self.object(id, need.min_version, now) {
+                Lookup::Fresh(state) => (KeyState::Object(state), false),
+                Lookup::Stale(state) => (KeyState::Object(state), true),
+                Lookup::Absent => return None,
+            },
+            Key::List(id1, atype) => match self.head(id1, atype, need.edges, need.min_version, now) {
+                Lookup::Fresh(head) => (KeyState::List(head), false),
+                Lookup::Stale(head) => (KeyState::List(head), true),
+                Lookup::Absent => return None,
+            },
+        };
+        Some(FillResponse { state, is_stale })
     }
 
     /// The current size and cumulative counters.

@@ -5,15 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Waker};
 
+use futures_util::FutureExt;
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::call::{Data, GraphError, ObjectType, Time};
 use crate::edges::{EdgeRef, Edges};
-use crate::leader::FillResponse;
 
 const NOW: Mono = Mono(5_000_000_000);
 const TTL: Duration = Duration::from_secs(60);
@@ -28,10 +27,13 @@ fn object(version: u64, bytes: usize) -> KeyState {
     KeyState::Object(ObjectState { version: Version(version), object: Some((ObjectType(1), data)) })
 }
 
+fn edge_ref(time: u32, id2: u64, data: &[u8]) -> EdgeRef<'_> {
+    EdgeRef { id2: id(id2), time: Time::from_seconds(time), data }
+}
+
 /// A head of (time, `id2`) edges, newest first.
 fn head(version: u64, count: u64, edges: &[(u32, u64)]) -> ListHead {
-    let edges =
-        edges.iter().map(|(time, id2)| EdgeRef { id2: id(*id2), time: Time::from_seconds(*time), data: b"" });
+    let edges = edges.iter().map(|(time, id2)| edge_ref(*time, *id2, b""));
     ListHead { version: Version(version), count, edges: Edges::from_sorted(edges) }
 }
 
@@ -48,18 +50,14 @@ fn filled(state: KeyState) -> Result<FillResponse, GraphError> {
     Ok(FillResponse { state, is_stale: false })
 }
 
-/// Polls a future once.
-fn poll<T>(future: &mut Pin<Box<dyn Future<Output = T> + '_>>) -> Option<T> {
-    match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-        std::task::Poll::Ready(value) => Some(value),
-        std::task::Poll::Pending => None,
-    }
+/// Polls a future once, and leaves it pending if it is not ready.
+fn poll<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+    future.now_or_never()
 }
 
 fn populate(cache: &Cache, key: Key, state: &KeyState) {
-    let mut fetch: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(cache.fetch(key, Requirement::default(), NOW, async |_| filled(state.clone())));
-    assert!(poll(&mut fetch).unwrap().is_ok());
+    let fetch = cache.fetch(key, Requirement::default(), NOW, async |_| filled(state.clone()));
+    assert!(fetch.now_or_never().unwrap().is_ok());
 }
 
 fn with_head(head: ListHead) -> Cache {
@@ -162,11 +160,9 @@ fn expired_or_outdated_entry_is_stale() {
     assert!(matches!(at(0, 5), Lookup::Stale(_)));
     // An expired entry yields to the store's state, even an older one after a restore.
     let later = NOW + Duration::from_secs(60);
-    let mut fetch: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(
-            cache.fetch(Key::Object(id(1)), Requirement::default(), later, async |_| filled(object(2, 1))),
-        );
-    assert_eq!(poll(&mut fetch).unwrap().unwrap().state, object(2, 1));
+    let fetch =
+        cache.fetch(Key::Object(id(1)), Requirement::default(), later, async |_| filled(object(2, 1)));
+    assert_eq!(fetch.now_or_never().unwrap().unwrap().state, object(2, 1));
     assert_eq!(cache.version(Key::Object(id(1))), Some(Version(2)));
 }
 
@@ -253,12 +249,11 @@ fn concurrent_misses_share_a_fill_and_survive_cancellation() {
         }
         filled(object(3, 5))
     };
-    let mut first: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(cache.fetch(key, Requirement::default(), NOW, load));
+    let mut first = Box::pin(cache.fetch(key, Requirement::default(), NOW, load));
     let mut rest = (0..5)
         .map(|n| {
             let need = Requirement { edges: 0, min_version: Version(n % 2) };
-            Box::pin(cache.fetch(key, need, NOW, load)) as Pin<Box<dyn Future<Output = _>>>
+            Box::pin(cache.fetch(key, need, NOW, load))
         })
         .collect::<Vec<_>>();
     assert!(poll(&mut first).is_none());
@@ -295,12 +290,12 @@ fn waiter_with_larger_requirement_fills_again() {
     let short = KeyState::List(head(3, 9, &[(8, 8)]));
     let long = KeyState::List(head(3, 9, &[(8, 8), (7, 7)]));
     let gate = RefCell::new(Some(gate));
-    let mut first: Pin<Box<dyn Future<Output = _>>> = Box::pin(cache.fetch(key, few, NOW, async |_| {
+    let mut first = Box::pin(cache.fetch(key, few, NOW, async |_| {
         let gate = gate.borrow_mut().take();
         gate.unwrap().await.unwrap();
         filled(short.clone())
     }));
-    let mut second: Pin<Box<dyn Future<Output = _>>> = Box::pin(cache.fetch(key, many, NOW, async |need| {
+    let mut second = Box::pin(cache.fetch(key, many, NOW, async |need| {
         assert_eq!(need.edges, 2);
         filled(long.clone())
     }));
@@ -325,10 +320,8 @@ fn errors_are_shared_but_deadlines_are_not() {
             gate.await.unwrap();
             Err(first_error.clone())
         };
-        let mut first: Pin<Box<dyn Future<Output = _>>> =
-            Box::pin(cache.fetch(key, Requirement::default(), NOW, load));
-        let mut second: Pin<Box<dyn Future<Output = _>>> =
-            Box::pin(cache.fetch(key, Requirement::default(), NOW, load));
+        let mut first = Box::pin(cache.fetch(key, Requirement::default(), NOW, load));
+        let mut second = Box::pin(cache.fetch(key, Requirement::default(), NOW, load));
         assert!(poll(&mut first).is_none() && poll(&mut second).is_none());
         release.send(()).unwrap();
         (poll(&mut first).unwrap().unwrap_err(), poll(&mut second).unwrap().unwrap_err())
@@ -343,17 +336,15 @@ fn stale_fill_is_not_cached_and_retries_are_bounded() {
     let cache = Cache::new(1 << 20, TTL);
     let key = Key::Object(id(1));
     let stale = FillResponse { state: object(3, 5), is_stale: true };
-    let mut fetch: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(cache.fetch(key, Requirement::default(), NOW, async |_| Ok(stale.clone())));
+    let mut fetch = Box::pin(cache.fetch(key, Requirement::default(), NOW, async |_| Ok(stale.clone())));
     assert_eq!(poll(&mut fetch).unwrap().unwrap(), stale);
     assert_eq!(cache.version(key), None);
     let attempts = RefCell::new(0);
-    let mut fetch: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(cache.fetch(key, Requirement::default(), NOW, async |_| {
-            *attempts.borrow_mut() += 1;
-            cache.apply(&updated(100 + *attempts.borrow(), None));
-            filled(object(3, 5))
-        }));
+    let mut fetch = Box::pin(cache.fetch(key, Requirement::default(), NOW, async |_| {
+        *attempts.borrow_mut() += 1;
+        cache.apply(&updated(100 + *attempts.borrow(), None));
+        filled(object(3, 5))
+    }));
     assert_eq!(poll(&mut fetch).unwrap().unwrap_err(), GraphError::Busy);
     assert_eq!(*attempts.borrow(), u64::from(crate::limits::FILL_ATTEMPTS_MAX));
 }
@@ -402,10 +393,8 @@ fn usage_stays_within_budget_for_every_item_kind() {
         ("absent objects", 125, |n| (Key::Object(spread_id(n)), KeyState::Object(ObjectState::default()))),
         ("counts only", 125, |n| (Key::List(spread_id(n), LIST), KeyState::List(head(5, 90_000, &[])))),
         ("lists of 4 edges", 230, |n| {
-            (
-                Key::List(spread_id(n), LIST),
-                KeyState::List(head(4, 4, &[(4, n + 1), (3, n + 2), (2, n + 3), (1, n + 4)])),
-            )
+            let edges = [(4, n + 1), (3, n + 2), (2, n + 3), (1, n + 4)];
+            (Key::List(spread_id(n), LIST), KeyState::List(head(4, 4, &edges)))
         }),
         ("objects of 1 to 3,000 bytes", 2000, |n| {
             (Key::Object(spread_id(n)), object(1, 1 + (n as usize * 37) % 3000))
@@ -445,19 +434,13 @@ fn long_list_does_not_evict_everything() {
     for n in 0..1000 {
         populate(&cache, Key::Object(spread_id(n)), &object(1, 150));
     }
-    let edges = (1..=6000).rev().map(|n| EdgeRef {
-        id2: id(n + 10),
-        time: Time::from_seconds(n as u32),
-        data: &[7; 24],
-    });
+    let edges = (1..=6000).rev().map(|n| edge_ref(n as u32, n + 10, &[7; 24]));
     let key = Key::List(id(1), LIST);
     let whole =
         KeyState::List(ListHead { version: Version(7), count: 6000, edges: Edges::from_sorted(edges) });
-    let mut fetch: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(cache.fetch(key, Requirement { edges: 6000, min_version: Version(0) }, NOW, async |_| {
-            filled(whole.clone())
-        }));
-    assert_eq!(poll(&mut fetch).unwrap(), filled(whole.clone()), "the caller gets the whole list");
+    let need = Requirement { edges: 6000, min_version: Version(0) };
+    let fetch = cache.fetch(key, need, NOW, async |_| filled(whole.clone()));
+    assert_eq!(fetch.now_or_never().unwrap(), filled(whole.clone()), "the caller gets the whole list");
     let cached = cached_head(&cache);
     assert!((1000..6000).contains(&cached.edges.len()) && cached.count == 6000, "{}", cached.edges.len());
     assert!(cache.usage().items > 900);
@@ -544,16 +527,9 @@ impl Source {
                     return KeyState::List(ListHead::default());
                 };
                 let newest = list.iter().rev().take(edges as usize);
-                let newest = newest.map(|(time, id2)| EdgeRef {
-                    id2: id(*id2),
-                    time: Time::from_seconds(*time),
-                    data: b"x",
-                });
-                KeyState::List(ListHead {
-                    version: *version,
-                    count: list.len() as u64,
-                    edges: Edges::from_sorted(newest),
-                })
+                let newest = newest.map(|(time, id2)| edge_ref(*time, *id2, b"x"));
+                let edges = Edges::from_sorted(newest);
+                KeyState::List(ListHead { version: *version, count: list.len() as u64, edges })
             }
         }
     }

@@ -1,7 +1,5 @@
 //! Association list queries: served from the cached head if it covers them, and otherwise from the store.
 
-use std::cmp::Ordering;
-
 use super::{EdgeSlice, Follower, ReadOptions, ReadResult, fill_missing, fresh};
 use crate::call::{AssocType, GraphError, Key, Time};
 use crate::edges::{EdgeRef, Edges};
@@ -93,11 +91,8 @@ impl Follower {
                 format!("the position must be at most {OFFSET_MAX}; use a time range to read further");
             return Err(GraphError::Invalid(message));
         }
-        self.range_from_store(
-            RangeQuery { id1, atype, high: Time::MAX, low: Time::MIN, skip: pos, limit },
-            options,
-        )
-        .await
+        let range = RangeQuery { id1, atype, high: Time::MAX, low: Time::MIN, skip: pos, limit };
+        self.range_from_store(range, options).await
     }
 
     /// [`Follower::time_range`] from the cache; `None` on a miss.
@@ -274,7 +269,7 @@ fn select(edges: &Edges, targets: &[Id], high: Time, low: Time) -> Edges {
 }
 
 fn is_between(edge: EdgeRef<'_>, high: Time, low: Time) -> bool {
-    edge.time.cmp(&low) != Ordering::Less && edge.time.cmp(&high) != Ordering::Greater
+    (low..=high).contains(&edge.time)
 }
 
 #[cfg(test)]

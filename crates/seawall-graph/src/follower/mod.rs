@@ -49,14 +49,11 @@ pub struct ReadOptions<'a> {
     pub ticket: Option<&'a Ticket>,
     /// Bypass the caches and read the store.
     pub critical: bool,
-    /// The request's deadline.
     pub deadline: Deadline,
 }
 
-/// The result of a read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReadResult<T> {
-    /// The value read.
     pub value: T,
     /// Whether the value may be stale because the shard is unavailable.
     pub is_stale: bool,
@@ -65,11 +62,8 @@ pub struct ReadResult<T> {
 /// A range of an [`Edges`] buffer, which may be shared with the cache.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EdgeSlice {
-    /// The underlying buffer.
     pub edges: Edges,
-    /// Index of the first edge.
     pub first: usize,
-    /// The number of edges.
     pub len: usize,
 }
 
@@ -232,7 +226,6 @@ impl Follower {
         self.clock.now().since(Mono(caught_up_at.load(Ordering::Relaxed)))
     }
 
-    /// The cache's size and counters.
     #[must_use]
     pub fn usage(&self) -> CacheUsage {
         self.cache.usage()
@@ -291,7 +284,7 @@ impl Follower {
         };
         let response = match result {
             Err(error @ (GraphError::Unavailable { .. } | GraphError::Busy)) if !freshness.is_critical => {
-                self.cached_fallback(key, need).ok_or(error)?
+                self.cache.fallback(key, need, self.clock.now()).ok_or(error)?
             }
             result => result?,
         };
@@ -318,24 +311,6 @@ impl Follower {
             self.cache.refresh(key, &response.state, self.clock.now());
         }
         Ok(response)
-    }
-
-    /// The cached state even if it is stale, for when the leader cannot serve the read.
-    fn cached_fallback(&self, key: Key, need: Requirement) -> Option<FillResponse> {
-        let now = self.clock.now();
-        let (state, is_stale) = match key {
-            Key::Object(id) => match self.cache.object(id, need.min_version, now) {
-                Lookup::Fresh(state) => (KeyState::Object(state), false),
-                Lookup::Stale(state) => (KeyState::Object(state), true),
-                Lookup::Absent => return None,
-            },
-            Key::List(id1, atype) => match self.cache.head(id1, atype, need.edges, need.min_version, now) {
-                Lookup::Fresh(head) => (KeyState::List(head), false),
-                Lookup::Stale(head) => (KeyState::List(head), true),
-                Lookup::Absent => return None,
-            },
-        };
-        Some(FillResponse { state, is_stale })
     }
 
     /// Reads a list's head with at least `edges` edges.

@@ -61,7 +61,6 @@ const READ_RETRY_MS: u64 = 1000;
 /// The response to a [`FillRequest`].
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct FillResponse {
-    /// The key's state.
     pub state: KeyState,
     /// Whether the state may be stale: the shard is unavailable, so it came from the cache.
     pub is_stale: bool,
@@ -149,12 +148,10 @@ impl Leader {
         metrics: Metrics,
     ) -> Leader {
         let shards = storage.shards();
+        let is_from_file = !config.schema.as_os_str().is_empty();
         Leader {
             cache: Cache::new(config.leader_cache, config.leader_ttl),
-            schema: ArcSwap::from_pointee(CurrentSchema::unsaved(
-                schema,
-                !config.schema.as_os_str().is_empty(),
-            )),
+            schema: ArcSwap::from_pointee(CurrentSchema::unsaved(schema, is_from_file)),
             schema_lock: tokio::sync::Mutex::new(()),
             term: ArcSwapOption::empty(),
             is_leader: AtomicBool::new(false),
@@ -173,13 +170,11 @@ impl Leader {
         }
     }
 
-    /// A handle for followers.
     #[must_use]
     pub fn upstream(self: &Arc<Leader>) -> Upstream {
         Upstream(self.clone())
     }
 
-    /// The cache's size and counters.
     #[must_use]
     pub fn usage(&self) -> CacheUsage {
         self.cache.usage()
@@ -405,7 +400,6 @@ impl Upstream {
         self.0.source_version(key, deadline).await
     }
 
-    /// The current schema.
     #[must_use]
     pub fn schema(&self) -> Arc<Schema> {
         self.0.schema.load().schema.clone()
@@ -422,7 +416,8 @@ impl Upstream {
     /// The types that have stored data.
     ///
     /// # Errors
-    /// [`GraphError::Late`] if the scan times out; [`GraphError::Busy`], [`GraphError::Standby`], [`GraphError::Broken`].
+    /// [`GraphError::DeadlineExceeded`] if the scan times out; [`GraphError::Busy`], [`GraphError::Standby`],
+    /// [`GraphError::Internal`].
     pub async fn types_in_use(&self, deadline: Deadline) -> Result<TypesInUse, GraphError> {
         self.0.types_in_use(deadline).await
     }
@@ -472,7 +467,6 @@ impl Upstream {
         self.0.degradation.pin(shard, level, self.0.clock.now())
     }
 
-    /// The number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.0.storage.shards()

@@ -13,7 +13,6 @@ use crate::call::GraphError;
 /// Maximum queued reads per shard: a few of the largest multi-gets. Further reads are rejected as overloaded.
 pub(super) const WAITING_MAX: usize = 65_536;
 
-/// The read permits of all shards.
 pub(super) struct ReadPermits(Box<[ShardPermits]>);
 
 struct ShardPermits {

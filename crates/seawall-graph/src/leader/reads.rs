@@ -8,7 +8,7 @@ use seawall_policy::deadline::Deadline;
 use tokio::time::timeout;
 
 use super::{FillResponse, Leader};
-use crate::cache::{Lookup, Requirement};
+use crate::cache::Requirement;
 use crate::call::{GraphError, Key, Version};
 use crate::degrade::CallKind;
 use crate::edges::Edges;
@@ -48,20 +48,9 @@ impl Leader {
 
     /// The cached state even if it has expired, provided it has the required version.
     fn cached_fallback(&self, fill: &FillRequest) -> Option<FillResponse> {
-        let now = self.clock.now();
-        let (state, is_stale) = match fill.key {
-            Key::Object(id) => match self.cache.object(id, fill.min_version, now) {
-                Lookup::Fresh(state) => (KeyState::Object(state), false),
-                Lookup::Stale(state) => (KeyState::Object(state), true),
-                Lookup::Absent => return None,
-            },
-            Key::List(id1, atype) => match self.cache.head(id1, atype, fill.edges, fill.min_version, now) {
-                Lookup::Fresh(head) => (KeyState::List(head), false),
-                Lookup::Stale(head) => (KeyState::List(head), true),
-                Lookup::Absent => return None,
-            },
-        };
-        (state.version() >= fill.min_version).then_some(FillResponse { state, is_stale })
+        let need = Requirement { edges: fill.edges, min_version: fill.min_version };
+        let response = self.cache.fallback(fill.key, need, self.clock.now())?;
+        (response.state.version() >= fill.min_version).then_some(response)
     }
 
     /// Reads from the cache, or fills it from the store once for all concurrent callers.

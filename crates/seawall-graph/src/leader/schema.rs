@@ -11,7 +11,6 @@ use crate::call::GraphError;
 use crate::schema::{Schema, TypesInUse};
 use crate::storage::{ShardError, Storage, StorageError};
 
-/// The schema in effect.
 pub(super) struct CurrentSchema {
     /// Its revision in the store; 0 if it is not stored yet.
     pub(super) revision: u64,
@@ -33,13 +32,11 @@ impl CurrentSchema {
 /// Why no schema can be chosen at startup.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SchemaError {
-    /// The stored schema cannot be read.
     #[error("cannot read the schema from the store")]
     Store(#[source] StorageError),
     /// The stored schema does not parse; a newer version probably wrote it.
     #[error("cannot parse the stored schema ({0}); was it written by a newer version?")]
     Stored(String),
-    /// The schema file would lose stored data.
     #[error(
         "the schema file would lose stored data ({0}); revert it, or set graph.schema = \"\" to use \
              the stored schema"

@@ -68,14 +68,10 @@ impl Leader {
             Write::AssocDelete { id1, atype, id2 } => {
                 PlannedWrite::AssocDelete { id1, atype, id2, inverse: self.inverse(atype)? }
             }
-            Write::AssocChangeType { id1, from, id2, to } => PlannedWrite::AssocChangeType {
-                id1,
-                from,
-                id2,
-                to,
-                inverse_from: self.inverse(from)?,
-                inverse_to: self.inverse(to)?,
-            },
+            Write::AssocChangeType { id1, from, id2, to } => {
+                let (inverse_from, inverse_to) = (self.inverse(from)?, self.inverse(to)?);
+                PlannedWrite::AssocChangeType { id1, from, id2, to, inverse_from, inverse_to }
+            }
         };
         match self.storage.pair(&planned) {
             None => self.commit(&term, &planned, key, deadline).await,
@@ -134,9 +130,8 @@ impl Leader {
         let mut result = Err(GraphError::Busy);
         for _ in 0..ID_ATTEMPTS_MAX {
             let id = Id::random(shard, &mut term.rng());
-            result = self
-                .commit(term, &PlannedWrite::ObjectAdd { id, otype, data: data.clone() }, key, deadline)
-                .await;
+            let planned = PlannedWrite::ObjectAdd { id, otype, data: data.clone() };
+            result = self.commit(term, &planned, key, deadline).await;
             if !matches!(result, Err(GraphError::IdUsed(_))) {
                 break;
             }

@@ -118,13 +118,8 @@ impl Losses {
             fields.iter().map(|field| (field.number, field.name.to_string())).collect::<Vec<_>>()
         };
         let prefix = format!("{key}.fields");
-        self.check_names(
-            &prefix,
-            &format!("{key}.retired"),
-            (old_retired, new_retired),
-            &names(old),
-            &names(new),
-        );
+        let retired_key = format!("{key}.retired");
+        self.check_names(&prefix, &retired_key, (old_retired, new_retired), &names(old), &names(new));
         for field in new {
             let key = format!("{prefix}.{}", field.name);
             let old_def =
@@ -197,20 +192,10 @@ objects = [7]
         let none: [&str; 0] = [];
         assert_eq!(losses_after(&[]), none);
         assert_eq!(losses_after(&[("max = 100", "max = 200"), ("required = true, ", "")]), none);
-        assert_eq!(
-            losses_after(&[(
-                "[object.post]",
-                "fields.new = { number = 3, type = \"bytes\" }\n[object.post]"
-            )]),
-            none
-        );
-        assert_eq!(
-            losses_after(&[(
-                "[retired]",
-                "[object.page]\nnumber = 3\nfields.a = { number = 1, type = \"int\", required = true }\n[retired]"
-            )]),
-            none
-        );
+        let new_field = "fields.new = { number = 3, type = \"bytes\" }\n[object.post]";
+        assert_eq!(losses_after(&[("[object.post]", new_field)]), none);
+        let new_type = "[object.page]\nnumber = 3\nfields.a = { number = 1, type = \"int\", required = true }\n[retired]";
+        assert_eq!(losses_after(&[("[retired]", new_type)]), none);
         assert_eq!(losses_after(&[("number = 3", "number = 3\nrange_max = 5")]), none);
     }
 

@@ -20,21 +20,15 @@ use serde_json::{Map, Number, Value};
 use super::{AssocKind, Field, FieldType};
 use crate::call::Data;
 
-/// Maximum length of a varint.
 const VARINT_MAX: usize = 10;
 
 /// A decoded value, borrowed from the encoded data.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum FieldValue<'a> {
-    /// A [`FieldType::Int`] value.
     Int(i64),
-    /// A [`FieldType::Real`] value.
     Real(f64),
-    /// A [`FieldType::Bool`] value.
     Bool(bool),
-    /// A [`FieldType::Text`] value.
     Text(&'a str),
-    /// A [`FieldType::Bytes`] value.
     Bytes(&'a [u8]),
 }
 

@@ -78,16 +78,13 @@ pub struct Schema {
     assoc_names: Vec<u16>,
 }
 
-/// The type of a field's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldType {
     /// A signed 64-bit integer.
     Int,
     /// A finite 64-bit float. JSON cannot represent infinity or NaN.
     Real,
-    /// A boolean.
     Bool,
-    /// UTF-8 text.
     Text,
     /// Arbitrary bytes; base64 in JSON.
     Bytes,
@@ -100,7 +97,6 @@ pub struct Field {
     pub number: u8,
     /// Identifies the field in requests and responses.
     pub name: Box<str>,
-    /// The type of its values.
     pub field_type: FieldType,
     /// Whether an object or association without it is rejected.
     pub required: bool,
@@ -108,12 +104,9 @@ pub struct Field {
     pub max: u32,
 }
 
-/// The definition of an object type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObjectKind {
-    /// The type's number.
     pub otype: ObjectType,
-    /// The type's name.
     pub name: Box<str>,
     /// Sorted by number.
     pub fields: Vec<Field>,
@@ -126,7 +119,6 @@ pub struct ObjectKind {
 /// The inverse of an association type, which is maintained in the list of `id2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inverse {
-    /// No inverse.
     None,
     /// The type is symmetric, like `friend`.
     Same,
@@ -134,12 +126,9 @@ pub enum Inverse {
     Type(AssocType),
 }
 
-/// The definition of an association type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AssocKind {
-    /// The type's number.
     pub atype: AssocType,
-    /// The type's name.
     pub name: Box<str>,
     /// Sorted by number. The inverse type has the same fields, because it stores the same data.
     pub fields: Vec<Field>,
@@ -147,7 +136,6 @@ pub struct AssocKind {
     pub retired: Vec<u8>,
     /// Maximum size of the encoded fields, in bytes.
     pub data_max: u32,
-    /// The inverse type.
     pub inverse: Inverse,
     /// Maximum associations per range query (typically 6,000 in TAO).
     pub range_max: u32,
@@ -217,7 +205,6 @@ impl Schema {
         self.losses(&in_use.restrict(old))
     }
 
-    /// Looks up an object type by name.
     #[must_use]
     pub fn object(&self, name: &str) -> Option<&ObjectKind> {
         let indices = &self.object_names;
@@ -226,13 +213,11 @@ impl Schema {
         self.objects.get(usize::from(indices[at]))
     }
 
-    /// Looks up an object type by number.
     #[must_use]
     pub fn object_kind(&self, otype: ObjectType) -> Option<&ObjectKind> {
         self.objects.binary_search_by_key(&otype, |kind| kind.otype).ok().map(|at| &self.objects[at])
     }
 
-    /// Looks up an association type by name.
     #[must_use]
     pub fn assoc(&self, name: &str) -> Option<&AssocKind> {
         let indices = &self.assoc_names;
@@ -240,13 +225,11 @@ impl Schema {
         self.assocs.get(usize::from(indices[at]))
     }
 
-    /// Looks up an association type by number.
     #[must_use]
     pub fn assoc_kind(&self, atype: AssocType) -> Option<&AssocKind> {
         self.assocs.binary_search_by_key(&atype, |kind| kind.atype).ok().map(|at| &self.assocs[at])
     }
 
-    /// The inverse of an association type, if it has one.
     #[must_use]
     pub fn inverse(&self, atype: AssocType) -> Option<AssocType> {
         match self.assoc_kind(atype)?.inverse {

@@ -61,9 +61,7 @@ const ADD: i64 = 1;
 const DELETE: i64 = 2;
 const CHANGE_TYPE: i64 = 3;
 
-/// The result of recording an intent.
 pub(super) enum RecordOutcome {
-    /// It was recorded.
     Recorded,
     /// The key is known: an earlier attempt recorded the intent or found nothing to do. Holds that attempt's
     /// result.
@@ -74,9 +72,6 @@ pub(super) enum RecordOutcome {
 
 impl Storage {
     /// At most `max` intents of a shard that started before `before`.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn intents(&self, shard: u32, before: Wall, max: usize) -> Result<Vec<Intent>, StorageError> {
         let shard = self.set.get(shard);
         let args = vec![shard.hk_min().into(), before.0.into(), Value::Int(max as i64)];

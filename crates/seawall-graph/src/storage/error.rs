@@ -5,25 +5,16 @@ use seawall_store::{ClaimError, Mismatch, Position, ReadError, RejectReason, Row
 use crate::call::Version;
 use crate::id::InvalidId;
 
-/// Why a storage operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
-    /// The object does not exist.
     #[error("there is no such object")]
     NoObject,
-    /// The object has a different type.
     #[error("the object has a different type")]
     WrongType,
-    /// The object's version differs from the expected one.
     #[error("the object has version {}", current.0)]
-    VersionConflict {
-        /// The current version.
-        current: Version,
-    },
-    /// The new object's id was already used.
+    VersionConflict { current: Version },
     #[error("the id was used before")]
     IdUsed,
-    /// The idempotency key was used for a different request.
     #[error("the idempotency key was used for a different request")]
     KeyReused,
     /// Another process is the leader now.
@@ -51,9 +42,7 @@ pub enum StorageError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("write failed on shard {shard}")]
 pub struct ShardError {
-    /// The shard that failed.
     pub shard: u32,
-    /// The cause.
     #[source]
     pub error: StorageError,
 }

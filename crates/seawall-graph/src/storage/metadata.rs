@@ -39,9 +39,6 @@ pub(super) const SCHEMA_UPDATE: Sql = Sql {
 
 impl Storage {
     /// The stored schema's revision and text, if any.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn schema(&self) -> Result<Option<(u64, String)>, StorageError> {
         let first = self.set.get(0);
         let found = self.read(first, &SCHEMA_GET, vec![first.hk_min().into()]).await?;
@@ -83,9 +80,6 @@ impl Storage {
     }
 
     /// The current lease, if any.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn lease(&self) -> Result<Option<Lease>, StorageError> {
         let first = self.set.get(0);
         let found = self.read(first, &LEASE, vec![first.hk_min().into()]).await?;
@@ -109,9 +103,6 @@ impl Storage {
     }
 
     /// Releases the lease if `holder` still has it, so the next leader need not wait.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn release_lease(&self, holder: &str) -> Result<(), StorageError> {
         self.commit_unfenced(|hk| any(&LEASE_RELEASE, vec![hk.into(), holder.into()])).await?;
         Ok(())
@@ -130,9 +121,6 @@ impl Storage {
     }
 
     /// The saved position of the follower `name` on a shard, if any.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn cursor(&self, shard: u32, name: &str) -> Result<Option<Position>, StorageError> {
         Ok(self.set.get(shard).cursor(name).await?)
     }

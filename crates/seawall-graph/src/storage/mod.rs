@@ -51,19 +51,15 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A write as planned by the leader, with ids and inverse types resolved.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PlannedWrite {
-    /// Creates an object.
     ObjectAdd {
         /// The id, chosen by the leader. With an idempotency key it is in [`shard_for_key`], unless the
         /// client chose a placement.
         id: Id,
-        /// The object's type.
         otype: ObjectType,
-        /// The encoded fields.
         data: Data,
     },
     /// Replaces an object's data, if it still has this type and version.
     ObjectReplace {
-        /// The object's id.
         id: Id,
         /// The expected type.
         otype: ObjectType,
@@ -72,50 +68,34 @@ pub enum PlannedWrite {
         /// The expected version; `None` matches any.
         if_version: Option<Version>,
     },
-    /// Deletes an object.
     ObjectDelete {
-        /// The object's id.
         id: Id,
     },
     /// Adds or overwrites an association and its inverse.
     AssocAdd {
-        /// The source id.
         id1: Id,
-        /// The association type.
         atype: AssocType,
-        /// The destination id.
         id2: Id,
         /// The sort key in both lists.
         time: Time,
         /// The encoded fields, stored in both directions.
         data: Data,
-        /// The inverse type, if any.
         inverse: Option<AssocType>,
     },
     /// Deletes an association and its inverse.
     AssocDelete {
-        /// The source id.
         id1: Id,
-        /// The association type.
         atype: AssocType,
-        /// The destination id.
         id2: Id,
-        /// The inverse type, if any.
         inverse: Option<AssocType>,
     },
     /// Changes the type of an association and of its inverse.
     AssocChangeType {
-        /// The source id.
         id1: Id,
-        /// The current type.
         from: AssocType,
-        /// The destination id.
         id2: Id,
-        /// The new type.
         to: AssocType,
-        /// The inverse of `from`, if it has one.
         inverse_from: Option<AssocType>,
-        /// The inverse of `to`, if it has one.
         inverse_to: Option<AssocType>,
     },
 }
@@ -125,7 +105,6 @@ pub enum PlannedWrite {
 pub enum ChangeBatch {
     /// The next changes, in commit order.
     Changes {
-        /// Each change with its position.
         changes: Vec<(Position, Change)>,
         /// The position to continue from; all changes up to it are included. Not every position holds a
         /// change.
@@ -222,13 +201,11 @@ impl PlannedWrite {
 }
 
 impl Storage {
-    /// Wraps an open shard set.
     #[must_use]
     pub fn new(set: ShardSet, clock: Arc<dyn Clock>) -> Storage {
         Storage { set, clock, key_counter: Arc::default() }
     }
 
-    /// The number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.set.len()

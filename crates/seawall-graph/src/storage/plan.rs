@@ -83,7 +83,6 @@ impl EdgeKey {
 pub(super) struct EdgeOps {
     /// Edges to write with `time` and `data`.
     pub(super) puts: Vec<EdgeKey>,
-    /// Edges to delete.
     pub(super) deletes: Vec<EdgeKey>,
     pub(super) time: Time,
     pub(super) data: Data,

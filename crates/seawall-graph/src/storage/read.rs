@@ -60,9 +60,6 @@ pub(super) const POSITION: Sql =
 
 impl Storage {
     /// Reads an object, and the position of the snapshot.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn object(&self, id: Id) -> Result<(ObjectState, Position), StorageError> {
         let found = self.read(self.shard_for(id), &OBJECT, vec![id.hk().into(), id.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok((ObjectState::default(), found.at)) };
@@ -72,9 +69,6 @@ impl Storage {
 
     /// Reads a list's count, version and `edges` newest edges (clamped to 1..=[`RANGE_MAX`]), and the
     /// position of the snapshot.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn head(
         &self,
         id1: Id,
@@ -91,9 +85,6 @@ impl Storage {
     }
 
     /// Reads a range of at most [`RANGE_MAX`] edges, newest first.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn range(&self, range: &RangeQuery) -> Result<Edges, StorageError> {
         let RangeQuery { id1, atype, high, low, skip, limit } = *range;
         let mut args = vec![id1.hk().into(), id1.into(), atype.into()];
@@ -105,9 +96,6 @@ impl Storage {
 
     /// Reads the requested edges that exist, in list order. At most [`POINT_QUERY_MAX`] are looked up, and
     /// more than 16 are not read from one snapshot.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn points(&self, points: &PointQuery) -> Result<Edges, StorageError> {
         let PointQuery { id1, atype, id2s } = points;
         let mut targets = id2s[..id2s.len().min(POINT_QUERY_MAX)].to_vec();
@@ -128,18 +116,12 @@ impl Storage {
     }
 
     /// The latest position of a shard.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.set.get(shard);
         Ok(self.read(shard, &POSITION, vec![shard.hk_min().into()]).await?.at)
     }
 
     /// Reads a shard's changes after `from`: at most `max`, capped at [`CHANGE_BATCH_MAX`].
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn changes(&self, shard: u32, from: Position, max: usize) -> Result<ChangeBatch, StorageError> {
         let index = shard;
         let shard = self.set.get(index);
@@ -165,9 +147,6 @@ impl Storage {
 
     /// Reads at most `max` objects of a shard after an id, in row order. Concurrent writes cause no skipped
     /// or repeated object. Only an empty page marks the end; a short one does not.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn page_objects(
         &self,
         shard: u32,
@@ -185,9 +164,6 @@ impl Storage {
     }
 
     /// Like [`Storage::page_objects`], for associations.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn page_assocs(
         &self,
         shard: u32,

@@ -5,10 +5,9 @@ use seawall_store::{Failpoints, Files, Options};
 use tempfile::TempDir;
 
 use super::*;
-use crate::call::WriteResult;
+use crate::call::WriteResult::{AssocAdded, AssocChanged, AssocDeleted};
 use crate::id::LogicalShard;
-use crate::message::Changeset;
-use crate::message::ListHead;
+use crate::message::{Changeset, ListHead};
 
 const A: AssocType = AssocType(1);
 const B: AssocType = AssocType(2);
@@ -133,16 +132,12 @@ async fn retry_completes_interrupted_write_with_original_result() {
             fixture.write_partially(&add(id1, id2, 7), key(1), steps).await;
             // The retry gets a later server-assigned time.
             let retry = fixture.write(&add(id1, id2, 8), key(1)).await;
-            assert_eq!(
-                (retry.result, retry.replayed),
-                (WriteResult::AssocAdded(true), true),
-                "{steps} steps"
-            );
+            assert_eq!((retry.result, retry.replayed), (AssocAdded(true), true), "{steps} steps");
             assert_eq!(retry.changes.len(), 2);
             assert_eq!(fixture.time(id1, A, id2, B).await, Some(7), "the recorded intent wins");
             assert_eq!((fixture.head(id1, A).await.version, fixture.intents().await), (Version(1), 0));
             let third = fixture.write(&add(id1, id2, 9), key(1)).await;
-            assert_eq!((third.result, third.replayed), (WriteResult::AssocAdded(true), true));
+            assert_eq!((third.result, third.replayed), (AssocAdded(true), true));
             assert_eq!(fixture.head(id1, A).await.version, Version(1), "each step happened once");
         }
     }
@@ -199,17 +194,17 @@ async fn next_write_first_completes_the_pending_intent() {
                 let (id1, id2) = both_orders(&fixture)[direction];
                 fixture.write_partially(&add(id1, id2, 5), key(1), steps).await;
                 let (planned, result, times) = match next {
-                    0 => (add(id1, id2, 6), WriteResult::AssocAdded(false), (Some(6), None)),
-                    1 => (add_inverse(id2, id1, 6), WriteResult::AssocAdded(false), (Some(6), None)),
-                    2 => (delete(id1, id2), WriteResult::AssocDeleted(true), (None, None)),
-                    _ => (retype(id1, id2), WriteResult::AssocChanged(true), (None, Some(5))),
+                    0 => (add(id1, id2, 6), AssocAdded(false), (Some(6), None)),
+                    1 => (add_inverse(id2, id1, 6), AssocAdded(false), (Some(6), None)),
+                    2 => (delete(id1, id2), AssocDeleted(true), (None, None)),
+                    _ => (retype(id1, id2), AssocChanged(true), (None, Some(5))),
                 };
                 assert_eq!(fixture.write(&planned, None).await.result, result, "{steps} steps, then {next}");
                 let found = (fixture.time(id1, A, id2, B).await, fixture.time(id1, C, id2, D).await);
                 assert_eq!((found, fixture.intents().await), (times, 0));
                 // A late retry of the first write changes nothing.
                 let late_retry = fixture.write(&add(id1, id2, 5), key(1)).await;
-                assert_eq!((late_retry.result, late_retry.replayed), (WriteResult::AssocAdded(true), true));
+                assert_eq!((late_retry.result, late_retry.replayed), (AssocAdded(true), true));
                 assert_eq!(fixture.time(id1, A, id2, B).await, times.0);
             }
         }
@@ -226,11 +221,7 @@ async fn interrupted_type_change_returns_original_result() {
             fixture.write_partially(&retype(id1, id2), key(1), steps).await;
             for _ in 0..2 {
                 let retry = fixture.write(&retype(id1, id2), key(1)).await;
-                assert_eq!(
-                    (retry.result, retry.replayed),
-                    (WriteResult::AssocChanged(true), true),
-                    "{steps} steps"
-                );
+                assert_eq!((retry.result, retry.replayed), (AssocChanged(true), true), "{steps} steps");
                 assert_eq!(retry.changes.len(), 4);
             }
             assert_eq!(fixture.time(id1, C, id2, D).await, Some(5));
@@ -259,7 +250,7 @@ async fn failed_later_step_leaves_intent_and_unknown_outcome() {
         fixture.storage.write(&epochs, &add(id1, fixture.id(1, 2), 5), key(2), fixture.deadline()).await;
     assert_eq!(written, Err(ShardError { shard: low, error: StorageError::Fenced }));
     assert_eq!(fixture.intents().await, 1);
-    assert_eq!(fixture.write(&add(id1, id2, 5), key(1)).await.result, WriteResult::AssocAdded(true));
+    assert_eq!(fixture.write(&add(id1, id2, 5), key(1)).await.result, AssocAdded(true));
     assert_eq!(fixture.time(id1, A, id2, B).await, Some(5));
 }
 

@@ -23,9 +23,6 @@ const ASSOC_TYPES: Sql = Sql {
 
 impl Storage {
     /// The types that have rows on any shard.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn types_in_use(&self) -> Result<TypesInUse, StorageError> {
         let mut in_use = TypesInUse::default();
         for shard in self.set.iter() {

@@ -47,11 +47,7 @@ impl Storage {
             let edge = EdgeKey { id1, atype: from, id2 };
             if from == to {
                 let found = self.edge(edge).await.map_err(ShardError::on(self.shard_of(id1)))?.is_some();
-                return Ok(Changeset {
-                    result: WriteResult::AssocChanged(found),
-                    changes: Vec::new(),
-                    replayed: false,
-                });
+                return Ok(no_changes(WriteResult::AssocChanged(found), false));
             }
             return self.change_type(epochs, planned, edge, key, deadline).await;
         }
@@ -92,10 +88,8 @@ impl Storage {
                 return self.write_cross_shard(epochs, pair, planned, existing, key, deadline).await;
             }
             let Some(edge_ops) = EdgeOps::from_write(planned, &existing) else { break };
-            match self
-                .write_edges(epochs, planned, &edge_ops, vec![old.guard(&existing)], key, deadline)
-                .await
-            {
+            let guards = vec![old.guard(&existing)];
+            match self.write_edges(epochs, planned, &edge_ops, guards, key, deadline).await {
                 Err(CommitError::Conflict) => {}
                 other => return other.map_err(ShardError::on(shard)),
             }
@@ -112,8 +106,7 @@ impl Storage {
         key: Option<Idempotency>,
         deadline: Deadline,
     ) -> Result<Changeset, ShardError> {
-        let unchanged =
-            |replayed| Changeset { result: WriteResult::AssocChanged(false), changes: Vec::new(), replayed };
+        let unchanged = |replayed| no_changes(WriteResult::AssocChanged(false), replayed);
         let Some(key) = key else { return Ok(unchanged(false)) };
         let pair = self.pair(planned);
         let id = pair.map_or(planned.id(), |pair| pair.low);
@@ -156,11 +149,7 @@ impl Storage {
         let committed = self.commit(shard, deadline, false, build).await.0?;
         if committed.replayed && committed.rows.is_empty() {
             // A replay of a type change that found no edge.
-            return Ok(Changeset {
-                result: WriteResult::AssocChanged(false),
-                changes: Vec::new(),
-                replayed: true,
-            });
+            return Ok(no_changes(WriteResult::AssocChanged(false), true));
         }
         build_changeset(planned, &[(shard.index(), lists, committed)]).map_err(CommitError::Storage)
     }
@@ -197,13 +186,16 @@ impl Storage {
     }
 }
 
+fn no_changes(result: WriteResult, replayed: bool) -> Changeset {
+    Changeset { result, changes: Vec::new(), replayed }
+}
+
 /// Builds the changeset from one or two committed batches: the result for the client's edge, and all changes.
 pub(super) fn build_changeset(
     planned: &PlannedWrite,
     parts: &[(u32, Vec<plan::ListUpdate>, Committed)],
 ) -> Result<Changeset, StorageError> {
-    let mut changeset =
-        Changeset { result: WriteResult::AssocChanged(false), changes: Vec::new(), replayed: false };
+    let mut changeset = no_changes(WriteResult::AssocChanged(false), false);
     let mut has_result = false;
     for (shard, lists, committed) in parts {
         changeset.changes.extend(plan::changes(lists, *shard, committed)?);
@@ -252,11 +244,7 @@ fn object_committed(
     committed: &Committed,
 ) -> Result<Changeset, StorageError> {
     let Some(row) = committed.rows.first().and_then(|rows| rows.first()) else {
-        let unchanged = Changeset {
-            result: WriteResult::ObjectDeleted(false),
-            changes: Vec::new(),
-            replayed: committed.replayed,
-        };
+        let unchanged = no_changes(WriteResult::ObjectDeleted(false), committed.replayed);
         return match planned {
             PlannedWrite::ObjectDelete { .. } => Ok(unchanged),
             _ => Err(StorageError::Internal("the statement returned no row".to_owned())),

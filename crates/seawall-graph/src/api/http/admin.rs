@@ -28,7 +28,6 @@ use crate::schema::{Schema, TEXT_MAX};
 use crate::service::Tier;
 use crate::storage::ChangeBatch;
 
-/// The media type of TOML.
 pub(super) const TOML: &str = "application/toml";
 
 #[derive(Deserialize, ToSchema)]

@@ -94,7 +94,6 @@ pub(super) async fn export(State(api): State<Arc<Api>>, request: Request) -> Res
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(rest)).into_response())
 }
 
-/// An export in progress.
 struct Export {
     api: Arc<Api>,
     /// `None` once the last line is written.

@@ -49,7 +49,6 @@ use crate::schema::{AssocKind, Field, FieldValue, ObjectKind, Schema, decode};
 use crate::service::Service;
 use crate::ticket::Ticket;
 
-/// The header that carries a ticket.
 pub const TICKET: HeaderName = HeaderName::from_static("seawall-ticket");
 /// The header that marks a response as possibly stale.
 pub const STALE: HeaderName = HeaderName::from_static("seawall-stale");
@@ -211,7 +210,6 @@ fn request_parts(request: Request) -> Parts {
     request.into_parts().0
 }
 
-/// Parses one path segment.
 fn parse_segment<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
     text.parse().map_err(|error| bad_request("bad_id", format!("{text:?}: {error}")))
 }

@@ -16,7 +16,6 @@ use crate::schema::{AssocKind, Schema};
 use crate::service::Tier;
 use crate::ticket::Ticket;
 
-/// A parsed read command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReadCommand {
     pub(super) query: Query,
@@ -156,11 +155,8 @@ impl ReadCommand {
             }
         }
         let (high, low) = (high.map_or(Ok(Time::MAX), |high| unit.high(high))?, unit.low(low)?);
-        Ok(ReadCommand {
-            query: Query::Points { id1, atype: kind.atype, id2s, high, low },
-            is_critical,
-            unit,
-        })
+        let query = Query::Points { id1, atype: kind.atype, id2s, high, low };
+        Ok(ReadCommand { query, is_critical, unit })
     }
 }
 
@@ -182,10 +178,8 @@ fn version(args: &mut Args<'_>, schema: &Schema) -> Result<Query, ParseError> {
         () if args.accept("leader") => Tier::Leader,
         () if args.accept("source") => Tier::Source,
         () => {
-            return Err(format!(
-                "ERR unknown tier '{}'; use FOLLOWER, LEADER or SOURCE",
-                echo(args.required()?)
-            ));
+            let word = echo(args.required()?);
+            return Err(format!("ERR unknown tier '{word}'; use FOLLOWER, LEADER or SOURCE"));
         }
     };
     let key = match () {
@@ -316,25 +310,13 @@ impl GraphCommands {
             }
             Query::Range { id1, atype, pos, limit, with_data } => {
                 let slice = follower.range(*id1, *atype, *pos, *limit, &options).await?.value;
-                encode::edges(
-                    &slice,
-                    *atype,
-                    *with_data,
-                    read.unit,
-                    Format { schema: &schema(), ids },
-                    reply,
-                );
+                let format = Format { schema: &schema(), ids };
+                encode::edges(&slice, *atype, *with_data, read.unit, format, reply);
             }
             Query::TimeRange { id1, atype, high, low, limit, with_data } => {
                 let slice = follower.time_range(*id1, *atype, *high, *low, *limit, &options).await?.value;
-                encode::edges(
-                    &slice,
-                    *atype,
-                    *with_data,
-                    read.unit,
-                    Format { schema: &schema(), ids },
-                    reply,
-                );
+                let format = Format { schema: &schema(), ids };
+                encode::edges(&slice, *atype, *with_data, read.unit, format, reply);
             }
             Query::Points { id1, atype, id2s, high, low } => {
                 let slice =

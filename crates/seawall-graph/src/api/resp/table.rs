@@ -3,44 +3,25 @@
 use seawall_net::resp::{Argument, Kind, NAME_MAX, Order, Spec, fold_case};
 use seawall_policy::priority::Priority;
 
-/// Identifies a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
-    /// `OBJ.GET`
     ObjGet,
-    /// `OBJ.MGET`
     ObjMGet,
-    /// `OBJ.ADD`
     ObjAdd,
-    /// `OBJ.UPDATE`
     ObjUpdate,
-    /// `OBJ.DELETE`
     ObjDelete,
-    /// `ASSOC.RANGE`
     AssocRange,
-    /// `ASSOC.TIMERANGE`
     AssocTimeRange,
-    /// `ASSOC.GET`
     AssocGet,
-    /// `ASSOC.COUNT`
     AssocCount,
-    /// `ASSOC.MCOUNT`
     AssocMCount,
-    /// `ASSOC.ADD`
     AssocAdd,
-    /// `ASSOC.DELETE`
     AssocDelete,
-    /// `ASSOC.CHANGETYPE`
     AssocChangeType,
-    /// `TICKET`
     Ticket,
-    /// `GRAPH.CHANGES`
     GraphChanges,
-    /// `GRAPH.VERSION`
     GraphVersion,
-    /// `GRAPH.SCHEMA`
     GraphSchema,
-    /// `GRAPH.IDS`
     GraphIds,
 }
 
@@ -73,7 +54,6 @@ impl Verb {
         })
     }
 
-    /// The command's metadata.
     #[inline]
     #[must_use]
     pub fn spec(self) -> &'static Spec {

@@ -16,7 +16,6 @@ use crate::schema::{Schema, encode_text, unset};
 use crate::service::Service;
 use crate::ticket::Ticket;
 
-/// A parsed write command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteCommand {
     op: WriteOp,
