@@ -1,6 +1,5 @@
 //! Tests of the follower in front of a real leader and store.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +22,8 @@ use seawall_store::Sql;
 use seawall_testkit::clock::TestClock;
 
 use crate::support::{
-    BLOCKS, FOLLOWED_BY, FOLLOWS, FRIEND, TIMEOUT, TestLeader, USER, config, eventually, host, metric,
-    open_shard, sabotage, user,
+    BLOCKS, BREAK_OBJECTS, FOLLOWED_BY, FOLLOWS, FRIEND, RESTORE_OBJECTS, TIMEOUT, TestLeader, USER,
+    assert_invalid, config, eventually, host, link, metric, new_user, open_shard, sabotage, set_fields, user,
 };
 
 /// A follower with its own host, so that it can be stopped independently.
@@ -85,30 +84,18 @@ impl TestFollower {
     }
 }
 
-fn new_user(name: &str, placement: Placement) -> Write {
-    Write::ObjectAdd { otype: USER, data: user(&[("name", name)]), placement }
-}
-
 fn rename(id: Id, name: &str) -> Write {
-    Write::ObjectUpdate { id, set: user(&[("name", name)]), unset: vec![], if_version: None }
-}
-
-fn link(id1: Id, atype: AssocType, id2: Id, time: u32) -> Write {
-    Write::AssocAdd { id1, atype, id2, time: Time::from_seconds(time), data: Data::default() }
+    set_fields(id, &[("name", name)])
 }
 
 fn id2s(slice: &EdgeSlice) -> Vec<u64> {
     slice.iter().map(|edge| edge.id2.get()).collect()
 }
 
-async fn start_leader(shards: u32, dir: &Path) -> TestLeader {
-    TestLeader::new(shards, dir).await
-}
-
 #[tokio::test]
 async fn follower_reads_its_own_writes_immediately() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(2, dir.path()).await;
+    let leader = TestLeader::new(2, dir.path()).await;
     // Without the change stream, only its own changesets can update the cache.
     let node = TestFollower::detached(&leader.upstream, false, host());
     let (a, b) = (leader.id(0, 1), leader.id(1, 2));
@@ -137,9 +124,9 @@ async fn follower_reads_its_own_writes_immediately() {
 #[tokio::test]
 async fn other_writes_arrive_by_stream_or_ticket() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(2, dir.path()).await;
-    let (tailing, detached) =
-        (TestFollower::new(&leader.upstream), TestFollower::detached(&leader.upstream, false, host()));
+    let leader = TestLeader::new(2, dir.path()).await;
+    let tailing = TestFollower::new(&leader.upstream);
+    let detached = TestFollower::detached(&leader.upstream, false, host());
     let a = detached.add_user("Ada").await;
     let b = detached.add_user("Bob").await;
     for node in [&tailing, &detached] {
@@ -188,7 +175,7 @@ async fn other_writes_arrive_by_stream_or_ticket() {
 #[tokio::test]
 async fn overflowed_ticket_bypasses_cache_until_caught_up() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let detached = TestFollower::detached(&leader.upstream, false, host());
     let a = detached.add_user("Ada").await;
     assert_eq!(detached.name(a, None).await.0, Version(1));
@@ -197,10 +184,8 @@ async fn overflowed_ticket_bypasses_cache_until_caught_up() {
     ticket.record(&leader.try_write(rename(a, "Ada L."), None).await.unwrap(), wall);
     for n in 0..TICKET_KEYS_MAX {
         wall.0 += 1;
-        ticket.record(
-            &leader.try_write(new_user(&n.to_string(), Placement::Near(a)), None).await.unwrap(),
-            Wall(wall.0 + 999),
-        );
+        let changeset = leader.try_write(new_user(&n.to_string(), Placement::Near(a)), None).await.unwrap();
+        ticket.record(&changeset, Wall(wall.0 + 999));
     }
     assert_eq!(ticket.version(Key::Object(a), wall), Version(0), "evicted from the ticket");
     assert_eq!(detached.follower.cached_object(a, &detached.options(Some(&ticket))), None);
@@ -223,7 +208,7 @@ async fn overflowed_ticket_bypasses_cache_until_caught_up() {
 #[tokio::test]
 async fn forged_ticket_gets_the_current_version() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let node = TestFollower::new(&leader.upstream);
     let a = node.add_user("Ada").await;
     let mut changeset = node.write(rename(a, "Ada L.")).await;
@@ -243,7 +228,7 @@ async fn forged_ticket_gets_the_current_version() {
 #[tokio::test]
 async fn queries_on_a_long_list_match_the_list() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let node = TestFollower::new(&leader.upstream);
     let a = leader.id(0, 1);
     let mut rng = Rng::new(11);
@@ -302,7 +287,7 @@ async fn range_past_the_end_skips_the_store() {
         Sql { name: "have lists again", text: "ALTER TABLE graph_assocs RENAME COLUMN lost TO time" };
     const LONG: Sql = Sql { name: "a long list", text: "UPDATE graph_lists SET count = 50000000" };
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let node = TestFollower::new(&leader.upstream);
     let (a, len) = (leader.id(0, 1), HEAD_INITIAL + 20);
     for n in 0..u64::from(len) {
@@ -323,42 +308,31 @@ async fn range_past_the_end_skips_the_store() {
     sabotage(&store, &LONG).await;
     let critical = ReadOptions { critical: true, ..node.options(None) };
     let result = node.follower.range(a, BLOCKS, 2_000_000, 10, &critical).await;
-    assert!(
-        matches!(&result, Err(GraphError::Invalid(message)) if message.contains("1000000")),
-        "{result:?}"
-    );
+    assert_invalid(result, "1000000");
 }
 
 #[tokio::test]
 async fn oversized_multi_get_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let node = TestFollower::new(&leader.upstream);
     let large = user(&[("name", "x"), ("about", &"x".repeat(2000)), ("picture", &"x".repeat(2000))]);
-    let result = node
-        .write(Write::ObjectAdd { otype: USER, data: large, placement: Placement::Anywhere })
-        .await
-        .result;
+    let add = Write::ObjectAdd { otype: USER, data: large, placement: Placement::Anywhere };
+    let result = node.write(add).await.result;
     let WriteResult::ObjectAdded(id) = result else { panic!("{result:?}") };
     let (few, many) = (MULTI_GET_BYTES_MAX / 4100, MULTI_GET_BYTES_MAX / 4000 + 1);
     for _ in 0..2 {
-        assert_eq!(
-            node.follower.objects(&vec![id; few], &node.options(None)).await.unwrap().value.len(),
-            few
-        );
+        let objects = node.follower.objects(&vec![id; few], &node.options(None)).await.unwrap().value;
+        assert_eq!(objects.len(), few);
         let result = node.follower.objects(&vec![id; many], &node.options(None)).await;
-        assert!(
-            matches!(&result, Err(GraphError::Invalid(message)) if message.contains("16 MiB")),
-            "{:?}",
-            result.err()
-        );
+        assert_invalid(result, "16 MiB");
     }
 }
 
 #[tokio::test]
 async fn multi_get_preserves_request_order() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(3, dir.path()).await;
+    let leader = TestLeader::new(3, dir.path()).await;
     let node = TestFollower::new(&leader.upstream);
     let mut ids = Vec::new();
     for n in 0..100 {
@@ -383,7 +357,7 @@ async fn multi_get_preserves_request_order() {
 #[tokio::test]
 async fn cache_hit_does_not_allocate() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let node = TestFollower::detached(&leader.upstream, false, host());
     let (a, b) = (node.add_user("Ada").await, node.add_user("Bob").await);
     let mut ticket = Ticket::default();
@@ -403,10 +377,6 @@ async fn cache_hit_does_not_allocate() {
 
 #[tokio::test]
 async fn unavailable_shard_is_served_stale_from_cache() {
-    const BREAK: Sql =
-        Sql { name: "lose the objects", text: "ALTER TABLE graph_objects RENAME COLUMN version TO lost" };
-    const RESTORE: Sql =
-        Sql { name: "have objects again", text: "ALTER TABLE graph_objects RENAME COLUMN lost TO version" };
     let dir = tempfile::tempdir().unwrap();
     let small = Config { leader_cache: 1 << 20, ..config(1) };
     let leader = TestLeader::with(&small, dir.path()).await;
@@ -431,22 +401,20 @@ async fn unavailable_shard_is_served_stale_from_cache() {
     }
     assert_eq!(leader.upstream.cached_version(Key::Object(a)), None);
     let store = open_shard(dir.path(), 1, 0);
-    sabotage(&store, &BREAK).await;
+    sabotage(&store, &BREAK_OBJECTS).await;
     clock.advance_monotonic(Duration::from_secs(61));
     let critical = ReadOptions { critical: true, ..node.options(None) };
     assert!(matches!(node.follower.object(a, &critical).await, Err(GraphError::Unavailable { .. })));
     let unknown = leader.id(0, 77);
-    assert!(matches!(
-        node.follower.object(unknown, &node.options(None)).await,
-        Err(GraphError::Unavailable { .. })
-    ));
+    let uncached = node.follower.object(unknown, &node.options(None)).await;
+    assert!(matches!(uncached, Err(GraphError::Unavailable { .. })));
     let count = || metric(&node.host, "seawall_graph_stale_answers_total");
     let before = count();
     let result = node.follower.object(a, &node.options(None)).await.unwrap();
     assert_eq!((result.value.version, result.is_stale, count()), (Version(1), true, before + 1));
     let with_ticket = node.follower.object(a, &node.options(Some(&ticket))).await;
     assert!(matches!(with_ticket, Err(GraphError::Unavailable { .. })), "{with_ticket:?}");
-    sabotage(&store, &RESTORE).await;
+    sabotage(&store, &RESTORE_OBJECTS).await;
     eventually("the breaker closes", async || {
         node.follower.object(a, &node.options(Some(&ticket))).await.is_ok_and(|result| !result.is_stale)
     })
@@ -456,7 +424,7 @@ async fn unavailable_shard_is_served_stale_from_cache() {
 #[tokio::test]
 async fn change_log_reports_missed_changes() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let node = TestFollower::detached(&leader.upstream, false, host());
     let since = |from| node.follower.changed_since(from).unwrap();
     let start = since(None).cursor;
@@ -469,7 +437,7 @@ async fn change_log_reports_missed_changes() {
 #[tokio::test]
 async fn dropped_invalidations_leave_detectably_stale_versions() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = start_leader(1, dir.path()).await;
+    let leader = TestLeader::new(1, dir.path()).await;
     let faulty = TestFollower::detached(&leader.upstream, true, host());
     faulty.start_tailing(&leader.upstream);
     let mut stale = 0;

@@ -78,11 +78,10 @@ async fn invalid_requests_are_rejected_and_write_nothing() {
     let dir = tempdir().unwrap();
     let p = Process::start(config(2), dir.path()).await;
     let ann = user(&p, "ann").await;
-    let before: Vec<Value> = [
+    let before = [
         p.request("GET", "/v1/changes?shard=0", "").await.1,
         p.request("GET", "/v1/changes?shard=1", "").await.1,
-    ]
-    .into();
+    ];
     let object = format!("/v1/objects/{ann}");
     let list = format!("/v1/assocs/{ann}/follows");
     let edge = format!("{list}/77");
@@ -91,6 +90,8 @@ async fn invalid_requests_are_rejected_and_write_nothing() {
     let full = format!(r#"{{"fields":{{"text":"{}"}}}}"#, "x".repeat(2001));
     let many = format!(r#"{{"ids":[{}]}}"#, vec!["5"; 10_001].join(","));
     let lists = many.replace("{", r#"{"type":"likes","#);
+    let misspelled = r#"{"type":"liks","ids":[5]}"#;
+    let set_and_unset = r#"{"set":{"about":"a"},"unset":["about"]}"#;
     let many_id2s = format!("{list}/{}", vec!["5"; 1001].join(","));
     for (method, path, body, status, code, expected) in [
         ("POST", "/v1/objects", "nonsense", 400, "bad_json", "not JSON"),
@@ -105,14 +106,7 @@ async fn invalid_requests_are_rejected_and_write_nothing() {
         ("POST", "/v1/objects", r#"{"type":"post","id":5,"near":6}"#, 400, "invalid", "send only one"),
         ("POST", "/v1/objects/get", &many, 400, "invalid", "at most 10000, not 10001"),
         ("POST", "/v1/assocs/counts", &many, 400, "bad_body", "`type`"),
-        (
-            "POST",
-            "/v1/assocs/counts",
-            r#"{"type":"liks","ids":[5]}"#,
-            400,
-            "invalid",
-            "no association type `liks`",
-        ),
+        ("POST", "/v1/assocs/counts", misspelled, 400, "invalid", "no association type `liks`"),
         ("POST", "/v1/assocs/counts", &lists, 400, "invalid", "at most 10000, not 10001"),
         ("GET", "/v1/objects/07", "", 400, "bad_id", "\"07\""),
         ("GET", "/v1/objects/7", "", 404, "no_object", "no object 7"),
@@ -120,14 +114,7 @@ async fn invalid_requests_are_rejected_and_write_nothing() {
         ("GET", &format!("{object}?fresh=1"), "", 400, "bad_query", "fresh"),
         ("PATCH", "/v1/objects/7", "{}", 404, "no_object", "no object 7"),
         ("PATCH", &object, r#"{"unset":["name"]}"#, 400, "invalid", "required"),
-        (
-            "PATCH",
-            &object,
-            r#"{"set":{"about":"a"},"unset":["about"]}"#,
-            400,
-            "invalid",
-            "both set and unset",
-        ),
+        ("PATCH", &object, set_and_unset, 400, "invalid", "both set and unset"),
         ("PATCH", &object, r#"{"set":{"about":"a"},"if_version":9}"#, 409, "changed", "has version 1"),
         ("GET", &format!("{list}?limit=0"), "", 400, "invalid", "1 to 6000"),
         ("GET", &format!("{list}?limit=6001"), "", 400, "invalid", "1 to 6000"),
@@ -185,7 +172,7 @@ async fn retried_write_applies_once_and_returns_a_ticket() {
     let path = format!("/v1/assocs/{ann}/follows/77");
     let key = [("Idempotency-Key", "k2")];
     assert_eq!(call(p.http, "PUT", &path, &key, "").await.status, 201);
-    tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
+    tokio::time::sleep(Duration::from_millis(1100)).await;
     let retry = call(p.http, "PUT", &path, &key, "").await;
     assert_eq!((retry.status, replayed(&retry)), (201, Some("true".to_owned())));
 
@@ -400,8 +387,8 @@ async fn int_fields_are_strings_when_requested() {
 #[tokio::test]
 async fn export_and_import_preserve_subsecond_order() {
     let (one, two) = (tempdir().unwrap(), tempdir().unwrap());
-    let (from, to) =
-        (Process::start(config(1), one.path()).await, Process::start(config(1), two.path()).await);
+    let from = Process::start(config(1), one.path()).await;
+    let to = Process::start(config(1), two.path()).await;
     for id2 in [9, 7, 8, 5, 6] {
         assert_eq!(from.request("PUT", &format!("/v1/assocs/1/follows/{id2}"), "").await.0, 201);
     }

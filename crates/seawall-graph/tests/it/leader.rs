@@ -1,9 +1,11 @@
 //! Tests of the leader: write-through caching, updates, idempotency, inverses, and leadership changes.
 
 use futures_util::FutureExt;
-use seawall_graph::call::{Data, GraphError, Key, Placement, Time, Version, Write, WriteResult};
+use seawall_graph::call::{
+    AssocType, Data, GraphError, Idempotency, Key, Placement, Version, Write, WriteRequest, WriteResult,
+};
 use seawall_graph::id::Id;
-use seawall_graph::message::{Change, FillRequest, KeyState};
+use seawall_graph::message::{Change, FillRequest, KeyState, ListHead};
 use seawall_graph::schema::{Schema, decode};
 use seawall_graph::storage::{self, Lease, OWNER_SCOPE, Storage};
 use seawall_store::Position;
@@ -11,29 +13,25 @@ use tempfile::tempdir;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    BLOCKS, FOLLOWED_BY, FOLLOWS, FRIEND, MUTES, TIMEOUT, TestLeader, USER, eventually, files, host, key,
-    open_shard, user,
+    BLOCKS, FOLLOWED_BY, FOLLOWS, FRIEND, MUTES, TIMEOUT, TestLeader, USER, assert_invalid, config,
+    eventually, files, host, key, link, new_user, open_shard, set_fields, user,
 };
 
-fn set(id: Id, fields: &[(&str, &str)]) -> Write {
-    Write::ObjectUpdate { id, set: user(fields), unset: Vec::new(), if_version: None }
-}
+const FILLS: &str = r#"seawall_graph_fills_total{outcome="answered"}"#;
 
 /// A user's fields as text.
 fn fields(data: &Data) -> Vec<String> {
     let schema = Schema::built_in();
     let kind = schema.object_kind(USER).unwrap();
-    let mut texts = Vec::new();
-    for (field, value) in decode(&kind.fields, data.bytes()) {
-        texts.push(format!("{} {}", field.name, value.to_json().to_string().trim_matches('"')));
-    }
-    texts
+    decode(&kind.fields, data.bytes())
+        .map(|(field, value)| format!("{} {}", field.name, value.to_json().to_string().trim_matches('"')))
+        .collect()
 }
 
 /// A leader that has finished its initial repair scan, for tests that count store reads.
 async fn idle_leader(shards: u32, dir: &std::path::Path) -> TestLeader {
     let leader = TestLeader::new(shards, dir).await;
-    let reads = || leader.metric(r#"seawall_graph_fills_total{outcome="answered"}"#);
+    let reads = || leader.metric(FILLS);
     eventually("the first repair scan has ended", async || reads() >= u64::from(shards)).await;
     leader
 }
@@ -42,25 +40,19 @@ async fn idle_leader(shards: u32, dir: &std::path::Path) -> TestLeader {
 async fn writes_update_the_cache_before_returning() {
     let dir = tempdir().unwrap();
     let leader = idle_leader(2, dir.path()).await;
-    let (ann, ben) = (
-        leader.add_user("ann", Placement::Anywhere).await,
-        leader.add_user("ben", Placement::Anywhere).await,
-    );
+    let ann = leader.add_user("ann", Placement::Anywhere).await;
+    let ben = leader.add_user("ben", Placement::Anywhere).await;
     // A key is cached by its first read, and updated by writes from then on.
     assert_eq!(leader.upstream.cached_version(Key::Object(ann)), None);
     assert_eq!(leader.object(ann).await.version, Version(1));
     assert!(leader.id2s(ann, FOLLOWS).await.is_empty());
-    leader.write(set(ann, &[("about", "hi")])).await;
+    leader.write(set_fields(ann, &[("about", "hi")])).await;
     leader.link(ann, FOLLOWS, ben, 5).await;
-    let fills = leader.metric(r#"seawall_graph_fills_total{outcome="answered"}"#);
+    let fills = leader.metric(FILLS);
     assert_eq!(leader.upstream.cached_version(Key::Object(ann)), Some(Version(2)));
     assert_eq!(fields(&leader.object(ann).await.object.unwrap().1), ["name ann", "about hi"]);
     assert_eq!(leader.id2s(ann, FOLLOWS).await, [ben]);
-    assert_eq!(
-        leader.metric(r#"seawall_graph_fills_total{outcome="answered"}"#),
-        fills,
-        "the store was not read"
-    );
+    assert_eq!(leader.metric(FILLS), fills, "the store was not read");
     assert_eq!(leader.id2s(ben, FOLLOWED_BY).await, [ann]);
     let list = Key::List(ann, FOLLOWS);
     assert_eq!(leader.upstream.source_version(list, leader.deadline()).await, Ok(Version(1)));
@@ -72,14 +64,7 @@ async fn changeset_lists_each_changed_key() {
     let dir = tempdir().unwrap();
     let leader = TestLeader::new(1, dir.path()).await;
     let (a, b) = (leader.id(0, 1), leader.id(0, 2));
-    let write = Write::AssocAdd {
-        id1: a,
-        atype: FOLLOWS,
-        id2: b,
-        time: Time::from_seconds(7),
-        data: Data::default(),
-    };
-    let changeset = leader.try_write(write, None).await.unwrap();
+    let changeset = leader.try_write(link(a, FOLLOWS, b, 7), None).await.unwrap();
     assert_eq!((changeset.result, changeset.replayed), (WriteResult::AssocAdded(true), false));
     let versions: Vec<_> = changeset.changes.iter().map(|c| (c.change.key(), c.change.version())).collect();
     assert_eq!(versions, [(Key::List(a, FOLLOWS), Version(1)), (Key::List(b, FOLLOWED_BY), Version(1))]);
@@ -98,7 +83,7 @@ async fn update_merges_fields_and_keeps_required_ones() {
     let leader = TestLeader::new(1, dir.path()).await;
     let ann = leader.add_user("ann", Placement::Anywhere).await;
     assert_eq!(
-        leader.write(set(ann, &[("about", "x"), ("private", "true")])).await,
+        leader.write(set_fields(ann, &[("about", "x"), ("private", "true")])).await,
         WriteResult::ObjectUpdated(Version(2))
     );
     let about = 3;
@@ -106,8 +91,7 @@ async fn update_merges_fields_and_keeps_required_ones() {
         |number| Write::ObjectUpdate { id: ann, set: Data::default(), unset: vec![number], if_version: None };
     assert_eq!(leader.write(unset(about)).await, WriteResult::ObjectUpdated(Version(3)));
     assert_eq!(fields(&leader.object(ann).await.object.unwrap().1), ["name ann", "private true"]);
-    let error = leader.try_write(unset(1), None).await.unwrap_err();
-    assert!(matches!(&error, GraphError::Invalid(message) if message.contains("name")), "{error:?}");
+    assert_invalid(leader.try_write(unset(1), None).await, "name");
     assert_eq!(leader.object(ann).await.version, Version(3));
     leader.stop().await;
 }
@@ -129,10 +113,13 @@ async fn version_conflict_reports_the_current_version() {
     }
     assert_eq!(leader.write(if_version(1)).await, WriteResult::ObjectUpdated(Version(2)));
     let missing = leader.id(0, 77);
-    assert_eq!(leader.try_write(set(missing, &[]), None).await, Err(GraphError::NoObject(missing)));
+    assert_eq!(leader.try_write(set_fields(missing, &[]), None).await, Err(GraphError::NoObject(missing)));
     assert_eq!(leader.write(Write::ObjectDelete { id: ann }).await, WriteResult::ObjectDeleted(true));
     assert_eq!(leader.write(Write::ObjectDelete { id: ann }).await, WriteResult::ObjectDeleted(false));
-    assert_eq!(leader.try_write(set(ann, &[("about", "z")]), None).await, Err(GraphError::NoObject(ann)));
+    assert_eq!(
+        leader.try_write(set_fields(ann, &[("about", "z")]), None).await,
+        Err(GraphError::NoObject(ann))
+    );
     assert_eq!(leader.object(ann).await.object, None);
     leader.stop().await;
 }
@@ -146,9 +133,9 @@ async fn concurrent_updates_are_not_lost() {
     let mut updates = JoinSet::new();
     for n in 0..40_usize {
         let (upstream, deadline) = (leader.upstream.clone(), leader.deadline());
-        let write = set(ann, &[(names[n % 4], &format!("{n}"))]);
+        let write = set_fields(ann, &[(names[n % 4], &format!("{n}"))]);
         updates.spawn(async move {
-            upstream.write(seawall_graph::call::WriteRequest { write, key: None }, deadline).await.unwrap();
+            upstream.write(WriteRequest { write, key: None }, deadline).await.unwrap();
         });
     }
     updates.join_all().await;
@@ -162,17 +149,13 @@ async fn concurrent_updates_are_not_lost() {
 async fn retry_with_same_key_replays_the_result() {
     let dir = tempdir().unwrap();
     let leader = TestLeader::new(4, dir.path()).await;
-    let add = |name| Write::ObjectAdd {
-        otype: USER,
-        data: user(&[("name", name)]),
-        placement: Placement::Anywhere,
-    };
+    let add = |name| new_user(name, Placement::Anywhere);
     for n in 1..=20 {
         let first = leader.try_write(add("ann"), Some(key(n))).await.unwrap();
         let retry = leader.try_write(add("ann"), Some(key(n))).await.unwrap();
         assert_eq!((first.replayed, retry.replayed, first.result), (false, true, retry.result));
     }
-    let other = seawall_graph::call::Idempotency { fingerprint: 999, ..key(1) };
+    let other = Idempotency { fingerprint: 999, ..key(1) };
     assert_eq!(leader.try_write(add("eve"), Some(other)).await, Err(GraphError::KeyReused));
 
     // The result is replayed even if the write could no longer succeed.
@@ -184,7 +167,8 @@ async fn retry_with_same_key_replays_the_result() {
         if_version: Some(Version(1)),
     };
     let key = Some(key(50));
-    for after in [None, Some(set(ann, &[("about", "second")])), Some(Write::ObjectDelete { id: ann })] {
+    for after in [None, Some(set_fields(ann, &[("about", "second")])), Some(Write::ObjectDelete { id: ann })]
+    {
         if let Some(after) = after {
             leader.write(after).await;
         }
@@ -206,11 +190,7 @@ async fn placement_is_honored_and_ids_are_never_reused() {
     let exact = leader.id(3, 4711);
     assert_eq!(leader.add_user("cat", Placement::Exactly(exact)).await, exact);
     leader.write(Write::ObjectDelete { id: exact }).await;
-    let retry = Write::ObjectAdd {
-        otype: USER,
-        data: user(&[("name", "eve")]),
-        placement: Placement::Exactly(exact),
-    };
+    let retry = new_user("eve", Placement::Exactly(exact));
     assert_eq!(leader.try_write(retry, None).await, Err(GraphError::IdUsed(exact)));
     leader.stop().await;
 }
@@ -239,18 +219,17 @@ async fn concurrent_cross_shard_writes_keep_inverses_consistent() {
     let mut writers = JoinSet::new();
     for n in 0..48_u32 {
         let (a, b) = pairs[n as usize % pairs.len()];
-        let data = Data::default();
         let write = match n % 6 {
-            0 => Write::AssocAdd { id1: a, atype: FOLLOWS, id2: b, time: Time::from_seconds(n), data },
-            1 => Write::AssocAdd { id1: b, atype: FOLLOWED_BY, id2: a, time: Time::from_seconds(n), data },
+            0 => link(a, FOLLOWS, b, n),
+            1 => link(b, FOLLOWED_BY, a, n),
             2 => Write::AssocDelete { id1: a, atype: FOLLOWS, id2: b },
-            3 => Write::AssocAdd { id1: b, atype: FRIEND, id2: a, time: Time::from_seconds(n), data },
+            3 => link(b, FRIEND, a, n),
             4 => Write::AssocChangeType { id1: a, from: FRIEND, id2: b, to: FOLLOWS },
-            _ => Write::AssocAdd { id1: a, atype: FRIEND, id2: b, time: Time::from_seconds(n), data },
+            _ => link(a, FRIEND, b, n),
         };
         let (upstream, deadline) = (leader.upstream.clone(), leader.deadline());
         writers.spawn(async move {
-            upstream.write(seawall_graph::call::WriteRequest { write, key: None }, deadline).await.unwrap();
+            upstream.write(WriteRequest { write, key: None }, deadline).await.unwrap();
         });
     }
     writers.join_all().await;
@@ -258,9 +237,7 @@ async fn concurrent_cross_shard_writes_keep_inverses_consistent() {
         for (forward, inverse) in [(FOLLOWS, FOLLOWED_BY), (FRIEND, FRIEND)] {
             let (one, other) = (leader.head(a, forward).await, leader.head(b, inverse).await);
             assert_eq!(one.count, one.edges.len() as u64);
-            let times = |head: &seawall_graph::message::ListHead| {
-                head.edges.iter().map(|e| e.time).collect::<Vec<_>>()
-            };
+            let times = |head: &ListHead| head.edges.iter().map(|e| e.time).collect::<Vec<_>>();
             assert_eq!(times(&one), times(&other), "{a} {b} {forward:?}");
             for key in [Key::List(a, forward), Key::List(b, inverse)] {
                 let source = leader.upstream.source_version(key, leader.deadline()).await.unwrap();
@@ -297,14 +274,13 @@ async fn cancelled_cross_shard_write_still_completes() {
 async fn unknown_association_types_are_rejected() {
     let dir = tempdir().unwrap();
     let leader = TestLeader::new(1, dir.path()).await;
-    let unknown = seawall_graph::call::AssocType(999);
+    let unknown = AssocType(999);
     let (id1, id2) = (leader.id(0, 1), leader.id(0, 2));
     for write in [
         Write::AssocDelete { id1, atype: unknown, id2 },
         Write::AssocChangeType { id1, from: BLOCKS, id2, to: unknown },
     ] {
-        let error = leader.try_write(write, None).await.unwrap_err();
-        assert!(matches!(&error, GraphError::Invalid(message) if message.contains("999")), "{error:?}");
+        assert_invalid(leader.try_write(write, None).await, "999");
     }
     // These types have no inverse.
     assert!(leader.link(id1, BLOCKS, id2, 1).await);
@@ -322,7 +298,7 @@ async fn critical_read_and_newer_version_go_to_the_store() {
     let leader = idle_leader(1, dir.path()).await;
     let ann = leader.add_user("ann", Placement::Anywhere).await;
     leader.object(ann).await;
-    let fills = || leader.metric(r#"seawall_graph_fills_total{outcome="answered"}"#);
+    let fills = || leader.metric(FILLS);
     let before = fills();
     leader.try_fill(Key::Object(ann), true).await.unwrap();
     assert_eq!(fills(), before + 1);
@@ -340,9 +316,8 @@ async fn write_past_its_deadline_is_rejected() {
     let leader = TestLeader::new(1, dir.path()).await;
     let past = seawall_policy::deadline::Deadline { at: seawall_policy::Mono(0) };
     let id = leader.id(0, 1);
-    let add =
-        Write::ObjectAdd { otype: USER, data: user(&[("name", "ann")]), placement: Placement::Exactly(id) };
-    let request = seawall_graph::call::WriteRequest { write: add, key: None };
+    let add = new_user("ann", Placement::Exactly(id));
+    let request = WriteRequest { write: add, key: None };
     assert_eq!(leader.upstream.write(request, past).await, Err(GraphError::DeadlineExceeded));
     assert_eq!(leader.object(id).await.version, Version(0), "the write was not started");
     leader.stop().await;
@@ -356,10 +331,13 @@ async fn fenced_leader_steps_down_and_claims_again() {
     leader.object(ann).await;
     // Another process claims an epoch without holding the lease.
     open_shard(dir.path(), 1, 0).claim(OWNER_SCOPE).await.unwrap();
-    assert_eq!(leader.try_write(set(ann, &[("about", "x")]), None).await, Err(GraphError::Standby));
+    assert_eq!(leader.try_write(set_fields(ann, &[("about", "x")]), None).await, Err(GraphError::Standby));
     eventually("leading again", async || leader.upstream.check_leader().is_ok()).await;
     assert_eq!(leader.upstream.cached_version(Key::Object(ann)), None, "the cache was cleared");
-    assert_eq!(leader.write(set(ann, &[("about", "x")])).await, WriteResult::ObjectUpdated(Version(2)));
+    assert_eq!(
+        leader.write(set_fields(ann, &[("about", "x")])).await,
+        WriteResult::ObjectUpdated(Version(2))
+    );
     assert_eq!(leader.metric("seawall_graph_reigns_total"), 2);
     leader.stop().await;
 }
@@ -372,7 +350,7 @@ async fn standby_sees_changes_and_takes_over() {
     let ann = first.add_user("ann", Placement::Anywhere).await;
     let shard = second.upstream.shard_of(ann);
     assert_eq!(second.try_fill(Key::Object(ann), false).await, Err(GraphError::Standby));
-    assert_eq!(second.try_write(set(ann, &[]), None).await, Err(GraphError::Standby));
+    assert_eq!(second.try_write(set_fields(ann, &[]), None).await, Err(GraphError::Standby));
     assert_eq!(second.try_link(ann, FOLLOWS, ann, 1).await, Err(GraphError::Standby));
     let position = first.upstream.position(shard).await.unwrap();
     let mut changed = second.upstream.watch_position(shard);
@@ -380,7 +358,10 @@ async fn standby_sees_changes_and_takes_over() {
     first.stop().await;
     eventually("taking over", async || second.upstream.check_leader().is_ok()).await;
     assert_eq!(second.object(ann).await.version, Version(1));
-    assert_eq!(second.write(set(ann, &[("about", "x")])).await, WriteResult::ObjectUpdated(Version(2)));
+    assert_eq!(
+        second.write(set_fields(ann, &[("about", "x")])).await,
+        WriteResult::ObjectUpdated(Version(2))
+    );
     assert_eq!(second.metric("seawall_graph_leads"), 1);
     second.stop().await;
 }
@@ -424,7 +405,7 @@ async fn skipping_changes_clears_the_cache() {
     let cached = || leader.upstream.cached_version(Key::Object(ann));
     leader.upstream.changes(0, Position(0), 1000).await.unwrap();
     assert_eq!(cached(), Some(Version(1)), "no change was skipped");
-    leader.write(set(ann, &[("about", "x")])).await;
+    leader.write(set_fields(ann, &[("about", "x")])).await;
     let later = leader.upstream.position(0).await.unwrap();
     assert!(later > at);
     leader.upstream.changes(0, later, 1000).await.unwrap();
@@ -441,8 +422,7 @@ async fn compatible_schema_is_stored_and_lossy_one_rejected() {
     leader.upstream.put_schema(more.clone(), leader.deadline()).await.unwrap();
     let otype = more.object("song").unwrap().otype;
     leader.write(Write::ObjectAdd { otype, data: Data::default(), placement: Placement::Anywhere }).await;
-    let error = leader.upstream.put_schema(Schema::built_in(), leader.deadline()).await.unwrap_err();
-    assert!(matches!(&error, GraphError::Invalid(message) if message.contains("song")), "{error:?}");
+    assert_invalid(leader.upstream.put_schema(Schema::built_in(), leader.deadline()).await, "song");
     assert_eq!(*leader.upstream.schema(), more);
     leader.stop().await;
     let leader = TestLeader::new(1, dir.path()).await;
@@ -451,7 +431,7 @@ async fn compatible_schema_is_stored_and_lossy_one_rejected() {
     // A schema file that lacks a stored type is rejected at startup.
     let file = dir.path().join("schema.toml");
     std::fs::write(&file, Schema::built_in().text()).unwrap();
-    let config = seawall_graph::Config { schema: file, ..crate::support::config(1) };
+    let config = seawall_graph::Config { schema: file, ..config(1) };
     let test_host = host();
     let fault =
         seawall_graph::start_leader(&config, &test_host, files(dir.path(), &test_host)).await.err().unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use seawall_graph::Config;
-use seawall_graph::call::{Data, GraphError, Key, Placement, Time, Version, Write, WriteResult};
+use seawall_graph::call::{GraphError, Key, Placement, Version, Write, WriteResult};
 use seawall_graph::id::Id;
 use seawall_graph::leader::FillResponse;
 use seawall_graph::message::{FillRequest, PointQuery};
@@ -15,12 +15,11 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::{Epoch, Scope, Sql, WriteOutcome};
 use tempfile::tempdir;
 
-use crate::support::{FOLLOWED_BY, FOLLOWS, TestLeader, config, eventually, key, open_shard, sabotage, user};
+use crate::support::{
+    BREAK_OBJECTS, FOLLOWED_BY, FOLLOWS, RESTORE_OBJECTS, TestLeader, config, eventually, key, link,
+    open_shard, sabotage, set_fields,
+};
 
-const BREAK_OBJECTS: Sql =
-    Sql { name: "lose the objects", text: "ALTER TABLE graph_objects RENAME COLUMN version TO lost" };
-const RESTORE_OBJECTS: Sql =
-    Sql { name: "have objects again", text: "ALTER TABLE graph_objects RENAME COLUMN lost TO version" };
 /// Simulates a full disk for association writes.
 const FILL_DISK: Sql = Sql {
     name: "refuse edges",
@@ -36,7 +35,7 @@ fn fast_recovery(shards: u32) -> Config {
 }
 
 fn set_about(id: Id) -> Write {
-    Write::ObjectUpdate { id, set: user(&[("about", "x")]), unset: Vec::new(), if_version: None }
+    set_fields(id, &[("about", "x")])
 }
 
 async fn trip_read_breaker(leader: &TestLeader, shard: u32) {
@@ -78,10 +77,8 @@ async fn unreadable_shard_serves_stale_and_others_are_unaffected() {
         assert!(matches!(error, GraphError::Unavailable { shard: 1, retry_ms: 1.. }), "{error:?}");
     }
     let points = PointQuery { id1: failing, atype: FOLLOWS, id2s: vec![healthy] };
-    assert!(matches!(
-        leader.upstream.points(points, leader.deadline()).await,
-        Err(GraphError::Unavailable { shard: 1, .. })
-    ));
+    let result = leader.upstream.points(points, leader.deadline()).await;
+    assert!(matches!(result, Err(GraphError::Unavailable { shard: 1, .. })));
     // An unreadable shard also rejects writes, including one side of a cross-shard association.
     for write in [set_about(failing), Write::ObjectDelete { id: uncached }] {
         let error = leader.try_write(write, None).await.unwrap_err();
@@ -170,13 +167,7 @@ async fn interrupt(leader: &TestLeader, dir: &Path) -> (Id, Id, Write) {
     let (a, b) = (one.min(other), one.max(other));
     let second = open_shard(dir, 2, leader.upstream.shard_of(b));
     sabotage(&second, &BREAK_KEYS).await;
-    let write = Write::AssocAdd {
-        id1: a,
-        atype: FOLLOWS,
-        id2: b,
-        time: Time::from_seconds(5),
-        data: Data::default(),
-    };
+    let write = link(a, FOLLOWS, b, 5);
     assert_eq!(leader.try_write(write.clone(), Some(key(9))).await, Err(GraphError::OutcomeUnknown));
     assert!(leader.id2s(a, FOLLOWS).await.is_empty());
     sabotage(&second, &RESTORE_KEYS).await;

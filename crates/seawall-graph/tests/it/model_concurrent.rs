@@ -14,7 +14,7 @@ use seawall_store::Position;
 use seawall_testkit::servers::postgres::Cluster;
 
 use crate::model::{Client, Engine, List, Model, TestGraph, seeds};
-use crate::support::{BLOCKS, FRIEND, USER, eventually, user};
+use crate::support::{BLOCKS, FRIEND, USER, eventually, link, user};
 
 const CLIENTS: usize = 8;
 const OPS: usize = 60;
@@ -110,10 +110,7 @@ impl Worker<'_> {
         let write = match self.below(12) {
             0 => Write::ObjectAdd { otype: USER, data: self.fields(), placement: Placement::Exactly(id1) },
             1 | 2 => Write::ObjectUpdate { id: id1, set: self.fields(), unset: vec![], if_version: None },
-            3 | 4 => {
-                let time = Time::from_seconds(self.below(20) as u32);
-                Write::AssocAdd { id1, atype, id2, time, data: Data::default() }
-            }
+            3 | 4 => link(id1, atype, id2, self.below(20) as u32),
             5 => Write::AssocDelete { id1, atype, id2 },
             6 => Write::AssocChangeType { id1, from: FRIEND, id2, to: BLOCKS },
             _ => return self.read(node, id1, atype).await,

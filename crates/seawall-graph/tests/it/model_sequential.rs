@@ -12,10 +12,9 @@ use seawall_policy::Rng;
 use seawall_testkit::servers::postgres::Cluster;
 
 use crate::model::{Client, Engine, List, Model, TestGraph, seeds};
-use crate::support::{USER, eventually, user};
+use crate::support::{FOLLOWS, USER, eventually, link, user};
 
 /// Types of the built-in schema: with an inverse, without one, and symmetric.
-const FOLLOWS: AssocType = AssocType(1);
 const TYPES: [AssocType; 7] =
     [FOLLOWS, AssocType(2), AssocType(3), AssocType(20), AssocType(21), AssocType(23), AssocType(24)];
 /// Pairs of types with compatible fields.
@@ -68,9 +67,7 @@ async fn run(engine: Engine<'_>, shards: u32, seed: u64) {
     let mut fixture = Fixture { graph, model: Model::new(), clients, ids, rng, keys_used: 0 };
     for n in 0..HUB_LEN {
         let id2 = Id::new(LogicalShard(n as u16), 1000 + n);
-        let time = Time::from_seconds(fixture.below(50) as u32);
-        let write =
-            Write::AssocAdd { id1: fixture.ids[0], atype: TYPES[3], id2, time, data: Data::default() };
+        let write = link(fixture.ids[0], TYPES[3], id2, fixture.below(50) as u32);
         fixture.write_assoc(0, 0, write, false).await;
     }
     for _ in 0..STEPS {
@@ -280,8 +277,8 @@ impl Fixture {
         let n = self.below(TYPES.len());
         let atype = if id1 == self.ids[0] { TYPES[3] } else { TYPES[n] };
         let (pos, limit) = (self.below(20) as u32, self.below(160) as u32);
-        let (high, low) =
-            (Time::from_seconds(self.below(60) as u32), Time::from_seconds(self.below(60) as u32));
+        let high = Time::from_seconds(self.below(60) as u32);
+        let low = Time::from_seconds(self.below(60) as u32);
         let targets = (0..1 + self.below(6)).map(|_| self.id2()).collect::<Vec<_>>();
         let (query, critical, has_ticket) = (self.below(4), self.below(8) == 0, self.below(4) != 0);
         let client = &self.clients[client];
@@ -304,14 +301,9 @@ impl Fixture {
         let within = |edge: &&(Time, Id, Data)| (low..=high).contains(&edge.0);
         let expected = |list: &List| match query {
             0 => Err(list.len() as u64),
-            1 => Ok(list.iter().skip(pos as usize).take(limit as usize).cloned().collect()),
+            1 => Ok(list.iter().skip(pos as usize).take(limit as usize).cloned().collect::<List>()),
             2 => Ok(list.iter().filter(within).take(limit as usize).cloned().collect()),
-            _ => Ok(list
-                .iter()
-                .filter(within)
-                .filter(|edge| targets.contains(&edge.1))
-                .cloned()
-                .collect::<List>()),
+            _ => Ok(list.iter().filter(within).filter(|edge| targets.contains(&edge.1)).cloned().collect()),
         };
         let states = self.model.list(id1, atype);
         let floor = match (critical, has_ticket) {

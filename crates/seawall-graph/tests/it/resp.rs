@@ -88,25 +88,16 @@ async fn object_commands_create_read_update_and_delete() {
     let expected = "[type, user, version, 1, name, Ann, created, 77, private, true]";
     c.assert_reply(&format!("OBJ.GET {ann}"), expected).await;
     c.assert_reply(&format!("obj.get {ann} critical"), expected).await;
-    c.assert_reply(
-        &format!("OBJ.UPDATE {ann} IFVERSION 1 UNSET 1 created FIELDS about 'sea and wall'"),
-        ":2",
-    )
-    .await;
-    c.assert_reply(
-        &format!("OBJ.GET {ann}"),
-        "[type, user, version, 2, name, Ann, about, sea and wall, private, true]",
-    )
-    .await;
+    let update = format!("OBJ.UPDATE {ann} IFVERSION 1 UNSET 1 created FIELDS about 'sea and wall'");
+    c.assert_reply(&update, ":2").await;
+    let expected = "[type, user, version, 2, name, Ann, about, sea and wall, private, true]";
+    c.assert_reply(&format!("OBJ.GET {ann}"), expected).await;
     let bob = c.id(&format!("OBJ.ADD user KEY once NEAR {ann} FIELDS name Bob")).await;
     c.assert_reply(&format!("OBJ.ADD user KEY once NEAR {ann} FIELDS name Bob"), &format!(":{bob}")).await;
     assert_eq!(bob.parse::<u64>().unwrap() >> 47, ann.parse::<u64>().unwrap() >> 47, "near");
     c.assert_reply("OBJ.ADD user ID 5 FIELDS name Eve", ":5").await;
-    c.assert_reply(
-        &format!("OBJ.MGET {bob} 6 5"),
-        "[[type, user, version, 1, name, Bob], null, [type, user, version, 1, name, Eve]]",
-    )
-    .await;
+    let expected = "[[type, user, version, 1, name, Bob], null, [type, user, version, 1, name, Eve]]";
+    c.assert_reply(&format!("OBJ.MGET {bob} 6 5"), expected).await;
     c.assert_reply(&format!("OBJ.DELETE {bob}"), ":1").await;
     c.assert_reply(&format!("OBJ.DELETE {bob}"), ":0").await;
     c.assert_reply(&format!("OBJ.GET {bob}"), "null").await;
@@ -167,10 +158,7 @@ async fn association_commands_create_read_update_and_delete() {
 async fn pipelined_replies_stay_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let (process, mut c) = start(dir.path()).await;
-    let mut lines = Vec::new();
-    for n in 1..=100 {
-        lines.push(format!("OBJ.ADD user ID {n} FIELDS name n{n}"));
-    }
+    let lines: Vec<_> = (1..=100).map(|n| format!("OBJ.ADD user ID {n} FIELDS name n{n}")).collect();
     c.send(&lines.join("\r\n")).await;
     for n in 1..=100 {
         assert_eq!(c.reply().await, format!(":{n}"));
@@ -214,10 +202,8 @@ async fn graph_changes_returns_keys_since_the_cursor() {
         assert!(reply.contains(change), "{reply}");
     }
     let (incarnation, _) = cursor.split_once(' ').unwrap();
-    assert!(
-        c.request(&format!("GRAPH.CHANGES {incarnation} 1000")).await.ends_with(", null]"),
-        "a cursor that was never issued"
-    );
+    let reply = c.request(&format!("GRAPH.CHANGES {incarnation} 1000")).await;
+    assert!(reply.ends_with(", null]"), "a cursor that was never issued");
     process.stop().await;
 }
 
@@ -332,7 +318,7 @@ async fn invalid_commands_are_rejected_and_write_nothing() {
 async fn standby_replies_with_loading() {
     let dir = tempfile::tempdir().unwrap();
     let first = Process::start(config(1), dir.path()).await;
-    let second = Process::start(Config { ..config(1) }, dir.path()).await;
+    let second = Process::start(config(1), dir.path()).await;
     let mut c = Client::connect(&second).await;
     for line in ["OBJ.GET 1", "ASSOC.RANGE 1 likes 0 10", "OBJ.ADD user FIELDS name x"] {
         let reply = c.request(line).await;
@@ -349,11 +335,8 @@ async fn shed_writes_are_delayed_instead_of_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let drop = Shares { p1: 1.0, p2: 1.0, p3: 1.0, p4: 1.0 };
     let busy = shed::Policy { steps: vec![Step { drop, ..Step::default() }], ..shed::Policy::default() };
-    let process = Process::start(
-        Config { listener: ListenerConfig { shed: busy, ..config(1).listener }, ..config(1) },
-        dir.path(),
-    )
-    .await;
+    let listener = ListenerConfig { shed: busy, ..config(1).listener };
+    let process = Process::start(Config { listener, ..config(1) }, dir.path()).await;
     let mut client = Client::connect(&process).await;
     for name in ["ann", "bob", "cat"] {
         client.send(&format!("OBJ.ADD user FIELDS name {name}")).await;
@@ -362,9 +345,8 @@ async fn shed_writes_are_delayed_instead_of_rejected() {
         let id = client.reply().await;
         let id = id.strip_prefix(':').unwrap_or_else(|| panic!("{name}: {id}"));
         let mut other = Client::connect(&process).await;
-        other
-            .assert_reply(&format!("OBJ.GET {id}"), &format!("[type, user, version, 1, name, {name}]"))
-            .await;
+        let expected = format!("[type, user, version, 1, name, {name}]");
+        other.assert_reply(&format!("OBJ.GET {id}"), &expected).await;
     }
     process.stop().await;
 }

@@ -1,14 +1,16 @@
 //! Tests of schema changes: only types with stored data constrain them.
 
 use seawall_graph::Config;
-use seawall_graph::call::{GraphError, Placement, Write};
+use seawall_graph::call::Placement;
 use seawall_graph::schema::Schema;
 use seawall_graph::ticket::Ticket;
 use seawall_policy::deadline::Deadline;
 use serde_json::json;
 use tempfile::tempdir;
 
-use crate::support::{Process, TIMEOUT, TestLeader, USER, config, eventually, files, host, user};
+use crate::support::{
+    Process, TIMEOUT, TestLeader, assert_invalid, config, eventually, files, host, new_user,
+};
 
 const BOOKS: &str = "[object.book]\nnumber = 1\nfields.title = { number = 1, type = \"text\" }\n";
 
@@ -72,13 +74,9 @@ async fn write_encoded_for_a_replaced_schema_is_rejected() {
     let service = seawall_graph::open(&config(1), &host, files(dir.path(), &host)).await.unwrap();
     let deadline = Deadline::after(host.clock.now(), TIMEOUT);
     let before = service.schema();
-    let write =
-        Write::ObjectAdd { otype: USER, data: user(&[("name", "Ada")]), placement: Placement::Anywhere };
+    let write = new_user("Ada", Placement::Anywhere);
     service.put_schema(Schema::parse(BOOKS).unwrap(), deadline).await.unwrap();
     let result = service.write_encoded(&before, write, None, &mut Ticket::default(), deadline).await;
-    assert!(
-        matches!(&result, Err(GraphError::Invalid(message)) if message.contains("schema changed")),
-        "{result:?}"
-    );
+    assert_invalid(result, "schema changed");
     assert!(service.upstream().types_in_use(deadline).await.unwrap().objects.is_empty());
 }

@@ -4,7 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_graph::call::WriteResult::{
+    AssocAdded, AssocChanged, AssocDeleted, ObjectAdded, ObjectDeleted, ObjectUpdated,
+};
 use seawall_graph::call::{AssocType, Data, Idempotency, ObjectType, Time, Version, WriteResult};
+use seawall_graph::edges::Edges;
 use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::limits::{EDGE_DATA_MAX, OBJECT_DATA_MAX, RANGE_MAX};
 use seawall_graph::message::{Change, Changeset, ListHead, ObjectState, PointQuery, RangeQuery};
@@ -154,27 +158,21 @@ async fn object_version_increments_and_id_is_never_reused() {
     let id = fixture.id(1, 1);
     assert_eq!(fixture.object(id).await, ObjectState::default());
     let created = fixture.write(object(id, "one")).await;
-    assert_eq!((created.result, created.replayed), (WriteResult::ObjectAdded(id), false));
+    assert_eq!((created.result, created.replayed), (ObjectAdded(id), false));
     let state =
         |version, text: &str| ObjectState { version: Version(version), object: Some((USER, data(text))) };
     let change = |version, new| Change::Object { id, version: Version(version), new };
     assert_eq!(created.changes[0].change, change(1, Some(state(1, "one"))));
-    assert_eq!(
-        fixture.write_result(replace(id, "two", Some(1))).await,
-        WriteResult::ObjectUpdated(Version(2))
-    );
-    assert_eq!(
-        fixture.write_result(replace(id, "three", None)).await,
-        WriteResult::ObjectUpdated(Version(3))
-    );
+    assert_eq!(fixture.write_result(replace(id, "two", Some(1))).await, ObjectUpdated(Version(2)));
+    assert_eq!(fixture.write_result(replace(id, "three", None)).await, ObjectUpdated(Version(3)));
     assert_eq!(fixture.object(id).await, state(3, "three"));
     let deleted = fixture.write(PlannedWrite::ObjectDelete { id }).await;
-    assert_eq!(deleted.result, WriteResult::ObjectDeleted(true));
+    assert_eq!(deleted.result, ObjectDeleted(true));
     let tombstone = ObjectState { version: Version(4), object: None };
     assert_eq!(deleted.changes[0].change, change(4, Some(tombstone.clone())));
     assert_eq!(fixture.object(id).await, tombstone);
     let retry = fixture.write(PlannedWrite::ObjectDelete { id }).await;
-    assert_eq!((retry.result, retry.changes), (WriteResult::ObjectDeleted(false), vec![]));
+    assert_eq!((retry.result, retry.changes), (ObjectDeleted(false), vec![]));
     assert_eq!(fixture.try_write(&object(id, "x"), None).await, Err(StorageError::IdUsed));
     let changes = fixture.changes(1).await;
     assert_eq!(changes.iter().map(|n| n.1.version().0).collect::<Vec<_>>(), [1, 2, 3, 4]);
@@ -209,23 +207,23 @@ async fn conflicting_replace_reports_the_cause() {
 async fn edge_inverse_and_counts_change_together() {
     for (fixture, a, b) in same_and_cross_shard().await {
         let changeset = fixture.write(add(a, LIKES, b, 10)).await;
-        assert_eq!(changeset.result, WriteResult::AssocAdded(true));
+        assert_eq!(changeset.result, AssocAdded(true));
         assert_eq!(fixture.list(a, LIKES).await, (1, 1, vec![(b, 10)]));
         assert_eq!(fixture.list(b, LIKED_BY).await, (1, 1, vec![(a, 10)]));
         assert_eq!(fixture.head(a, LIKES).await.edges.get(0).unwrap().data, 10_u32.to_le_bytes());
         assert_eq!(fixture.list(a, LIKED_BY).await, (0, 0, vec![]), "this list never existed");
         // Writing the inverse overwrites the same edge.
-        assert_eq!(fixture.write_result(add(b, LIKED_BY, a, 20)).await, WriteResult::AssocAdded(false));
+        assert_eq!(fixture.write_result(add(b, LIKED_BY, a, 20)).await, AssocAdded(false));
         assert_eq!(fixture.list(a, LIKES).await, (2, 1, vec![(b, 20)]));
         assert_eq!(fixture.list(b, LIKED_BY).await, (2, 1, vec![(a, 20)]));
-        assert_eq!(fixture.write_result(delete(a, LIKES, b)).await, WriteResult::AssocDeleted(true));
+        assert_eq!(fixture.write_result(delete(a, LIKES, b)).await, AssocDeleted(true));
         assert_eq!(fixture.list(a, LIKES).await, (3, 0, vec![]));
         assert_eq!(fixture.list(b, LIKED_BY).await, (3, 0, vec![]));
         // A no-op delete bumps the version of an existing list, but does not create one.
-        assert_eq!(fixture.write_result(delete(a, LIKES, b)).await, WriteResult::AssocDeleted(false));
+        assert_eq!(fixture.write_result(delete(a, LIKES, b)).await, AssocDeleted(false));
         assert_eq!(fixture.list(a, LIKES).await, (4, 0, vec![]));
         let no_op = fixture.write(delete(a, LOVES, b)).await;
-        assert_eq!((no_op.result, no_op.changes), (WriteResult::AssocDeleted(false), vec![]));
+        assert_eq!((no_op.result, no_op.changes), (AssocDeleted(false), vec![]));
         assert_eq!(fixture.list(a, LOVES).await, (0, 0, vec![]));
     }
 }
@@ -236,7 +234,7 @@ async fn edge_without_inverse_is_in_one_list() {
         assert_eq!(fixture.storage.pair(&add(a, READ, b, 1)), None);
         assert_eq!(fixture.write(add(a, READ, b, 1)).await.changes.len(), 1);
         assert_eq!(fixture.list(a, READ).await, (1, 1, vec![(b, 1)]));
-        assert_eq!(fixture.write_result(delete(a, READ, b)).await, WriteResult::AssocDeleted(true));
+        assert_eq!(fixture.write_result(delete(a, READ, b)).await, AssocDeleted(true));
         assert_eq!(fixture.list(a, READ).await, (2, 0, vec![]));
     }
 }
@@ -245,59 +243,49 @@ async fn edge_without_inverse_is_in_one_list() {
 async fn symmetric_self_edge_is_written_once() {
     for (fixture, a, b) in same_and_cross_shard().await {
         let changeset = fixture.write(add(a, FRIEND, a, 5)).await;
-        assert_eq!((changeset.result, changeset.changes.len()), (WriteResult::AssocAdded(true), 1));
+        assert_eq!((changeset.result, changeset.changes.len()), (AssocAdded(true), 1));
         assert_eq!(fixture.list(a, FRIEND).await, (1, 1, vec![(a, 5)]));
         fixture.write(add(a, FRIEND, b, 6)).await;
         assert_eq!(fixture.list(a, FRIEND).await, (2, 2, vec![(b, 6), (a, 5)]));
         assert_eq!(fixture.list(b, FRIEND).await, (1, 1, vec![(a, 6)]));
-        assert_eq!(fixture.write_result(delete(a, FRIEND, a)).await, WriteResult::AssocDeleted(true));
+        assert_eq!(fixture.write_result(delete(a, FRIEND, a)).await, AssocDeleted(true));
         assert_eq!(fixture.list(a, FRIEND).await, (3, 1, vec![(b, 6)]));
         // A self-edge whose inverse has a different type.
         fixture.write(add(a, LIKES, a, 7)).await;
-        assert_eq!(
-            (fixture.list(a, LIKES).await, fixture.list(a, LIKED_BY).await),
-            ((1, 1, vec![(a, 7)]), (1, 1, vec![(a, 7)]))
-        );
+        assert_eq!(fixture.list(a, LIKES).await, (1, 1, vec![(a, 7)]));
+        assert_eq!(fixture.list(a, LIKED_BY).await, (1, 1, vec![(a, 7)]));
     }
 }
 
 #[tokio::test]
 async fn type_change_moves_both_sides_and_overwrites() {
     for (fixture, a, b) in same_and_cross_shard().await {
-        assert_eq!(fixture.write_result(retype(a, LIKES, b, LOVES)).await, WriteResult::AssocChanged(false));
+        assert_eq!(fixture.write_result(retype(a, LIKES, b, LOVES)).await, AssocChanged(false));
         assert_eq!(fixture.list(a, LOVES).await, (0, 0, vec![]));
         fixture.write(add(a, LIKES, b, 10)).await;
         fixture.write(add(a, LOVES, b, 99)).await;
         let changeset = fixture.write(retype(a, LIKES, b, LOVES)).await;
-        assert_eq!((changeset.result, changeset.changes.len()), (WriteResult::AssocChanged(true), 4));
+        assert_eq!((changeset.result, changeset.changes.len()), (AssocChanged(true), 4));
         assert_eq!(fixture.list(a, LIKES).await, (2, 0, vec![]));
         assert_eq!(fixture.list(b, LIKED_BY).await, (2, 0, vec![]));
         assert_eq!(fixture.list(a, LOVES).await, (2, 1, vec![(b, 10)]));
         assert_eq!(fixture.list(b, LOVED_BY).await, (2, 1, vec![(a, 10)]));
         assert_eq!(fixture.head(b, LOVED_BY).await.edges.get(0).unwrap().data, 10_u32.to_le_bytes());
         // To a type without inverse, and back to one that has one.
-        assert_eq!(fixture.write_result(retype(a, LOVES, b, READ)).await, WriteResult::AssocChanged(true));
-        assert_eq!(
-            (fixture.list(a, READ).await, fixture.list(b, LOVED_BY).await),
-            ((1, 1, vec![(b, 10)]), (3, 0, vec![]))
-        );
-        assert_eq!(fixture.write_result(retype(a, READ, b, LIKES)).await, WriteResult::AssocChanged(true));
+        assert_eq!(fixture.write_result(retype(a, LOVES, b, READ)).await, AssocChanged(true));
+        assert_eq!(fixture.list(a, READ).await, (1, 1, vec![(b, 10)]));
+        assert_eq!(fixture.list(b, LOVED_BY).await, (3, 0, vec![]));
+        assert_eq!(fixture.write_result(retype(a, READ, b, LIKES)).await, AssocChanged(true));
         assert_eq!(fixture.list(b, LIKED_BY).await, (3, 1, vec![(a, 10)]));
         // From the other end, then to the same type.
-        assert_eq!(
-            fixture.write_result(retype(b, LIKED_BY, a, LOVED_BY)).await,
-            WriteResult::AssocChanged(true)
-        );
+        assert_eq!(fixture.write_result(retype(b, LIKED_BY, a, LOVED_BY)).await, AssocChanged(true));
         assert_eq!(fixture.list(a, LOVES).await, (4, 1, vec![(b, 10)]));
         let same = fixture.write(retype(a, LOVES, b, LOVES)).await;
-        assert_eq!((same.result, same.changes), (WriteResult::AssocChanged(true), vec![]));
-        assert_eq!(fixture.write_result(retype(a, LIKES, b, LIKES)).await, WriteResult::AssocChanged(false));
+        assert_eq!((same.result, same.changes), (AssocChanged(true), vec![]));
+        assert_eq!(fixture.write_result(retype(a, LIKES, b, LIKES)).await, AssocChanged(false));
         // To its own inverse type, which swaps the two sides.
         fixture.write(add(a, LIKES, b, 30)).await;
-        assert_eq!(
-            fixture.write_result(retype(a, LIKES, b, LIKED_BY)).await,
-            WriteResult::AssocChanged(true)
-        );
+        assert_eq!(fixture.write_result(retype(a, LIKES, b, LIKED_BY)).await, AssocChanged(true));
         assert_eq!((fixture.list(a, LIKED_BY).await.1, fixture.list(b, LIKES).await.2), (1, vec![(a, 30)]));
         assert_eq!((fixture.list(a, LIKES).await.1, fixture.list(b, LIKED_BY).await.1), (0, 0));
     }
@@ -308,11 +296,11 @@ async fn self_edge_survives_change_to_its_inverse_type() {
     let fixture = StorageFixture::new(1).await;
     let a = fixture.id(0, 1);
     fixture.write(add(a, LIKES, a, 7)).await;
-    assert_eq!(fixture.write_result(retype(a, LIKES, a, LIKED_BY)).await, WriteResult::AssocChanged(true));
+    assert_eq!(fixture.write_result(retype(a, LIKES, a, LIKED_BY)).await, AssocChanged(true));
     for atype in [LIKES, LIKED_BY] {
         assert_eq!(fixture.list(a, atype).await, (2, 1, vec![(a, 7)]));
     }
-    assert_eq!(fixture.write_result(retype(a, LIKES, a, FRIEND)).await, WriteResult::AssocChanged(true));
+    assert_eq!(fixture.write_result(retype(a, LIKES, a, FRIEND)).await, AssocChanged(true));
     assert_eq!(fixture.list(a, FRIEND).await, (1, 1, vec![(a, 7)]));
     assert_eq!((fixture.list(a, LIKES).await.1, fixture.list(a, LIKED_BY).await.1), (0, 0));
 }
@@ -343,11 +331,9 @@ async fn same_key_replays_the_same_result() {
                 let changeset = fixture.try_write(planned, key(n, 1)).await.unwrap();
                 assert_eq!((&changeset.result, changeset.replayed), (&first.result, true), "{planned:?}");
                 let versions = |changeset: &Changeset| {
-                    let mut all: Vec<_> = changeset
-                        .changes
-                        .iter()
-                        .map(|c| (c.shard, c.position, c.change.key(), c.change.version()))
-                        .collect();
+                    let changes = changeset.changes.iter();
+                    let mut all: Vec<_> =
+                        changes.map(|c| (c.shard, c.position, c.change.key(), c.change.version())).collect();
                     all.sort_unstable_by_key(|c| (c.0, c.1));
                     all
                 };
@@ -370,10 +356,10 @@ async fn type_change_of_missing_edge_is_replayed() {
     for (fixture, a, b) in same_and_cross_shard().await {
         let change = retype(a, LIKES, b, LOVES);
         let none = fixture.try_write(&change, key(1, 1)).await.unwrap();
-        assert_eq!((none.result, none.replayed), (WriteResult::AssocChanged(false), false));
+        assert_eq!((none.result, none.replayed), (AssocChanged(false), false));
         fixture.write(add(a, LIKES, b, 10)).await;
         let retry = fixture.try_write(&change, key(1, 1)).await.unwrap();
-        assert_eq!((retry.result, retry.replayed), (WriteResult::AssocChanged(false), true));
+        assert_eq!((retry.result, retry.replayed), (AssocChanged(false), true));
         assert_eq!(fixture.list(a, LIKES).await.1, 1);
     }
 }
@@ -384,12 +370,9 @@ async fn retried_object_add_returns_the_original_id() {
     let fixture = StorageFixture::new(2).await;
     let idem = key(9, 1).unwrap();
     let (first, second) = (Id::new(shard_for_key(&idem), 5), Id::new(shard_for_key(&idem), 6));
-    assert_eq!(
-        fixture.try_write(&object(first, "x"), Some(idem)).await.unwrap().result,
-        WriteResult::ObjectAdded(first)
-    );
+    assert_eq!(fixture.try_write(&object(first, "x"), Some(idem)).await.unwrap().result, ObjectAdded(first));
     let retry = fixture.try_write(&object(second, "x"), Some(idem)).await.unwrap();
-    assert_eq!((retry.result, retry.replayed), (WriteResult::ObjectAdded(first), true));
+    assert_eq!((retry.result, retry.replayed), (ObjectAdded(first), true));
     let change = Change::Object { id: first, version: Version(1), new: None };
     assert_eq!(retry.changes[0].change, change);
     assert_eq!(fixture.object(second).await, ObjectState::default());
@@ -410,20 +393,13 @@ async fn list_queries_return_newest_first() {
     let (head, at) = fixture.storage.head(a, READ, 7).await.unwrap();
     assert_eq!((head.version, head.count, head.edges.len()), (Version(40), 40, 7));
     assert_eq!(at, fixture.storage.position(0).await.unwrap());
-    let times = |edges: &seawall_graph::edges::Edges| {
-        edges.iter().map(|e| (e.time.seconds(), e.id2)).collect::<Vec<_>>()
-    };
+    let times = |edges: &Edges| edges.iter().map(|e| (e.time.seconds(), e.id2)).collect::<Vec<_>>();
     assert_eq!(times(&head.edges), expected[..7]);
     assert_eq!(fixture.storage.head(a, READ, 0).await.unwrap().0.count, 40, "a count needs no edges");
     let range = async |high, low, skip, limit| {
         let (high, low) = (Time::from_seconds(high), Time::from_seconds(low));
-        times(
-            &fixture
-                .storage
-                .range(&RangeQuery { id1: a, atype: READ, high, low, skip, limit })
-                .await
-                .unwrap(),
-        )
+        let query = RangeQuery { id1: a, atype: READ, high, low, skip, limit };
+        times(&fixture.storage.range(&query).await.unwrap())
     };
     assert_eq!(range(u32::MAX, 0, 0, u32::MAX).await, expected);
     assert_eq!(range(u32::MAX, 0, 30, 5).await, expected[30..35]);
@@ -536,7 +512,7 @@ async fn writes_with_an_old_epoch_are_fenced() {
         assert_eq!(fixture.list(a, LIKES).await, (1, 1, vec![(b, 1)]));
         let by_new =
             fixture.storage.write(&new, &add(a, LIKES, b, 2), None, fixture.deadline()).await.unwrap();
-        assert_eq!(by_new.result, WriteResult::AssocAdded(false));
+        assert_eq!(by_new.result, AssocAdded(false));
         let without_epoch = fixture.storage.write(&[], &add(a, LIKES, b, 2), None, fixture.deadline()).await;
         assert_eq!(without_epoch.unwrap_err().error, StorageError::Fenced, "a missing epoch is fenced");
     }

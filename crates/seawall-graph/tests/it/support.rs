@@ -70,6 +70,11 @@ pub(crate) fn open_shard(dir: &Path, shards: u32, shard: u32) -> Shard {
     set.get(shard).clone()
 }
 
+pub(crate) const BREAK_OBJECTS: Sql =
+    Sql { name: "lose the objects", text: "ALTER TABLE graph_objects RENAME COLUMN version TO lost" };
+pub(crate) const RESTORE_OBJECTS: Sql =
+    Sql { name: "have objects again", text: "ALTER TABLE graph_objects RENAME COLUMN lost TO version" };
+
 /// Runs a statement that breaks or restores the shard.
 pub(crate) async fn sabotage(shard: &Shard, sql: &'static Sql) {
     let op = Op { sql, args: Vec::new(), expect: Expect::Any };
@@ -90,6 +95,25 @@ pub(crate) fn user(fields: &[(&str, &str)]) -> Data {
     let schema = Schema::built_in();
     let values: Vec<_> = fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
     encode_text(&schema.object_kind(USER).unwrap().fields, &values).unwrap()
+}
+
+pub(crate) fn new_user(name: &str, placement: Placement) -> Write {
+    Write::ObjectAdd { otype: USER, data: user(&[("name", name)]), placement }
+}
+
+pub(crate) fn set_fields(id: Id, fields: &[(&str, &str)]) -> Write {
+    Write::ObjectUpdate { id, set: user(fields), unset: Vec::new(), if_version: None }
+}
+
+pub(crate) fn link(id1: Id, atype: AssocType, id2: Id, time: u32) -> Write {
+    Write::AssocAdd { id1, atype, id2, time: Time::from_seconds(time), data: Data::default() }
+}
+
+/// Asserts that `result` is [`GraphError::Invalid`] with `part` in its message.
+#[track_caller]
+pub(crate) fn assert_invalid<T>(result: Result<T, GraphError>, part: &str) {
+    let error = result.err();
+    assert!(matches!(&error, Some(GraphError::Invalid(message)) if message.contains(part)), "{error:?}");
 }
 
 /// The n-th idempotency key and fingerprint.
@@ -143,8 +167,7 @@ impl TestLeader {
     }
 
     pub(crate) async fn add_user(&self, name: &str, placement: Placement) -> Id {
-        let write = Write::ObjectAdd { otype: USER, data: user(&[("name", name)]), placement };
-        match self.write(write).await {
+        match self.write(new_user(name, placement)).await {
             WriteResult::ObjectAdded(id) => id,
             other => panic!("{other:?}"),
         }
@@ -157,9 +180,7 @@ impl TestLeader {
         id2: Id,
         time: u32,
     ) -> Result<bool, GraphError> {
-        let write =
-            Write::AssocAdd { id1, atype, id2, time: Time::from_seconds(time), data: Data::default() };
-        match self.try_write(write, None).await?.result {
+        match self.try_write(link(id1, atype, id2, time), None).await?.result {
             WriteResult::AssocAdded(is_new) => Ok(is_new),
             other => panic!("{other:?}"),
         }
