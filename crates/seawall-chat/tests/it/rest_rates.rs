@@ -145,7 +145,7 @@ async fn remaining_is_exact_under_concurrency() {
 #[tokio::test]
 async fn unauthenticated_requests_are_limited_by_address() {
     let unauthenticated = Policy { rate: Rate::new(1, Per::Hour), burst: 5, keys_max: 1024 };
-    let chat = chat_with(Rates { unauthenticated: unauthenticated, ..no_limits() }).await;
+    let chat = chat_with(Rates { unauthenticated, ..no_limits() }).await;
     let from = |address: &str| format!("X-Forwarded-For: {address}\r\nAuthorization: Bot a.b.c\r\n");
     for n in 0..8 {
         let response = chat.raw("GET", "/api/v10/users/@me", &from("192.0.2.7"), b"").await;

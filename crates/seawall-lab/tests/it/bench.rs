@@ -37,7 +37,7 @@ async fn links_smoke_run_reports_both_sides() {
 }
 
 #[tokio::test]
-async fn injected_hop_is_reported_and_counted_as_ours() {
+async fn injected_hop_is_reported_and_counted_into_ours() {
     let (_, lines) = run_smoke(Bench::Balancer, &[InjectedFault::Itself, InjectedFault::SlowServer]).await;
     let text = lines.join("\n");
     assert!(text.contains("injected: an extra proxy hop"), "{text}");

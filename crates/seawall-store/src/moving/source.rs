@@ -47,7 +47,7 @@ pub(crate) struct SwitchoverState {
 
 impl SwitchoverState {
     /// SQL that stores it on the still inactive target, whose metadata table is `meta`.
-    pub(crate) fn to_sql(&self, meta: &str) -> String {
+    pub(crate) fn to_sql(self, meta: &str) -> String {
         let SwitchoverState { epoch, seq, trimmed, switch } = self;
         format!(
             "UPDATE moved_sw_shard SET epoch = {epoch}, seq = {seq}, trimmed = {trimmed};

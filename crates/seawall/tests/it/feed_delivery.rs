@@ -181,8 +181,7 @@ fn balancer_routes_to_feed_by_host_name() {
 
 #[test]
 fn degradation_endpoint_shares_its_pin_with_the_ladder_route() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = FeedFixture::start(dir.path(), &[]);
+    let fixture = FeedFixture::start(&[]);
     let ada = fixture.create_user("ada");
     let send = |method, body: &str| {
         request(fixture.site.feed, method, "/-/degradation", "localhost", &[], body.as_bytes())

@@ -146,10 +146,10 @@ async fn run_microbenches(
     let mut postgres = start(SideKind::Postgres).await?;
     // Our side is one server for all microbenchmarks, or a second copy of each baseline.
     let (mut ours, mut second) = if options.injects(InjectedFault::Itself) {
-        let second = start(SideKind::Postgres).await?.as_ours("second PostgreSQL", options);
-        (start(SideKind::Redis).await?.as_ours("second Redis", options), Some(second))
+        let second = start(SideKind::Postgres).await?.into_ours("second PostgreSQL", options);
+        (start(SideKind::Redis).await?.into_ours("second Redis", options), Some(second))
     } else {
-        (start(SideKind::Ours).await?.as_ours(SideKind::Ours.name(), options), None)
+        (start(SideKind::Ours).await?.into_ours(SideKind::Ours.name(), options), None)
     };
     ours.warm_cache(&seed_data).await?;
     let clock = SystemClock::new();

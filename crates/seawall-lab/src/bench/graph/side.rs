@@ -148,7 +148,7 @@ impl Side {
     }
 
     /// Makes this the side under test: renames it and applies the injected faults.
-    pub(super) fn as_ours(mut self, name: &'static str, options: &Options) -> Side {
+    pub(super) fn into_ours(mut self, name: &'static str, options: &Options) -> Side {
         self.name = name;
         self.is_slowed = options.injects(InjectedFault::SlowServer);
         self

@@ -21,9 +21,10 @@ fn assert_aliases<P: Clone + Debug + PartialEq + 'static>(
     assert_eq!(older.len(), current.len());
     for (older, current) in older.into_iter().zip(current) {
         let section = if kind == "ladder" { "" } else { "policy." };
-        let set = load(&format!("[{section}{kind}.mine]\npreset = '{older}'")).unwrap().set;
+        let set =
+            load(&format!("[{section}{kind}.mine]\npreset = '{older}'")).expect("the file is valid").set;
         for actual in [preset(older), set.get(older), set.get("mine")] {
-            assert_eq!(actual, Some(preset(current).unwrap()), "{kind}.{older}");
+            assert_eq!(actual, Some(preset(current).expect("the preset exists")), "{kind}.{older}");
         }
         assert!(set.find(older).iter().any(|entry| entry.full_name() == format!("{kind}.{older}")));
         assert!(set.entries().all(|entry| entry.name() != older));

@@ -95,12 +95,12 @@ impl ReadConnection {
                 Err(Failure::Engine(error)) if is_busy(&error) => {
                     std::thread::sleep(lock_backoff(&mut self.rng));
                 }
-                Err(failure) => return Err(self.to_read_error(failure)),
+                Err(failure) => return Err(self.classify_failure(failure)),
             }
         }
     }
 
-    fn to_read_error(&mut self, failure: Failure) -> ReadError {
+    fn classify_failure(&mut self, failure: Failure) -> ReadError {
         match failure {
             Failure::TooMany => ReadError::TooMany,
             Failure::Invalid(message) => {
