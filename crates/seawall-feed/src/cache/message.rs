@@ -1,4 +1,5 @@
-//! Requests and responses of the feed cache.
+//! Requests and responses of the feed cache. In one process they are passed by value; all are serialisable so
+//! that they can be sent to a remote cache node.
 
 use std::cmp::Reverse;
 
@@ -9,7 +10,7 @@ use crate::id::Id;
 use crate::time::Timestamp;
 
 /// A reference to a post in a feed.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     /// Post id.
     pub post: Id,
@@ -45,7 +46,7 @@ pub enum Order {
 }
 
 /// A feed built from the graph.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct BuiltFeed {
     /// Best first.
     pub entries: Vec<Entry>,
@@ -64,7 +65,7 @@ pub struct BuiltFeed {
 }
 
 /// Requests a page of a reader's feed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageQuery {
     /// The feed's owner.
     pub reader: Id,
@@ -82,7 +83,7 @@ pub struct PageQuery {
 }
 
 /// A page of entries from the cache.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct CachePage {
     /// The best matching entries.
     pub entries: Vec<Entry>,
@@ -105,7 +106,7 @@ pub struct CachePage {
 }
 
 /// Returned when a feed build starts.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct BuildContext {
     /// Build id, to pass back with the result.
     pub build: u64,
@@ -116,7 +117,7 @@ pub struct BuildContext {
 }
 
 /// Delivers a new post to a set of readers.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Push {
     /// The post.
     pub entry: Entry,
@@ -127,7 +128,7 @@ pub struct Push {
 }
 
 /// Which readers a push delivers to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Audience {
     /// All active readers.
     All,
@@ -136,7 +137,7 @@ pub enum Audience {
 }
 
 /// The result of a push.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PushResult {
     /// Feeds that received the post.
     pub delivered: u32,
@@ -155,7 +156,53 @@ pub const FINGERPRINT_MAX: u64 = (1 << 40) - 1;
 
 #[cfg(test)]
 mod tests {
+    use serde::de::DeserializeOwned;
+
     use super::*;
+
+    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(message: &T) {
+        let sent = serde_json::to_vec(message).unwrap();
+        assert_eq!(&serde_json::from_slice::<T>(&sent).unwrap(), message);
+    }
+
+    #[test]
+    fn messages_round_trip_through_json() {
+        let id = |n: u64| Id::try_from(n).unwrap();
+        let entry = Entry {
+            post: id(1),
+            author: id(2),
+            shared_by: Some(id(3)),
+            at: Timestamp::new(4, 5),
+            score: 0.5,
+        };
+        assert_round_trip(&PageQuery {
+            reader: id(1),
+            max: 25,
+            shown: 20,
+            exclude: vec![7],
+            until: 9,
+            by_time: true,
+        });
+        assert_round_trip(&BuiltFeed {
+            entries: vec![entry],
+            celebrities: vec![id(5)],
+            ..BuiltFeed::default()
+        });
+        assert_round_trip(&BuildContext { build: 1, previous: vec![entry], shown: vec![id(1)] });
+        assert_round_trip(&Push { entry, readers: vec![id(1)], to: Audience::Online });
+        assert_round_trip(&PushResult { delivered: 1, deferred: 2 });
+        assert_round_trip(&CachePage {
+            entries: vec![entry],
+            more: true,
+            order: Order::Ranked,
+            model: 3,
+            built_at: 4,
+            needs_rebuild: true,
+            is_partial: false,
+            sampled: false,
+            celebrities: vec![],
+        });
+    }
 
     #[test]
     fn entry_is_40_bytes() {
