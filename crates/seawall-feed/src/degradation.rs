@@ -21,7 +21,7 @@
 //! signals. So while ranking is degraded the ranker is probed, and a cache with almost no lookups counts as
 //! healthy.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::State;
@@ -29,6 +29,8 @@ use seawall_policy::Mono;
 use seawall_policy::degradation::condition::{Signal, Value};
 use seawall_policy::degradation::{Core, Policy, UnknownLevel};
 use tokio::sync::watch;
+
+use crate::{lock, send_if_changed};
 
 /// TTL multiplier for `cache-ttl=4x`.
 const TTL_MULTIPLIER: u32 = 4;
@@ -150,7 +152,7 @@ impl Degradation {
 
     /// Evaluates the signals once. Takes effect before it returns.
     pub fn step(&self, now: Mono, signals: Signals) {
-        let mut guard = self.lock();
+        let mut guard = lock(&self.0.core);
         guard.1 = signals;
         self.apply(&mut guard, now);
     }
@@ -158,7 +160,7 @@ impl Degradation {
     /// Restarts the grace period of levels that have one. Call it for deliberate actions that look like
     /// failures, such as clearing the cache.
     pub fn restart_grace(&self, now: Mono) {
-        self.lock().0.restart_grace(now);
+        lock(&self.0.core).0.restart_grace(now);
     }
 
     /// Pins a level (0 for normal operation), or unpins with `None`. Takes effect before it returns and lasts
@@ -167,7 +169,7 @@ impl Degradation {
     /// # Errors
     /// The level does not exist. The error lists the valid levels.
     pub fn pin(&self, level: Option<u8>, now: Mono) -> Result<(), UnknownLevel> {
-        let mut guard = self.lock();
+        let mut guard = lock(&self.0.core);
         guard.0.pin_level(level)?;
         self.apply(&mut guard, now);
         Ok(())
@@ -176,22 +178,18 @@ impl Degradation {
     /// Returns the status of every level.
     #[must_use]
     pub fn report(&self) -> Report {
-        Report::from(&self.lock().0)
+        Report::from(&lock(&self.0.core).0)
     }
 
     /// Returns the `/-/ready` state for a process that holds the lease.
     #[must_use]
     pub fn state(&self) -> State {
-        let guard = self.lock();
+        let guard = lock(&self.0.core);
         let describe = |level: &seawall_policy::degradation::Level| {
             format!("level {}, {}: {}", level.level, level.name, level.effects.join(", "))
         };
         let descriptions: Vec<String> = guard.0.active().map(describe).collect();
         if descriptions.is_empty() { State::Ready } else { State::Degraded(descriptions.join("; ").into()) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Core, Signals)> {
-        self.0.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn apply(&self, (core, signals): &mut (Core, Signals), now: Mono) {
@@ -203,7 +201,7 @@ impl Degradation {
             }
         }
         let effects = Effects::from_core(core);
-        self.0.effects.send_if_modified(|old| std::mem::replace(old, effects) != effects);
+        send_if_changed(&self.0.effects, effects);
     }
 }
 

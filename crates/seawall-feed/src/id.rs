@@ -99,6 +99,11 @@ impl<'de> Deserialize<'de> for Id {
 }
 
 #[cfg(test)]
+pub(crate) fn id(n: u64) -> Id {
+    Id::try_from(n).unwrap()
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

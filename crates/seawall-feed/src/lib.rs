@@ -42,8 +42,7 @@ mod stack;
 pub mod storage;
 pub mod time;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seawall_cluster::election::{Election, Lease};
@@ -178,13 +177,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         host.tasks
             .critical("feed-worker", run_worker(worker.clone(), shard, is_leader.clone(), host.clone()));
     }
-    let monitor = HealthMonitor::new(
-        (degradation, ranker, cache, storage),
-        metrics.clone(),
-        has_graph,
-        &discovery,
-        &host,
-    );
+    let monitored = (degradation, ranker, cache, storage);
+    let monitor = HealthMonitor::new(monitored, metrics.clone(), has_graph, &discovery, &host);
     host.tasks.critical("feed-vitals", monitor.run(host.tasks.clone()));
 
     let admission = config.listener.admission(&host);
@@ -225,7 +219,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             _ = tasks.stopping() => {}
         }
     });
-    Ok(Running::new(vec![endpoint(addr)], state, &host.tasks))
+    let endpoint = Endpoint { what: "feed", addr, try_it: format!("open http://{addr}/ in a browser") };
+    Ok(Running::new(vec![endpoint], state, &host.tasks))
 }
 
 /// Runs the worker on one shard's queue whenever this process holds the lease.
@@ -252,21 +247,12 @@ async fn watch_models(storage: &Storage, host: &Host) -> watch::Receiver<Arc<Ver
     let (storage, tasks) = (storage.clone(), host.tasks.clone());
     let mut changed = storage.changed(0);
     host.tasks.critical("feed-models", async move {
-        loop {
-            // Poll at an interval: a busy store changes constantly, the model rarely.
-            if !tasks.sleep(REFRESH_INTERVAL).await {
-                return;
-            }
+        // Poll at an interval: a busy store changes constantly, the model rarely.
+        while tasks.sleep(REFRESH_INTERVAL).await {
             if changed.has_changed().unwrap_or(true) {
                 changed.borrow_and_update();
                 if let Some(latest) = load_model(&storage).await {
-                    sender.send_if_modified(|old| {
-                        let is_new = **old != *latest;
-                        if is_new {
-                            *old = latest;
-                        }
-                        is_new
-                    });
+                    send_if_changed(&sender, latest);
                 }
             }
         }
@@ -321,19 +307,18 @@ fn publish_state(
                 is_running = tasks.sleep(REFRESH_INTERVAL) => if !is_running { return },
             }
             has_graph |= *graph.borrow_and_update();
-            let state = current_state(*is_leader.borrow_and_update(), has_graph);
-            sender.send_if_modified(|old| {
-                let is_new = *old != state;
-                if is_new {
-                    *old = state;
-                }
-                is_new
-            });
+            send_if_changed(&sender, current_state(*is_leader.borrow_and_update(), has_graph));
         }
     });
     state
 }
 
-fn endpoint(addr: SocketAddr) -> Endpoint {
-    Endpoint { what: "feed", addr, try_it: format!("open http://{addr}/ in a browser") }
+/// Wakes the receivers only if the value differs from the current one.
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
+}
+
+/// Locks a mutex, ignoring poisoning.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -94,13 +94,11 @@ impl Metrics {
     }
 
     /// Publishes cache statistics, advancing the counters to the cache's totals.
-    pub fn record_cache_stats(&self, record_cache_stats: CacheStats) {
-        for (counter, total) in
-            [(&self.hits, record_cache_stats.hits), (&self.misses, record_cache_stats.misses)]
-        {
+    pub fn record_cache_stats(&self, stats: CacheStats) {
+        for (counter, total) in [(&self.hits, stats.hits), (&self.misses, stats.misses)] {
             counter.inc_by(total.saturating_sub(counter.get()));
         }
-        self.feeds.set(i64::try_from(record_cache_stats.feeds).unwrap_or(i64::MAX));
-        self.feed_bytes.set(i64::try_from(record_cache_stats.bytes).unwrap_or(i64::MAX));
+        self.feeds.set(i64::try_from(stats.feeds).unwrap_or(i64::MAX));
+        self.feed_bytes.set(i64::try_from(stats.bytes).unwrap_or(i64::MAX));
     }
 }

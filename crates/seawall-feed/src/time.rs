@@ -1,5 +1,6 @@
 //! Timestamps that the graph assigns to posts, comments, shares and follows.
 
+use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
@@ -49,4 +50,9 @@ impl Timestamp {
     pub fn subsec_micros(self) -> u32 {
         (self.0 % MICROS_PER_SECOND) as u32
     }
+}
+
+/// Converts a wall-clock time to Unix seconds.
+pub(crate) fn unix_seconds(wall: Wall) -> u32 {
+    u32::try_from(wall.0 / 1000).unwrap_or(u32::MAX)
 }

@@ -15,12 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream::unfold;
+use http::HeaderName;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use http::{HeaderMap, HeaderName};
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 use serde_json::json;
@@ -79,23 +78,19 @@ struct EventStream {
     is_resumed: bool,
 }
 
-pub(super) async fn events(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let call = ApiCall::new(&api, request)?;
+pub(super) async fn events(call: ApiCall) -> Result<Response, Problem> {
     let user = call.require_user().await?;
-    Ok(event_stream(&api, user, call.headers(), None))
+    Ok(event_stream(&call, user, None))
 }
 
 /// Streams a user's events, resuming after the `Last-Event-ID` header or else after `last`.
-pub(crate) fn event_stream(api: &Arc<Api>, user: Id, headers: &HeaderMap, last: Option<&str>) -> Response {
-    let last = headers
-        .get(LAST_EVENT_ID)
-        .and_then(|last| last.to_str().ok())
-        .or(last)
-        .and_then(StreamPosition::parse);
-    let deps = api.service.deps();
+pub(crate) fn event_stream(call: &ApiCall, user: Id, last: Option<&str>) -> Response {
+    let header = call.headers().get(LAST_EVENT_ID).and_then(|last| last.to_str().ok());
+    let last = header.or(last).and_then(StreamPosition::parse);
+    let deps = call.service().deps();
     let now = deps.clock.wall().0;
     let state = EventStream {
-        api: api.clone(),
+        api: call.api.clone(),
         user,
         updates: deps.cache.node_for(user).subscribe(user),
         position: last.unwrap_or(StreamPosition {
@@ -149,11 +144,8 @@ impl EventStream {
         self.sent_post_count = self.sent_post_count.min(new_posts);
         if new_posts > self.sent_post_count {
             self.sent_post_count = new_posts;
-            text.push_str(&format!(
-                "id: {}\nevent: posts\ndata: {}\n\n",
-                self.position,
-                json!({ "new": new_posts })
-            ));
+            let data = json!({ "new": new_posts });
+            text.push_str(&format!("id: {}\nevent: posts\ndata: {data}\n\n", self.position));
         }
         for notification in self.new_notifications().await {
             // Serialising our own types cannot fail and yields a single line.
@@ -172,21 +164,15 @@ impl EventStream {
         let mut unsent = Vec::new();
         // Read to the end or until the deadline: already stored notifications trigger no further wake-up.
         loop {
-            let (found, next) = match self
-                .api
-                .service
-                .notifications_since(self.user, self.scan_from, BATCH_SIZE, deadline)
-                .await
-            {
+            let page = self.api.service.notifications_since(self.user, self.scan_from, BATCH_SIZE, deadline);
+            let (found, next) = match page.await {
                 Ok(page) => page,
                 Err(error) => {
                     tracing::debug!(user = %self.user, %error, "cannot read notifications; will retry");
                     break;
                 }
             };
-            unsent.extend(
-                found.into_iter().filter(|notification| !self.seen.contains(&numeric_id(notification))),
-            );
+            unsent.extend(found.into_iter().filter(|found| !self.seen.contains(&numeric_id(found))));
             self.scan_from = next.unwrap_or(self.scan_from.max(window_start));
             if next.is_none() {
                 break;

@@ -21,8 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{FromRequestParts, Query, Request};
+use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::handler::Handler;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
@@ -100,17 +99,19 @@ pub(crate) async fn method_not_allowed() -> Problem {
 }
 
 /// A request, with the accessors that all handlers share.
-pub(crate) struct ApiCall<'a> {
-    api: &'a Arc<Api>,
+pub(crate) struct ApiCall {
+    pub(crate) api: Arc<Api>,
     parts: Parts,
     /// Never locked. The mutex makes `ApiCall` `Sync`, which async methods on `&self` need and `Body` is not.
     body: Mutex<Option<Body>>,
     pub(crate) deadline: Deadline,
 }
 
-impl<'a> ApiCall<'a> {
+impl FromRequest<Arc<Api>> for ApiCall {
+    type Rejection = Problem;
+
     /// Splits the request, or rejects it if this process is not ready.
-    pub(crate) fn new(api: &'a Arc<Api>, request: Request) -> Result<ApiCall<'a>, Problem> {
+    async fn from_request(request: Request, api: &Arc<Api>) -> Result<Self, Problem> {
         match &*api.state.borrow() {
             state if state.is_ready() => {}
             // Not a standby: the graph has not been discovered yet.
@@ -123,10 +124,12 @@ impl<'a> ApiCall<'a> {
         // The server normally inserts the deadline.
         let fallback = || Deadline::after(api.service.deps().clock.now(), FALLBACK_TIMEOUT);
         let deadline = parts.extensions.get::<Deadline>().copied().unwrap_or_else(fallback);
-        Ok(ApiCall { api, parts, body: Mutex::new(Some(body)), deadline })
+        Ok(ApiCall { api: api.clone(), parts, body: Mutex::new(Some(body)), deadline })
     }
+}
 
-    pub(crate) fn service(&self) -> &'a Service {
+impl ApiCall {
+    pub(crate) fn service(&self) -> &Service {
         &self.api.service
     }
 
@@ -140,10 +143,8 @@ impl<'a> ApiCall<'a> {
         if !self.parts.headers.contains_key(AUTHORIZATION) {
             return Ok(None);
         }
-        let token = seawall_net::auth::bearer(&self.parts.headers);
-        let user =
-            self.service().authenticate(token.ok_or_else(|| problem(FeedError::Unauthenticated))?).await;
-        user.map(Some).map_err(problem)
+        let token = seawall_net::auth::bearer(&self.parts.headers).ok_or(FeedError::Unauthenticated)?;
+        Ok(Some(self.service().authenticate(token).await?))
     }
 
     /// Returns the caller, requiring a token.
@@ -156,7 +157,7 @@ impl<'a> ApiCall<'a> {
     }
 
     async fn query<Q: DeserializeOwned>(&mut self) -> Result<Q, Problem> {
-        let result: Result<Query<Q>, QueryRejection> = Query::from_request_parts(&mut self.parts, &()).await;
+        let result = Query::<Q>::from_request_parts(&mut self.parts, &()).await;
         result.map(|Query(query)| query).map_err(|e| bad_request("bad_query", e.body_text()))
     }
 
@@ -228,6 +229,10 @@ fn json_with_etag<T: Serialize>(headers: &HeaderMap, value: &T) -> Result<Respon
     Ok(with_etag(headers, "application/json", body))
 }
 
+fn ok<T: Serialize>(value: T) -> Response {
+    Json(value).into_response()
+}
+
 fn created<T: Serialize>(value: T) -> Response {
     (StatusCode::CREATED, Json(value)).into_response()
 }
@@ -254,16 +259,10 @@ mod tests {
     fn matching_etag_returns_not_modified() {
         let first = with_etag(&HeaderMap::new(), "text/plain", b"hello".to_vec());
         let tag = first.headers()[ETAG].clone();
-        let if_none_match =
-            |header: &str| HeaderMap::from_iter([(IF_NONE_MATCH, HeaderValue::from_str(header).unwrap())]);
         let header = format!("\"x\", W/{}", tag.to_str().unwrap());
-        assert_eq!(
-            with_etag(&if_none_match(&header), "text/plain", b"hello".to_vec()).status(),
-            StatusCode::NOT_MODIFIED
-        );
-        assert_eq!(
-            with_etag(&if_none_match(&header), "text/plain", b"hallo".to_vec()).status(),
-            StatusCode::OK
-        );
+        let headers = HeaderMap::from_iter([(IF_NONE_MATCH, HeaderValue::from_str(&header).unwrap())]);
+        let status = |body: &[u8]| with_etag(&headers, "text/plain", body.to_vec()).status();
+        assert_eq!(status(b"hello"), StatusCode::NOT_MODIFIED);
+        assert_eq!(status(b"hallo"), StatusCode::OK);
     }
 }

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use axum::Json;
-use axum::extract::{Request, State};
-use axum::response::{IntoResponse, Response};
+use axum::extract::{FromRequest, Request};
+use axum::response::Response;
 use http::StatusCode;
 use seawall_net::degradation::LadderReport;
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::problems::{bad_request, problem};
-use super::{Api, ApiCall, created};
+use super::problems::bad_request;
+use super::{Api, ApiCall, created, ok};
+use crate::error::FeedError;
 use crate::rank::{Model, TrainingInfo};
 
 /// Request to pin a degradation level.
@@ -58,33 +58,33 @@ pub struct ModelInfo {
     pub trained: Option<TrainingInfo>,
 }
 
-/// Rejects callers that are not operators.
-fn authorize(api: &Arc<Api>, request: Request) -> Result<ApiCall<'_>, Problem> {
-    seawall_net::operator::authorize(&request, &api.operator_tokens)?;
-    ApiCall::new(api, request)
+/// A request by an operator. Other callers are rejected.
+pub(super) struct Operator(ApiCall);
+
+impl FromRequest<Arc<Api>> for Operator {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, api: &Arc<Api>) -> Result<Self, Problem> {
+        seawall_net::operator::authorize(&request, &api.operator_tokens)?;
+        ApiCall::from_request(request, api).await.map(Operator)
+    }
 }
 
-pub(super) async fn degradation(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let call = authorize(&api, request)?;
-    Ok(Json(LadderReport::from(call.service().deps().degradation.report())).into_response())
+pub(super) async fn degradation(Operator(call): Operator) -> Result<Response, Problem> {
+    Ok(ok(LadderReport::from(call.service().deps().degradation.report())))
 }
 
-pub(super) async fn pin(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = authorize(&api, request)?;
+pub(super) async fn pin(Operator(mut call): Operator) -> Result<Response, Problem> {
     let PinRequest { level } = call.json().await?;
     let deps = call.service().deps();
     let pinned = deps.degradation.pin(level, deps.clock.now());
     pinned.map_err(|unknown| bad_request("invalid", format!("level: {unknown}")))?;
     tracing::info!(level, "operator set the degradation pin");
-    Ok(Json(LadderReport::from(deps.degradation.report())).into_response())
+    Ok(ok(LadderReport::from(deps.degradation.report())))
 }
 
 /// Clears the feed cache. The resulting misses do not count towards degradation.
-pub(super) async fn clear_cache(
-    State(api): State<Arc<Api>>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    let call = authorize(&api, request)?;
+pub(super) async fn clear_cache(Operator(call): Operator) -> Result<StatusCode, Problem> {
     let deps = call.service().deps();
     deps.degradation.restart_grace(deps.clock.now());
     deps.cache.nodes().for_each(crate::cache::CacheNode::clear);
@@ -92,9 +92,8 @@ pub(super) async fn clear_cache(
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn models(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let call = authorize(&api, request)?;
-    let stored = call.service().deps().storage.models().await.map_err(|error| problem(error.into()))?;
+pub(super) async fn models(Operator(call): Operator) -> Result<Response, Problem> {
+    let stored = call.service().deps().storage.models().await.map_err(FeedError::from)?;
     let has_active = stored.iter().any(|model| model.in_use);
     let mut rows: Vec<ModelInfo> = stored
         .into_iter()
@@ -106,11 +105,10 @@ pub(super) async fn models(State(api): State<Arc<Api>>, request: Request) -> Res
         })
         .collect();
     rows.push(ModelInfo { version: 0, created_at: 0, in_use: !has_active, trained: None });
-    Ok(Json(rows).into_response())
+    Ok(ok(rows))
 }
 
-pub(super) async fn add_model(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = authorize(&api, request)?;
+pub(super) async fn add_model(Operator(mut call): Operator) -> Result<Response, Problem> {
     let new: NewModel = call.json().await?;
     let model = Model::parse(new.model.as_bytes())
         .map_err(|error| bad_request("invalid", format!("model: {}", seawall_net::host::chain(&error))))?;
@@ -121,20 +119,18 @@ pub(super) async fn add_model(State(api): State<Arc<Api>>, request: Request) -> 
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "model_refused", message));
     }
     let storage = &call.service().deps().storage;
-    let version =
-        storage.add_model(&new.model, call.deadline).await.map_err(|error| problem(error.into()))?;
+    let version = storage.add_model(&new.model, call.deadline).await.map_err(FeedError::from)?;
     tracing::info!(version, "ranking model published");
     Ok(created(UseModel { version }))
 }
 
-pub(super) async fn use_model(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = authorize(&api, request)?;
+pub(super) async fn use_model(Operator(mut call): Operator) -> Result<Response, Problem> {
     let selection: UseModel = call.json().await?;
     let storage = &call.service().deps().storage;
     let exists = storage.activate_model(selection.version, call.deadline).await;
-    if !exists.map_err(|error| problem(error.into()))? {
+    if !exists.map_err(FeedError::from)? {
         return Err(bad_request("invalid", format!("version: there is no model {}", selection.version)));
     }
     tracing::info!(version = selection.version, "active ranking model changed");
-    Ok(Json(selection).into_response())
+    Ok(ok(selection))
 }

@@ -1,21 +1,16 @@
 //! API handlers for posts, comments and the home feed.
 
-use std::sync::Arc;
-
-use axum::Json;
-use axum::extract::{Path, Request, State};
-use axum::response::{IntoResponse, Response};
+use axum::extract::Path;
+use axum::response::Response;
 use http::StatusCode;
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::problems::{bad_request, problem};
-use super::{Api, ApiCall, PageParams, created, json_with_etag, limit, parse_segment};
-use crate::error::FeedError;
+use super::problems::bad_request;
+use super::{ApiCall, PageParams, created, json_with_etag, limit, ok, parse_segment};
 use crate::home::FeedQuery;
 use crate::home::cursor::Cursor;
-use crate::id::Id;
 use crate::model::Reaction;
 use crate::service;
 
@@ -72,8 +67,7 @@ enum Order {
     Latest,
 }
 
-pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn home(mut call: ApiCall) -> Result<Response, Problem> {
     let params: HomeParams = call.query().await?;
     let user = call.require_user().await?;
     let after = params.after.as_deref().map(Cursor::parse).transpose();
@@ -85,12 +79,10 @@ pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Resul
     json_with_etag(call.headers(), &call.service().home(user, query, call.deadline).await)
 }
 
-pub(super) async fn post(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn post(mut call: ApiCall) -> Result<Response, Problem> {
     let user = call.require_user().await?;
     let body: NewPost = call.json().await?;
-    let result = call.service().post(user, body.as_ref(), call.idempotency_key()?, call.deadline).await;
-    Ok(created(result.map_err(problem)?))
+    Ok(created(call.service().post(user, body.as_ref(), call.idempotency_key()?, call.deadline).await?))
 }
 
 impl NewPost {
@@ -99,86 +91,51 @@ impl NewPost {
     }
 }
 
-pub(super) async fn show(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let call = ApiCall::new(&api, request)?;
+pub(super) async fn show(Path(post): Path<String>, call: ApiCall) -> Result<Response, Problem> {
     let result = call.service().get_post(parse_segment(&post)?, call.caller().await?, call.deadline).await;
-    json_with_etag(call.headers(), &result.map_err(problem)?)
+    json_with_etag(call.headers(), &result?)
 }
 
-pub(super) async fn edit(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn edit(Path(post): Path<String>, mut call: ApiCall) -> Result<Response, Problem> {
     let (post, user) = (parse_segment(&post)?, call.require_user().await?);
     let body: NewPost = call.json().await?;
-    let result = call.service().edit(user, post, body.as_ref(), call.deadline).await;
-    Ok(Json(result.map_err(problem)?).into_response())
+    Ok(ok(call.service().edit(user, post, body.as_ref(), call.deadline).await?))
 }
 
-pub(super) async fn timeline(
-    State(api): State<Arc<Api>>,
-    Path(user_ref): Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn timeline(Path(user_ref): Path<String>, mut call: ApiCall) -> Result<Response, Problem> {
     let params: PageParams = call.query().await?;
     let caller = call.caller().await?;
-    let user = call.service().resolve_user(&user_ref, caller).await.map_err(problem)?;
+    let user = call.service().resolve_user(&user_ref, caller).await?;
     let after = params.after()?;
     let result = call.service().timeline(user, caller, after, limit(params.limit)?, call.deadline).await;
-    json_with_etag(call.headers(), &result.map_err(problem)?)
+    json_with_etag(call.headers(), &result?)
 }
 
-pub(super) async fn explain(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let call = ApiCall::new(&api, request)?;
+pub(super) async fn explain(Path(post): Path<String>, call: ApiCall) -> Result<Response, Problem> {
     let (post, user) = (parse_segment(&post)?, call.require_user().await?);
-    Ok(Json(call.service().explain(user, post, call.deadline).await.map_err(problem)?).into_response())
+    Ok(ok(call.service().explain(user, post, call.deadline).await?))
 }
 
-pub(super) async fn comments(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn comments(Path(post): Path<String>, mut call: ApiCall) -> Result<Response, Problem> {
     let params: PageParams = call.query().await?;
     let (post, caller) = (parse_segment(&post)?, call.caller().await?);
     let after = params.after()?;
-    let result = call.service().comments(post, caller, after, limit(params.limit)?, call.deadline).await;
-    Ok(Json(result.map_err(problem)?).into_response())
+    Ok(ok(call.service().comments(post, caller, after, limit(params.limit)?, call.deadline).await?))
 }
 
-pub(super) async fn comment(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn comment(Path(post): Path<String>, mut call: ApiCall) -> Result<Response, Problem> {
     let (post, user) = (parse_segment(&post)?, call.require_user().await?);
     let body: NewComment = call.json().await?;
-    let result = call.service().comment(user, post, &body.text, call.idempotency_key()?, call.deadline).await;
-    Ok(created(result.map_err(problem)?))
+    Ok(created(call.service().comment(user, post, &body.text, call.idempotency_key()?, call.deadline).await?))
 }
 
 pub(super) async fn delete_comment(
-    State(api): State<Arc<Api>>,
     Path((post, comment)): Path<(String, String)>,
-    request: Request,
+    call: ApiCall,
 ) -> Result<StatusCode, Problem> {
-    let call = ApiCall::new(&api, request)?;
     let (post, comment, user) = (parse_segment(&post)?, parse_segment(&comment)?, call.require_user().await?);
-    let result = call.service().delete_comment(user, post, comment, call.deadline).await;
-    result.map(|()| StatusCode::NO_CONTENT).map_err(problem)
+    call.service().delete_comment(user, post, comment, call.deadline).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// A post action that has no request body.
@@ -192,81 +149,50 @@ enum PostAction {
 }
 
 async fn apply_action(
-    State(api): State<Arc<Api>>,
     Path(post): Path<String>,
-    request: Request,
+    call: ApiCall,
     action: PostAction,
 ) -> Result<StatusCode, Problem> {
-    let call = ApiCall::new(&api, request)?;
-    let (post, user): (Id, Id) = (parse_segment(&post)?, call.require_user().await?);
+    let (post, user) = (parse_segment(&post)?, call.require_user().await?);
     let (service, deadline) = (call.service(), call.deadline);
-    let result: Result<(), FeedError> = match action {
-        PostAction::Delete => service.delete(user, post, deadline).await,
-        PostAction::Unreact => service.unreact(user, post, deadline).await,
-        PostAction::Share => service.share(user, post, call.idempotency_key()?, deadline).await,
-        PostAction::Unshare => service.unshare(user, post, deadline).await,
-        PostAction::Hide => service.hide(user, post, deadline).await,
-        PostAction::Unhide => service.unhide(user, post, deadline).await,
-    };
-    result.map(|()| StatusCode::NO_CONTENT).map_err(problem)
+    match action {
+        PostAction::Delete => service.delete(user, post, deadline).await?,
+        PostAction::Unreact => service.unreact(user, post, deadline).await?,
+        PostAction::Share => service.share(user, post, call.idempotency_key()?, deadline).await?,
+        PostAction::Unshare => service.unshare(user, post, deadline).await?,
+        PostAction::Hide => service.hide(user, post, deadline).await?,
+        PostAction::Unhide => service.unhide(user, post, deadline).await?,
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn react(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn react(Path(post): Path<String>, mut call: ApiCall) -> Result<StatusCode, Problem> {
     let (post, user) = (parse_segment(&post)?, call.require_user().await?);
     let ReactRequest { reaction } = call.json().await?;
-    let result = call.service().react(user, post, reaction, call.idempotency_key()?, call.deadline).await;
-    result.map(|()| StatusCode::NO_CONTENT).map_err(problem)
+    call.service().react(user, post, reaction, call.idempotency_key()?, call.deadline).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn delete(
-    state: State<Arc<Api>>,
-    post: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    apply_action(state, post, request, PostAction::Delete).await
+pub(super) async fn delete(post: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    apply_action(post, call, PostAction::Delete).await
 }
 
-pub(super) async fn unreact(
-    state: State<Arc<Api>>,
-    post: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    apply_action(state, post, request, PostAction::Unreact).await
+pub(super) async fn unreact(post: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    apply_action(post, call, PostAction::Unreact).await
 }
 
-pub(super) async fn share(
-    state: State<Arc<Api>>,
-    post: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    apply_action(state, post, request, PostAction::Share).await
+pub(super) async fn share(post: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    apply_action(post, call, PostAction::Share).await
 }
 
-pub(super) async fn unshare(
-    state: State<Arc<Api>>,
-    post: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    apply_action(state, post, request, PostAction::Unshare).await
+pub(super) async fn unshare(post: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    apply_action(post, call, PostAction::Unshare).await
 }
 
-pub(super) async fn hide(
-    state: State<Arc<Api>>,
-    post: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    apply_action(state, post, request, PostAction::Hide).await
+pub(super) async fn hide(post: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    apply_action(post, call, PostAction::Hide).await
 }
 
-pub(super) async fn unhide(
-    state: State<Arc<Api>>,
-    post: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    apply_action(state, post, request, PostAction::Unhide).await
+pub(super) async fn unhide(post: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    apply_action(post, call, PostAction::Unhide).await
 }

@@ -70,6 +70,12 @@ pub(crate) fn problem(error: FeedError) -> Problem {
     }
 }
 
+impl From<FeedError> for Problem {
+    fn from(error: FeedError) -> Problem {
+        problem(error)
+    }
+}
+
 pub(super) fn bad_request(code: &'static str, message: impl Into<String>) -> Problem {
     Problem::new(StatusCode::BAD_REQUEST, code, message)
 }

@@ -1,18 +1,15 @@
 //! API handlers for users, follows, blocks and notifications.
 
-use std::sync::Arc;
-
-use axum::Json;
-use axum::extract::{Path, Request, State};
-use axum::response::{IntoResponse, Response};
+use axum::extract::Path;
+use axum::response::Response;
 use http::{HeaderValue, StatusCode};
 use seawall_net::problem::Problem;
 use seawall_net::{body, idempotency};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::problems::{bad_request, problem};
-use super::{Api, ApiCall, PageParams, created, limit};
+use super::problems::bad_request;
+use super::{ApiCall, PageParams, created, limit, ok};
 use crate::error::FeedError;
 use crate::model::Author;
 
@@ -68,14 +65,9 @@ pub struct Token {
     pub token: String,
 }
 
-pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
-    let new_user: NewUser = call.json().await?;
-    let account = call
-        .service()
-        .sign_up(&new_user.handle, &new_user.name, call.idempotency_key()?, call.deadline)
-        .await;
-    let account = account.map_err(problem)?;
+pub(super) async fn sign_up(mut call: ApiCall) -> Result<Response, Problem> {
+    let NewUser { handle, name } = call.json().await?;
+    let account = call.service().sign_up(&handle, &name, call.idempotency_key()?, call.deadline).await?;
     let mut response = created(SignUpResponse { user: account.user, token: account.token });
     if account.is_replay {
         response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
@@ -84,84 +76,57 @@ pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Re
 }
 
 /// Returns the token's user and starts warming their feed.
-pub(super) async fn login(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let call = ApiCall::new(&api, request)?;
+pub(super) async fn login(call: ApiCall) -> Result<Response, Problem> {
     let user = call.require_user().await?;
-    if let Err(error) = call.service().warm(user, call.deadline).await {
-        tracing::debug!(%user, %error, "cannot enqueue feed warming");
-    }
-    Ok(Json(call.service().profile(user, Some(user), call.deadline).await.map_err(problem)?).into_response())
+    call.service().warm(user, call.deadline).await;
+    Ok(ok(call.service().profile(user, Some(user), call.deadline).await?))
 }
 
-pub(super) async fn show(
-    State(api): State<Arc<Api>>,
-    Path(user_ref): Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let call = ApiCall::new(&api, request)?;
+pub(super) async fn show(Path(user_ref): Path<String>, call: ApiCall) -> Result<Response, Problem> {
     let caller = call.caller().await?;
-    let user = call.service().resolve_user(&user_ref, caller).await.map_err(problem)?;
-    Ok(Json(call.service().profile(user, caller, call.deadline).await.map_err(problem)?).into_response())
+    let user = call.service().resolve_user(&user_ref, caller).await?;
+    Ok(ok(call.service().profile(user, caller, call.deadline).await?))
 }
 
 pub(super) async fn update_profile(
-    State(api): State<Arc<Api>>,
     Path(user_ref): Path<String>,
-    request: Request,
+    mut call: ApiCall,
 ) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
     let user = call.require_user().await?;
-    if call.service().resolve_user(&user_ref, Some(user)).await.map_err(problem)? != user {
-        return Err(problem(FeedError::NotAuthor));
+    if call.service().resolve_user(&user_ref, Some(user)).await? != user {
+        return Err(FeedError::NotAuthor.into());
     }
-    let update: ProfileUpdate = call.json().await?;
-    let result = call
-        .service()
-        .update_profile(user, update.name.as_deref(), update.about.as_deref(), call.deadline)
-        .await;
-    result.map_err(problem)?;
-    Ok(Json(call.service().profile(user, Some(user), call.deadline).await.map_err(problem)?).into_response())
+    let ProfileUpdate { name, about } = call.json().await?;
+    call.service().update_profile(user, name.as_deref(), about.as_deref(), call.deadline).await?;
+    Ok(ok(call.service().profile(user, Some(user), call.deadline).await?))
 }
 
-pub(super) async fn issue_token(State(api): State<Arc<Api>>, request: Request) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn issue_token(mut call: ApiCall) -> Result<Response, Problem> {
     let user = call.require_user().await?;
     let body = call.bytes().await?;
     let options = if body.is_empty() { TokenOptions::default() } else { body::parse(&body)? };
-    let token =
-        call.service().issue_token(user, options.revoke_others, call.deadline).await.map_err(problem)?;
+    let token = call.service().issue_token(user, options.revoke_others, call.deadline).await?;
     Ok(created(Token { token }))
 }
 
-pub(super) async fn followers(
-    state: State<Arc<Api>>,
-    user_ref: Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    list_follows(state, user_ref, request, true).await
+pub(super) async fn followers(user_ref: Path<String>, call: ApiCall) -> Result<Response, Problem> {
+    list_follows(user_ref, call, true).await
 }
 
-pub(super) async fn follows(
-    state: State<Arc<Api>>,
-    user_ref: Path<String>,
-    request: Request,
-) -> Result<Response, Problem> {
-    list_follows(state, user_ref, request, false).await
+pub(super) async fn follows(user_ref: Path<String>, call: ApiCall) -> Result<Response, Problem> {
+    list_follows(user_ref, call, false).await
 }
 
 async fn list_follows(
-    State(api): State<Arc<Api>>,
     Path(user_ref): Path<String>,
-    request: Request,
+    mut call: ApiCall,
     are_followers: bool,
 ) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
     let params: PageParams = call.query().await?;
     let caller = call.caller().await?;
-    let user = call.service().resolve_user(&user_ref, caller).await.map_err(problem)?;
+    let user = call.service().resolve_user(&user_ref, caller).await?;
     let (after, limit) = (params.after()?, limit(params.limit)?);
-    let users = call.service().list_follows(user, are_followers, after, limit, call.deadline).await;
-    Ok(Json(users.map_err(problem)?).into_response())
+    Ok(ok(call.service().list_follows(user, are_followers, after, limit, call.deadline).await?))
 }
 
 #[derive(Clone, Copy)]
@@ -173,70 +138,43 @@ enum RelationAction {
 }
 
 async fn change_relation(
-    State(api): State<Arc<Api>>,
     Path(user_ref): Path<String>,
-    request: Request,
+    call: ApiCall,
     action: RelationAction,
 ) -> Result<StatusCode, Problem> {
-    let call = ApiCall::new(&api, request)?;
     let user = call.require_user().await?;
     let (service, deadline) = (call.service(), call.deadline);
-    let other = service.resolve_user(&user_ref, Some(user)).await.map_err(problem)?;
-    let result = match action {
-        RelationAction::Follow => service.follow(user, other, call.idempotency_key()?, deadline).await,
-        RelationAction::Unfollow => service.unfollow(user, other, deadline).await,
-        RelationAction::Block => service.block(user, other, deadline).await,
-        RelationAction::Unblock => service.unblock(user, other, deadline).await,
-    };
-    result.map(|()| StatusCode::NO_CONTENT).map_err(problem)
+    let other = service.resolve_user(&user_ref, Some(user)).await?;
+    match action {
+        RelationAction::Follow => service.follow(user, other, call.idempotency_key()?, deadline).await?,
+        RelationAction::Unfollow => service.unfollow(user, other, deadline).await?,
+        RelationAction::Block => service.block(user, other, deadline).await?,
+        RelationAction::Unblock => service.unblock(user, other, deadline).await?,
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn follow(
-    state: State<Arc<Api>>,
-    user_ref: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    change_relation(state, user_ref, request, RelationAction::Follow).await
+pub(super) async fn follow(user_ref: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    change_relation(user_ref, call, RelationAction::Follow).await
 }
 
-pub(super) async fn unfollow(
-    state: State<Arc<Api>>,
-    user_ref: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    change_relation(state, user_ref, request, RelationAction::Unfollow).await
+pub(super) async fn unfollow(user_ref: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    change_relation(user_ref, call, RelationAction::Unfollow).await
 }
 
-pub(super) async fn block(
-    state: State<Arc<Api>>,
-    user_ref: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    change_relation(state, user_ref, request, RelationAction::Block).await
+pub(super) async fn block(user_ref: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    change_relation(user_ref, call, RelationAction::Block).await
 }
 
-pub(super) async fn unblock(
-    state: State<Arc<Api>>,
-    user_ref: Path<String>,
-    request: Request,
-) -> Result<StatusCode, Problem> {
-    change_relation(state, user_ref, request, RelationAction::Unblock).await
+pub(super) async fn unblock(user_ref: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    change_relation(user_ref, call, RelationAction::Unblock).await
 }
 
-pub(super) async fn notifications(
-    State(api): State<Arc<Api>>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let mut call = ApiCall::new(&api, request)?;
+pub(super) async fn notifications(mut call: ApiCall) -> Result<Response, Problem> {
     let params: PageParams = call.query().await?;
     let user = call.require_user().await?;
-    let before = match params.after.as_deref().map(str::parse) {
-        None => i64::MAX,
-        Some(Ok(before)) => before,
-        Some(Err(_)) => {
-            return Err(bad_request("bad_query", "after: pass the `next` value of the previous page"));
-        }
-    };
-    let page = call.service().notifications(user, before, limit(params.limit)?, call.deadline).await;
-    Ok(Json(page.map_err(problem)?).into_response())
+    let before = params.after.as_deref().map_or(Ok(i64::MAX), str::parse::<i64>);
+    let before =
+        before.map_err(|_| bad_request("bad_query", "after: pass the `next` value of the previous page"))?;
+    Ok(ok(call.service().notifications(user, before, limit(params.limit)?, call.deadline).await?))
 }

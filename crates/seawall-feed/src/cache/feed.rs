@@ -70,7 +70,7 @@ impl CachedFeed {
     }
 
     /// Returns `None` if the feed is missing or expired.
-    pub(super) fn get_page(&mut self, get_page: &PageQuery, now: Mono, ttls: Ttls) -> Option<CachePage> {
+    pub(super) fn get_page(&mut self, query: &PageQuery, now: Mono, ttls: Ttls) -> Option<CachePage> {
         self.read_at = now;
         let age = now.since(self.built_at);
         let is_partial = self.built.as_ref().is_some_and(|built| built.is_partial);
@@ -80,12 +80,12 @@ impl CachedFeed {
             && self.building.as_ref().is_none_or(|(_, since, _)| now.since(*since) >= BUILD_TIMEOUT);
 
         let is_included = |entry: &&Entry| {
-            (get_page.exclude.is_empty() || get_page.exclude.binary_search(&fingerprint(entry.post)).is_err())
-                && entry.at.seconds() <= get_page.until
+            (query.exclude.is_empty() || query.exclude.binary_search(&fingerprint(entry.post)).is_err())
+                && entry.at.seconds() <= query.until
         };
         let all = self.fresh.iter().rev().chain(&built.entries).filter(is_included);
-        let max = get_page.max as usize;
-        let (entries, more) = if get_page.by_time {
+        let max = query.max as usize;
+        let (entries, more) = if query.by_time {
             let mut all: Vec<Entry> = all.copied().collect();
             all.sort_by_key(Entry::newest_first);
             let more = all.len() > max;
@@ -99,7 +99,7 @@ impl CachedFeed {
         };
         let page = CachePage {
             more,
-            order: if get_page.by_time { Order::Latest } else { built.order },
+            order: if query.by_time { Order::Latest } else { built.order },
             model: built.model,
             built_at: built.at,
             needs_rebuild,
@@ -108,7 +108,7 @@ impl CachedFeed {
             celebrities: built.celebrities.clone(),
             entries,
         };
-        self.record_shown(&page, get_page);
+        self.record_shown(&page, query);
         Some(page)
     }
 
@@ -213,21 +213,18 @@ impl CachedFeed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::id;
     use crate::time::Timestamp;
 
     const TTLS: Ttls =
         Ttls { fresh_for: Duration::from_secs(300), stale_max: Duration::from_secs(26 * 3600) };
-
-    fn id(n: u64) -> Id {
-        Id::try_from(n).unwrap()
-    }
 
     fn at(seconds: u64) -> Mono {
         Mono(0) + Duration::from_secs(seconds)
     }
 
     fn entry(post: u64, time: u32) -> Entry {
-        Entry { post: id(post), author: id(1), shared_by: None, at: Timestamp::new(time, 0), score: 0.0 }
+        Entry::new(id(post), id(1), None, Timestamp::new(time, 0))
     }
 
     fn shared(post: u64, time: u32) -> Entry {

@@ -25,6 +25,12 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// An entry that has not been ranked.
+    #[must_use]
+    pub fn new(post: Id, author: Id, shared_by: Option<Id>, at: Timestamp) -> Entry {
+        Entry { post, author, shared_by, at, score: 0.0 }
+    }
+
     /// Sorts newest first. The id decides only between equal times, which imported and older data can have.
     #[must_use]
     pub fn newest_first(&self) -> Reverse<(Timestamp, Id)> {
@@ -159,6 +165,7 @@ mod tests {
     use serde::de::DeserializeOwned;
 
     use super::*;
+    use crate::id::id;
 
     fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(message: &T) {
         let sent = serde_json::to_vec(message).unwrap();
@@ -167,7 +174,6 @@ mod tests {
 
     #[test]
     fn messages_round_trip_through_json() {
-        let id = |n: u64| Id::try_from(n).unwrap();
         let entry = Entry {
             post: id(1),
             author: id(2),

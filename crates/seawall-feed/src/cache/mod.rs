@@ -11,7 +11,7 @@ pub mod message;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quick_cache::Weighter;
@@ -25,6 +25,7 @@ use self::feed::CachedFeed;
 pub use self::feed::{RESHARE_WINDOW, Ttls};
 use self::message::{Audience, BuildContext, BuiltFeed, CachePage, Entry, PageQuery, Push, PushResult};
 use crate::id::Id;
+use crate::lock;
 
 /// A reader counts as online for this long after a read.
 const ONLINE_WINDOW: Duration = Duration::from_secs(15 * 60);
@@ -114,14 +115,14 @@ impl CacheNode {
 
     /// Returns a page of a reader's feed, or `None` on a miss.
     #[must_use]
-    pub fn get_page(&self, get_page: &PageQuery) -> Option<CachePage> {
+    pub fn get_page(&self, query: &PageQuery) -> Option<CachePage> {
         let multiplier = self.ttl_multiplier.load(Ordering::Relaxed) as u32;
         let Ttls { fresh_for, stale_max } = self.options.ttls;
         let ttls = Ttls { fresh_for: fresh_for * multiplier, stale_max: stale_max * multiplier };
-        let found = self.feeds.get(&get_page.reader).and_then(|cached| {
+        let found = self.feeds.get(&query.reader).and_then(|cached| {
             let mut feed = lock(&cached.feed);
             let sampled = feed.follows() > self.options.lossy_above;
-            let page = feed.get_page(get_page, self.clock.now(), ttls)?;
+            let page = feed.get_page(query, self.clock.now(), ttls)?;
             Some(CachePage { sampled, ..page })
         });
         let counter = if found.is_some() { &self.hits } else { &self.misses };
@@ -315,11 +316,8 @@ impl FeedCache {
         }
         let mut by_node = vec![Vec::new(); self.nodes.len()];
         push.readers.iter().for_each(|reader| by_node[self.node_index(*reader)].push(*reader));
-        let results = self
-            .nodes
-            .iter()
-            .zip(by_node)
-            .map(|(node, readers)| node.push(&Push { readers, ..push.clone() }));
+        let results =
+            self.nodes().zip(by_node).map(|(node, readers)| node.push(&Push { readers, ..push.clone() }));
         results.fold(PushResult::default(), |sum, next| PushResult {
             delivered: sum.delivered + next.delivered,
             deferred: sum.deferred + next.deferred,
@@ -341,8 +339,4 @@ impl FeedCache {
             misses: sum.misses + next.misses,
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

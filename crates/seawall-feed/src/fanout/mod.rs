@@ -140,7 +140,7 @@ impl Worker {
         let result = match *job {
             Job::FanOut { .. } if self.drop_fanout => Ok(JobOutcome::Completed),
             Job::FanOut { post, author, shared_by, at, micros, at_ms } => {
-                let entry = Entry { post, author, shared_by, at: Timestamp::new(at, micros), score: 0.0 };
+                let entry = Entry::new(post, author, shared_by, Timestamp::new(at, micros));
                 let audience = match (priority, has_backlog) {
                     (Priority::Online, true) => Audience::Online,
                     _ => Audience::All,
@@ -249,7 +249,7 @@ impl Worker {
         deadline: Deadline,
     ) -> Result<(), FeedError> {
         let mut pipeline = Pipeline::new();
-        pipeline.command(4).arg("ASSOC.GET").number(from.get()).arg("interacted").number(to.get());
+        query::get(&mut pipeline, from, "interacted", &[to]);
         let response = self.graph.read_bulk(&pipeline, deadline).await?;
         let stored = interaction_counts(&mut response.values())?.pop();
         let counts = stored.map_or_else(DecayedCounts::default, |(_, counts)| counts);

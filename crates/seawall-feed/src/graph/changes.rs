@@ -57,13 +57,10 @@ pub struct ChangeLog {
 
 impl ChangeTracker {
     /// Appends a request for the changes since the last reply.
-    pub fn request_changes(&self, request_changes: &mut Pipeline) {
+    pub fn request_changes(&self, pipeline: &mut Pipeline) {
         let ChangeLog { incarnation, latest, .. } = *self.log();
-        request_changes
-            .command(3)
-            .arg("GRAPH.CHANGES")
-            .number(incarnation.unsigned_abs())
-            .number(latest.unsigned_abs());
+        pipeline.command(3).arg("GRAPH.CHANGES");
+        pipeline.number(incarnation.unsigned_abs()).number(latest.unsigned_abs());
     }
 
     /// Applies the reply and returns the version of the later replies in the same pipeline. If the graph
@@ -158,10 +155,7 @@ fn parse_reply(replies: &mut Replies<'_>) -> Result<ChangesReply, FeedError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(n: u64) -> Id {
-        n.try_into().unwrap()
-    }
+    use crate::id::id;
 
     fn apply(tracker: &ChangeTracker, reply: &str) -> ReadVersion {
         tracker.apply_reply(&mut Replies::new(reply.replace(' ', "\r\n").as_bytes())).unwrap()
@@ -173,20 +167,14 @@ mod tests {
 
     #[test]
     fn read_stays_valid_until_its_target_changes() {
-        let (tracker, post, liked) = (
-            ChangeTracker::default(),
-            (id(7), ChangeTarget::Object),
-            (id(7), ChangeTarget::List("liked_by")),
-        );
+        let tracker = ChangeTracker::default();
+        let (post, liked) = ((id(7), ChangeTarget::Object), (id(7), ChangeTarget::List("liked_by")));
         let first = apply(&tracker, "*3 :5 :10 $-1 ");
         assert!(is_unchanged(&tracker, first, post));
         // Two lists of the object change, but not the object itself.
         let second = apply(&tracker, "*3 :5 :12 *4 :7 $8 liked_by :7 $5 likes ");
-        assert!(
-            is_unchanged(&tracker, first, post)
-                && !is_unchanged(&tracker, first, liked)
-                && is_unchanged(&tracker, second, liked)
-        );
+        assert!(is_unchanged(&tracker, first, post));
+        assert!(!is_unchanged(&tracker, first, liked) && is_unchanged(&tracker, second, liked));
         let third = apply(&tracker, "*3 :5 :14 *4 :7 $-1 :9 $8 authored ");
         assert!(!is_unchanged(&tracker, second, post) && is_unchanged(&tracker, third, post));
         // An earlier reply arrives late.

@@ -220,10 +220,7 @@ pub(super) fn array(replies: &mut Replies<'_>) -> Result<usize, FeedError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(n: u64) -> Id {
-        Id::try_from(n).unwrap()
-    }
+    use crate::id::id;
 
     #[test]
     fn objects_decode_by_type_field() {

@@ -20,7 +20,7 @@ mod write;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seawall_cluster::Discovery;
@@ -36,6 +36,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::FeedError;
+use crate::lock;
 
 pub use decode::{
     Comment, Edge, EdgeWithFields, Object, Post, Profile, counts, edge_time, edges, edges_with_fields,
@@ -220,11 +221,9 @@ impl Graph {
             let now = self.0.clock.now();
             let remaining = deadline.remaining(now);
             if remaining.is_zero() {
-                return Err(if may_be_applied {
-                    FeedError::OutcomeUnknown
-                } else {
-                    FeedError::DeadlineExceeded
-                });
+                let error =
+                    if may_be_applied { FeedError::OutcomeUnknown } else { FeedError::DeadlineExceeded };
+                return Err(error);
             }
             let chosen = {
                 let mut rng = lock(&self.0.rng);
@@ -237,10 +236,8 @@ impl Graph {
             };
             tried.push(chosen.addr());
             attempts += 1;
-            let error = match self
-                .attempt_once(class, required, chosen, pipeline, remaining.min(ATTEMPT_TIMEOUT))
-                .await
-            {
+            let time_limit = remaining.min(ATTEMPT_TIMEOUT);
+            let error = match self.attempt_once(class, required, chosen, pipeline, time_limit).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -257,6 +254,7 @@ impl Graph {
                 };
                 policy.next_after(&attempt, &mut lock(&self.0.rng))
             };
+            let retry_after = error.retry_after.unwrap_or(RETRY_AFTER);
             match next {
                 Next::Again { after, cost } | Next::Elsewhere { after, cost }
                     if self.0.budget.withdraw(now, cost) =>
@@ -265,15 +263,9 @@ impl Graph {
                 }
                 _ if may_be_applied => return Err(FeedError::OutcomeUnknown),
                 _ if class == RequestClass::Write && error.outcome == Outcome::Overloaded => {
-                    return Err(FeedError::ReadOnly {
-                        retry_after: error.retry_after.unwrap_or(RETRY_AFTER),
-                    });
+                    return Err(FeedError::ReadOnly { retry_after });
                 }
-                _ => {
-                    return Err(FeedError::Unavailable {
-                        retry_after: error.retry_after.unwrap_or(RETRY_AFTER),
-                    });
-                }
+                _ => return Err(FeedError::Unavailable { retry_after }),
             }
         }
     }
@@ -340,10 +332,8 @@ impl LazyConnection {
             match &*slot {
                 Some(connection) if !connection.is_closed() => connection.clone(),
                 _ => {
-                    let opened = Connection::open(addr, CONNECT_TIMEOUT, tasks)
-                        .await
-                        .map_err(|_| PipelineError::Unsent)?;
-                    slot.insert(opened).clone()
+                    let opened = Connection::open(addr, CONNECT_TIMEOUT, tasks).await;
+                    slot.insert(opened.map_err(|_| PipelineError::Unsent)?).clone()
                 }
             }
         };
@@ -413,10 +403,6 @@ fn parse_error(message: &[u8]) -> FeedError {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -424,15 +410,12 @@ mod tests {
     #[test]
     fn transient_error_in_required_replies_is_detected() {
         let replies = b"*2\r\n:1\r\n-ERR inside\r\n:5\r\n-TRYAGAIN shard 1 is away; retry in 7 ms\r\n:6\r\n";
-        let find_transient_error = |required| {
+        let find = |required| {
             find_transient_error(Replies::new(replies), required)
                 .map(|error| (error.outcome, error.retry_after))
         };
         let transient = Some((Outcome::Overloaded, Some(Duration::from_millis(7))));
-        assert_eq!(
-            [0, 1, 2, 3, 4, 9].map(find_transient_error),
-            [None, None, None, transient, transient, transient]
-        );
+        assert_eq!([0, 1, 2, 3, 4, 9].map(find), [None, None, None, transient, transient, transient]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Builds commands that read association lists. All request times in microseconds, as [`edges`](super::edges)
-//! and [`edge_time`](super::edge_time) expect.
+//! Builds commands that read association lists. Except for [`get`], they request times in microseconds, as
+//! [`edges`](super::edges) and [`edge_time`](super::edge_time) expect.
 
 use seawall_net::resp::client::Pipeline;
 
@@ -8,14 +8,8 @@ use crate::time::Timestamp;
 
 /// At most `limit` associations after the `pos` newest.
 pub fn range(pipeline: &mut Pipeline, from: Id, list: &str, pos: u64, limit: u64) {
-    pipeline
-        .command(6)
-        .arg("ASSOC.RANGE")
-        .number(from.get())
-        .arg(list)
-        .number(pos)
-        .number(limit)
-        .arg("MICROS");
+    pipeline.command(6).arg("ASSOC.RANGE").number(from.get()).arg(list);
+    pipeline.number(pos).number(limit).arg("MICROS");
 }
 
 /// The `limit` newest associations with a time from `low` to `high`.
@@ -34,4 +28,10 @@ pub fn time_range(
 /// One association.
 pub fn edge(pipeline: &mut Pipeline, from: Id, list: &str, to: Id) {
     pipeline.command(5).arg("ASSOC.GET").number(from.get()).arg(list).number(to.get()).arg("MICROS");
+}
+
+/// The associations to any of `to`, with their fields and with times in seconds.
+pub fn get(pipeline: &mut Pipeline, from: Id, list: &str, to: &[Id]) {
+    pipeline.command(3 + to.len()).arg("ASSOC.GET").number(from.get()).arg(list);
+    pipeline.numbers(to.iter().map(|id| id.get()));
 }

@@ -1,7 +1,7 @@
 //! Graph writes. Each is a single idempotent command.
 
+use seawall_net::resp::Value;
 use seawall_net::resp::client::Pipeline;
-use seawall_net::resp::{Replies, Value};
 use seawall_policy::deadline::Deadline;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -152,9 +152,7 @@ impl Graph {
     }
 
     async fn write_returning_bool(&self, command: &Pipeline, deadline: Deadline) -> Result<bool, FeedError> {
-        let response = self.write(command, deadline).await?;
-        let mut replies: Replies<'_> = response.values();
-        Ok(number(&mut replies)? != 0)
+        Ok(number(&mut self.write(command, deadline).await?.values())? != 0)
     }
 }
 

@@ -138,7 +138,7 @@ fn merge(sources: &[RecentPosts], max: usize) -> Vec<Entry> {
 }
 
 fn entry(edge: &Edge, author: Id, shared_by: Option<Id>) -> Entry {
-    Entry { post: edge.to, author, shared_by, at: edge.at, score: 0.0 }
+    Entry::new(edge.to, author, shared_by, edge.at)
 }
 
 /// Sorts newest first and keeps each post once, preferring the author's entry over a share.
@@ -376,10 +376,7 @@ pub(super) fn command_with_ids(pipeline: &mut Pipeline, prefix: &[&str], ids: &[
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(n: u64) -> Id {
-        Id::try_from(n).unwrap()
-    }
+    use crate::id::id;
 
     #[test]
     fn keep_newest_deduplicates_and_prefers_author_entry() {

@@ -52,11 +52,7 @@ impl Cursor {
     pub fn encode(&self) -> String {
         let mut bytes = vec![FORMAT];
         bytes.extend(self.since.to_be_bytes());
-        bytes.extend(
-            self.shown
-                .iter()
-                .flat_map(|fingerprint| fingerprint.to_be_bytes()[8 - FINGERPRINT_LEN..].to_vec()),
-        );
+        bytes.extend(self.shown.iter().flat_map(|post| post.to_be_bytes()[8 - FINGERPRINT_LEN..].to_vec()));
         URL_SAFE_NO_PAD.encode(bytes)
     }
 

@@ -216,25 +216,19 @@ impl Hydrator {
     /// Starts a page from the cached values that are not known to have changed.
     fn page_from_cache<'a>(&self, reader: Option<Id>, entries: &'a [Entry]) -> PendingPage<'a> {
         let (now, log) = (self.clock.coarse(), self.changes.log());
-        let reader_state =
-            match reader {
-                Some(reader) if !entries.is_empty() => {
-                    let reader_state = self.readers.get(&reader).filter(|reader_state| {
-                        now < reader_state.expires_at && reader_state.value.page == entries
-                    });
-                    LoadState::from_cache(reader_state.filter(|reader_state| {
-                        log.is_unchanged(reader_state.version, reader_targets(reader))
-                    }))
-                }
-                // No reader, or an empty page.
-                _ => LoadState::Loaded(Arc::default()),
-            };
+        let reader_state = match reader {
+            Some(reader) if !entries.is_empty() => {
+                let cached = self.readers.get(&reader);
+                let cached = cached.filter(|read| now < read.expires_at && read.value.page == entries);
+                LoadState::from_cache(cached, &log, reader_targets(reader))
+            }
+            // No reader, or an empty page.
+            _ => LoadState::Loaded(Arc::default()),
+        };
         let post = |entry: &Entry| {
             let cached = self.posts.get(&(entry.post, entry.shared_by));
             let cached = cached.filter(|cached| now < cached.expires_at && cached.at == entry.at);
-            LoadState::from_cache(
-                cached.filter(|cached| log.is_unchanged(cached.version, post_targets(entry))),
-            )
+            LoadState::from_cache(cached, &log, post_targets(entry))
         };
         PendingPage {
             reader,
@@ -263,8 +257,7 @@ impl Hydrator {
         if let Some(reader) = reader {
             let posts: Vec<Id> = page.entries.iter().map(|entry| entry.post).collect();
             for (list, to) in READER_LISTS.into_iter().zip([&users_on_page(page.entries), &posts, &posts]) {
-                pipeline.command(3 + to.len()).arg("ASSOC.GET").number(reader.get()).arg(list);
-                pipeline.numbers(to.iter().map(|id| id.get()));
+                query::get(&mut pipeline, reader, list, to);
             }
         }
         let user_ids = users_on_page(&to_fetch);
@@ -314,10 +307,8 @@ impl Hydrator {
             Err(FeedError::Unavailable { .. }) => {
                 let (found, unavailable) = self.fetch_individually(&to_fetch, &user_ids, deadline).await?;
                 let is_unavailable = |entry: &&Entry| {
-                    [Some(entry.post), Some(entry.author), entry.shared_by]
-                        .iter()
-                        .flatten()
-                        .any(|id| unavailable.contains(id))
+                    let ids = [Some(entry.post), Some(entry.author), entry.shared_by];
+                    ids.iter().flatten().any(|id| unavailable.contains(id))
                 };
                 page.unavailable.extend(to_fetch.iter().filter(is_unavailable).map(|entry| entry.post));
                 found
@@ -327,16 +318,13 @@ impl Hydrator {
 
         if let Some((reader, reader_state)) = reader.zip(reader_state) {
             if let Some(version) = version {
-                self.readers.insert(
-                    reader,
-                    CachedRead { value: reader_state.clone(), at: Timestamp::default(), version, expires_at },
-                );
+                let (value, at) = (reader_state.clone(), Timestamp::default());
+                self.readers.insert(reader, CachedRead { value, at, version, expires_at });
             }
             page.reader_state = LoadState::Loaded(reader_state);
         }
-        for ((nth, index), hydrated) in
-            missing.into_iter().enumerate().zip(build_items(&to_fetch, &user_ids, found))
-        {
+        let items = build_items(&to_fetch, &user_ids, found);
+        for ((nth, index), hydrated) in missing.into_iter().enumerate().zip(items) {
             if withdrawn[nth] != Ok(false) {
                 match withdrawn[nth] {
                     Ok(_) => page.withdrawn.push(to_fetch[nth]),
@@ -354,10 +342,8 @@ impl Hydrator {
                 hydrated.map(|item| CachedItem::with_json(Item { reactions, comments, shares, ..item }));
             let Entry { post, shared_by, at, .. } = to_fetch[nth];
             if let Some(version) = version.filter(|_| is_complete) {
-                self.posts.insert(
-                    (post, shared_by),
-                    CachedRead { value: hydrated.clone(), at, version, expires_at },
-                );
+                let cached = CachedRead { value: hydrated.clone(), at, version, expires_at };
+                self.posts.insert((post, shared_by), cached);
             }
             page.posts[index] = LoadState::Loaded(hydrated);
         }
@@ -393,7 +379,12 @@ impl Hydrator {
 }
 
 impl<T> LoadState<T> {
-    fn from_cache(cached: Option<CachedRead<T>>) -> LoadState<T> {
+    fn from_cache(
+        cached: Option<CachedRead<T>>,
+        log: &ChangeLog,
+        targets: impl IntoIterator<Item = (Id, ChangeTarget)>,
+    ) -> Self {
+        let cached = cached.filter(|cached| log.is_unchanged(cached.version, targets));
         cached.map_or(LoadState::Missing, LoadState::Cached)
     }
 
@@ -537,8 +528,7 @@ fn decode_celebrity_posts(replies: &mut Replies<'_>, users: &[Id]) -> Vec<Entry>
     let mut newer = Vec::new();
     for celebrity in users {
         for shared_by in [None, Some(*celebrity)] {
-            let entry =
-                |edge: &Edge| Entry { post: edge.to, author: *celebrity, shared_by, at: edge.at, score: 0.0 };
+            let entry = |edge: &Edge| Entry::new(edge.to, *celebrity, shared_by, edge.at);
             newer.extend(edges(replies).unwrap_or_default().iter().map(entry));
         }
     }

@@ -15,7 +15,7 @@ pub mod rank;
 mod shares;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quick_cache::Weighter;
@@ -35,10 +35,12 @@ use crate::degradation::Degradation;
 use crate::error::FeedError;
 use crate::graph::{Graph, RETRY_AFTER};
 use crate::id::Id;
+use crate::lock;
 use crate::metrics::{FeedSource, Metrics};
 use crate::model::{CachedItem, Explanation, FeedPage};
 use crate::rank::wire::RankRequest;
 use crate::rank::{CandidateSignals, Reason};
+use crate::time::unix_seconds;
 
 /// Extra entries fetched per page, because some posts may be deleted.
 const OVERFETCH: usize = 5;
@@ -171,7 +173,8 @@ impl HomeFeeds {
         query: &FeedQuery,
         deadline: Deadline,
     ) -> Result<(FeedPage, bool), FeedError> {
-        let (is_first, now) = (query.after.is_none(), self.now());
+        let is_first = query.after.is_none();
+        let now = unix_seconds(self.deps.clock.wall());
         let mut cursor = query.after.clone().unwrap_or_else(|| Cursor::new(now));
         let mut items = Vec::with_capacity(query.limit);
         let mut has_fetched_celebrities = !is_first;
@@ -232,25 +235,25 @@ impl HomeFeeds {
 
     async fn lookup(
         self: &Arc<HomeFeeds>,
-        lookup: &PageQuery,
+        query: &PageQuery,
         record_metrics: bool,
         deadline: Deadline,
     ) -> Result<CachePage, FeedError> {
-        let node = self.deps.cache.node_for(lookup.reader);
-        if let Some(page) = node.get_page(lookup) {
+        let node = self.deps.cache.node_for(query.reader);
+        if let Some(page) = node.get_page(query) {
             if page.needs_rebuild {
-                self.rebuild_in_background(lookup.reader);
+                self.rebuild_in_background(query.reader);
             }
             if record_metrics {
                 self.deps.metrics.record_home_request(FeedSource::Cached);
             }
             return Ok(page);
         }
-        let built = self.get_or_build(lookup.reader, deadline).await?;
+        let built = self.get_or_build(query.reader, deadline).await?;
         if record_metrics {
             self.deps.metrics.record_home_request(FeedSource::Built);
         }
-        Ok(node.page_from_build(&built, lookup))
+        Ok(node.page_from_build(&built, query))
     }
 
     /// Replaces or removes invalid shares in the reader's feed. Returns true if any post stays under another
@@ -281,11 +284,8 @@ impl HomeFeeds {
 
     fn fallback_page(&self, reader: Id, after: Option<&Cursor>) -> FeedPage {
         let last = self.last_pages.get(&reader).filter(|_| after.is_none());
-        self.deps.metrics.record_home_request(if last.is_some() {
-            FeedSource::Stale
-        } else {
-            FeedSource::Unavailable
-        });
+        let source = if last.is_some() { FeedSource::Stale } else { FeedSource::Unavailable };
+        self.deps.metrics.record_home_request(source);
         let notice = match last {
             Some(_) => "We cannot reach our servers right now. This is what you saw last.",
             None => "We cannot reach our servers right now. Please try again in a moment.",
@@ -302,7 +302,7 @@ impl HomeFeeds {
 
     /// Rebuilds a feed in the background, unless a build is already running.
     fn rebuild_in_background(self: &Arc<HomeFeeds>, reader: Id) {
-        if self.builds().contains_key(&reader) {
+        if lock(&self.builds).contains_key(&reader) {
             return;
         }
         let this = self.clone();
@@ -319,9 +319,9 @@ impl HomeFeeds {
     /// # Errors
     /// The graph is unavailable, or no build permit became free before the deadline.
     pub async fn get_or_build(&self, reader: Id, deadline: Deadline) -> Result<Arc<BuiltFeed>, FeedError> {
-        let shared = self.builds().entry(reader).or_default().clone();
+        let shared = lock(&self.builds).entry(reader).or_default().clone();
         let result = shared.get_or_try_init(|| self.build(reader, deadline)).await.cloned();
-        let mut builds = self.builds();
+        let mut builds = lock(&self.builds);
         if builds.get(&reader).is_some_and(|current| Arc::ptr_eq(current, &shared)) {
             builds.remove(&reader);
         }
@@ -335,7 +335,7 @@ impl HomeFeeds {
         let node = self.deps.cache.node_for(reader);
         let context = node.begin_build(reader);
         let effects = self.deps.degradation.effects();
-        let now = self.now();
+        let now = unix_seconds(self.deps.clock.wall());
         let len = if effects.half_candidates { self.options.len / 2 } else { self.options.len };
         let limits =
             CandidateLimits { candidates: len, celebrity_threshold: self.options.celebrity_threshold };
@@ -366,13 +366,13 @@ impl HomeFeeds {
 
     /// Invalidates a reader's feed after their follow list changed. The next read rebuilds it.
     pub fn invalidate(&self, reader: Id) {
-        self.builds().remove(&reader);
+        lock(&self.builds).remove(&reader);
         self.deps.cache.node_for(reader).invalidate(reader);
     }
 
     /// Removes an author from a reader's feed immediately.
     pub fn remove_author(&self, reader: Id, author: Id) {
-        self.builds().remove(&reader);
+        lock(&self.builds).remove(&reader);
         self.last_pages.remove(&reader);
         self.deps.cache.node_for(reader).remove_author(reader, author);
     }
@@ -394,7 +394,7 @@ impl HomeFeeds {
         post: Id,
         deadline: Deadline,
     ) -> Result<Option<Explanation>, FeedError> {
-        let now = self.now();
+        let now = unix_seconds(self.deps.clock.wall());
         let limits = CandidateLimits {
             candidates: self.options.len,
             celebrity_threshold: self.options.celebrity_threshold,
@@ -415,15 +415,13 @@ impl HomeFeeds {
         if hydrated.into_complete()?.is_empty() {
             return Ok(None);
         }
-        let mut reasons = vec![
-            match target.entry {
-                entry if entry.author == reader => "You wrote it.",
-                entry if entry.shared_by == Some(reader) => "You shared it.",
-                entry if entry.shared_by.is_some() => "Somebody you follow shared it.",
-                _ => "You follow its author.",
-            }
-            .to_owned(),
-        ];
+        let origin = match target.entry {
+            entry if entry.author == reader => "You wrote it.",
+            entry if entry.shared_by == Some(reader) => "You shared it.",
+            entry if entry.shared_by.is_some() => "Somebody you follow shared it.",
+            _ => "You follow its author.",
+        };
+        let mut reasons = vec![origin.to_owned()];
         if target.hidden > 0.0 {
             reasons.push("You hid posts by its author, so it ranks lower.".to_owned());
         }
@@ -439,15 +437,6 @@ impl HomeFeeds {
         let best = points.iter().max_by(|a, b| a.1.total_cmp(&b.1)).filter(|(_, points)| *points > 0.0);
         reasons.extend(best.and_then(|(reason, _)| describe_reason(*reason, &target.signals)));
         Ok(Some(Explanation { words: reasons, points, model }))
-    }
-
-    /// Current time in Unix seconds.
-    fn now(&self) -> u32 {
-        u32::try_from(self.deps.clock.wall().0 / 1000).unwrap_or(u32::MAX)
-    }
-
-    fn builds(&self) -> MutexGuard<'_, HashMap<Id, SharedBuild>> {
-        self.builds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use super::candidates::Candidate;
 use crate::cache::message::{Entry, Order};
 use crate::id::Id;
+use crate::lock;
 use crate::rank::rules::{self, ScoredPost};
 use crate::rank::server::MEDIA_TYPE;
 use crate::rank::wire::{RankRequest, RankResponse};
@@ -71,7 +72,7 @@ impl RankerClient {
     /// Returns the p95 latency in seconds, or `None` with too few samples.
     #[must_use]
     pub fn latency(&self, now: Mono) -> Option<f64> {
-        self.latency_window().at(now)
+        lock(&self.latency_window).at(now)
     }
 
     /// Returns the breaker's state: `closed`, `open` or `half-open`.
@@ -116,7 +117,7 @@ impl RankerClient {
         // Record a timeout at its full length, or an unresponsive ranker could look fast.
         let elapsed = if outcome == Outcome::Timeout { self.timeout } else { now.since(start) };
         if outcome != Outcome::Abandoned {
-            self.latency_window().record(now, elapsed);
+            lock(&self.latency_window).record(now, elapsed);
         }
         if let Some(change) = self.breaker.report(permit, outcome, now) {
             tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "ranker circuit breaker changed state");
@@ -128,10 +129,6 @@ impl RankerClient {
         let instances = &self.rankers.borrow().instances;
         let next_index = self.next_index.fetch_add(1, Ordering::Relaxed) as usize;
         instances.get(next_index % instances.len().max(1)).map_or(self.local_addr, |instance| instance.addr)
-    }
-
-    fn latency_window(&self) -> MutexGuard<'_, Latency> {
-        self.latency_window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -197,21 +194,12 @@ fn cached_scores(candidates: &[Candidate], previous: &[Entry]) -> Vec<f32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::id;
     use crate::rank::CandidateSignals;
     use crate::time::Timestamp;
 
-    fn id(n: u64) -> Id {
-        Id::try_from(n).unwrap()
-    }
-
     fn candidate(post: u64, author: u64, at: u32) -> Candidate {
-        let entry = Entry {
-            post: id(post),
-            author: id(author),
-            shared_by: None,
-            at: Timestamp::new(at, 0),
-            score: 0.0,
-        };
+        let entry = Entry::new(id(post), id(author), None, Timestamp::new(at, 0));
         Candidate { entry, signals: CandidateSignals::default(), hidden: 0.0 }
     }
 

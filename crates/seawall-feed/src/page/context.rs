@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use askama::Template;
-use axum::extract::Request;
+use axum::extract::{FromRequest, Request};
 use axum::response::{IntoResponse, Response};
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, LOCATION, ORIGIN, REFERER, REFERRER_POLICY,
@@ -26,6 +26,7 @@ use crate::api::problems::problem;
 use crate::api::{self, Api, ApiCall};
 use crate::error::FeedError;
 use crate::id::Id;
+use crate::service::ListCursor;
 
 const HTML: &str = "text/html; charset=utf-8";
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -131,17 +132,19 @@ pub(super) fn redirect(url: &str) -> Response {
 }
 
 /// A page request and its viewer.
-pub(super) struct PageContext<'a> {
-    pub(super) call: ApiCall<'a>,
+pub(super) struct PageContext {
+    pub(super) call: ApiCall,
     /// The logged-in user, if any.
     pub(super) viewer: Option<Id>,
     uri: Uri,
 }
 
-impl<'a> PageContext<'a> {
-    pub(super) async fn new(api: &'a Arc<Api>, request: Request) -> Result<PageContext<'a>, PageError> {
+impl FromRequest<Arc<Api>> for PageContext {
+    type Rejection = PageError;
+
+    async fn from_request(request: Request, api: &Arc<Api>) -> Result<Self, PageError> {
         let uri = request.uri().clone();
-        let call = ApiCall::new(api, request)?;
+        let call = ApiCall::from_request(request, api).await?;
         let viewer = match session::token(call.headers()) {
             None => None,
             Some(token) => match call.service().authenticate(token).await {
@@ -153,7 +156,9 @@ impl<'a> PageContext<'a> {
         };
         Ok(PageContext { call, viewer, uri })
     }
+}
 
+impl PageContext {
     /// Returns the logged-in user, or an error that redirects to the login page.
     pub(super) fn require_user(&self) -> Result<Id, PageError> {
         self.viewer.ok_or(PageError::LoginRequired)
@@ -164,33 +169,39 @@ impl<'a> PageContext<'a> {
         form_urlencoded::parse(query).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
     }
 
+    pub(super) fn list_cursor(&self) -> Result<ListCursor, FeedError> {
+        self.query_param("after").map_or(Ok(ListCursor::FIRST), |after| ListCursor::parse(&after))
+    }
+
     /// Current time in Unix seconds.
     pub(super) fn now(&self) -> u32 {
-        u32::try_from(self.call.service().deps().clock.wall().0 / 1000).unwrap_or(u32::MAX)
+        self.call.service().now()
     }
 
     /// Renders a page with an `ETag`, so that the browser can cache it.
-    pub(super) fn render(&self, render: &impl Template) -> Result<Response, PageError> {
-        let text = render.render().map_err(|error| FeedError::Internal(error.to_string()))?;
+    pub(super) fn render(&self, page: &impl Template) -> Result<Response, PageError> {
+        let text = page.render().map_err(|error| FeedError::Internal(error.to_string()))?;
         Ok(with_security_headers(api::with_etag(self.call.headers(), HTML, text.into_bytes())))
     }
 }
 
 /// A submitted form.
-pub(super) struct Form<'a> {
-    pub(super) ctx: PageContext<'a>,
+pub(super) struct Form {
+    pub(super) ctx: PageContext,
     fields: Vec<(String, String)>,
     /// Makes resubmitting the form idempotent.
     idempotency_key: String,
 }
 
-impl<'a> Form<'a> {
-    pub(super) async fn read(api: &'a Arc<Api>, request: Request) -> Result<Form<'a>, PageError> {
+impl FromRequest<Arc<Api>> for Form {
+    type Rejection = PageError;
+
+    async fn from_request(request: Request, api: &Arc<Api>) -> Result<Self, PageError> {
         if is_cross_origin(request.headers()) {
             let message = "the form was submitted from a site that is not ours; nothing was changed";
             return Err(Problem::new(StatusCode::FORBIDDEN, "foreign_page", message).into());
         }
-        let mut ctx = PageContext::new(api, request).await?;
+        let mut ctx = PageContext::from_request(request, api).await?;
         let body = ctx.call.bytes().await?;
         let fields: Vec<(String, String)> = form_urlencoded::parse(&body).into_owned().collect();
         let idempotency_key = match fields.iter().find(|(name, _)| name == "once") {
@@ -199,7 +210,9 @@ impl<'a> Form<'a> {
         };
         Ok(Form { ctx, fields, idempotency_key })
     }
+}
 
+impl Form {
     /// Returns a field's value, with line endings normalised to `\n`.
     pub(super) fn field(&self, name: &str) -> Cow<'_, str> {
         match self.raw(name).unwrap_or_default() {

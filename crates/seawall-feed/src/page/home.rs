@@ -1,14 +1,10 @@
 //! The home page: the feed and the form for new posts.
 
-use std::sync::Arc;
-
 use askama::Template;
-use axum::extract::{Request, State};
 use axum::response::Response;
 
 use super::context::{Form, PageContext, PageError};
 use super::view::{Card, cards};
-use crate::api::Api;
 use crate::cache::message::Order;
 use crate::error::FeedError;
 use crate::home::FeedQuery;
@@ -42,8 +38,7 @@ impl HomePage<'_> {
     }
 }
 
-pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
+pub(super) async fn home(ctx: PageContext) -> Result<Response, PageError> {
     let reader = ctx.require_user()?;
     let after = ctx.query_param("after").map(|after| Cursor::parse(&after)).transpose();
     let after = after.map_err(|error| FeedError::Invalid(error.to_string()))?;
@@ -62,11 +57,7 @@ pub(super) async fn home(State(api): State<Arc<Api>>, request: Request) -> Resul
     })
 }
 
-pub(super) async fn create_post(
-    State(api): State<Arc<Api>>,
-    request: Request,
-) -> Result<Response, PageError> {
-    let form = Form::read(&api, request).await?;
+pub(super) async fn create_post(form: Form) -> Result<Response, PageError> {
     let (user, call) = (form.ctx.require_user()?, &form.ctx.call);
     let (text, url) = (form.field("text"), form.field("url"));
     let new_post = NewPost { text: &text, url: Some(url.trim()).filter(|url| !url.is_empty()) };

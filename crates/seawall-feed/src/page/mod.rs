@@ -23,7 +23,7 @@ mod view;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use axum::extract::{Path, Request, State};
+use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::header::{ACCEPT, CACHE_CONTROL};
@@ -91,14 +91,8 @@ async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
 }
 
 /// The event stream that `page.js` subscribes to.
-async fn events(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
-    Ok(api::events::event_stream(
-        &api,
-        ctx.require_user()?,
-        ctx.call.headers(),
-        ctx.query_param("last").as_deref(),
-    ))
+async fn events(ctx: PageContext) -> Result<Response, PageError> {
+    Ok(api::events::event_stream(&ctx.call, ctx.require_user()?, ctx.query_param("last").as_deref()))
 }
 
 #[cfg(test)]

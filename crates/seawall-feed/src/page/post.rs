@@ -1,18 +1,16 @@
 //! The page of a single post, with its comments and action buttons.
 
-use std::sync::Arc;
-
 use askama::Template;
-use axum::extract::{Path, Request, State};
+use axum::extract::Path;
 use axum::response::Response;
 
 use super::context::{Form, PageContext, PageError};
 use super::view::Card;
-use crate::api::{Api, not_found};
+use crate::api::not_found;
 use crate::error::FeedError;
 use crate::id::Id;
 use crate::model::{Comment, Explanation, Reaction, Timeline};
-use crate::service::{ListCursor, PAGE_SIZE};
+use crate::service::PAGE_SIZE;
 
 #[derive(Template)]
 #[template(path = "post.html")]
@@ -41,26 +39,16 @@ fn parse_id(text: &str) -> Result<Id, FeedError> {
     text.parse().map_err(|error| FeedError::Invalid(format!("{text:?}: {error}")))
 }
 
-pub(super) async fn show(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
+pub(super) async fn show(Path(post): Path<String>, ctx: PageContext) -> Result<Response, PageError> {
     let (post, viewer, call) = (parse_id(&post)?, ctx.viewer, &ctx.call);
-    let after = ctx.query_param("after").map_or(Ok(ListCursor::FIRST), |after| ListCursor::parse(&after))?;
+    let after = ctx.list_cursor()?;
     let item = call.service().get_post(post, viewer, call.deadline).await?;
     let comments = call.service().comments(post, viewer, after, PAGE_SIZE, call.deadline).await?;
     let card = Card { item: &item, viewer, now: ctx.now(), is_full_text: true };
     ctx.render(&PostPage { is_logged_in: viewer.is_some(), card, comments })
 }
 
-pub(super) async fn explain(
-    State(api): State<Arc<Api>>,
-    Path(post): Path<String>,
-    request: Request,
-) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
+pub(super) async fn explain(Path(post): Path<String>, ctx: PageContext) -> Result<Response, PageError> {
     let (post, reader, call) = (parse_id(&post)?, ctx.require_user()?, &ctx.call);
     let explanation = match call.service().explain(reader, post, call.deadline).await {
         Ok(explanation) => explanation,
@@ -77,11 +65,9 @@ pub(super) async fn explain(
 
 /// Handles the buttons below a post.
 pub(super) async fn apply_action(
-    State(api): State<Arc<Api>>,
     Path((post, action)): Path<(String, String)>,
-    request: Request,
+    form: Form,
 ) -> Result<Response, PageError> {
-    let form = Form::read(&api, request).await?;
     let (post, user) = (parse_id(&post)?, form.ctx.require_user()?);
     let (service, deadline) = (form.ctx.call.service(), form.ctx.call.deadline);
     let return_url = form.return_url(Some(post));

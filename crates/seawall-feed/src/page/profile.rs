@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
-use axum::extract::{Path, Request, State};
+use axum::extract::{FromRequest, Path, Request, State};
 use axum::response::Response;
 
 use super::context::{Form, PageContext, PageError, redirect};
@@ -12,7 +12,7 @@ use crate::api::{Api, not_found};
 use crate::error::FeedError;
 use crate::id::Id;
 use crate::model::{Author, Notification, Timeline, User};
-use crate::service::{ListCursor, PAGE_SIZE, check_handle};
+use crate::service::{PAGE_SIZE, check_handle};
 use crate::storage::NotificationKind;
 
 #[derive(Template)]
@@ -54,22 +54,12 @@ impl NotificationsPage {
     }
 }
 
-fn cursor_param(ctx: &PageContext<'_>) -> Result<ListCursor, FeedError> {
-    ctx.query_param("after").map_or(Ok(ListCursor::FIRST), |after| ListCursor::parse(&after))
-}
-
-pub(super) async fn show(
-    State(api): State<Arc<Api>>,
-    Path(user_ref): Path<String>,
-    request: Request,
-) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
+pub(super) async fn show(Path(user_ref): Path<String>, ctx: PageContext) -> Result<Response, PageError> {
     let (viewer, call) = (ctx.viewer, &ctx.call);
     let user_id = call.service().resolve_user(&user_ref, viewer).await?;
     let user = call.service().profile(user_id, viewer, call.deadline).await?;
-    let timeline =
-        call.service().timeline(user_id, viewer, cursor_param(&ctx)?, PAGE_SIZE, call.deadline).await?;
-    let Timeline { items, next } = timeline;
+    let Timeline { items, next } =
+        call.service().timeline(user_id, viewer, ctx.list_cursor()?, PAGE_SIZE, call.deadline).await?;
     ctx.render(&ProfilePage {
         is_logged_in: viewer.is_some(),
         user: &user,
@@ -90,24 +80,20 @@ pub(super) async fn list_follows(
         "follows" => false,
         _ => return Err(not_found().await.into()),
     };
-    let ctx = PageContext::new(&api, request).await?;
+    let ctx = PageContext::from_request(request, &api).await?;
     let call = &ctx.call;
     let user_id = call.service().resolve_user(&user_ref, ctx.viewer).await?;
     let user = call.service().profile(user_id, ctx.viewer, call.deadline).await?.author;
-    let users = call
-        .service()
-        .list_follows(user_id, are_followers, cursor_param(&ctx)?, PAGE_SIZE, call.deadline)
-        .await?;
+    let after = ctx.list_cursor()?;
+    let users = call.service().list_follows(user_id, are_followers, after, PAGE_SIZE, call.deadline).await?;
     ctx.render(&UserListPage { is_logged_in: ctx.viewer.is_some(), user, are_followers, users })
 }
 
 /// Handles the buttons on a profile page.
 pub(super) async fn apply_action(
-    State(api): State<Arc<Api>>,
     Path((user_ref, action)): Path<(String, String)>,
-    request: Request,
+    form: Form,
 ) -> Result<Response, PageError> {
-    let form = Form::read(&api, request).await?;
     let user = form.ctx.require_user()?;
     let (service, deadline) = (form.ctx.call.service(), form.ctx.call.deadline);
     let other = service.resolve_user(&user_ref, Some(user)).await?;
@@ -121,11 +107,7 @@ pub(super) async fn apply_action(
     Ok(form.respond(result.map(|()| form.return_url(None))))
 }
 
-pub(super) async fn update_profile(
-    State(api): State<Arc<Api>>,
-    request: Request,
-) -> Result<Response, PageError> {
-    let form = Form::read(&api, request).await?;
+pub(super) async fn update_profile(form: Form) -> Result<Response, PageError> {
     let (user, call) = (form.ctx.require_user()?, &form.ctx.call);
     let (name, about) = (form.field("name"), form.field("about"));
     let result =
@@ -134,18 +116,13 @@ pub(super) async fn update_profile(
 }
 
 /// Redirects to a profile, ignoring case and a leading `@` in the handle.
-pub(super) async fn find(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
+pub(super) async fn find(ctx: PageContext) -> Result<Response, PageError> {
     let handle = ctx.query_param("handle").unwrap_or_default().trim().trim_start_matches('@').to_lowercase();
     check_handle(&handle).map_err(|_| FeedError::UserNotFound)?;
     Ok(redirect(&format!("/@{handle}")))
 }
 
-pub(super) async fn notifications(
-    State(api): State<Arc<Api>>,
-    request: Request,
-) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
+pub(super) async fn notifications(ctx: PageContext) -> Result<Response, PageError> {
     let (user, call) = (ctx.require_user()?, &ctx.call);
     let before = ctx.query_param("after").map_or(Ok(i64::MAX), |after| after.parse());
     let before = before.map_err(|_| FeedError::Invalid("after: invalid page cursor".to_owned()))?;

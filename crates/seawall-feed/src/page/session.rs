@@ -3,16 +3,12 @@
 //! The cookie holds the same token that API clients use. Scripts cannot read it (`HttpOnly`), and browsers do
 //! not send it with cross-site forms (`SameSite`).
 
-use std::sync::Arc;
-
 use askama::Template;
-use axum::extract::{Request, State};
 use axum::response::Response;
 use http::header::{COOKIE, ORIGIN, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::context::{Form, PageContext, PageError, html, random_key, redirect, to_sentence};
-use crate::api::Api;
 use crate::api::problems::problem;
 use crate::error::FeedError;
 
@@ -63,8 +59,7 @@ struct WelcomePage<'a> {
 }
 
 /// Shows the login and sign-up forms.
-pub(super) async fn login_page(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
-    let ctx = PageContext::new(&api, request).await?;
+pub(super) async fn login_page(ctx: PageContext) -> Result<Response, PageError> {
     if ctx.viewer.is_some() {
         return Ok(redirect("/"));
     }
@@ -73,8 +68,7 @@ pub(super) async fn login_page(State(api): State<Arc<Api>>, request: Request) ->
     Ok(html(StatusCode::OK, &page))
 }
 
-pub(super) async fn log_in(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
-    let form = Form::read(&api, request).await?;
+pub(super) async fn log_in(form: Form) -> Result<Response, PageError> {
     let (token, call) = (form.field("token"), &form.ctx.call);
     let token = token.trim();
     let user = match call.service().authenticate(token).await {
@@ -88,14 +82,11 @@ pub(super) async fn log_in(State(api): State<Arc<Api>>, request: Request) -> Res
         }
         Err(error) => return Err(error.into()),
     };
-    if let Err(error) = call.service().warm(user, call.deadline).await {
-        tracing::debug!(%user, %error, "cannot enqueue feed warming");
-    }
+    call.service().warm(user, call.deadline).await;
     Ok(set_cookie(redirect("/"), call.headers(), token))
 }
 
-pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
-    let form = Form::read(&api, request).await?;
+pub(super) async fn sign_up(form: Form) -> Result<Response, PageError> {
     let (handle, name, call) = (form.field("handle"), form.field("name"), &form.ctx.call);
     let handle = handle.trim().trim_start_matches('@').to_lowercase();
     let name = if name.trim().is_empty() { &handle } else { name.trim() };
@@ -121,8 +112,7 @@ pub(super) async fn sign_up(State(api): State<Arc<Api>>, request: Request) -> Re
     }
 }
 
-pub(super) async fn log_out(State(api): State<Arc<Api>>, request: Request) -> Result<Response, PageError> {
-    let form = Form::read(&api, request).await?;
+pub(super) async fn log_out(form: Form) -> Result<Response, PageError> {
     Ok(set_cookie(redirect("/login"), form.ctx.call.headers(), ""))
 }
 

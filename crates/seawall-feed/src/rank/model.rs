@@ -194,7 +194,7 @@ mod tests {
 
     /// One interaction per day for the last `days` days.
     fn daily(days: u32) -> DecayedCounts {
-        (0..days).fold(DecayedCounts::default(), |tally, day| tally.add(NOW - day * 24 * HOUR, 1.0))
+        (0..days).fold(DecayedCounts::default(), |counts, day| counts.add(NOW - day * 24 * HOUR, 1.0))
     }
 
     /// Returns the index of the top-scoring candidate.

@@ -36,13 +36,9 @@ impl Service {
         let fields = [("text", Some(text)), ("author", Some(&*user_id)), ("post", Some(&*post_id))];
         let comment = graph.add("comment", Some(post), &fields, key, deadline).await?;
         after_write(graph.link(comment, "commented_on", post, &[], key, deadline).await)?;
-        after_write(
-            self.notify(user, author, NotificationKind::Commented { post, comment }, key, deadline).await,
-        )?;
-        let commenter = after_write(self.authors(&[user], deadline).await)?
-            .pop()
-            .flatten()
-            .ok_or(FeedError::UserNotFound)?;
+        let kind = NotificationKind::Commented { post, comment };
+        after_write(self.notify(user, author, kind, key, deadline).await)?;
+        let commenter = after_write(self.author(user, deadline).await)?;
         Ok(Comment { id: comment, author: commenter, text: text.to_owned(), at: self.now() })
     }
 

@@ -10,14 +10,14 @@ mod posts;
 mod users;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quick_cache::sync::Cache;
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::rate::{self, Keyed};
-use seawall_policy::{Clock, Mono, Rng, Wall};
+use seawall_policy::{Clock, Mono, Rng};
 
 use crate::cache::FeedCache;
 use crate::degradation::Degradation;
@@ -25,9 +25,10 @@ use crate::error::FeedError;
 use crate::graph::{Edge, Graph, Object, RequestKey, edges, objects, query};
 use crate::home::{FeedQuery, HomeFeeds};
 use crate::id::Id;
+use crate::lock;
 use crate::model::{Author, Explanation, FeedPage};
 use crate::storage::{Job, Priority, Storage, token_user};
-use crate::time::Timestamp;
+use crate::time::{Timestamp, unix_seconds};
 
 pub use posts::{NewPost, TEXT_MAX, URL_MAX};
 pub use users::{HANDLE_LEN, NAME_MAX, NewAccount, check_handle};
@@ -132,13 +133,13 @@ impl Service {
     }
 
     /// Enqueues a build of the feed of a user that just logged in.
-    ///
-    /// # Errors
-    /// The queue cannot be written. The feed is then built on the first read.
-    pub async fn warm(&self, reader: Id, deadline: Deadline) -> Result<(), FeedError> {
+    /// If that fails, the feed is built on the first read.
+    pub async fn warm(&self, reader: Id, deadline: Deadline) {
         let timeout_ms = i64::try_from(WARM_DEADLINE.as_millis()).unwrap_or(i64::MAX);
         let job = Job::Warm { reader, until_ms: self.deps.clock.wall().0 + timeout_ms };
-        Ok(self.deps.storage.enqueue(&[(Priority::Login, job)], None, deadline).await?)
+        if let Err(error) = self.deps.storage.enqueue(&[(Priority::Login, job)], None, deadline).await {
+            tracing::debug!(user = %reader, error = %FeedError::from(error), "cannot enqueue feed warming");
+        }
     }
 
     /// Checks that writes are enabled and that the user is within the write rate limit.
@@ -159,18 +160,17 @@ impl Service {
 
     /// Returns the client's idempotency key, or a random one for this request.
     fn idempotency_key(&self, user: Option<Id>, kind: &str, client_key: Option<&[u8]>) -> RequestKey {
-        match client_key {
-            Some(key) => RequestKey::from_client(user, kind, key),
-            None => {
-                let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-                RequestKey::from_parts(rng.next_u64(), rng.next_u64())
-            }
-        }
+        client_key.map_or_else(|| self.random_key(), |key| RequestKey::from_client(user, kind, key))
+    }
+
+    fn random_key(&self) -> RequestKey {
+        let mut rng = lock(&self.rng);
+        RequestKey::from_parts(rng.next_u64(), rng.next_u64())
     }
 
     /// Current time in Unix seconds.
-    fn now(&self) -> u32 {
-        seconds(self.deps.clock.wall())
+    pub(crate) fn now(&self) -> u32 {
+        unix_seconds(self.deps.clock.wall())
     }
 
     /// Returns those of `users` that block `caller` or are blocked by `caller`.
@@ -184,8 +184,7 @@ impl Service {
             return Ok(Vec::new());
         }
         let mut pipeline = Pipeline::new();
-        pipeline.command(3 + users.len()).arg("ASSOC.GET").number(caller.get()).arg("apart");
-        pipeline.numbers(users.iter().map(|id| id.get()));
+        query::get(&mut pipeline, caller, "apart", users);
         let response = self.deps.graph.read(&pipeline, deadline).await?;
         Ok(crate::graph::interaction_counts(&mut response.values())?.into_iter().map(|(id, _)| id).collect())
     }
@@ -300,10 +299,6 @@ impl ListCursor {
             FeedError::Invalid("after: pass the `next` value of the previous page, or omit it".to_owned())
         })
     }
-}
-
-fn seconds(wall: Wall) -> u32 {
-    u32::try_from(wall.0 / 1000).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -58,15 +58,15 @@ impl Service {
     ) -> Result<CachedItem, FeedError> {
         content.check()?;
         self.check_write(author)?;
-        let (graph, key, id) =
-            (&self.deps.graph, self.idempotency_key(Some(author), "post", key), author.to_string());
+        let key = self.idempotency_key(Some(author), "post", key);
+        let (graph, id) = (&self.deps.graph, author.to_string());
         let fields = [("text", Some(content.text)), ("url", content.url), ("author", Some(&*id))];
         let post = graph.add("post", Some(author), &fields, key, deadline).await?;
         // This edge makes the post visible. A retry keeps the time of the first attempt.
         after_write(graph.link(author, "authored", post, &[], key, deadline).await)?;
         let at = after_write(self.added_at(author, "authored", post, deadline).await)?
             .ok_or(FeedError::PostNotFound(post))?;
-        let entry = Entry { post, author, shared_by: None, at, score: 0.0 };
+        let entry = Entry::new(post, author, None, at);
         let queued = self.deps.storage.enqueue(&[self.fan_out_job(entry)], Some(key), deadline).await;
         after_write(queued.map_err(FeedError::from))?;
         self.push_to_own_feed(author, entry);
@@ -112,7 +112,7 @@ impl Service {
         query::range(&mut pipeline, post, "authored_by", 0, 1);
         let response = self.deps.graph.read(&pipeline, deadline).await?;
         let authored = edges(&mut response.values())?.pop().ok_or(FeedError::PostNotFound(post))?;
-        let entry = Entry { post, author: authored.to, shared_by: None, at: authored.at, score: 0.0 };
+        let entry = Entry::new(post, authored.to, None, authored.at);
         self.hydrate_one(entry, caller, deadline).await
     }
 
@@ -122,12 +122,8 @@ impl Service {
         caller: Option<Id>,
         deadline: Deadline,
     ) -> Result<CachedItem, FeedError> {
-        let hydrated = self
-            .deps
-            .home_feeds
-            .hydrator()
-            .hydrate(caller, &[entry], Celebrities::default(), deadline)
-            .await?;
+        let hydrator = self.deps.home_feeds.hydrator();
+        let hydrated = hydrator.hydrate(caller, &[entry], Celebrities::default(), deadline).await?;
         hydrated.into_complete()?.pop().ok_or(FeedError::PostNotFound(entry.post))
     }
 
@@ -246,20 +242,14 @@ impl Service {
             let Some(at) = after_write(self.added_at(user, "shares", post, deadline).await)? else {
                 return Ok(());
             };
-            let entry = Entry { post, author, shared_by: Some(user), at, score: 0.0 };
+            let entry = Entry::new(post, author, Some(user), at);
             let mut jobs = vec![self.fan_out_job(entry)];
             if author != user {
-                let notify = Job::Notify {
-                    from: user,
-                    to: author,
-                    kind: NotificationKind::Shared { post },
-                    at: at.seconds(),
-                };
-                jobs.push((Priority::Online, notify));
+                let kind = NotificationKind::Shared { post };
+                jobs.push((Priority::Online, Job::Notify { from: user, to: author, kind, at: at.seconds() }));
             }
-            after_write(
-                self.deps.storage.enqueue(&jobs, Some(key), deadline).await.map_err(FeedError::from),
-            )?;
+            let queued = self.deps.storage.enqueue(&jobs, Some(key), deadline).await;
+            after_write(queued.map_err(FeedError::from))?;
             self.push_to_own_feed(user, entry);
         }
         Ok(())
@@ -284,10 +274,7 @@ impl Service {
         self.check_write(user)?;
         let author = self.author_of(post, deadline).await?.to_string();
         let fields = [("author", Some(&*author))];
-        self.deps
-            .graph
-            .link(user, "hides", post, &fields, self.idempotency_key(None, "", None), deadline)
-            .await?;
+        self.deps.graph.link(user, "hides", post, &fields, self.random_key(), deadline).await?;
         self.deps.home_feeds.remove_post(user, post);
         Ok(())
     }
@@ -315,28 +302,20 @@ impl Service {
     ) -> Result<Timeline<CachedItem>, FeedError> {
         let (page, next) = self.list_page(user, &["authored", "shares"], after, limit, deadline).await?;
         let shared: Vec<Id> = page.iter().filter(|(kind, _)| *kind == 1).map(|(_, edge)| edge.to).collect();
-        let mut authors = Vec::new();
-        for object in self.objects(&shared, deadline).await? {
-            authors.push(match object {
-                Some(Object::Post(Post { author, .. })) => Some(author),
-                _ => None,
-            });
-        }
-        let mut authors = authors.into_iter();
+        let mut authors = self.objects(&shared, deadline).await?.into_iter().map(|object| match object {
+            Some(Object::Post(Post { author, .. })) => Some(author),
+            _ => None,
+        });
         let entries: Vec<Entry> = page
             .iter()
             .filter_map(|(kind, edge)| {
                 let (author, shared_by) =
                     if *kind == 1 { (authors.next()??, Some(user)) } else { (user, None) };
-                Some(Entry { post: edge.to, author, shared_by, at: edge.at, score: 0.0 })
+                Some(Entry::new(edge.to, author, shared_by, edge.at))
             })
             .collect();
-        let hydrated = self
-            .deps
-            .home_feeds
-            .hydrator()
-            .hydrate(caller, &entries, Celebrities::default(), deadline)
-            .await?;
+        let hydrator = self.deps.home_feeds.hydrator();
+        let hydrated = hydrator.hydrate(caller, &entries, Celebrities::default(), deadline).await?;
         // Fail if any post is unavailable: the cursor moves past all of them, so it would be skipped for
         // good.
         Ok(Timeline { items: hydrated.into_complete()?, next: next.map(ListCursor::encode) })

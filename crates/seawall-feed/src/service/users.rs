@@ -5,7 +5,7 @@ use seawall_policy::deadline::Deadline;
 
 use super::{ListCursor, Service, after_write};
 use crate::error::FeedError;
-use crate::graph::{Object, RequestKey, number, objects};
+use crate::graph::{Object, RequestKey, interaction_counts, number, objects, query};
 use crate::id::Id;
 use crate::model::{Author, Relation, Timeline, User};
 use crate::storage::{ClaimResult, Job, NotificationKind, Priority, format_token};
@@ -157,7 +157,7 @@ impl Service {
         if let Some(caller) = other {
             for (from, list, to) in [(caller, "follows", id), (id, "follows", caller), (caller, "blocks", id)]
             {
-                pipeline.command(4).arg("ASSOC.GET").number(from.get()).arg(list).number(to.get());
+                query::get(&mut pipeline, from, list, &[to]);
             }
         }
         let response = self.deps.graph.read(&pipeline, deadline).await?;
@@ -167,7 +167,7 @@ impl Service {
         };
         let mut count = || number(replies).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let (followers, follows, posts) = (count()?, count()?, count()?);
-        let mut has_edge = || Ok::<bool, FeedError>(!crate::graph::interaction_counts(replies)?.is_empty());
+        let mut has_edge = || Ok::<bool, FeedError>(!interaction_counts(replies)?.is_empty());
         let relation = match other {
             Some(_) => Some(Relation { follow: has_edge()?, followed: has_edge()?, block: has_edge()? }),
             None => None,
@@ -224,16 +224,18 @@ impl Service {
         }
         self.check_write(user)?;
         self.check_rate(&self.follow_limiter, user)?;
-        self.check_not_blocked(user, other, deadline).await?;
+        if self.is_linked(user, "apart", other, deadline).await? {
+            return Err(FeedError::Blocked);
+        }
+        self.author(other, deadline).await?;
         let key = self.idempotency_key(Some(user), "follow", key);
         let is_new = self.deps.graph.link(user, "follows", other, &[], key, deadline).await?;
         // The next read must include the followed user's posts.
         self.deps.home_feeds.invalidate(user);
         if is_new {
-            after_write(self.notify(user, other, NotificationKind::Followed, key, deadline).await)
-        } else {
-            Ok(())
+            after_write(self.notify(user, other, NotificationKind::Followed, key, deadline).await)?;
         }
+        Ok(())
     }
 
     /// Unfollows a user.
@@ -258,15 +260,11 @@ impl Service {
         self.check_write(user)?;
         self.check_rate(&self.follow_limiter, user)?;
         let graph = &self.deps.graph;
-        if self.authors(&[other], deadline).await?.pop().flatten().is_none() {
-            return Err(FeedError::UserNotFound);
-        }
+        self.author(other, deadline).await?;
         // Write `blocks` before the derived `apart` edge: a concurrent unblock by the other user checks
         // `blocks`.
-        graph.link(user, "blocks", other, &[], self.idempotency_key(None, "", None), deadline).await?;
-        after_write(
-            graph.link(user, "apart", other, &[], self.idempotency_key(None, "", None), deadline).await,
-        )?;
+        graph.link(user, "blocks", other, &[], self.random_key(), deadline).await?;
+        after_write(graph.link(user, "apart", other, &[], self.random_key(), deadline).await)?;
         after_write(graph.unlink(user, "follows", other, deadline).await)?;
         after_write(graph.unlink(other, "follows", user, deadline).await)?;
         self.deps.home_feeds.remove_author(user, other);
@@ -293,18 +291,14 @@ impl Service {
     /// Removes the symmetric `apart` edge, unless `other` blocks `user`.
     async fn clear_block_edge(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         let graph = &self.deps.graph;
-        if !self.blocks(other, user, deadline).await? {
+        if !self.is_linked(other, "blocks", user, deadline).await? {
             graph.unlink(user, "apart", other, deadline).await?;
             // Check again: `other` may have blocked meanwhile, just before the edge was removed.
-            if self.blocks(other, user, deadline).await? {
-                graph.link(user, "apart", other, &[], self.idempotency_key(None, "", None), deadline).await?;
+            if self.is_linked(other, "blocks", user, deadline).await? {
+                graph.link(user, "apart", other, &[], self.random_key(), deadline).await?;
             }
         }
         Ok(())
-    }
-
-    async fn blocks(&self, user: Id, other: Id, deadline: Deadline) -> Result<bool, FeedError> {
-        self.is_linked(user, "blocks", other, deadline).await
     }
 
     pub(super) async fn is_linked(
@@ -315,25 +309,14 @@ impl Service {
         deadline: Deadline,
     ) -> Result<bool, FeedError> {
         let mut pipeline = Pipeline::new();
-        pipeline.command(4).arg("ASSOC.GET").number(from.get()).arg(list).number(to.get());
+        query::get(&mut pipeline, from, list, &[to]);
         let response = self.deps.graph.read(&pipeline, deadline).await?;
-        Ok(!crate::graph::interaction_counts(&mut response.values())?.is_empty())
+        Ok(!interaction_counts(&mut response.values())?.is_empty())
     }
 
-    /// Checks that `other` exists and that neither user blocks the other.
-    pub(super) async fn check_not_blocked(
-        &self,
-        user: Id,
-        other: Id,
-        deadline: Deadline,
-    ) -> Result<(), FeedError> {
-        if user == other {
-            return Ok(());
-        }
-        if self.is_linked(user, "apart", other, deadline).await? {
-            return Err(FeedError::Blocked);
-        }
-        self.authors(&[other], deadline).await?.pop().flatten().map(|_| ()).ok_or(FeedError::UserNotFound)
+    /// Looks up the names of a user that must exist.
+    pub(super) async fn author(&self, user: Id, deadline: Deadline) -> Result<Author, FeedError> {
+        self.authors(&[user], deadline).await?.pop().flatten().ok_or(FeedError::UserNotFound)
     }
 
     /// Enqueues a notification, unless the user acted on their own content.

@@ -6,7 +6,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::{Sql, hk};
 use sha2::{Digest, Sha256};
 
-use super::{Storage, StorageError, batch, expect_any, expect_one};
+use super::{Storage, StorageError, batch, expect_any, expect_one, hk_user};
 use crate::graph::RequestKey;
 use crate::id::Id;
 
@@ -78,10 +78,6 @@ fn hash(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 
-fn hk_user(user: Id) -> i64 {
-    hk(&user.get().to_be_bytes())
-}
-
 impl Storage {
     /// Looks up the owner of a handle.
     ///
@@ -133,10 +129,8 @@ impl Storage {
             ops.push(expect_any(&DELETE_TOKENS, vec![hk.into(), user.to_sql().into()]));
         }
         let now = self.clock.wall().0;
-        ops.push(expect_one(
-            &ADD_TOKEN,
-            vec![hk.into(), user.to_sql().into(), hash(token).into(), now.into()],
-        ));
+        let row = vec![hk.into(), user.to_sql().into(), hash(token).into(), now.into()];
+        ops.push(expect_one(&ADD_TOKEN, row));
         match self.write(batch(hk, None, ops), deadline).await {
             // A conflict means that an earlier attempt committed and its response was lost.
             Ok(_) | Err(StorageError::Conflict) => Ok(()),

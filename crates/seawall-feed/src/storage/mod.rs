@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::FeedError;
+use crate::id::Id;
 
 pub use accounts::{Account, ClaimResult, format_token, token_user};
 pub use models::{MODELS_MAX, StoredModel};
@@ -137,7 +138,7 @@ impl Storage {
 
     /// Commits a batch atomically. An unknown outcome is resolved by one retry, which is safe because every
     /// write here may be repeated.
-    async fn write(&self, batch: Batch, deadline: Deadline) -> Result<(Vec<Rows>, bool), StorageError> {
+    async fn write(&self, batch: Batch, deadline: Deadline) -> Result<Vec<Rows>, StorageError> {
         let shard = self.shards.of(batch.hk);
         let mut outcome = shard.write(batch.clone(), deadline.at).await;
         if matches!(outcome, WriteOutcome::Unknown) {
@@ -151,7 +152,7 @@ impl Storage {
             };
         }
         match outcome {
-            WriteOutcome::Committed { rows, again: is_replay, .. } => Ok((rows, is_replay)),
+            WriteOutcome::Committed { rows, .. } => Ok(rows),
             WriteOutcome::Rejected(reason) => Err(reason.into()),
             WriteOutcome::Unknown => Err(StorageError::OutcomeUnknown),
         }
@@ -167,6 +168,11 @@ async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Resul
     let reading = shard.read(Freshness::Primary, sql, args);
     let read = timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline));
     Ok(read.map(|fresh| fresh.rows)?)
+}
+
+/// The shard-key hash of a user's rows.
+fn hk_user(user: Id) -> i64 {
+    seawall_store::hk(&user.get().to_be_bytes())
 }
 
 fn batch(hk: i64, key: Option<IdempotencyKey>, ops: Vec<Op>) -> Batch {

@@ -50,7 +50,7 @@ impl Storage {
     pub async fn add_model(&self, text: &str, deadline: Deadline) -> Result<u64, StorageError> {
         let hk = self.shards.get(0).hk_min();
         let add = expect_one(&ADD, vec![hk.into(), self.clock.wall().0.into(), text.into()]);
-        let (rows, _) = self.write(batch(hk, None, vec![add]), deadline).await?;
+        let rows = self.write(batch(hk, None, vec![add]), deadline).await?;
         let version = rows.first().and_then(|rows| rows.first()).map_or(Ok(0), |row| row.int(0))?;
         let prune = expect_any(&PRUNE, vec![hk.into(), (version - MODELS_MAX).into()]);
         let activate = expect_one(&ACTIVATE, vec![hk.into(), version.into()]);

@@ -1,10 +1,10 @@
 //! Stores notifications of follows, reactions, comments and shares.
 
-use seawall_store::{Sql, hk};
+use seawall_store::Sql;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Storage, StorageError, batch, expect_any};
+use super::{Storage, StorageError, batch, expect_any, hk_user};
 use crate::id::Id;
 
 const ADD: Sql = Sql {
@@ -107,22 +107,17 @@ impl Storage {
         to: Id,
         notification: &StoredNotification,
     ) -> Result<bool, StorageError> {
-        let (hk, user) = (hk(&to.get().to_be_bytes()), to.to_sql());
+        let (hk, user) = (hk_user(to), to.to_sql());
         // Serialising our own types cannot fail.
         let body = serde_json::to_string(notification).unwrap_or_default();
-        let row = vec![
-            hk.into(),
-            user.into(),
-            notification.id.into(),
-            body.into(),
-            notification.dedup_key().into(),
-        ];
+        let dedup_key = notification.dedup_key();
+        let row = vec![hk.into(), user.into(), notification.id.into(), body.into(), dedup_key.into()];
         let mut ops = vec![expect_any(&ADD, row)];
         // Trim on about 1 insert in 64, because it scans the user's whole list.
         if (notification.id >> 20) % 64 == 0 {
             ops.push(expect_any(&TRIM, vec![hk.into(), user.into(), i64::from(NOTIFICATIONS_MAX).into()]));
         }
-        let (rows, _) = self.write(batch(hk, None, ops), self.background_deadline()).await?;
+        let rows = self.write(batch(hk, None, ops), self.background_deadline()).await?;
         Ok(rows.first().is_some_and(|added| !added.is_empty()))
     }
 
@@ -160,7 +155,7 @@ impl Storage {
         max: usize,
     ) -> Result<Vec<StoredNotification>, StorageError> {
         let args = vec![user.to_sql().into(), id.into(), i64::try_from(max).unwrap_or(i64::MAX).into()];
-        let rows = self.read(sql, hk(&user.get().to_be_bytes()), args).await?;
+        let rows = self.read(sql, hk_user(user), args).await?;
         let parsed = rows.iter().map(|row| {
             let corrupt = |e| StorageError::Failed(format!("cannot parse a stored notification: {e}"));
             let notification: StoredNotification = serde_json::from_str(row.text(1)?).map_err(corrupt)?;

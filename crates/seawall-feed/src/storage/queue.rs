@@ -140,10 +140,8 @@ impl Storage {
         let add = |(priority, job): &(Priority, Job)| {
             // Serialising our own types cannot fail.
             let body = serde_json::to_string(job).unwrap_or_default();
-            expect_any(
-                &ADD,
-                vec![hk.into(), (*priority as i64).into(), self.next_job_id().into(), body.into()],
-            )
+            let row = vec![hk.into(), (*priority as i64).into(), self.next_job_id().into(), body.into()];
+            expect_any(&ADD, row)
         };
         // The same key always means the same jobs. Their times can differ between attempts, so the
         // fingerprint is only their count.
@@ -177,9 +175,7 @@ impl Storage {
     }
 
     /// Deletes completed jobs and requeues deferred ones.
-    ///
-    /// # Errors
-    /// See [`StorageError`]. The jobs then run again, which is harmless.
+    /// On an error they run again, which is harmless.
     pub async fn finish_jobs(
         &self,
         shard: u32,
@@ -196,9 +192,8 @@ impl Storage {
                 }
             }
         };
-        self.write(batch(hk, None, outcomes.iter().map(op).collect()), self.background_deadline())
-            .await
-            .map(|_| ())
+        let ops = outcomes.iter().map(op).collect();
+        self.write(batch(hk, None, ops), self.background_deadline()).await.map(|_| ())
     }
 
     /// Counts the jobs queued on a shard.
