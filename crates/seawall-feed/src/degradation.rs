@@ -54,7 +54,6 @@ pub struct Effects {
     pub chronological: bool,
     /// Multiplier for the TTLs of cached feeds.
     pub ttl_multiplier: u32,
-    /// Writes are rejected.
     pub read_only: bool,
     /// Warning shown to readers.
     pub banner: Option<&'static str>,
@@ -144,7 +143,6 @@ impl Degradation {
         Degradation(Arc::new(Inner { core, effects: watch::Sender::default() }))
     }
 
-    /// Returns the effects currently in force.
     #[must_use]
     pub fn effects(&self) -> Effects {
         *self.0.effects.borrow()

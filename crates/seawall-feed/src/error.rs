@@ -13,25 +13,20 @@ pub enum FeedError {
     /// The request has no valid token.
     #[error("a token is needed; sign up with `POST /api/v1/users` to get one")]
     Unauthenticated,
-    /// The caller is not the author.
     #[error("only its author may change this")]
     NotAuthor,
-    /// No user has this id or handle.
     #[error("there is no such user")]
     UserNotFound,
     /// The post does not exist or was deleted.
     #[error("there is no post {0}")]
     PostNotFound(Id),
-    /// One of the two users blocks the other.
     #[error("one of you blocks the other")]
     Blocked,
-    /// Another user has this handle.
     #[error("the handle `{0}` is taken")]
     HandleTaken(String),
     /// The idempotency key was used for a different request within the last day.
     #[error("the idempotency key was already used for a different request")]
     KeyReused,
-    /// The user exceeded a rate limit.
     #[error("rate limit exceeded; retry later")]
     RateLimited {
         /// Time until the next request is allowed.
@@ -39,17 +34,9 @@ pub enum FeedError {
     },
     /// Writes are disabled; reads still work (level 3).
     #[error("writes are temporarily disabled; reads still work")]
-    ReadOnly {
-        /// Suggested delay before a retry.
-        retry_after: Duration,
-    },
-    /// The graph is unavailable.
+    ReadOnly { retry_after: Duration },
     #[error("the graph is temporarily unavailable")]
-    Unavailable {
-        /// Suggested delay before a retry.
-        retry_after: Duration,
-    },
-    /// The server is overloaded.
+    Unavailable { retry_after: Duration },
     #[error("the server is overloaded")]
     Overloaded,
     /// Another process holds the lease. This one takes over when that one stops.
@@ -58,7 +45,6 @@ pub enum FeedError {
     /// The write may or may not have been applied.
     #[error("the outcome is unknown; retry the request with the same Idempotency-Key")]
     OutcomeUnknown,
-    /// The deadline passed.
     #[error("deadline exceeded before the request completed")]
     DeadlineExceeded,
     /// An internal error. The message is only for the log.

@@ -13,13 +13,11 @@ use utoipa::ToSchema;
 #[schema(value_type = String, pattern = "^[1-9][0-9]{0,18}$")]
 pub struct Id(NonZeroU64);
 
-/// The value is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an id is a whole number from 1 to 9223372036854775807")]
 pub struct InvalidId;
 
 impl Id {
-    /// Returns the id as an integer.
     #[inline]
     #[must_use]
     pub fn get(self) -> u64 {

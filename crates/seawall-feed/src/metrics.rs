@@ -46,11 +46,8 @@ pub struct Metrics {
     feed_bytes: Gauge,
     /// Seconds from posting until delivery to the last feed. The target is under 5 s.
     pub freshness_seconds: Histogram,
-    /// Posts delivered to feeds.
     pub deliveries: Counter,
-    /// Jobs waiting in the queue.
     pub jobs_waiting: Gauge,
-    /// Jobs completed.
     pub jobs_done: Counter,
     /// Requests in flight. Intended as an autoscaling signal.
     pub request_queue_depth: Gauge,
@@ -59,7 +56,6 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
@@ -82,7 +78,6 @@ impl Metrics {
         }
     }
 
-    /// Counts a home feed request.
     pub fn record_home_request(&self, source: FeedSource) {
         self.home_requests.get_or_create(&SourceLabel { how: source.name() }).inc();
     }

@@ -194,7 +194,6 @@ impl Reaction {
         Reaction::ALL[self as usize].1
     }
 
-    /// Looks up a reaction by name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Reaction> {
         Reaction::ALL.iter().find(|(_, candidate, _)| *candidate == name).map(|(reaction, ..)| *reaction)

@@ -61,7 +61,6 @@ pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
     /// Readiness of this process.
     pub(crate) state: watch::Receiver<State>,
-    /// Operator tokens.
     pub(crate) operator_tokens: Arc<[String]>,
     /// Maximum request body size.
     pub(crate) body_max: usize,
@@ -171,7 +170,6 @@ impl ApiCall {
     }
 }
 
-/// Parses a path segment.
 fn parse_segment<T: FromStr<Err: Display>>(text: &str) -> Result<T, Problem> {
     text.parse().map_err(|error| bad_request("bad_id", format!("{text:?}: {error}")))
 }

@@ -41,7 +41,6 @@ use crate::error::FeedError;
 /// `Retry-After` on a standby: one lease duration.
 const STANDBY_RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// Converts an error to its HTTP problem.
 pub(crate) fn problem(error: FeedError) -> Problem {
     let message = error.to_string();
     match error {

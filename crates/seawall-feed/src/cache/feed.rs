@@ -29,7 +29,6 @@ const PARTIAL_TTL: Duration = Duration::from_secs(10);
 /// After this long, a running build is presumed lost and another may start.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// TTLs of a cached feed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ttls {
     /// Age at which the feed is rebuilt in the background while still being served.
@@ -48,7 +47,6 @@ pub(super) struct CachedFeed {
     shown: Vec<Id>,
     /// The running build's id, its start time, and the posts that `fresh` held at that time.
     building: Option<(u64, Mono, Vec<Id>)>,
-    /// Time of the last read.
     read_at: Mono,
 }
 

@@ -12,9 +12,7 @@ use crate::time::Timestamp;
 /// A reference to a post in a feed.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Post id.
     pub post: Id,
-    /// The post's author.
     pub author: Id,
     /// The sharer, or `None` if the entry comes from the author.
     pub shared_by: Option<Id>,
@@ -56,7 +54,6 @@ pub enum Order {
 pub struct BuiltFeed {
     /// Best first.
     pub entries: Vec<Entry>,
-    /// How the entries are ordered.
     pub order: Order,
     /// Version of the ranking model.
     pub model: u64,
@@ -73,7 +70,6 @@ pub struct BuiltFeed {
 /// Requests a page of a reader's feed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageQuery {
-    /// The feed's owner.
     pub reader: Id,
     /// Maximum entries to return.
     pub max: u32,
@@ -95,7 +91,6 @@ pub struct CachePage {
     pub entries: Vec<Entry>,
     /// Whether more entries follow.
     pub more: bool,
-    /// How the entries are ordered.
     pub order: Order,
     /// Version of the ranking model.
     pub model: u64,
@@ -125,7 +120,6 @@ pub struct BuildContext {
 /// Delivers a new post to a set of readers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Push {
-    /// The post.
     pub entry: Entry,
     /// The recipients. Those without a cached feed are skipped; their feeds are built on demand.
     pub readers: Vec<Id>,
@@ -142,7 +136,6 @@ pub enum Audience {
     Online,
 }
 
-/// The result of a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PushResult {
     /// Feeds that received the post.
@@ -157,7 +150,6 @@ pub fn fingerprint(post: Id) -> u64 {
     post.get() & FINGERPRINT_MAX
 }
 
-/// The largest fingerprint.
 pub const FINGERPRINT_MAX: u64 = (1 << 40) - 1;
 
 #[cfg(test)]

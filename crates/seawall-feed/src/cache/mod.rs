@@ -34,12 +34,10 @@ const FEED_OVERHEAD_BYTES: u64 = 256;
 /// Virtual nodes per cache node on the ring. With one node, any number works.
 const VIRTUAL_NODES: u32 = 64;
 
-/// Settings of a cache node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
     /// Memory budget for all feeds, in bytes.
     pub budget: u64,
-    /// TTLs of a feed.
     pub ttls: Ttls,
     /// Feeds of readers inactive for this long are evicted.
     pub active_within: Duration,
@@ -47,7 +45,6 @@ pub struct Options {
     pub lossy_above: u32,
 }
 
-/// Cache statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CacheStats {
     /// Feeds in memory.
@@ -237,7 +234,6 @@ impl CacheNode {
         }
     }
 
-    /// Drops all feeds.
     pub fn clear(&self) {
         self.feeds.clear();
     }
@@ -259,7 +255,6 @@ impl CacheNode {
         subscribers.entry(reader).or_insert_with(|| watch::Sender::new(())).subscribe()
     }
 
-    /// Wakes a reader's subscribers.
     pub fn wake(&self, reader: Id) {
         let mut subscribers = lock(&self.subscribers);
         if subscribers.get(&reader).is_some_and(|sender| sender.send(()).is_err()) {
@@ -267,7 +262,6 @@ impl CacheNode {
         }
     }
 
-    /// Sets the TTL multiplier.
     pub fn set_ttl_multiplier(&self, multiplier: u32) {
         self.ttl_multiplier.store(u64::from(multiplier.max(1)), Ordering::Relaxed);
     }
@@ -324,7 +318,6 @@ impl FeedCache {
         })
     }
 
-    /// Iterates over all nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &CacheNode> {
         self.nodes.iter()
     }

@@ -57,19 +57,14 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the queue is read again without a change signal, or after an error.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The fan-out worker.
 pub struct Worker {
-    /// Holds the job queue.
     pub storage: Storage,
     /// Source of follower lists.
     pub graph: Graph,
-    /// Receives the posts.
     pub cache: Arc<FeedCache>,
     /// Builds feeds for warming jobs.
     pub home_feeds: Arc<HomeFeeds>,
-    /// Metric handles.
     pub metrics: Metrics,
-    /// Time source.
     pub clock: Arc<dyn Clock>,
     /// Follower count above which an author's posts are not fanned out.
     pub celebrity_threshold: u32,

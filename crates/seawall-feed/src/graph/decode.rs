@@ -8,47 +8,34 @@ use crate::id::Id;
 use crate::rank::DecayedCounts;
 use crate::time::Timestamp;
 
-/// A user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Profile {
     /// Unique handle, used in URLs and mentions.
     pub handle: String,
-    /// Display name.
     pub name: String,
     /// The user's bio.
     pub about: Option<String>,
 }
 
-/// A post.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Post {
-    /// The post's author.
     pub author: Id,
-    /// The post's text.
     pub text: String,
-    /// Attached link.
     pub url: Option<String>,
     /// When it was last edited, in Unix seconds.
     pub edited: Option<u32>,
 }
 
-/// A comment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Comment {
-    /// The comment's author.
     pub author: Id,
-    /// The comment's text.
     pub text: String,
 }
 
-/// A graph object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Object {
-    /// A user.
     User(Profile),
-    /// A post.
     Post(Post),
-    /// A comment.
     Comment(Comment),
     /// An object that another application stores in the same graph.
     Other,
@@ -57,7 +44,6 @@ pub enum Object {
 /// One association of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Edge {
-    /// The target object.
     pub to: Id,
     /// When it was added.
     pub at: Timestamp,
@@ -66,16 +52,11 @@ pub struct Edge {
 /// One association with its fields.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EdgeWithFields<T> {
-    /// The target and time.
     pub edge: Edge,
-    /// The decoded fields.
     pub fields: T,
 }
 
 /// Decodes an `OBJ.MGET` reply, in request order, with `None` for missing objects.
-///
-/// # Errors
-/// The reply is an error or is malformed.
 pub fn objects(replies: &mut Replies<'_>) -> Result<Vec<Option<Object>>, FeedError> {
     (0..array(replies)?).map(|_| object(replies)).collect()
 }
@@ -120,17 +101,11 @@ fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
 
 /// Decodes the reply to [`range`](super::query::range) or [`time_range`](super::query::time_range), newest
 /// first.
-///
-/// # Errors
-/// The reply is an error or is malformed.
 pub fn edges(replies: &mut Replies<'_>) -> Result<Vec<Edge>, FeedError> {
     (0..array(replies)? / 2).map(|_| edge(replies, 1)).collect()
 }
 
 /// Decodes the reply to [`edge`](super::query::edge): when the association was added, if it exists.
-///
-/// # Errors
-/// The reply is an error or is malformed.
 pub fn edge_time(replies: &mut Replies<'_>) -> Result<Option<Timestamp>, FeedError> {
     if array(replies)? == 0 {
         return Ok(None);
@@ -144,9 +119,6 @@ pub fn edge_time(replies: &mut Replies<'_>) -> Result<Option<Timestamp>, FeedErr
 
 /// Decodes the reply to `ASSOC.GET` or to a range with data, sent without `MICROS`, newest first. Calls
 /// `set_field` with each field's name and value.
-///
-/// # Errors
-/// The reply is an error or is malformed.
 pub fn edges_with_fields<T: Default>(
     replies: &mut Replies<'_>,
     set_field: impl Fn(&mut T, &[u8], Value<'_>),
@@ -174,25 +146,16 @@ fn edge(replies: &mut Replies<'_>, micros_per_unit: u64) -> Result<Edge, FeedErr
 }
 
 /// Decodes an `ASSOC.MCOUNT` reply, in request order.
-///
-/// # Errors
-/// The reply is an error or is malformed.
 pub fn counts(replies: &mut Replies<'_>) -> Result<Vec<u32>, FeedError> {
     (0..array(replies)?).map(|_| Ok(u32::try_from(number(replies)?).unwrap_or(u32::MAX))).collect()
 }
 
 /// Decodes an integer or a string of digits.
-///
-/// # Errors
-/// The reply is an error or is malformed.
 pub fn number(replies: &mut Replies<'_>) -> Result<i64, FeedError> {
     next_reply(replies)?.number().ok_or_else(unexpected_reply)
 }
 
 /// Decodes `interacted` associations into the other user and the interaction counts.
-///
-/// # Errors
-/// The reply is an error or is malformed.
 pub fn interaction_counts(replies: &mut Replies<'_>) -> Result<Vec<(Id, DecayedCounts)>, FeedError> {
     let set_field = |counts: &mut DecayedCounts, name: &[u8], value: Value<'_>| {
         let count = value.text().and_then(|text| text.parse().ok());

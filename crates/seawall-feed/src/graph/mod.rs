@@ -161,9 +161,6 @@ impl Graph {
     }
 
     /// Like [`Graph::read`], but retries if any of the first `required` replies is a transient error.
-    ///
-    /// # Errors
-    /// As [`Graph::read`], for each required reply.
     pub async fn read_requiring(
         &self,
         required: usize,
@@ -174,9 +171,6 @@ impl Graph {
     }
 
     /// Like [`Graph::read`], for data that the graph always has in memory. Never queues behind disk reads.
-    ///
-    /// # Errors
-    /// As [`Graph::read`].
     pub async fn read_cached(
         &self,
         pipeline: &Pipeline,
@@ -186,9 +180,6 @@ impl Graph {
     }
 
     /// Like [`Graph::read`], for long reads that must not delay other readers' pages.
-    ///
-    /// # Errors
-    /// As [`Graph::read`].
     pub async fn read_bulk(
         &self,
         pipeline: &Pipeline,

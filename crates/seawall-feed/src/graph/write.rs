@@ -75,9 +75,6 @@ impl Graph {
 
     /// Sets fields of an object and removes those that are `None`. Returns false if the object does not
     /// exist.
-    ///
-    /// # Errors
-    /// As [`Graph::write`].
     pub async fn update(&self, id: Id, fields: Fields<'_>, deadline: Deadline) -> Result<bool, FeedError> {
         let (set, unset): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| value.is_some());
         let mut command = Pipeline::new();
@@ -104,9 +101,6 @@ impl Graph {
     }
 
     /// Deletes an object. Returns false if it did not exist.
-    ///
-    /// # Errors
-    /// As [`Graph::write`].
     pub async fn delete(&self, id: Id, deadline: Deadline) -> Result<bool, FeedError> {
         let mut command = Pipeline::new();
         command.command(2).arg("OBJ.DELETE").number(id.get());
@@ -142,9 +136,6 @@ impl Graph {
     }
 
     /// Deletes an association. Returns false if it did not exist.
-    ///
-    /// # Errors
-    /// As [`Graph::write`].
     pub async fn unlink(&self, from: Id, kind: &str, to: Id, deadline: Deadline) -> Result<bool, FeedError> {
         let mut command = Pipeline::new();
         command.command(4).arg("ASSOC.DELETE").number(from.get()).arg(kind).number(to.get());

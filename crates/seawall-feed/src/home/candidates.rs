@@ -60,7 +60,6 @@ pub(super) struct CandidateSet {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CandidateLimits {
-    /// Maximum candidates.
     pub(super) candidates: usize,
     /// Follower count above which an author's posts are fetched at read time.
     pub(super) celebrity_threshold: u32,

@@ -26,7 +26,6 @@ pub struct Cursor {
     pub shown: Vec<u64>,
 }
 
-/// The text is not a valid cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("after: pass the `next` value of the previous page, or omit it")]
 pub struct InvalidCursor;
@@ -57,9 +56,6 @@ impl Cursor {
     }
 
     /// Parses the output of [`Cursor::encode`].
-    ///
-    /// # Errors
-    /// The text is malformed.
     pub fn parse(text: &str) -> Result<Cursor, InvalidCursor> {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| InvalidCursor)?;
         let (header, fingerprints) = bytes.split_first_chunk::<5>().ok_or(InvalidCursor)?;

@@ -50,13 +50,11 @@ const CACHE_TTL: Duration = Duration::from_secs(10);
 /// Celebrities whose newer posts are fetched along with a page.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Celebrities<'a> {
-    /// Their user ids.
     pub users: &'a [Id],
     /// Fetches posts newer than this, in Unix seconds.
     pub since: u32,
 }
 
-/// The result of hydrating a page.
 #[derive(Debug, Default)]
 pub struct HydratedPage {
     /// The visible posts in request order, each with its index in the request.
@@ -148,7 +146,6 @@ impl Weighter<Id, CachedRead<Arc<ReaderState>>> for SizeWeighter {
 }
 
 impl Hydrator {
-    /// Creates a hydrator with empty caches.
     #[must_use]
     pub fn new(graph: Graph, clock: Arc<dyn Clock>) -> Hydrator {
         Hydrator {
@@ -162,9 +159,6 @@ impl Hydrator {
     }
 
     /// Hydrates a page for a reader. Without a reader, nothing is blocked or hidden.
-    ///
-    /// # Errors
-    /// The graph is unavailable.
     pub async fn hydrate(
         &self,
         reader: Option<Id>,

@@ -75,21 +75,15 @@ pub struct Options {
     pub builds_max: usize,
 }
 
-/// Dependencies of [`HomeFeeds`].
 pub struct HomeDeps {
     /// The source of truth.
     pub graph: Graph,
-    /// Cached feeds.
     pub cache: Arc<FeedCache>,
-    /// Scores candidates.
     pub ranker: Arc<RankerClient>,
-    /// Current degradation state.
     pub degradation: Degradation,
-    /// Time source.
     pub clock: Arc<dyn Clock>,
     /// Runs background rebuilds.
     pub tasks: Tasks,
-    /// Metric handles.
     pub metrics: Metrics,
 }
 
@@ -117,7 +111,6 @@ impl Weighter<Id, Arc<[CachedItem]>> for PageWeighter {
 }
 
 impl HomeFeeds {
-    /// Creates the home feed service.
     #[must_use]
     pub fn new(deps: HomeDeps, options: Options) -> Arc<HomeFeeds> {
         Arc::new(HomeFeeds {
@@ -385,9 +378,6 @@ impl HomeFeeds {
     }
 
     /// Explains why a post is in a reader's feed. Returns `None` if it is not.
-    ///
-    /// # Errors
-    /// The graph is unavailable.
     pub async fn explain(
         &self,
         reader: Id,

@@ -49,7 +49,6 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{:08x}", xxh3_64(texts.as_bytes()) >> 32)
 });
 
-/// Builds the router for the web pages.
 pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
     Router::new()
         .route("/", get(home::home))

@@ -23,13 +23,9 @@ pub struct CandidateSignals {
     pub posted: u32,
     /// The author's post count, with a half-life of one week.
     pub author_posts: f32,
-    /// The author's follower count.
     pub author_followers: u32,
-    /// Number of likes.
     pub likes: u32,
-    /// Number of comments.
     pub comments: u32,
-    /// Number of shares.
     pub shares: u32,
 }
 
@@ -80,13 +76,9 @@ pub enum Feature {
     ReceivedMonth,
     /// The author's recent post count.
     AuthorPosts,
-    /// The author's follower count.
     AuthorFollowers,
-    /// Number of likes.
     Likes,
-    /// Number of comments.
     Comments,
-    /// Number of shares.
     Shares,
 }
 

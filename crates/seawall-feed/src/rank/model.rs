@@ -60,7 +60,6 @@ pub enum ModelError {
     /// The text is not JSON or has the wrong structure.
     #[error("not a valid model file")]
     Json(#[from] serde_json::Error),
-    /// A weight is out of range.
     #[error("the weight of {0:?} is not between -{WEIGHT_MAX} and {WEIGHT_MAX}")]
     Weight(Feature),
 }

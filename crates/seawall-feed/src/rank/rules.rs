@@ -14,16 +14,12 @@ const REPEAT_WINDOW: usize = 40;
 /// odds of 1 to 7, about the cost of a day of age.
 const HIDDEN_PENALTY: f32 = 2.0;
 
-/// A scored post.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ScoredPost {
-    /// Post id.
     pub post: u64,
-    /// Author id.
     pub author: u64,
     /// The sharer, if the post appears because of a share.
     pub shared_by: Option<u64>,
-    /// The model's score.
     pub score: f32,
     /// The reader has already seen it.
     pub shown: bool,

@@ -27,7 +27,6 @@ pub const MEDIA_TYPE: &str = "application/octet-stream";
 pub struct VersionedModel {
     /// Higher is newer; 0 is the built-in model.
     pub version: u64,
-    /// The model.
     pub model: Model,
 }
 

@@ -39,7 +39,6 @@ pub struct RankRequest {
     pub explain: Option<u32>,
 }
 
-/// The ranker's response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RankResponse {
     /// Version of the model used.
@@ -54,7 +53,6 @@ pub struct RankResponse {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// The peer uses another protocol version.
     #[error("unsupported protocol version {0}; this build uses {VERSION}")]
     Version(u8),
     /// More than [`CANDIDATES_MAX`].
@@ -63,10 +61,8 @@ pub enum WireError {
     /// The message is truncated or has trailing bytes.
     #[error("the message length does not match its candidate count")]
     Length,
-    /// A value is not finite, or a count is negative.
     #[error("a value is not finite or a count is negative")]
     Value,
-    /// The `explain` index is out of range.
     #[error("cannot explain candidate {0}: index out of range")]
     Explain(u32),
 }
@@ -78,7 +74,6 @@ impl From<TryGetError> for WireError {
 }
 
 impl RankRequest {
-    /// Encodes the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(REQUEST_HEADER_LEN + SIGNALS_LEN * self.candidates.len());
@@ -100,9 +95,6 @@ impl RankRequest {
     }
 
     /// Decodes the output of [`RankRequest::encode`].
-    ///
-    /// # Errors
-    /// The bytes are malformed, have another version, or hold too many candidates.
     pub fn decode(mut buf: &[u8]) -> Result<RankRequest, WireError> {
         check_version(&mut buf)?;
         let now = buf.try_get_u32_le()?;
@@ -120,7 +112,6 @@ impl RankRequest {
 }
 
 impl RankResponse {
-    /// Encodes the response.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(1 + 8 + 4 + SCORE_LEN * self.scores.len() + REASONS_LEN);
@@ -134,9 +125,6 @@ impl RankResponse {
     }
 
     /// Decodes the output of [`RankResponse::encode`].
-    ///
-    /// # Errors
-    /// The bytes are malformed or have another version.
     pub fn decode(mut buf: &[u8]) -> Result<RankResponse, WireError> {
         check_version(&mut buf)?;
         let model = buf.try_get_u64_le()?;

@@ -43,9 +43,6 @@ impl Service {
     }
 
     /// Deletes a comment. Allowed for its author and for the post's author.
-    ///
-    /// # Errors
-    /// [`FeedError::NotAuthor`], or the write fails.
     pub async fn delete_comment(
         &self,
         user: Id,
@@ -72,9 +69,6 @@ impl Service {
     }
 
     /// Lists a post's comments, newest first.
-    ///
-    /// # Errors
-    /// [`FeedError::PostNotFound`], or the graph is unavailable.
     pub async fn comments(
         &self,
         post: Id,
@@ -112,9 +106,6 @@ impl Service {
     }
 
     /// Lists a user's notifications with ids below `before`, newest first.
-    ///
-    /// # Errors
-    /// The store or the graph is unavailable.
     pub async fn notifications(
         &self,
         user: Id,
@@ -144,9 +135,6 @@ impl Service {
 
     /// Lists a user's notifications after an id, oldest first, and the id to continue from. A short page does
     /// not mean the end: notifications from blocked users or about deleted content are filtered out.
-    ///
-    /// # Errors
-    /// The store or the graph is unavailable.
     pub async fn notifications_since(
         &self,
         user: Id,

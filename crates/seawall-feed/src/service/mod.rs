@@ -41,24 +41,17 @@ const TOKENS_MAX: usize = 65_536;
 const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A feed warming job is dropped if it has not started within this time after login.
 const WARM_DEADLINE: Duration = Duration::from_secs(1);
-/// Maximum page size.
 pub const PAGE_SIZE_MAX: usize = 100;
 /// Default page size.
 pub const PAGE_SIZE: usize = 20;
 
-/// Dependencies of [`Service`].
 pub struct ServiceDeps {
     /// Accounts, jobs, notifications and models.
     pub storage: Storage,
-    /// Users, posts and their relations.
     pub graph: Graph,
-    /// Cached feeds.
     pub cache: Arc<FeedCache>,
-    /// Builds and serves home feeds.
     pub home_feeds: Arc<HomeFeeds>,
-    /// Current degradation state.
     pub degradation: Degradation,
-    /// Time source.
     pub clock: Arc<dyn Clock>,
     /// Rate limit on follows and blocks per user.
     pub follow_rate: rate::Policy,
@@ -78,7 +71,6 @@ pub struct Service {
 }
 
 impl Service {
-    /// Creates the service.
     #[must_use]
     pub fn new(deps: ServiceDeps, seed: u64) -> Arc<Service> {
         Arc::new(Service {
@@ -98,9 +90,6 @@ impl Service {
     }
 
     /// Returns the user that owns a token.
-    ///
-    /// # Errors
-    /// [`FeedError::Unauthenticated`], or the store is unavailable.
     pub async fn authenticate(&self, token: &str) -> Result<Id, FeedError> {
         // Reject malformed tokens before caching: they can be as long as a request body.
         if token_user(token).is_none() {
@@ -278,9 +267,6 @@ impl ListCursor {
     }
 
     /// Parses the output of [`ListCursor::encode`].
-    ///
-    /// # Errors
-    /// The text is malformed.
     pub fn parse(text: &str) -> Result<ListCursor, FeedError> {
         let parse = || {
             let (at, skip) = text.split_once('-')?;

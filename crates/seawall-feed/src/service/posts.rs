@@ -22,9 +22,7 @@ pub const URL_MAX: usize = 2_048;
 /// The content of a new or edited post.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewPost<'a> {
-    /// The post's text.
     pub text: &'a str,
-    /// Link to attach.
     pub url: Option<&'a str>,
 }
 
@@ -150,9 +148,6 @@ impl Service {
     }
 
     /// Deletes one of the user's own posts. It leaves every feed at once, because feeds store only ids.
-    ///
-    /// # Errors
-    /// [`FeedError::NotAuthor`], or the write fails.
     pub async fn delete(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         match self.check_author(user, post, deadline).await {
@@ -193,9 +188,6 @@ impl Service {
     }
 
     /// Adds or changes a reaction.
-    ///
-    /// # Errors
-    /// [`FeedError::PostNotFound`], or the write fails.
     pub async fn react(
         &self,
         user: Id,
@@ -214,19 +206,12 @@ impl Service {
         Ok(())
     }
 
-    /// Removes a reaction.
-    ///
-    /// # Errors
-    /// The write fails.
     pub async fn unreact(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         self.deps.graph.unlink(user, "likes", post, deadline).await.map(|_| ())
     }
 
     /// Shares a post with the user's followers.
-    ///
-    /// # Errors
-    /// [`FeedError::PostNotFound`], or the write fails.
     pub async fn share(
         &self,
         user: Id,
@@ -256,9 +241,6 @@ impl Service {
     }
 
     /// Withdraws a share. It leaves every feed at once, because each page validates its shares.
-    ///
-    /// # Errors
-    /// The write fails.
     pub async fn unshare(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         self.deps.graph.unlink(user, "shares", post, deadline).await?;
@@ -267,9 +249,6 @@ impl Service {
     }
 
     /// Hides a post from this user and lowers the rank of its author's other posts.
-    ///
-    /// # Errors
-    /// [`FeedError::PostNotFound`], or the write fails.
     pub async fn hide(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         let author = self.author_of(post, deadline).await?.to_string();
@@ -280,18 +259,12 @@ impl Service {
     }
 
     /// Undoes [`Service::hide`].
-    ///
-    /// # Errors
-    /// The write fails.
     pub async fn unhide(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         self.deps.graph.unlink(user, "hides", post, deadline).await.map(|_| ())
     }
 
     /// Lists a user's posts and shares as `caller` sees them, newest first.
-    ///
-    /// # Errors
-    /// The graph is unavailable.
     pub async fn timeline(
         &self,
         user: Id,

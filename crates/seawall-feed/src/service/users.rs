@@ -23,10 +23,8 @@ const SIGN_UP_KEY_MIN: usize = 22;
 const RESERVED: &[&str] =
     &["me", "admin", "api", "login", "logout", "signup", "assets", "post", "events", "notices"];
 
-/// The result of a sign-up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewAccount {
-    /// The new user.
     pub user: Author,
     /// The bearer token. The server stores only its hash.
     pub token: String,
@@ -34,10 +32,6 @@ pub struct NewAccount {
     pub is_replay: bool,
 }
 
-/// Validates a handle.
-///
-/// # Errors
-/// The handle is malformed or reserved.
 pub fn check_handle(handle: &str) -> Result<(), FeedError> {
     let is_well_formed = handle.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         && handle.starts_with(|c: char| c.is_ascii_lowercase());
@@ -109,9 +103,6 @@ impl Service {
     }
 
     /// Issues another token for a user. With `revoke_others`, revokes all earlier ones.
-    ///
-    /// # Errors
-    /// The write fails.
     pub async fn issue_token(
         &self,
         user: Id,
@@ -128,9 +119,6 @@ impl Service {
     }
 
     /// Resolves a handle, an id, or `me` (the caller) to a user id.
-    ///
-    /// # Errors
-    /// [`FeedError::UserNotFound`].
     pub async fn resolve_user(&self, name: &str, caller: Option<Id>) -> Result<Id, FeedError> {
         if name == "me" {
             return caller.ok_or(FeedError::Unauthenticated);
@@ -144,9 +132,6 @@ impl Service {
     }
 
     /// Returns a profile as `caller` sees it.
-    ///
-    /// # Errors
-    /// [`FeedError::UserNotFound`], or the graph is unavailable.
     pub async fn profile(&self, id: Id, caller: Option<Id>, deadline: Deadline) -> Result<User, FeedError> {
         let other = caller.filter(|caller| *caller != id);
         let mut pipeline = Pipeline::new();
@@ -177,9 +162,6 @@ impl Service {
     }
 
     /// Updates a user's name or bio.
-    ///
-    /// # Errors
-    /// [`FeedError::Invalid`], or the write fails.
     pub async fn update_profile(
         &self,
         user: Id,
@@ -238,10 +220,6 @@ impl Service {
         Ok(())
     }
 
-    /// Unfollows a user.
-    ///
-    /// # Errors
-    /// The write fails.
     pub async fn unfollow(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         self.deps.graph.unlink(user, "follows", other, deadline).await?;
@@ -250,9 +228,6 @@ impl Service {
     }
 
     /// Blocks a user: hides the two from each other and removes follows in both directions.
-    ///
-    /// # Errors
-    /// The write fails.
     pub async fn block(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         if user == other {
             return Err(FeedError::Invalid("you cannot block yourself".to_owned()));
@@ -273,9 +248,6 @@ impl Service {
     }
 
     /// Removes the user's block. The two stay hidden from each other while the other user also blocks.
-    ///
-    /// # Errors
-    /// The write fails.
     pub async fn unblock(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
         let was_blocking = self.deps.graph.unlink(user, "blocks", other, deadline).await?;
@@ -336,9 +308,6 @@ impl Service {
     }
 
     /// Lists a user's followers or followed users, newest first.
-    ///
-    /// # Errors
-    /// The graph is unavailable.
     pub async fn list_follows(
         &self,
         user: Id,

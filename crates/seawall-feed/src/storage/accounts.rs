@@ -39,13 +39,11 @@ const SECRET_LEN: usize = 24;
 /// The owner of a handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Account {
-    /// User id.
     pub id: Id,
     /// Idempotency key of the sign-up request.
     pub sign_up_key: [u8; 16],
 }
 
-/// The result of claiming a handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimResult {
     /// The handle belongs to the claiming user.
@@ -80,9 +78,6 @@ fn hash(token: &str) -> [u8; 32] {
 
 impl Storage {
     /// Looks up the owner of a handle.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn account(&self, handle: &str) -> Result<Option<Account>, StorageError> {
         let rows = self.read(&FIND_HANDLE, hk(handle.as_bytes()), vec![handle.into()]).await?;
         let Some(row) = rows.first() else { return Ok(None) };
@@ -92,9 +87,6 @@ impl Storage {
     }
 
     /// Assigns a handle to a user, unless it is taken.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn claim_handle(
         &self,
         handle: &str,
@@ -113,9 +105,6 @@ impl Storage {
     }
 
     /// Stores a token. With `revoke_others`, deletes the user's other tokens.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn add_token(
         &self,
         user: Id,
@@ -139,9 +128,6 @@ impl Storage {
     }
 
     /// Returns the token's user, or `None` if the token is malformed, forged or revoked.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn verify_token(&self, token: &str) -> Result<Option<Id>, StorageError> {
         let Some(user) = token_user(token) else { return Ok(None) };
         let args = vec![user.to_sql().into(), hash(token).into()];

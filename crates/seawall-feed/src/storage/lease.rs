@@ -22,10 +22,6 @@ const RELEASE: Sql =
     Sql { name: "release the lease", text: "DELETE FROM feed_lease WHERE hk = $1 AND holder = $2" };
 
 impl Storage {
-    /// Reads the current lease.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn lease(&self) -> Result<Option<Lease>, StorageError> {
         let first = self.shards.get(0);
         let rows = read_shard(first, &FIND, vec![first.hk_min().into()]).await?;
@@ -36,9 +32,6 @@ impl Storage {
 
     /// Acquires or renews the lease if the row still equals `expected`. Returns false if another process
     /// changed it first.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn acquire_lease(&self, new: &Lease, expected: Option<&Lease>) -> Result<bool, StorageError> {
         let hk = self.shards.get(0).hk_min();
         let mut args =
@@ -59,9 +52,6 @@ impl Storage {
     }
 
     /// Releases the lease if `holder` still has it.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn release_lease(&self, holder: &str) -> Result<(), StorageError> {
         let hk = self.shards.get(0).hk_min();
         let release = expect_any(&RELEASE, vec![hk.into(), holder.into()]);

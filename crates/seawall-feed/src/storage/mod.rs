@@ -49,7 +49,6 @@ pub enum StorageError {
     /// A statement affected an unexpected number of rows.
     #[error("write conflict in the store")]
     Conflict,
-    /// The idempotency key was used for a different request.
     #[error("the idempotency key was used for a different request")]
     KeyReused,
     /// The write may have been applied. Retrying with the same key resolves it.
@@ -120,7 +119,6 @@ impl Storage {
         Ok(Storage { shards: Arc::new(set), clock: host.clock.clone() })
     }
 
-    /// Returns the number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.shards.len()

@@ -29,7 +29,6 @@ const LIST: Sql = Sql {
 /// Versions retained for rollback.
 pub const MODELS_MAX: i64 = 20;
 
-/// A stored ranking model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredModel {
     /// Starts at 1; 0 is the built-in model.
@@ -44,9 +43,6 @@ pub struct StoredModel {
 
 impl Storage {
     /// Stores a model, activates it and returns its version.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn add_model(&self, text: &str, deadline: Deadline) -> Result<u64, StorageError> {
         let hk = self.shards.get(0).hk_min();
         let add = expect_one(&ADD, vec![hk.into(), self.clock.wall().0.into(), text.into()]);
@@ -59,9 +55,6 @@ impl Storage {
     }
 
     /// Activates a version; 0 is the built-in model. Returns false if the version does not exist.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn activate_model(&self, version: u64, deadline: Deadline) -> Result<bool, StorageError> {
         let hk = self.shards.get(0).hk_min();
         let activate =
@@ -74,9 +67,6 @@ impl Storage {
     }
 
     /// Lists the stored models, newest first.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn models(&self) -> Result<Vec<StoredModel>, StorageError> {
         let shard = self.shards.get(0);
         let rows = read_shard(shard, &LIST, vec![shard.hk_min().into()]).await?;

@@ -57,7 +57,6 @@ pub enum NotificationKind {
     },
 }
 
-/// A stored notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredNotification {
     /// The id of the job that created it. Increases with time.
@@ -67,7 +66,6 @@ pub struct StoredNotification {
     pub from: Id,
     /// Time of the action, in Unix seconds.
     pub at: u32,
-    /// The action.
     #[serde(flatten)]
     pub kind: NotificationKind,
 }
@@ -99,9 +97,6 @@ impl StoredNotification {
 
 impl Storage {
     /// Stores a notification. Returns false if the user already has one for the same action.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn add_notification(
         &self,
         to: Id,
@@ -122,9 +117,6 @@ impl Storage {
     }
 
     /// Lists notifications before an id, newest first.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn notifications_before(
         &self,
         user: Id,
@@ -135,9 +127,6 @@ impl Storage {
     }
 
     /// Lists notifications after an id, oldest first.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn notifications_after(
         &self,
         user: Id,

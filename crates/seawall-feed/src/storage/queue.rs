@@ -45,16 +45,13 @@ impl Priority {
     }
 }
 
-/// A background job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub enum Job {
     /// Delivers a post to the followers of its author or sharer.
     #[serde(rename = "spread")]
     FanOut {
-        /// Post id.
         post: Id,
-        /// The post's author.
         author: Id,
         /// The sharer, or `None` for an original post.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,11 +68,8 @@ pub enum Job {
     /// Notifies a user of an action and counts it for ranking.
     #[serde(rename = "tell")]
     Notify {
-        /// The acting user.
         from: Id,
-        /// The recipient.
         to: Id,
-        /// The action.
         #[serde(rename = "what")]
         kind: super::NotificationKind,
         /// Time of the action, in Unix seconds.
@@ -83,7 +77,6 @@ pub enum Job {
     },
     /// Builds a reader's feed ahead of their first request.
     Warm {
-        /// The feed's owner.
         reader: Id,
         /// When the job expires, in Unix milliseconds.
         until_ms: i64,
@@ -93,9 +86,7 @@ pub enum Job {
 /// A job read from the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuedJob {
-    /// Unique job id.
     pub id: i64,
-    /// The job's priority.
     pub priority: Priority,
     /// `None` if the job cannot be parsed; it is then discarded.
     pub job: Option<Job>,
@@ -114,10 +105,8 @@ impl QueueCursor {
     }
 }
 
-/// The outcome of running a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobOutcome {
-    /// The job is finished.
     Completed,
     /// The remaining work is requeued at this priority.
     Deferred(Priority),
@@ -125,9 +114,6 @@ pub enum JobOutcome {
 
 impl Storage {
     /// Enqueues jobs atomically, at most once per idempotency key.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn enqueue(
         &self,
         jobs: &[(Priority, Job)],
@@ -150,9 +136,6 @@ impl Storage {
     }
 
     /// Returns up to `max` of a shard's next jobs after the cursor.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn next_jobs(
         &self,
         shard: u32,
@@ -197,9 +180,6 @@ impl Storage {
     }
 
     /// Counts the jobs queued on a shard.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn queue_len(&self, shard: u32) -> Result<u64, StorageError> {
         let shard = self.shards.get(shard);
         let rows = read_shard(shard, &COUNT, vec![shard.hk_min().into()]).await?;

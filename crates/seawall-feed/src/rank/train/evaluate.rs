@@ -49,10 +49,8 @@ impl Ranker {
     const ALL: [Ranker; 4] = [Ranker::Random, Ranker::Chronological, Ranker::MostFrequent, Ranker::Light];
 }
 
-/// The metrics of one ranker.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct RankerMetrics {
-    /// The ranker.
     pub ranker: Ranker,
     /// Mean reciprocal rank of the chosen candidate.
     pub mrr: Estimate,
@@ -67,14 +65,11 @@ pub struct RankerMetrics {
 /// The results of all rankers on the same queries.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// Number of queries.
     pub queries: u64,
     /// Total number of candidates.
     pub rows: u64,
-    /// Number of users.
     #[serde(rename = "people")]
     pub users: u64,
-    /// Metrics per ranker.
     pub rankers: Vec<RankerMetrics>,
     /// The model's NDCG@10 gain over chronological order.
     pub gain: Estimate,

@@ -20,7 +20,6 @@ const SEED: u64 = 2;
 /// A ranking query: which contact does a user interact with next?
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Query {
-    /// The acting user.
     pub(super) reader: u64,
     /// Time of the interaction, in Unix seconds.
     pub(super) now: u32,

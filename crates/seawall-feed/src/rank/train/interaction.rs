@@ -6,9 +6,7 @@ pub const INTERACTIONS_MAX: usize = 10_000_000;
 /// One user's interaction with another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Interaction {
-    /// The acting user.
     pub from: u64,
-    /// The recipient.
     pub to: u64,
     /// Time, in Unix seconds.
     pub at: u32,

@@ -79,7 +79,6 @@ impl fmt::Display for TrainingReport {
 /// A report, and the model if it was accepted.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TrainingResult {
-    /// The evaluation results.
     pub report: TrainingReport,
     /// `None` if the model was rejected.
     pub model: Option<Model>,
@@ -92,16 +91,12 @@ pub struct TrainingResult {
          {USERS_MIN}"
 )]
 pub struct TooFewUsers {
-    /// The number of users found.
     pub users: u64,
 }
 
 /// Trains a model on a log sorted by time.
 ///
 /// With `is_final`, also evaluates it on the test part.
-///
-/// # Errors
-/// The log has too few users to evaluate a model.
 pub fn train(log: &[Interaction], is_final: bool) -> Result<TrainingResult, TooFewUsers> {
     let query_indices = History::query_indices(log);
     let split_index =
