@@ -21,7 +21,6 @@ pub struct CursorSnapshot {
     pub lsn: u64,
     /// The session's view at that entry.
     pub view: View,
-    /// When the snapshot was taken.
     pub at: Mono,
 }
 
@@ -88,23 +87,10 @@ impl Acks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::cursor::ClientShard;
-    use crate::gateway::entry::SessionId;
-    use crate::id::Id;
+    use crate::gateway::fixture::new_cursor;
 
     fn cursor_at(seq: u64, lsn: u64) -> SessionCursor {
-        let session = SessionId([0; 16]);
-        let (user, view) = (Id(1), View::default());
-        SessionCursor {
-            session,
-            user,
-            intents: 0,
-            client_shard: ClientShard::ALL,
-            seq,
-            lsn,
-            view,
-            skip: None,
-        }
+        SessionCursor { seq, lsn, ..new_cursor() }
     }
 
     #[test]

@@ -81,12 +81,8 @@ impl JournalCache {
         read: impl Future<Output = (Option<Arc<LoadedJournal>>, bool)>,
     ) -> Option<Arc<LoadedJournal>> {
         let requested_at = clock.now();
-        let slot = self
-            .lock()
-            .entry(gateway.to_owned())
-            .or_insert_with(|| (requested_at, CacheSlot::default()))
-            .1
-            .clone();
+        let new_slot = || (requested_at, CacheSlot::default());
+        let slot = self.lock().entry(gateway.to_owned()).or_insert_with(new_slot).1.clone();
         let mut cached = slot.lock().await;
         if let Some(cached) =
             cached.as_ref().filter(|cached| !cached.is_live || cached.started_at > requested_at)
@@ -123,12 +119,10 @@ impl Adopter {
         record: &SessionRecord,
     ) -> Result<Arc<Session>, ResumeError> {
         let journal = self.load_journal(&record.gateway).await.ok_or_else(uncertain)?;
-        let checkpoint = journal
-            .checkpoints
-            .get(&id)
-            .filter(|checkpoint| checkpoint.token_hash == record.token_hash)
-            .ok_or_else(uncertain)?;
-        if checkpoint.generation != record.generation || checkpoint.cursor.seq > seq {
+        let checkpoint = journal.checkpoints.get(&id).ok_or_else(uncertain)?;
+        let is_current =
+            checkpoint.token_hash == record.token_hash && checkpoint.generation == record.generation;
+        if !is_current || checkpoint.cursor.seq > seq {
             return Err(uncertain());
         }
         let mut replay = Replay::new(checkpoint.cursor.clone(), seq);
@@ -137,7 +131,7 @@ impl Adopter {
 
         let (user, client_shard) = (checkpoint.cursor.user, checkpoint.cursor.client_shard);
         let watch = self.views.watch(user);
-        let guilds = self.views.load_guilds(user, client_shard).await.map_err(|e| storage_unavailable(&e))?;
+        let guilds = self.views.load_guilds(user, client_shard).await.map_err(storage_unavailable)?;
         let (lsn, positions, view) = {
             let mut log_state = self.log.lock();
             let view = self.views.track_view(&mut log_state, user, client_shard, &guilds);
@@ -161,21 +155,11 @@ impl Adopter {
         let (session, missed) = self.register_adopted(replay, record)?;
         drop(watch);
 
-        let taken = self
-            .env
-            .storage
-            .session_take_over(&record.id, (&record.gateway, record.generation), &self.env.gateway)
-            .await;
-        match taken {
-            Ok(true) => {}
-            Ok(false) => {
-                self.sessions.end(&session);
-                return Err(uncertain());
-            }
-            Err(error) => {
-                self.sessions.end(&session);
-                return Err(storage_unavailable(&error).into());
-            }
+        let expected = (record.gateway.as_str(), record.generation);
+        let taken = self.env.storage.session_take_over(&record.id, expected, &self.env.gateway).await;
+        if !matches!(taken, Ok(true)) {
+            self.sessions.end(&session);
+            return Err(taken.err().map_or_else(uncertain, |error| storage_unavailable(error).into()));
         }
         let cursor = cursor_after(&session.lock().cursor, &missed);
         let floor = cursor.seq;
@@ -198,7 +182,7 @@ impl Adopter {
             let events = match self.env.storage.changes(shard, from, GAP_PAGE_SIZE).await {
                 Ok(events) => events,
                 Err(ChangeStreamError::TooOld { .. }) => return Err(uncertain()),
-                Err(ChangeStreamError::Read(error)) => return Err(storage_unavailable(&error).into()),
+                Err(ChangeStreamError::Read(error)) => return Err(storage_unavailable(error).into()),
             };
             let Some((last, _)) = events.last() else { return Ok(()) };
             from = *last;

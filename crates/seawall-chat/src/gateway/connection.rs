@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::frame::{Codec, write_control};
-use super::payload::CloseReason;
+use super::payload::{CloseReason, RECONNECT};
 
 /// Maximum bytes buffered for a client that is not reading. A write of dispatches is much smaller, and READY
 /// and the guilds are sent with backpressure.
@@ -33,11 +33,9 @@ pub(super) struct Connection {
 /// The state of the closing handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Frames may be sent.
     Open,
     /// A close frame with this code was sent. Nothing may follow it.
     Closing(u16),
-    /// The socket is unusable.
     Broken,
 }
 
@@ -81,7 +79,6 @@ impl Connection {
         writer.write(&frame);
     }
 
-    /// Responds to a ping.
     pub(super) fn pong(&self, payload: &[u8]) {
         let mut frame = Vec::with_capacity(payload.len() + 2);
         header(Opcode::Pong, payload.len(), &mut frame);
@@ -94,6 +91,12 @@ impl Connection {
         self.close_with(close.code(), close.reason())
     }
 
+    /// Asks the client to reconnect, and closes the connection.
+    pub(super) fn request_reconnect(&self) {
+        self.send(RECONNECT);
+        self.close(CloseReason::Reconnect("Reconnect."));
+    }
+
     /// Sends a close frame with this code, for example to echo the client's.
     pub(super) fn close_with(&self, code: u16, reason: &str) -> bool {
         let mut frame = Vec::new();
@@ -101,7 +104,6 @@ impl Connection {
         self.send_close(&frame, code)
     }
 
-    /// Sends a close frame without a code.
     pub(super) fn close_without_code(&self) -> bool {
         let mut frame = Vec::new();
         header(Opcode::Close, 0, &mut frame);

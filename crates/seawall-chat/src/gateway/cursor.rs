@@ -22,9 +22,7 @@ use crate::id::Id;
 /// A session's position in the log, with everything needed to filter entries.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SessionCursor {
-    /// The session.
     pub session: SessionId,
-    /// The session's user.
     pub user: Id,
     /// The gateway intents from IDENTIFY.
     pub intents: u64,
@@ -63,7 +61,6 @@ impl ClientShard {
         [self.id, self.count]
     }
 
-    /// Whether a guild belongs to this shard.
     #[must_use]
     pub fn contains(self, guild: Id) -> bool {
         self.count == 1 || (guild.0 >> 22) % u64::from(self.count) == u64::from(self.id)
@@ -79,7 +76,6 @@ impl ClientShard {
 /// How a dispatch is delivered to one session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delivery {
-    /// The sequence number.
     pub seq: u64,
     /// Whether the session may see message content.
     pub with_content: bool,

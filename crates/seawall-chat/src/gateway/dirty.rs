@@ -15,7 +15,6 @@ pub(super) struct DirtyQueue {
 }
 
 impl DirtyQueue {
-    /// Queues sessions for the next flush.
     pub(super) fn push(&self, sessions: impl IntoIterator<Item = Arc<Session>>) {
         let mut all = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let before = all.len();
@@ -27,7 +26,6 @@ impl DirtyQueue {
         }
     }
 
-    /// Empties the queue.
     pub(super) fn take(&self) -> Vec<Arc<Session>> {
         std::mem::take(&mut *self.sessions.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -19,8 +19,10 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn drain(env: Arc<Env>, log: Arc<Log>, limiter: Arc<IdentifyLimiter>) {
     let grace = env.tasks.stopping().await;
     limiter.start_draining();
-    let conns: Vec<Arc<Connection>> =
-        log.lock().index.sessions.values().filter_map(|session| session.lock().conn.clone()).collect();
+    let connections = || -> Vec<Arc<Connection>> {
+        log.lock().index.sessions.values().filter_map(|session| session.lock().conn.clone()).collect()
+    };
+    let conns = connections();
     if !conns.is_empty() {
         tracing::info!(connections = conns.len(), "asking clients to reconnect");
     }
@@ -29,17 +31,12 @@ pub(super) async fn drain(env: Arc<Env>, log: Arc<Log>, limiter: Arc<IdentifyLim
     for wave in conns.chunks(conns.len().div_ceil(DRAIN_WAVES as usize).max(1)) {
         wave.iter().for_each(|conn| conn.send(RECONNECT));
         tokio::time::sleep(interval).await;
-        wave.iter().for_each(|conn| {
-            conn.close(CloseReason::Reconnect("Reconnect."));
-        });
+        wave.iter().for_each(|conn| _ = conn.close(CloseReason::Reconnect("Reconnect.")));
     }
     // Keep disconnecting clients that resumed or identified meanwhile, until the process exits.
     loop {
-        let remaining: Vec<_> =
-            log.lock().index.sessions.values().filter_map(|session| session.lock().conn.clone()).collect();
-        for conn in remaining.iter().filter(|conn| conn.phase() == Phase::Open) {
-            conn.send(RECONNECT);
-            conn.close(CloseReason::Reconnect("Reconnect."));
+        for conn in connections().iter().filter(|conn| conn.phase() == Phase::Open) {
+            conn.request_reconnect();
         }
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }

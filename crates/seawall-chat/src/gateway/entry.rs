@@ -17,12 +17,9 @@ use super::cursor::SessionCursor;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 
-/// One entry of a gateway's log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// The log sequence number.
     pub lsn: u64,
-    /// The content.
     pub body: EntryBody,
 }
 
@@ -34,22 +31,18 @@ pub enum EntryBody {
     Dispatch {
         /// The shard and change stream position, for a durable event.
         origin: Option<(u32, Position)>,
-        /// The recipients.
         to: Recipients,
         /// The event name (Discord's `t`).
         t: EventKind,
         /// The user that caused the event.
         author: Option<Id>,
-        /// The mentioned users.
         mentions: Box<[Id]>,
         /// The JSON payload (Discord's `d`).
         d: Bytes,
     },
     /// Changes a user's view of a guild from this entry on.
     View {
-        /// The user.
         user: Id,
-        /// The guild.
         guild: Id,
         /// The channels hidden from the user, sorted. `None` if the user is no longer a member.
         hidden: Option<Arc<[Id]>>,
@@ -57,10 +50,7 @@ pub enum EntryBody {
     /// Metadata: a session's state at [`SessionCursor::lsn`], from which a replay can start.
     Checkpoint(Box<Checkpoint>),
     /// Metadata: a session has ended and cannot be resumed.
-    SessionEnded {
-        /// The session.
-        session: SessionId,
-    },
+    SessionEnded { session: SessionId },
     /// Metadata: the change stream positions that the preceding entries cover.
     Progress {
         /// One position per shard.
@@ -74,20 +64,22 @@ impl EntryBody {
     pub fn is_numbered(&self) -> bool {
         matches!(self, EntryBody::Dispatch { .. } | EntryBody::View { .. })
     }
+
+    /// The size of a dispatch's payload, and 0 for other entries.
+    pub(super) fn payload_len(&self) -> usize {
+        match self {
+            EntryBody::Dispatch { d, .. } => d.len(),
+            _ => 0,
+        }
+    }
 }
 
-/// The recipients of a dispatch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Recipients {
     /// Every member of a guild.
     Guild(Id),
     /// The members that can view a channel.
-    Channel {
-        /// The guild.
-        guild: Id,
-        /// The channel.
-        channel: Id,
-    },
+    Channel { guild: Id, channel: Id },
     /// All sessions of these users.
     Users(Vec<Id>),
     /// A single session. The sender has already applied intents and permissions, so the dispatch is not
@@ -167,16 +159,18 @@ pub(super) fn dispatch(event: Event, origin: Option<(u32, Position)>) -> EntryBo
     EntryBody::Dispatch { origin, to: to.into(), t, author, mentions: mentions.into(), d }
 }
 
-/// Builds a dispatch for all sessions of `users`.
-pub(super) fn to_users(users: Vec<Id>, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
-    let to = Recipients::Users(users);
+/// Builds a dispatch that is not from the change stream and has no author.
+pub(super) fn dispatch_to(to: Recipients, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
     EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
 }
 
-/// Builds a dispatch for one session.
+/// Builds a dispatch for all sessions of `users`.
+pub(super) fn to_users(users: Vec<Id>, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
+    dispatch_to(Recipients::Users(users), t, d)
+}
+
 pub(super) fn to_session(session: SessionId, t: EventKind, d: impl Into<Bytes>) -> EntryBody {
-    let to = Recipients::Session(session);
-    EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d: d.into() }
+    dispatch_to(Recipients::Session(session), t, d)
 }
 
 #[cfg(test)]

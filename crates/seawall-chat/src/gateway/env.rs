@@ -15,14 +15,12 @@ use crate::storage::Storage;
 /// TTL.
 const RETENTION_MIN: Duration = Duration::from_secs(600);
 
-/// A gateway's environment.
 pub(super) struct Env {
     pub(super) config: Config,
     /// This gateway's id, generated at each start.
     pub(super) gateway: String,
     /// The directory that holds the journals of all gateways.
     pub(super) journal_root: PathBuf,
-    /// The kernel's boot id.
     pub(super) boot_id: String,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) tasks: Tasks,

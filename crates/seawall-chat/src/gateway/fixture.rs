@@ -20,8 +20,8 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
 use super::connection::Connection;
-use super::cursor::ClientShard;
-use super::entry::EntryBody;
+use super::cursor::{ClientShard, SessionCursor};
+use super::entry::{EntryBody, SessionId};
 use super::env::Env;
 use super::flush::Flusher;
 use super::frame::{Codec, Compression};
@@ -34,6 +34,7 @@ use super::sequencer::Sequencer;
 use super::session::Session;
 use super::sessions::{HandshakeOutcome, Sessions};
 use super::shedder::ShedContext;
+use super::view::View;
 use super::view_loader::ViewLoader;
 use crate::config::Config;
 use crate::degrade::Degradation;
@@ -76,7 +77,6 @@ impl TestHub {
     }
 }
 
-/// A user and its token.
 pub(super) struct TestUser {
     pub(super) id: Id,
     pub(super) token: String,
@@ -183,7 +183,6 @@ pub(super) async fn try_resume(
     matches!(hub.handler.resume.resume(conn, request).await, Ok(HandshakeOutcome::Established(_)))
 }
 
-/// Appends entries to the log.
 pub(super) fn append(hub: &TestHub, bodies: Vec<EntryBody>) {
     assert!(hub.log.append(&mut hub.log.lock(), bodies).is_ok());
 }
@@ -191,4 +190,10 @@ pub(super) fn append(hub: &TestHub, bodies: Vec<EntryBody>) {
 /// A progress entry for one shard.
 pub(super) fn progress(at: u64) -> EntryBody {
     EntryBody::Progress { positions: [Position(at)].into() }
+}
+
+/// An unsharded cursor at the start of the log, without intents or guilds.
+pub(super) fn new_cursor() -> SessionCursor {
+    let (session, client_shard, view) = (SessionId([1; 16]), ClientShard::ALL, View::default());
+    SessionCursor { session, user: Id(1), intents: 0, client_shard, seq: 0, lsn: 0, view, skip: None }
 }

@@ -51,7 +51,6 @@ impl Flusher {
         }
     }
 
-    /// Flushes one session.
     pub(super) fn flush_session(&self, session: &Arc<Session>) {
         if self.is_dispatch_off() {
             return;

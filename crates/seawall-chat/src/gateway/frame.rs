@@ -26,7 +26,6 @@ pub struct Codec {
 }
 
 impl Codec {
-    /// Returns the state for a new connection.
     #[must_use]
     pub fn new(compression: Compression) -> Codec {
         Codec { compression, header_sent: false }
@@ -81,7 +80,6 @@ impl Slot {
         Slot { entry, full: Encoded::new(text), redacted: OnceLock::new() }
     }
 
-    /// The entry.
     #[must_use]
     pub fn entry(&self) -> &Entry {
         &self.entry

@@ -51,29 +51,17 @@ impl ConnectParams {
     /// Parses `v`, `encoding` and `compress` from a query string. Missing keys take Discord's defaults.
     #[must_use]
     pub fn parse(query: Option<&str>) -> ConnectParams {
-        let mut compression = Some(Compression::None);
-        let pairs = query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-        for (key, value) in pairs {
-            let is_supported = match (key, value) {
-                ("v", "9" | "10") | ("encoding", "json") => true,
-                ("v" | "encoding", _) => false,
-                ("compress", "zlib-stream") => {
-                    compression = compression.map(|_| Compression::Zlib);
-                    true
-                }
-                ("compress", "zstd-stream") => {
-                    compression = compression.map(|_| Compression::Zstd);
-                    true
-                }
-                ("compress", "") => true,
-                ("compress", _) => false,
-                _ => true,
-            };
-            if !is_supported {
-                compression = None;
+        let mut compression = Compression::None;
+        for pair in query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('=')) {
+            match pair {
+                ("v", "9" | "10") | ("encoding", "json") | ("compress", "") => {}
+                ("compress", "zlib-stream") => compression = Compression::Zlib,
+                ("compress", "zstd-stream") => compression = Compression::Zstd,
+                ("v" | "encoding" | "compress", _) => return ConnectParams { compression: None },
+                _ => {}
             }
         }
-        ConnectParams { compression }
+        ConnectParams { compression: Some(compression) }
     }
 }
 
@@ -141,7 +129,7 @@ impl ConnectionHandler {
         let (conn, unread) = Connection::new(upgraded, Codec::new(params.compression.unwrap_or_default()));
         let conn = Arc::new(conn);
         let cause = if params.compression.is_none() {
-            self.reject(&conn, CloseReason::InvalidVersion)
+            reject(&conn, CloseReason::InvalidVersion)
         } else {
             self.run_connection(&conn, unread.to_vec()).await
         };
@@ -161,12 +149,7 @@ impl ConnectionHandler {
         self.env.metrics.connections.dec();
     }
 
-    fn reject(&self, conn: &Connection, close: CloseReason) -> CloseCause {
-        conn.close(close);
-        CloseCause::ByServer(close.code())
-    }
-
-    async fn run_connection(self: &Arc<Self>, conn: &Arc<Connection>, unread: Vec<u8>) -> CloseCause {
+    async fn run_connection(&self, conn: &Arc<Connection>, unread: Vec<u8>) -> CloseCause {
         let now = self.env.clock.now();
         let (events, presences) = (RateWindow::new(now), RateWindow::new(now));
         let mut reader = ReadState { decoder: Decoder::default(), events, presences };
@@ -193,7 +176,7 @@ impl ConnectionHandler {
 
     /// Runs until the client has a session. Also returns the input that is still unprocessed.
     async fn handshake(
-        self: &Arc<Self>,
+        &self,
         conn: &Arc<Connection>,
         reader: &mut ReadState,
         mut unread: Vec<u8>,
@@ -221,20 +204,20 @@ impl ConnectionHandler {
                 match outcome {
                     Ok(HandshakeOutcome::Established(session)) => return Ok((session, inbound)),
                     Ok(HandshakeOutcome::Invalid) => conn.send(INVALID_SESSION),
-                    Err(close) => return Err(self.reject(conn, close)),
+                    Err(close) => return Err(reject(conn, close)),
                 }
             }
             match timeout(self.env.heartbeat_timeout(), self.wait_for_io(conn, reader, &mut inbound)).await {
                 Ok(true) => {}
                 Ok(false) => return Err(CloseCause::Broken),
-                Err(_) => return Err(self.reject(conn, CloseReason::Reconnect("Heartbeats have stopped."))),
+                Err(_) => return Err(reject(conn, CloseReason::Reconnect("Heartbeats have stopped."))),
             }
         }
     }
 
     /// Runs while the client has a session.
     async fn run_session(
-        self: &Arc<Self>,
+        &self,
         conn: &Arc<Connection>,
         session: &Arc<Session>,
         reader: &mut ReadState,
@@ -247,7 +230,7 @@ impl ConnectionHandler {
                     Inbound::Text(_) if conn.phase() != Phase::Open => continue,
                     Inbound::Text(text) => match self.handle_payload(conn, session, reader, &text) {
                         Ok(()) => continue,
-                        Err(close) => self.reject(conn, close),
+                        Err(close) => reject(conn, close),
                     },
                     Inbound::Closed(cause) => cause,
                 };
@@ -322,7 +305,7 @@ impl ConnectionHandler {
         while let Some(event) = events.next() {
             let is_close = matches!(event, Err(_) | Ok(Event::Close { .. }));
             if !is_close && !reader.events.try_acquire(now, EVENTS_MAX, EVENTS_WINDOW) {
-                inbound.push_back(Inbound::Closed(self.reject(conn, CloseReason::RateLimited)));
+                inbound.push_back(Inbound::Closed(reject(conn, CloseReason::RateLimited)));
                 return;
             }
             match event {
@@ -330,16 +313,14 @@ impl ConnectionHandler {
                 // hikari sends its JSON in binary frames.
                 Ok(Event::Binary(bytes)) => inbound.push_back(match std::str::from_utf8(bytes) {
                     Ok(text) => Inbound::Text(text.to_owned()),
-                    Err(_) => Inbound::Closed(self.reject(conn, CloseReason::DecodeError)),
+                    Err(_) => Inbound::Closed(reject(conn, CloseReason::DecodeError)),
                 }),
                 Ok(Event::Ping(payload)) => conn.pong(payload),
                 Ok(Event::Pong(_)) => {}
                 Ok(Event::Close { code, .. }) => {
                     inbound.push_back(Inbound::Closed(CloseCause::ByClient(code.unwrap_or(0))));
                 }
-                Err(error) => {
-                    inbound.push_back(Inbound::Closed(self.reject(conn, protocol_error_close(error))))
-                }
+                Err(error) => inbound.push_back(Inbound::Closed(reject(conn, protocol_error_close(error)))),
             }
         }
     }
@@ -386,6 +367,11 @@ const HEARTBEAT_ACK: &str = r#"{"op":11,"s":null,"t":null,"d":null}"#;
 
 fn hello(interval: Duration) -> String {
     format!(r#"{{"op":10,"s":null,"t":null,"d":{{"heartbeat_interval":{}}}}}"#, interval.as_millis())
+}
+
+fn reject(conn: &Connection, close: CloseReason) -> CloseCause {
+    conn.close(close);
+    CloseCause::ByServer(close.code())
 }
 
 fn protocol_error_close(error: ProtocolError) -> CloseReason {

@@ -51,21 +51,16 @@ pub struct Hub {
 
 /// The gateway's dependencies.
 pub struct HubParts {
-    /// The chat configuration.
     pub config: Config,
     /// The `resume_gateway_url` sent to clients.
     pub url: String,
-    /// The process's data directory.
     pub data_dir: PathBuf,
-    /// The sharded storage.
     pub storage: Arc<Storage>,
     /// The client of the owner, which executes commands and publishes events.
     pub owner: Client,
     /// The change stream position to start from, per shard.
     pub positions: Box<[Position]>,
-    /// The chat metrics.
     pub metrics: Metrics,
-    /// The inputs for load shedding.
     pub shed_context: ShedContext,
 }
 

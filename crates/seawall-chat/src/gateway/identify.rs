@@ -37,7 +37,6 @@ use crate::storage::SessionRecord;
 const PRIVILEGED: u64 = intents::GUILD_MEMBERS | intents::GUILD_PRESENCES | intents::MESSAGE_CONTENT;
 /// Guilds written before yielding to other tasks.
 const YIELD_EVERY: usize = 16;
-/// The window of the IDENTIFY rate limit.
 const IDENTIFY_WINDOW: Duration = Duration::from_secs(5);
 
 /// Decides whether a user may open a session now.
@@ -90,7 +89,6 @@ pub(super) struct IdentifyHandler {
 }
 
 impl IdentifyHandler {
-    /// Opens a session on a connection.
     pub(super) async fn identify(
         &self,
         conn: &Arc<Connection>,
@@ -99,24 +97,18 @@ impl IdentifyHandler {
         if !self.env.config.privileged_intents && request.intents & PRIVILEGED != 0 {
             return Err(CloseReason::DisallowedIntents);
         }
-        let found =
-            self.env.storage.user_of_token(&request.token).await.map_err(|e| storage_unavailable(&e))?;
+        let found = self.env.storage.user_of_token(&request.token).await.map_err(storage_unavailable)?;
         let Some((user, token_hash)) = found else { return Err(CloseReason::AuthenticationFailed) };
         if !self.limiter.allow(user.id, self.env.config.identify_max, self.env.clock.now()) {
             return Ok(HandshakeOutcome::Invalid);
         }
         let watch = self.views.watch(user.id);
-        let guilds = self
-            .views
-            .load_guilds(user.id, request.client_shard)
-            .await
-            .map_err(|e| storage_unavailable(&e))?;
-        let receives_directs = request.client_shard.is_first() && !user.bot;
-        let directs = if receives_directs {
-            self.env.storage.directs_of(user.id).await.map_err(|e| storage_unavailable(&e))?
-        } else {
-            vec![]
-        };
+        let guilds =
+            self.views.load_guilds(user.id, request.client_shard).await.map_err(storage_unavailable)?;
+        let mut directs = Vec::new();
+        if request.client_shard.is_first() && !user.bot {
+            directs = self.env.storage.directs_of(user.id).await.map_err(storage_unavailable)?;
+        }
         let session = self.create_session(conn, &request, user.id, token_hash, &guilds)?;
         drop(watch);
         let record = SessionRecord {
@@ -129,7 +121,7 @@ impl IdentifyHandler {
         };
         if let Err(error) = self.env.storage.session_put(&record).await {
             self.sessions.end(&session);
-            return Err(storage_unavailable(&error));
+            return Err(storage_unavailable(error));
         }
         self.sessions.recheck_token(&session, &request.token).await?;
         self.send_ready(conn, &session, &user, &directs).await;

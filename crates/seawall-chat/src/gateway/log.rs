@@ -98,12 +98,10 @@ impl Log {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks up a session on this gateway.
     pub(super) fn session(&self, id: SessionId) -> Option<Arc<Session>> {
         self.lock().index.sessions.get(&id).cloned()
     }
 
-    /// All sessions on this gateway.
     pub(super) fn sessions(&self) -> Vec<Arc<Session>> {
         self.lock().index.sessions.values().cloned().collect()
     }
@@ -125,7 +123,8 @@ impl Log {
         if let Err(error) = log_state.journal.append(&entries) {
             return Err(AppendError { error, bodies: entries.into_iter().map(|entry| entry.body).collect() });
         }
-        self.env.metrics.journal_bytes.inc_by(entries.iter().map(payload_len).sum());
+        let bytes: usize = entries.iter().map(|entry| entry.body.payload_len()).sum();
+        self.env.metrics.journal_bytes.inc_by(bytes as u64);
         let slots: Vec<_> = entries
             .into_iter()
             .filter(|entry| entry.body.is_numbered())
@@ -251,13 +250,5 @@ impl Log {
         if let Err(error) = journal.roll(now, &checkpoints) {
             tracing::debug!(%error, "cannot start a new journal segment, keeping the current one");
         }
-    }
-}
-
-/// An entry's size in the journal, excluding its header.
-fn payload_len(entry: &Entry) -> u64 {
-    match &entry.body {
-        EntryBody::Dispatch { d, .. } => d.len() as u64,
-        _ => 0,
     }
 }

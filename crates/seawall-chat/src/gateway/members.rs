@@ -79,10 +79,8 @@ impl MembersHandler {
             let chunks = chunks(&state, request, |members| {
                 self.presences.payloads(members.iter().map(|member| member.user.id))
             });
-            chunks
-                .into_iter()
-                .map(|d| to_session(session.id, EventKind::MembersChunk, d.to_string()))
-                .collect()
+            let to_entry = |d: Value| to_session(session.id, EventKind::MembersChunk, d.to_string());
+            chunks.into_iter().map(to_entry).collect()
         };
         // Append one chunk at a time, so that other events can interleave.
         chunks.into_iter().for_each(|chunk| self.append_response(session, chunk));
@@ -118,16 +116,10 @@ fn chunks(
 ) -> Vec<Value> {
     let mut not_found = Vec::new();
     let found: Vec<&Member> = match &request.filter {
-        MemberFilter::Ids(ids) => ids
-            .iter()
-            .filter_map(|id| {
-                let member = state.members.get(id);
-                if member.is_none() {
-                    not_found.push(*id);
-                }
-                member
-            })
-            .collect(),
+        MemberFilter::Ids(ids) => {
+            not_found.extend(ids.iter().copied().filter(|id| !state.members.contains_key(id)));
+            ids.iter().filter_map(|id| state.members.get(id)).collect()
+        }
         MemberFilter::Prefix(query, limit) => {
             let query = query.to_lowercase();
             let mut found: Vec<_> = state.members.values().filter(|m| matches_prefix(m, &query)).collect();
@@ -136,11 +128,11 @@ fn chunks(
             found
         }
     };
-    let count = found.len().div_ceil(CHUNK_SIZE).max(1);
     let mut parts: Vec<&[&Member]> = found.chunks(CHUNK_SIZE).collect();
     if parts.is_empty() {
         parts.push(&[]);
     }
+    let count = parts.len();
     let to_payload = |(index, members): (usize, &[&Member])| {
         let mut d = json!({
             "guild_id": state.guild.id,
@@ -175,8 +167,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::gateway::cursor::{ClientShard, SessionCursor};
-    use crate::gateway::entry::{Checkpoint, SessionId};
+    use crate::gateway::cursor::SessionCursor;
+    use crate::gateway::entry::Checkpoint;
+    use crate::gateway::fixture::new_cursor;
     use crate::gateway::payload::ClientPresence;
     use crate::gateway::view::View;
     use crate::id::Id;
@@ -199,23 +192,9 @@ mod tests {
     fn full_member_list_needs_intent_and_is_rate_limited() {
         let session = |intents| {
             let view = View::new([(Id(1), [].into()), (Id(2), [].into())]);
-            let (session, client_shard) = (SessionId([1; 16]), ClientShard::ALL);
-            let cursor = SessionCursor {
-                session,
-                user: Id(9),
-                intents,
-                client_shard,
-                seq: 1,
-                lsn: 1,
-                view,
-                skip: None,
-            };
-            Session::new(
-                Checkpoint { token_hash: [0; 32], generation: 0, cursor },
-                50,
-                ClientPresence::default(),
-                Mono(0),
-            )
+            let cursor = SessionCursor { user: Id(9), intents, seq: 1, lsn: 1, view, ..new_cursor() };
+            let checkpoint = Checkpoint { token_hash: [0; 32], generation: 0, cursor };
+            Session::new(checkpoint, 50, ClientPresence::default(), Mono(0))
         };
         let check = |session: &Session, guild, filter, at| {
             let request = MembersRequest { guild: Id(guild), filter, presences: false, nonce: None };

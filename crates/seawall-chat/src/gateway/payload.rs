@@ -13,7 +13,6 @@ use super::cursor::ClientShard;
 use crate::event::intents;
 use crate::id::Id;
 
-/// Maximum activities in a presence.
 const ACTIVITIES_MAX: usize = 8;
 /// Maximum characters in an activity's name or state (Discord's limit).
 const ACTIVITY_TEXT_MAX: usize = 128;
@@ -26,7 +25,6 @@ const CLIENT_SHARDS_MAX: u32 = 16_384;
 
 /// Tells the client that it has no session.
 pub(super) const INVALID_SESSION: &str = r#"{"op":9,"s":null,"t":null,"d":false}"#;
-/// Asks the client to reconnect.
 pub(super) const RECONNECT: &str = r#"{"op":7,"s":null,"t":null,"d":null}"#;
 
 /// Why the server closes a connection.
@@ -35,7 +33,6 @@ pub(super) enum CloseReason {
     /// The client should reconnect and resume: drain, heartbeat timeout or slow consumer.
     Reconnect(&'static str),
     UnknownOpcode,
-    /// A malformed payload.
     DecodeError,
     /// A payload that needs a session arrived before IDENTIFY.
     NotAuthenticated,
@@ -43,13 +40,11 @@ pub(super) enum CloseReason {
     AuthenticationFailed,
     /// A second IDENTIFY or RESUME.
     AlreadyAuthenticated,
-    /// Too many client events.
     RateLimited,
     /// An invalid `shard` in IDENTIFY.
     InvalidShard,
     /// An unsupported version or encoding.
     InvalidVersion,
-    /// Unknown intents.
     InvalidIntents,
     /// Privileged intents that are disabled here.
     DisallowedIntents,
@@ -58,38 +53,36 @@ pub(super) enum CloseReason {
 }
 
 impl CloseReason {
-    /// The close frame's code.
     pub(super) fn code(self) -> u16 {
         match self {
-            CloseReason::Reconnect(_) => 4000,
-            CloseReason::UnknownOpcode => 4001,
-            CloseReason::DecodeError => 4002,
-            CloseReason::NotAuthenticated => 4003,
-            CloseReason::AuthenticationFailed => 4004,
-            CloseReason::AlreadyAuthenticated => 4005,
-            CloseReason::RateLimited => 4008,
-            CloseReason::InvalidShard => 4010,
-            CloseReason::InvalidVersion => 4012,
-            CloseReason::InvalidIntents => 4013,
-            CloseReason::DisallowedIntents => 4014,
-            CloseReason::WebSocket(code, _) => code,
+            Self::Reconnect(_) => 4000,
+            Self::UnknownOpcode => 4001,
+            Self::DecodeError => 4002,
+            Self::NotAuthenticated => 4003,
+            Self::AuthenticationFailed => 4004,
+            Self::AlreadyAuthenticated => 4005,
+            Self::RateLimited => 4008,
+            Self::InvalidShard => 4010,
+            Self::InvalidVersion => 4012,
+            Self::InvalidIntents => 4013,
+            Self::DisallowedIntents => 4014,
+            Self::WebSocket(code, _) => code,
         }
     }
 
-    /// The close frame's reason text.
     pub(super) fn reason(self) -> &'static str {
         match self {
-            CloseReason::Reconnect(reason) | CloseReason::WebSocket(_, reason) => reason,
-            CloseReason::UnknownOpcode => "Unknown opcode.",
-            CloseReason::DecodeError => "Error while decoding payload.",
-            CloseReason::NotAuthenticated => "Not authenticated.",
-            CloseReason::AuthenticationFailed => "Authentication failed.",
-            CloseReason::AlreadyAuthenticated => "Already authenticated.",
-            CloseReason::RateLimited => "Rate limited.",
-            CloseReason::InvalidShard => "Invalid shard.",
-            CloseReason::InvalidVersion => "Invalid API version.",
-            CloseReason::InvalidIntents => "Invalid intent(s).",
-            CloseReason::DisallowedIntents => "Disallowed intent(s).",
+            Self::Reconnect(reason) | Self::WebSocket(_, reason) => reason,
+            Self::UnknownOpcode => "Unknown opcode.",
+            Self::DecodeError => "Error while decoding payload.",
+            Self::NotAuthenticated => "Not authenticated.",
+            Self::AuthenticationFailed => "Authentication failed.",
+            Self::AlreadyAuthenticated => "Already authenticated.",
+            Self::RateLimited => "Rate limited.",
+            Self::InvalidShard => "Invalid shard.",
+            Self::InvalidVersion => "Invalid API version.",
+            Self::InvalidIntents => "Invalid intent(s).",
+            Self::DisallowedIntents => "Disallowed intent(s).",
         }
     }
 }
@@ -99,19 +92,14 @@ impl CloseReason {
 pub(super) enum Op {
     /// Carries the last sequence number that the client received.
     Heartbeat(Option<u64>),
-    /// Opens a session.
     Identify(Box<Identify>),
-    /// Resumes a session.
     Resume(Box<Resume>),
-    /// Updates the user's presence.
     Presence(ClientPresence),
-    /// Requests members of a guild.
     RequestMembers(Box<MembersRequest>),
     /// A valid opcode that has no effect here: voice, soundboards.
     Ignored,
 }
 
-/// IDENTIFY.
 #[derive(Debug, PartialEq)]
 pub(super) struct Identify {
     pub(super) token: String,
@@ -121,7 +109,6 @@ pub(super) struct Identify {
     pub(super) presence: ClientPresence,
 }
 
-/// RESUME.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Resume {
     pub(super) token: String,
@@ -168,7 +155,6 @@ pub(super) struct MembersRequest {
 pub(super) enum MemberFilter {
     /// A name prefix and a limit. No limit means all members.
     Prefix(String, Option<usize>),
-    /// These users.
     Ids(Vec<Id>),
 }
 
@@ -467,14 +453,9 @@ mod tests {
         let nonce = Some("n".to_owned());
         assert_eq!(all, MembersRequest { guild: Id(10), filter, presences: true, nonce });
         let filter_of = |d| request(d).unwrap().filter;
-        assert_eq!(
-            filter_of(r#"{"guild_id":10,"query":"ab","limit":5}"#),
-            MemberFilter::Prefix("ab".to_owned(), Some(5))
-        );
-        assert_eq!(
-            filter_of(r#"{"guild_id":["10"],"query":"ab","limit":0}"#),
-            MemberFilter::Prefix("ab".to_owned(), Some(100))
-        );
+        let prefix = |limit| MemberFilter::Prefix("ab".to_owned(), Some(limit));
+        assert_eq!(filter_of(r#"{"guild_id":10,"query":"ab","limit":5}"#), prefix(5));
+        assert_eq!(filter_of(r#"{"guild_id":["10"],"query":"ab","limit":0}"#), prefix(100));
         assert_eq!(filter_of(r#"{"guild_id":"10","user_ids":"3"}"#), MemberFilter::Ids(vec![Id(3)]));
         assert_eq!(
             filter_of(r#"{"guild_id":"10","user_ids":["3",4],"limit":0}"#),

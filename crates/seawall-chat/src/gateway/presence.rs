@@ -19,7 +19,6 @@ use crate::state::GuildState;
 /// the reports.
 const CONFIRM_TIMEOUT: Duration = GATEWAY_TIMEOUT.saturating_mul(3);
 
-/// This gateway's presence state.
 #[derive(Default)]
 pub(super) struct Presences {
     /// The users that are not offline.
@@ -69,7 +68,6 @@ impl Presences {
         }
     }
 
-    /// A user's current presence.
     pub(super) fn get(&self, user: Id) -> Presence {
         let offline = || Presence { user, status: "offline".to_owned(), activities: Vec::new() };
         self.get_online(user).unwrap_or_else(offline)
@@ -146,10 +144,8 @@ mod tests {
         expired.sort_unstable();
         assert_eq!(expired, [Id(3), Id(4)]);
         assert_eq!(statuses(), ["idle", "offline", "offline", "offline", "online"]);
-        assert!(
-            presences.expire_unconfirmed(start + CONFIRM_TIMEOUT * 9).is_empty(),
-            "users expire only once"
-        );
+        let again = presences.expire_unconfirmed(start + CONFIRM_TIMEOUT * 9);
+        assert!(again.is_empty(), "users expire only once");
     }
 
     #[test]

@@ -19,7 +19,6 @@ const REPLAY_BYTES_MAX: usize = 48 << 20;
 pub(super) enum ResumeError {
     /// Send INVALID_SESSION.
     Invalid(ResumeOutcome),
-    /// Close the connection.
     Close(CloseReason),
 }
 
@@ -44,7 +43,6 @@ impl Replay {
         Replay { cursor, seq, missed: Vec::new(), missed_bytes: 0 }
     }
 
-    /// Processes one entry.
     pub(super) fn step(&mut self, slot: &Slot) -> Result<(), ResumeError> {
         let Some(delivery) = self.cursor.step(slot.entry()) else { return Ok(()) };
         if delivery.seq <= self.seq {

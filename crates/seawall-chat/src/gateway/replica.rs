@@ -154,7 +154,6 @@ impl Replica {
         self.lock().remove(&id);
     }
 
-    /// Removes all guilds.
     pub(super) fn clear(&self) {
         self.lock().clear();
     }

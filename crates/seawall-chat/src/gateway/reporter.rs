@@ -13,7 +13,6 @@ use crate::owner::Client;
 
 /// Timeout of one report. A failed report is retried.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay after a failed report.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The queue of presence reports, and the task that sends them.
@@ -39,11 +38,6 @@ impl PresenceReporter {
         drop(state);
         self.pending.lock().unwrap_or_else(PoisonError::into_inner).push(session.clone());
         self.wake.notify_one();
-    }
-
-    /// Queues a report for every session, because a new owner starts without presences.
-    pub(super) fn report_all<'a>(&self, sessions: impl Iterator<Item = &'a Arc<Session>>) {
-        sessions.for_each(|session| self.queue_report(session));
     }
 
     /// Reports presences until the system stops.

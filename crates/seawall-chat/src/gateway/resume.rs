@@ -17,7 +17,7 @@ use super::acks::Acks;
 use super::adopt::Adopter;
 use super::connection::Connection;
 use super::cursor::SessionCursor;
-use super::entry::{Checkpoint, Entry, EntryBody, SessionId};
+use super::entry::{Checkpoint, EntryBody, SessionId};
 use super::env::Env;
 use super::frame::Slot;
 use super::journal::{self, Reader};
@@ -38,7 +38,6 @@ pub(super) struct ResumeHandler {
 }
 
 impl ResumeHandler {
-    /// Resumes a session on a new connection.
     pub(super) async fn resume(
         &self,
         conn: &Arc<Connection>,
@@ -67,19 +66,12 @@ impl ResumeHandler {
         let (Ok(id), Some(seq)) = (request.session.parse::<SessionId>(), request.seq) else {
             return Err(unknown);
         };
-        let record = self.env.storage.session(&request.session).await.map_err(|e| storage_unavailable(&e))?;
+        let record = self.env.storage.session(&request.session).await.map_err(storage_unavailable)?;
         let token_hash = storage::token_hash(&request.token);
         let Some(record) = record.filter(|record| record.token_hash == token_hash) else {
             return Err(unknown);
         };
-        let is_valid = self
-            .env
-            .storage
-            .user_of_token(&request.token)
-            .await
-            .map_err(|e| storage_unavailable(&e))?
-            .is_some();
-        if !is_valid {
+        if self.env.storage.user_of_token(&request.token).await.map_err(storage_unavailable)?.is_none() {
             return Err(CloseReason::AuthenticationFailed.into());
         }
         let (session, outcome) = self.resume_or_adopt(conn, id, seq, &record).await?;
@@ -124,7 +116,7 @@ impl ResumeHandler {
     async fn claim_record(&self, session: &Session, record: &SessionRecord) -> Result<(), ResumeError> {
         let expected = (record.gateway.as_str(), record.generation);
         let claimed = self.env.storage.session_take_over(&record.id, expected, &self.env.gateway).await;
-        if !claimed.map_err(|e| storage_unavailable(&e))? {
+        if !claimed.map_err(storage_unavailable)? {
             return Err(concurrent_resume());
         }
         let mut state = session.lock();
@@ -162,8 +154,8 @@ impl ResumeHandler {
         let dir = journal::dir(&self.env.journal_root, &self.env.gateway);
         let boot_id = self.env.boot_id.clone();
         let read = self.env.tasks.blocking(move || replay_journal(replay, &dir, &boot_id)).await;
-        let mut replay = read.map_err(|_| ResumeError::Invalid(ResumeOutcome::Uncertain))??;
-        let missed = self.append_missed(conn, session, seq, &mut replay)?;
+        let replay = read.map_err(|_| ResumeError::Invalid(ResumeOutcome::Uncertain))??;
+        let missed = self.append_missed(conn, session, seq, replay)?;
         self.sessions.send_missed(conn, session, seq, missed).await;
         Ok(())
     }
@@ -174,13 +166,12 @@ impl ResumeHandler {
         conn: &Arc<Connection>,
         session: &Arc<Session>,
         seq: u64,
-        replay: &mut Replay,
+        mut replay: Replay,
     ) -> Result<Vec<EntryBody>, ResumeError> {
         let mut log_state = self.log.lock();
         // Check again: another RESUME may have won, or the session may have ended.
         replay_start(session, seq)?;
         replay.catch_up(&self.log.ring)?;
-        let replay = std::mem::replace(replay, Replay::new(replay.cursor.clone(), seq));
         let (cursor, missed) =
             replay.finish(&log_state).ok_or(ResumeError::Invalid(ResumeOutcome::Uncertain))?;
         let generation = session.lock().generation;
@@ -219,7 +210,7 @@ fn replay_journal(mut replay: Replay, dir: &std::path::Path, boot_id: &str) -> R
     let entries =
         Reader::open(dir, boot_id).and_then(|reader| reader.entries(replay.cursor.lsn)).map_err(uncertain)?;
     for entry in entries {
-        let entry: Entry = entry.map_err(uncertain)?;
+        let entry = entry.map_err(uncertain)?;
         if entry.body.is_numbered() {
             replay.step(&Slot::new(entry))?;
         }

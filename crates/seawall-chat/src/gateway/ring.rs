@@ -127,7 +127,6 @@ impl Batch {
         self.after + self.slots.len() as u64
     }
 
-    /// Whether the batch has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()

@@ -4,7 +4,7 @@
 //! sessions and appends them as one batch. Then it flushes the dirty sessions. Events of guilds without local
 //! members only advance the change stream position.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::log::{AppendError, Log, LogState};
 use super::oversize::{BatchSize, drop_largest};
 use super::presence::{Presences, presence_update};
 use super::ready;
-use super::replica::{self, Replica};
+use super::replica::{self, Replica, SharedGuild};
 use super::reporter::PresenceReporter;
 use super::sessions::Sessions;
 use super::shedder::EventShedder;
@@ -135,7 +135,7 @@ impl Sequencer {
     }
 
     /// Loads the guild that a local user is joining.
-    async fn preload_joined_guild(&self, item: &FeedItem) -> Option<replica::SharedGuild> {
+    async fn preload_joined_guild(&self, item: &FeedItem) -> Option<SharedGuild> {
         let FeedItem::Durable { event, .. } = item else { return None };
         let (EventKind::MemberAdd, Some(guild)) = (event.t, event.to.guild()) else { return None };
         let user = visibility::member_of(event)?;
@@ -145,9 +145,7 @@ impl Sequencer {
         for _ in 0..LOAD_ATTEMPTS_MAX {
             match self.replica.get_or_load(guild).await {
                 Ok(state) => return state,
-                Err(error) => {
-                    tracing::warn!(%guild, %error, "cannot load joined guild")
-                }
+                Err(error) => tracing::warn!(%guild, %error, "cannot load joined guild"),
             }
             if !self.env.tasks.sleep(RETRY_DELAY).await {
                 return None;
@@ -180,12 +178,8 @@ impl Sequencer {
             match item {
                 FeedItem::Durable { shard, at, event } => {
                     self.shedder.cancel_typing(&event);
-                    departures.extend(self.translate_durable(
-                        &mut log_state,
-                        (shard, at),
-                        event,
-                        &mut bodies,
-                    ));
+                    let left = self.translate_durable(&mut log_state, (shard, at), event, &mut bodies);
+                    departures.extend(left);
                 }
                 FeedItem::SessionMoved { session_move, .. } => session_moves.push(session_move),
                 FeedItem::TokenReset { reset, .. } => token_resets.push(reset),
@@ -207,7 +201,8 @@ impl Sequencer {
                 FeedItem::Owner { epoch } => {
                     tracing::info!(epoch, "subscribed to the owner's event feed");
                     self.presences.mark_unconfirmed(now);
-                    self.reporter.report_all(log_state.index.sessions.values());
+                    // A new owner starts without presences.
+                    log_state.index.sessions.values().for_each(|session| self.reporter.queue_report(session));
                 }
             }
         }
@@ -238,7 +233,7 @@ impl Sequencer {
         let Some(state) = self.replica.apply(guild, origin.1, &event) else { return departures };
         let mut after = Vec::new();
         if let Some(members) = log_state.index.hidden.get_mut(&guild) {
-            let state = state.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let state = state.read().unwrap_or_else(PoisonError::into_inner);
             let changes = visibility::changes(&event, &state, guild, members);
             bodies.extend(changes.before);
             bodies.extend(audience::announce(&state, changes.revealed));
@@ -278,11 +273,8 @@ impl Sequencer {
     fn fan_out_presence(&self, log_state: &LogState, presence: &Presence, bodies: &mut Vec<EntryBody>) {
         for guild in log_state.index.hidden.keys() {
             let Some(state) = self.replica.cached(*guild) else { continue };
-            let is_member = state
-                .read()
-                .unwrap_or_else(std::sync::PoisonError::into_inner)
-                .members
-                .contains_key(&presence.user);
+            let is_member =
+                state.read().unwrap_or_else(PoisonError::into_inner).members.contains_key(&presence.user);
             if is_member {
                 bodies.push(presence_update(*guild, presence));
             }
@@ -312,7 +304,7 @@ impl Sequencer {
     fn join(
         &self,
         log_state: &mut LogState,
-        state: &replica::SharedGuild,
+        state: &SharedGuild,
         guild: Id,
         user: Id,
         bodies: &mut Vec<EntryBody>,

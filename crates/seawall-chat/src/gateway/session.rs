@@ -26,7 +26,6 @@ pub(super) struct Session {
     state: Mutex<SessionState>,
 }
 
-/// The mutable state of a session.
 pub(super) struct SessionState {
     /// Incremented each time the session's record is claimed.
     pub(super) generation: u64,

@@ -10,26 +10,25 @@ use super::entry::{Entry, EntryBody, to_session};
 use super::env::Env;
 use super::frame::{Slot, write_dispatch};
 use super::log::{Log, LogState};
-use super::payload::{CloseReason, INVALID_SESSION, RECONNECT};
+use super::payload::{CloseReason, INVALID_SESSION};
 use super::replay::{ResumeError, append_failed};
 use super::reporter::PresenceReporter;
 use super::session::Session;
-use crate::api::admin::{self, KickMode};
+use crate::api::admin::{KickMode, SessionInfo};
 use crate::event::EventKind;
 use crate::metrics::ResumeOutcome;
 use crate::storage::{SessionMove, StorageError, TokenReset};
 
 /// The result of IDENTIFY or RESUME.
 pub(super) enum HandshakeOutcome {
-    /// The client has a session.
     Established(Arc<Session>),
     /// INVALID_SESSION: the client may try again with IDENTIFY.
     Invalid,
 }
 
 /// Logs a storage error and returns the close reason that makes the client retry.
-pub(super) fn storage_unavailable(error: &StorageError) -> CloseReason {
-    tracing::warn!(error = %chain(error), "storage read failed, asking the client to reconnect");
+pub(super) fn storage_unavailable(error: StorageError) -> CloseReason {
+    tracing::warn!(error = %chain(&error), "storage read failed, asking the client to reconnect");
     CloseReason::Reconnect("The service is not available; try again.")
 }
 
@@ -94,13 +93,8 @@ impl Sessions {
             let (is_open, has_buffered) = {
                 let mut frame = Vec::new();
                 let mut writer = conn.writer();
-                write_dispatch(
-                    &mut frame,
-                    &Slot::new(Entry { lsn: 0, body }),
-                    next_seq,
-                    true,
-                    writer.codec(),
-                );
+                let slot = Slot::new(Entry { lsn: 0, body });
+                write_dispatch(&mut frame, &slot, next_seq, true, writer.codec());
                 writer.write(&frame);
                 (writer.is_open(), writer.has_buffered())
             };
@@ -125,7 +119,7 @@ impl Sessions {
         let close = match self.env.storage.user_of_token(token).await {
             Ok(Some(_)) => return Ok(()),
             Ok(None) => CloseReason::AuthenticationFailed,
-            Err(error) => storage_unavailable(&error),
+            Err(error) => storage_unavailable(error),
         };
         self.end_with(session, close);
         Err(close)
@@ -142,9 +136,8 @@ impl Sessions {
         state.is_ended = true;
         let conn = state.conn.take();
         drop(state);
-        if let Err(failure) =
-            self.log.append(&mut log_state, vec![EntryBody::SessionEnded { session: session.id }])
-        {
+        let ended = EntryBody::SessionEnded { session: session.id };
+        if let Err(failure) = self.log.append(&mut log_state, vec![ended]) {
             // A journal reader still finds the session, but rejects it after checking its record.
             tracing::debug!(error = %failure.error, "cannot write session end to the journal");
         }
@@ -213,11 +206,11 @@ impl Sessions {
     }
 
     /// Lists all sessions, for the admin API.
-    pub(super) fn list(&self) -> Vec<admin::SessionInfo> {
+    pub(super) fn list(&self) -> Vec<SessionInfo> {
         let all = self.log.sessions();
         let info = |session: Arc<Session>| {
             let state = session.lock();
-            admin::SessionInfo {
+            SessionInfo {
                 id: session.id.to_string(),
                 user: session.user,
                 connected: state.conn.is_some(),
@@ -236,12 +229,7 @@ impl Sessions {
         let conn = session.lock().conn.clone();
         match mode {
             KickMode::Tcp => conn.map(|conn| conn.abort()).is_some(),
-            KickMode::Reconnect => conn
-                .map(|conn| {
-                    conn.send(RECONNECT);
-                    conn.close(CloseReason::Reconnect("Reconnect."))
-                })
-                .is_some(),
+            KickMode::Reconnect => conn.map(|conn| conn.request_reconnect()).is_some(),
             KickMode::Invalid => {
                 // Send first: ending the session closes the connection.
                 if let Some(conn) = conn {

@@ -40,7 +40,6 @@ const RESEND_BATCH_MAX: usize = 512;
 pub struct ShedContext {
     /// The port's admission control, which tracks the load.
     pub admission: Arc<Admission>,
-    /// The chat system's degradation level.
     pub degradation: Degradation,
 }
 

@@ -26,16 +26,15 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::ShedContext;
 use super::connection::Connection;
-use super::cursor::{ClientShard, SessionCursor};
-use super::entry::{Entry, SessionId, to_session};
-use super::fixture::TestHub;
+use super::cursor::ClientShard;
+use super::entry::{Entry, to_session};
+use super::fixture::{TestHub, append, new_cursor};
 use super::frame::{Codec, Slot};
 use super::hub::HubParts;
 use super::payload::{self, CloseReason, Identify, Op as ClientOp};
 use super::replay::Replay;
 use super::session::Session;
 use super::sessions::HandshakeOutcome;
-use super::view::View;
 use crate::config::Config;
 use crate::degrade::Degradation;
 use crate::event::{EventKind, Presence, intents};
@@ -240,7 +239,7 @@ async fn lagged_session_does_not_skip_entries() {
     let before = session.lock().cursor.lsn;
     let one = || to_session(session.id, EventKind::TypingStart, "{}");
     let many = (0..3000).map(|_| one()).collect();
-    assert!(hub.log.append(&mut hub.log.lock(), many).is_ok());
+    append(hub, many);
     hub.flusher.flush_session(&session);
     assert!(before < hub.log.ring.tail());
     assert_eq!((next(&mut client).await, next(&mut client).await), (Ok("READY".to_owned()), Err(4000)));
@@ -282,19 +281,14 @@ async fn unconfirmed_presence_is_published_as_offline() {
     };
     hub.sequencer.process_batch(vec![FeedItem::Owner { epoch: 1 }, online(8), online(9)]).await;
     hub.sequencer.process_batch(vec![FeedItem::Owner { epoch: 2 }, online(8)]).await;
+    let shedder = &hub.sequencer.shedder;
     let (now, status) = (fixture.host.clock.now(), |user| hub.sequencer.presences.get(Id(user)).status);
     hub.housekeeping.expire_presences(now);
-    assert_eq!(
-        (status(8), status(9), hub.sequencer.shedder.next_due()),
-        ("online".to_owned(), "online".to_owned(), None)
-    );
+    assert_eq!((status(8), status(9), shedder.next_due()), ("online".to_owned(), "online".to_owned(), None));
     let later = now + HANG;
     hub.housekeeping.expire_presences(later);
     assert_eq!((status(8), status(9)), ("online".to_owned(), "offline".to_owned()));
-    assert_eq!(
-        (hub.sequencer.shedder.next_due(), hub.sequencer.shedder.take_due(later).1),
-        (Some(later), vec![Id(9)])
-    );
+    assert_eq!((shedder.next_due(), shedder.take_due(later).1), (Some(later), vec![Id(9)]));
 }
 
 /// A session can be registered after the token reset that should have ended it.
@@ -304,36 +298,20 @@ async fn token_reset_during_identify_ends_the_session() {
     let (mut client, _conn, session) = fixture.session(0).await;
     assert!(fixture.hub.sessions.recheck_token(&session, &fixture.token).await.is_ok());
     fixture.write(hk_user(ANN), vec![ops::tokens_revoke(ANN)]).await;
-    assert_eq!(
-        fixture.hub.sessions.recheck_token(&session, &fixture.token).await,
-        Err(CloseReason::AuthenticationFailed)
-    );
+    let rechecked = fixture.hub.sessions.recheck_token(&session, &fixture.token).await;
+    assert_eq!(rechecked, Err(CloseReason::AuthenticationFailed));
     assert_eq!((next(&mut client).await, next(&mut client).await), (Ok("READY".to_owned()), Err(4004)));
     assert!(fixture.hub.log.session(session.id).is_none());
 }
 
 #[test]
 fn replay_stops_at_the_byte_limit() {
-    let session = SessionId([1; 16]);
-    let view = View::default();
-    let mut replay = Replay::new(
-        SessionCursor {
-            session,
-            user: ANN,
-            intents: 0,
-            client_shard: ClientShard::ALL,
-            seq: 0,
-            lsn: 0,
-            view,
-            skip: None,
-        },
-        0,
-    );
+    let session = new_cursor().session;
+    let mut replay = Replay::new(new_cursor(), 0);
     let d = bytes::Bytes::from(vec![b' '; 16 << 20]);
     let mut step = |lsn| {
-        replay
-            .step(&Slot::new(Entry { lsn, body: to_session(session, EventKind::MembersChunk, d.clone()) }))
-            .is_ok()
+        let body = to_session(session, EventKind::MembersChunk, d.clone());
+        replay.step(&Slot::new(Entry { lsn, body })).is_ok()
     };
     assert_eq!([1, 2, 3, 4].map(&mut step), [true, true, true, false]);
 }

@@ -10,11 +10,9 @@ use std::sync::Arc;
 
 use crate::id::Id;
 
-/// The guilds of one session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View(Option<Arc<[GuildView]>>);
 
-/// One guild in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct GuildView {
     guild: Id,
@@ -45,7 +43,6 @@ impl View {
         guilds.binary_search_by_key(&guild, |s| s.guild).ok().and_then(|at| guilds.get(at))
     }
 
-    /// Whether the view contains a guild.
     #[must_use]
     pub fn contains(&self, guild: Id) -> bool {
         self.get(guild).is_some()

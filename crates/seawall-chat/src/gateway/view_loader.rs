@@ -61,11 +61,9 @@ impl ViewLoader {
         client_shard: ClientShard,
         guilds: &[PinnedGuild],
     ) -> View {
-        let joined = log_state
-            .index
-            .hidden
-            .iter()
-            .filter(|(guild, members)| client_shard.contains(**guild) && members.contains_key(&user));
+        let hidden = log_state.index.hidden.iter();
+        let joined =
+            hidden.filter(|(guild, members)| client_shard.contains(**guild) && members.contains_key(&user));
         let mut all: Vec<Id> =
             joined.map(|(guild, _)| *guild).chain(guilds.iter().map(|pinned| pinned.0)).collect();
         all.sort_unstable();

@@ -75,23 +75,16 @@ pub(super) fn changes(
         for channel in hidden.iter().filter(is_revealed) {
             changes.revealed.entry(*channel).or_default().push(*user);
         }
-        let is_before = match &new_hidden {
-            Some(new_hidden) => applies_before(event, hidden, new_hidden),
-            None => false,
-        };
+        let is_before = new_hidden.as_ref().is_some_and(|new| applies_before(event, hidden, new));
         let view = EntryBody::View { user: *user, guild, hidden: new_hidden.clone() };
         if is_before {
             changes.before.push(view)
         } else {
             changes.after.push(view)
         }
-        match new_hidden {
-            Some(new_hidden) => {
-                *hidden = new_hidden;
-                true
-            }
-            None => false,
-        }
+        let Some(new_hidden) = new_hidden else { return false };
+        *hidden = new_hidden;
+        true
     });
     changes
 }

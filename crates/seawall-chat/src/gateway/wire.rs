@@ -146,12 +146,9 @@ impl Entry {
         }
     }
 
-    /// Decodes the output of [`Entry::encode`]. The payload shares `bytes`.
-    ///
-    /// # Errors
-    /// The bytes are not exactly one entry.
+    /// Decodes exactly one output of [`Entry::encode`]. The payload shares `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Entry, DecodeError> {
-        let mut decoder = Decoder { bytes, offset: 0 };
+        let mut decoder = Decoder::new(bytes);
         let lsn = decoder.varint()?;
         let body = match decoder.byte()? {
             DISPATCH => EntryBody::Dispatch {
@@ -315,14 +312,14 @@ impl<'a> Decoder<'a> {
     fn list<T, B: FromIterator<T>>(
         &mut self,
         item_len: usize,
-        mut read_item: impl FnMut(&mut Decoder<'a>) -> Result<T, DecodeError>,
+        mut read_item: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<B, DecodeError> {
         (0..self.count(item_len)?).map(|_| read_item(self)).collect()
     }
 
     fn option<T>(
         &mut self,
-        read_value: impl FnOnce(&mut Decoder<'a>) -> Result<T, DecodeError>,
+        read_value: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
         match self.byte()? {
             0 => Ok(None),

@@ -1,5 +1,8 @@
 use super::*;
+use crate::event::EventKind::*;
 use crate::event::intents::*;
+use crate::gateway::entry::dispatch_to;
+use crate::gateway::fixture::new_cursor;
 
 const ME: Id = Id(1);
 const OTHER: Id = Id(2);
@@ -13,35 +16,35 @@ const HIDDEN: Id = Id(71);
 
 /// Discord's intent table: the intent needed in a guild, and for an event addressed to the user.
 const REQUIRED_INTENTS: [(EventKind, Option<u64>, Option<u64>); 29] = [
-    (EventKind::GuildCreate, Some(GUILDS), Some(GUILDS)),
-    (EventKind::GuildUpdate, Some(GUILDS), Some(GUILDS)),
-    (EventKind::GuildDelete, Some(GUILDS), Some(GUILDS)),
-    (EventKind::ChannelCreate, Some(GUILDS), Some(GUILDS)),
-    (EventKind::ChannelUpdate, Some(GUILDS), Some(GUILDS)),
-    (EventKind::ChannelDelete, Some(GUILDS), Some(GUILDS)),
-    (EventKind::ChannelPinsUpdate, Some(GUILDS), Some(DIRECT_MESSAGES)),
-    (EventKind::RoleCreate, Some(GUILDS), Some(GUILDS)),
-    (EventKind::RoleUpdate, Some(GUILDS), Some(GUILDS)),
-    (EventKind::RoleDelete, Some(GUILDS), Some(GUILDS)),
-    (EventKind::MemberAdd, Some(GUILD_MEMBERS), Some(GUILD_MEMBERS)),
-    (EventKind::MemberUpdate, Some(GUILD_MEMBERS), Some(GUILD_MEMBERS)),
-    (EventKind::MemberRemove, Some(GUILD_MEMBERS), Some(GUILD_MEMBERS)),
-    (EventKind::MembersChunk, None, None),
-    (EventKind::BanAdd, Some(GUILD_MODERATION), Some(GUILD_MODERATION)),
-    (EventKind::BanRemove, Some(GUILD_MODERATION), Some(GUILD_MODERATION)),
-    (EventKind::InviteCreate, Some(GUILD_INVITES), Some(GUILD_INVITES)),
-    (EventKind::InviteDelete, Some(GUILD_INVITES), Some(GUILD_INVITES)),
-    (EventKind::PresenceUpdate, Some(GUILD_PRESENCES), Some(GUILD_PRESENCES)),
-    (EventKind::MessageCreate, Some(GUILD_MESSAGES), Some(DIRECT_MESSAGES)),
-    (EventKind::MessageUpdate, Some(GUILD_MESSAGES), Some(DIRECT_MESSAGES)),
-    (EventKind::MessageDelete, Some(GUILD_MESSAGES), Some(DIRECT_MESSAGES)),
-    (EventKind::MessageDeleteBulk, Some(GUILD_MESSAGES), Some(GUILD_MESSAGES)),
-    (EventKind::ReactionAdd, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
-    (EventKind::ReactionRemove, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
-    (EventKind::ReactionRemoveAll, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
-    (EventKind::ReactionRemoveEmoji, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
-    (EventKind::TypingStart, Some(GUILD_MESSAGE_TYPING), Some(DIRECT_MESSAGE_TYPING)),
-    (EventKind::UserUpdate, None, None),
+    (GuildCreate, Some(GUILDS), Some(GUILDS)),
+    (GuildUpdate, Some(GUILDS), Some(GUILDS)),
+    (GuildDelete, Some(GUILDS), Some(GUILDS)),
+    (ChannelCreate, Some(GUILDS), Some(GUILDS)),
+    (ChannelUpdate, Some(GUILDS), Some(GUILDS)),
+    (ChannelDelete, Some(GUILDS), Some(GUILDS)),
+    (ChannelPinsUpdate, Some(GUILDS), Some(DIRECT_MESSAGES)),
+    (RoleCreate, Some(GUILDS), Some(GUILDS)),
+    (RoleUpdate, Some(GUILDS), Some(GUILDS)),
+    (RoleDelete, Some(GUILDS), Some(GUILDS)),
+    (MemberAdd, Some(GUILD_MEMBERS), Some(GUILD_MEMBERS)),
+    (MemberUpdate, Some(GUILD_MEMBERS), Some(GUILD_MEMBERS)),
+    (MemberRemove, Some(GUILD_MEMBERS), Some(GUILD_MEMBERS)),
+    (MembersChunk, None, None),
+    (BanAdd, Some(GUILD_MODERATION), Some(GUILD_MODERATION)),
+    (BanRemove, Some(GUILD_MODERATION), Some(GUILD_MODERATION)),
+    (InviteCreate, Some(GUILD_INVITES), Some(GUILD_INVITES)),
+    (InviteDelete, Some(GUILD_INVITES), Some(GUILD_INVITES)),
+    (PresenceUpdate, Some(GUILD_PRESENCES), Some(GUILD_PRESENCES)),
+    (MessageCreate, Some(GUILD_MESSAGES), Some(DIRECT_MESSAGES)),
+    (MessageUpdate, Some(GUILD_MESSAGES), Some(DIRECT_MESSAGES)),
+    (MessageDelete, Some(GUILD_MESSAGES), Some(DIRECT_MESSAGES)),
+    (MessageDeleteBulk, Some(GUILD_MESSAGES), Some(GUILD_MESSAGES)),
+    (ReactionAdd, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
+    (ReactionRemove, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
+    (ReactionRemoveAll, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
+    (ReactionRemoveEmoji, Some(GUILD_MESSAGE_REACTIONS), Some(DIRECT_MESSAGE_REACTIONS)),
+    (TypingStart, Some(GUILD_MESSAGE_TYPING), Some(DIRECT_MESSAGE_TYPING)),
+    (UserUpdate, None, None),
 ];
 
 fn hidden(ids: &[Id]) -> Arc<[Id]> {
@@ -50,24 +53,13 @@ fn hidden(ids: &[Id]) -> Arc<[Id]> {
 
 fn cursor(intents: u64, client_shard: ClientShard) -> SessionCursor {
     let view = View::new([(GUILD, hidden(&[HIDDEN])), (EVEN, hidden(&[]))]);
-    SessionCursor {
-        session: SessionId([1; 16]),
-        user: ME,
-        intents,
-        client_shard,
-        seq: 9,
-        lsn: 100,
-        view,
-        skip: None,
-    }
+    SessionCursor { user: ME, intents, client_shard, seq: 9, lsn: 100, view, ..new_cursor() }
 }
 
 fn dispatch(lsn: u64, to: Recipients, t: EventKind) -> Entry {
     let d = Bytes::from_static(b"{}");
-    Entry {
-        lsn,
-        body: EntryBody::Dispatch { origin: None, to, t, author: Some(OTHER), mentions: Box::default(), d },
-    }
+    let body = EntryBody::Dispatch { origin: None, to, t, author: Some(OTHER), mentions: [].into(), d };
+    Entry { lsn, body }
 }
 
 /// Steps once and checks that `is_affected_by` predicted the result.
@@ -75,11 +67,8 @@ fn step(cursor: &mut SessionCursor, entry: &Entry) -> Option<Delivery> {
     let (before, is_affected) = (cursor.clone(), cursor.is_affected_by(entry));
     let delivery = cursor.step(entry);
     if !is_affected {
-        assert_eq!(
-            SessionCursor { lsn: cursor.lsn, ..before },
-            *cursor,
-            "an unrelated entry changes only the LSN"
-        );
+        let expected = SessionCursor { lsn: cursor.lsn, ..before };
+        assert_eq!(expected, *cursor, "an unrelated entry changes only the LSN");
     }
     assert!(is_affected || delivery.is_none());
     delivery
@@ -112,8 +101,7 @@ fn delivery_matches_the_intent_table() {
                         ([id, _], Some(guild)) => guild.0 >> 22 & 1 == u64::from(id),
                         ([id, _], None) => id == 0,
                     };
-                    let is_guild_message =
-                        matches!(t, EventKind::MessageCreate | EventKind::MessageUpdate) && guild.is_some();
+                    let is_guild_message = matches!(t, MessageCreate | MessageUpdate) && guild.is_some();
                     let expected = (*is_visible && is_in_shard && required.is_none_or(|n| n & intents != 0))
                         .then_some(Delivery {
                             seq: 10,
@@ -151,40 +139,30 @@ fn own_messages_and_mentions_need_no_content_intent() {
         let body = EntryBody::Dispatch { origin: None, to, t, author, mentions: mentions.into(), d };
         step(&mut cursor(GUILD_MESSAGES, ClientShard::ALL), &Entry { lsn: 101, body }).unwrap().with_content
     };
-    for t in [EventKind::MessageCreate, EventKind::MessageUpdate] {
+    for t in [MessageCreate, MessageUpdate] {
         assert!(with_content(Some(ME), &[], t) && with_content(Some(OTHER), &[OTHER, ME], t));
         assert!(!with_content(Some(OTHER), &[OTHER], t) && !with_content(None, &[], t));
     }
-    assert!(
-        with_content(Some(OTHER), &[], EventKind::MessageDelete),
-        "MESSAGE_DELETE has no content to redact"
-    );
+    assert!(with_content(Some(OTHER), &[], MessageDelete), "MESSAGE_DELETE has no content to redact");
 }
 
 #[test]
 fn user_events_go_to_the_guilds_client_shard() {
     let received_by = |t, d: String| {
-        let d = Bytes::from(d);
-        let to = Recipients::Users(vec![ME]);
-        let body = EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d };
-        let entry = Entry { lsn: 101, body };
+        let entry = Entry { lsn: 101, body: dispatch_to(Recipients::Users(vec![ME]), t, d) };
         [0, 1].map(|id| step(&mut cursor(KNOWN, ClientShard::new(id, 2).unwrap()), &entry).is_some())
     };
-    assert_eq!(received_by(EventKind::GuildDelete, format!(r#"{{"id":"{GUILD}"}}"#)), [false, true]);
-    assert_eq!(received_by(EventKind::GuildCreate, format!(r#"{{"id":"{EVEN}"}}"#)), [true, false]);
-    assert_eq!(
-        received_by(EventKind::MemberRemove, format!(r#"{{"guild_id":"{GUILD}","user":{{}}}}"#)),
-        [false, true]
-    );
-    assert_eq!(received_by(EventKind::MessageCreate, format!(r#"{{"id":"{GUILD}"}}"#)), [true, false]);
-    assert_eq!(received_by(EventKind::UserUpdate, format!(r#"{{"id":"{GUILD}"}}"#)), [true, false]);
+    assert_eq!(received_by(GuildDelete, format!(r#"{{"id":"{GUILD}"}}"#)), [false, true]);
+    assert_eq!(received_by(GuildCreate, format!(r#"{{"id":"{EVEN}"}}"#)), [true, false]);
+    assert_eq!(received_by(MemberRemove, format!(r#"{{"guild_id":"{GUILD}","user":{{}}}}"#)), [false, true]);
+    assert_eq!(received_by(MessageCreate, format!(r#"{{"id":"{GUILD}"}}"#)), [true, false]);
+    assert_eq!(received_by(UserUpdate, format!(r#"{{"id":"{GUILD}"}}"#)), [true, false]);
 }
 
 #[test]
 fn view_entry_applies_to_its_user_from_its_lsn() {
     let mut cursor = cursor(KNOWN, ClientShard::ALL);
-    let message =
-        |lsn, guild| dispatch(lsn, Recipients::Channel { guild, channel: OPEN }, EventKind::MessageCreate);
+    let message = |lsn, guild| dispatch(lsn, Recipients::Channel { guild, channel: OPEN }, MessageCreate);
     let view = |lsn, user, guild, hidden| Entry { lsn, body: EntryBody::View { user, guild, hidden } };
     assert!(step(&mut cursor, &message(101, GUILD)).is_some());
     assert!(step(&mut cursor, &view(102, OTHER, GUILD, None)).is_none());
@@ -211,7 +189,7 @@ fn client_shard_ignores_views_of_other_shards() {
 fn metadata_and_old_entries_change_nothing() {
     let mut cursor = cursor(KNOWN, ClientShard::ALL);
     let before = cursor.clone();
-    step(&mut cursor, &dispatch(100, Recipients::Guild(GUILD), EventKind::MessageCreate));
+    step(&mut cursor, &dispatch(100, Recipients::Guild(GUILD), MessageCreate));
     step(&mut cursor, &Entry { lsn: 99, body: EntryBody::View { user: ME, guild: GUILD, hidden: None } });
     step(&mut cursor, &Entry { lsn: 100, body: EntryBody::SessionEnded { session: before.session } });
     step(&mut cursor, &Entry { lsn: 100, body: EntryBody::Progress { positions: Box::default() } });
@@ -225,7 +203,7 @@ fn already_received_events_are_skipped_per_shard() {
     let message = |lsn, origin: Option<(u32, u64)>| {
         let (to, d) = (Recipients::Guild(GUILD), Bytes::new());
         let origin = origin.map(|(shard, at)| (shard, Position(at)));
-        let t = EventKind::MessageCreate;
+        let t = MessageCreate;
         Entry { lsn, body: EntryBody::Dispatch { origin, to, t, author: None, mentions: Box::default(), d } }
     };
     let delivered: Vec<_> = [Some((0, 7)), Some((0, 8)), Some((1, 0)), Some((1, 1)), Some((2, 0)), None]

@@ -6,20 +6,11 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::gateway::entry::Recipients;
+use crate::gateway::entry::{Recipients, dispatch_to};
 use crate::id::Id;
 
 fn slot(t: EventKind, d: &str) -> Slot {
-    let d = Bytes::copy_from_slice(d.as_bytes());
-    let body = EntryBody::Dispatch {
-        origin: None,
-        to: Recipients::Guild(Id(1)),
-        t,
-        author: None,
-        mentions: Box::default(),
-        d,
-    };
-    Slot::new(Entry { lsn: 1, body })
+    Slot::new(Entry { lsn: 1, body: dispatch_to(Recipients::Guild(Id(1)), t, d.to_owned()) })
 }
 
 /// Splits a server's byte stream into (opcode, payload) frames.
@@ -155,10 +146,8 @@ proptest! {
 fn large_payloads_span_block_boundaries() {
     for len in [120, 130, 65_400, 65_536, 131_000, 131_072, 400_000] {
         let d = json!({ "text": "ab".repeat(len / 2) }).to_string();
-        let (guild, expected) = (
-            slot(EventKind::GuildCreate, &d),
-            format!(r#"{{"op":0,"t":"GUILD_CREATE","d":{d},"s":18446744073709551615}}"#),
-        );
+        let guild = slot(EventKind::GuildCreate, &d);
+        let expected = format!(r#"{{"op":0,"t":"GUILD_CREATE","d":{d},"s":18446744073709551615}}"#);
         for compression in ALL {
             let (mut codec, mut out) = (Codec::new(compression), Vec::new());
             write_dispatch(&mut out, &guild, u64::MAX, true, &mut codec);

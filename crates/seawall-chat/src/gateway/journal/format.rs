@@ -40,7 +40,6 @@ pub(super) struct SegmentHeader {
     pub(super) gateway: String,
     /// The kernel's boot id at the time.
     pub(super) boot_id: String,
-    /// The segment number.
     pub(super) index: u64,
     /// The LSN of the last numbered entry before this segment.
     pub(super) after: u64,
@@ -109,7 +108,6 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.splice(start..start, len);
 }
 
-/// Decodes the entries of a payload.
 pub(super) fn decode_entries(payload: &Bytes) -> Result<Vec<Entry>, DecodeError> {
     let mut decoder = Decoder::new(payload);
     let mut entries = Vec::new();
@@ -119,7 +117,6 @@ pub(super) fn decode_entries(payload: &Bytes) -> Result<Vec<Entry>, DecodeError>
     Ok(entries)
 }
 
-/// A decoded record header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RecordHeader {
     pub(super) len: usize,

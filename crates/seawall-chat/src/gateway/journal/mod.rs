@@ -45,61 +45,32 @@ pub enum JournalError {
     /// The directory cannot be created, listed or locked.
     #[error("cannot use the journal directory {}", dir.display())]
     Directory {
-        /// The journal directory.
         dir: PathBuf,
-        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// Another process is writing this journal.
     #[error("the journal in {} is locked by a running process", dir.display())]
-    Locked {
-        /// The journal directory.
-        dir: PathBuf,
-    },
+    Locked { dir: PathBuf },
     /// A segment cannot be read or written, for example on a full or failing disk.
     #[error("cannot use the journal segment {}", file.display())]
     Segment {
-        /// The segment file.
         file: PathBuf,
-        /// The I/O error.
         #[source]
         source: io::Error,
     },
     /// A batch exceeds [`RECORD_MAX`]. Nothing was written.
     #[error("batch of {bytes} bytes exceeds the journal's limit of {RECORD_MAX}")]
-    TooLarge {
-        /// The size of the batch.
-        bytes: usize,
-    },
-    /// Written by a newer build.
+    TooLarge { bytes: usize },
     #[error("{} has format {found}; this build reads up to {VERSION}", file.display())]
-    TooNew {
-        /// The segment file.
-        file: PathBuf,
-        /// The segment's format version.
-        found: u32,
-    },
+    TooNew { file: PathBuf, found: u32 },
     /// Written before the last reboot, so its tail may be missing.
     #[error("{} was written before the last boot", file.display())]
-    OtherBoot {
-        /// The segment file.
-        file: PathBuf,
-    },
-    /// The segment is corrupt.
+    OtherBoot { file: PathBuf },
     #[error("{} is corrupt at byte {offset}: {reason}", file.display())]
-    Corrupt {
-        /// The segment file.
-        file: PathBuf,
-        /// The byte offset.
-        offset: u64,
-        /// The check that failed.
-        reason: &'static str,
-    },
+    Corrupt { file: PathBuf, offset: u64, reason: &'static str },
     /// The requested entries have been deleted.
     #[error("the journal in {} begins after entry {after}", dir.display())]
     TooOld {
-        /// The journal directory.
         dir: PathBuf,
         /// The requested LSN.
         after: u64,
@@ -115,9 +86,6 @@ pub fn dir(root: &Path, gateway: &str) -> PathBuf {
 const DIR_PREFIX: &str = "gateway-";
 
 /// Reads the kernel's boot id, which changes at each reboot.
-///
-/// # Errors
-/// /proc is not available.
 pub fn boot_id() -> io::Result<String> {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|id| id.trim().to_owned())
 }

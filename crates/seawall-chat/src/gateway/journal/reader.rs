@@ -80,9 +80,6 @@ impl Reader {
     }
 
     /// Whether the journal's writer is still running.
-    ///
-    /// # Errors
-    /// The lock cannot be checked.
     pub fn is_live(&self) -> Result<bool, JournalError> {
         is_locked(&self.dir).map_err(|source| JournalError::Directory { dir: self.dir.clone(), source })
     }
@@ -110,9 +107,6 @@ impl Reader {
     /// Loads what all the journal's sessions need, since they reconnect together after a crash. If the
     /// payloads exceed `bytes_max`, only the newest are kept, and sessions that need older ones must identify
     /// again.
-    ///
-    /// # Errors
-    /// The journal cannot be read or is corrupt.
     pub fn load(&self, bytes_max: usize) -> Result<LoadedJournal, JournalError> {
         self.load_entries(self.read_metadata()?, bytes_max)
     }
@@ -138,12 +132,8 @@ impl Reader {
         bytes_max: usize,
     ) -> Result<LoadedJournal, JournalError> {
         let scanned_lsn = metadata.head;
-        let mut after = metadata
-            .checkpoints
-            .values()
-            .map(|checkpoint| checkpoint.cursor.lsn)
-            .min()
-            .unwrap_or(scanned_lsn);
+        let checkpointed = metadata.checkpoints.values().map(|checkpoint| checkpoint.cursor.lsn);
+        let mut after = checkpointed.min().unwrap_or(scanned_lsn);
         let (mut slots, mut bytes) = (VecDeque::new(), 0);
         if !metadata.checkpoints.is_empty() {
             for entry in self.entries(after)? {
@@ -155,12 +145,12 @@ impl Reader {
                     }
                     continue;
                 }
-                bytes += payload_len(&entry);
+                bytes += entry.body.payload_len();
                 slots.push_back(Arc::new(Slot::new(entry)));
                 while bytes > bytes_max
                     && let Some(oldest) = slots.pop_front()
                 {
-                    bytes -= payload_len(oldest.entry());
+                    bytes -= oldest.entry().body.payload_len();
                     after += 1;
                 }
             }
@@ -198,14 +188,6 @@ impl Metadata {
             EntryBody::Progress { positions } => self.positions = positions,
             EntryBody::Dispatch { .. } | EntryBody::View { .. } => {}
         }
-    }
-}
-
-/// An entry's size in memory, excluding its header.
-fn payload_len(entry: &Entry) -> usize {
-    match &entry.body {
-        EntryBody::Dispatch { d, .. } => d.len(),
-        _ => 0,
     }
 }
 

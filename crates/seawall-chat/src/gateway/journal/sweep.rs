@@ -23,9 +23,7 @@ pub fn sweep(root: &Path, now: Wall, retention: Duration) -> io::Result<Vec<Path
         if !is_journal {
             continue;
         }
-        match is_expired(&dir, now, retention).and_then(|is_expired| {
-            if is_expired { fs::remove_dir_all(&dir).map(|()| true) } else { Ok(false) }
-        }) {
+        match remove_if_expired(&dir, now, retention) {
             Ok(true) => removed.push(dir),
             Ok(false) => {}
             Err(error) => {
@@ -50,7 +48,8 @@ pub(super) fn is_locked(dir: &Path) -> io::Result<bool> {
     }
 }
 
-fn is_expired(dir: &Path, now: Wall, retention: Duration) -> io::Result<bool> {
+/// Returns whether the journal was removed.
+fn remove_if_expired(dir: &Path, now: Wall, retention: Duration) -> io::Result<bool> {
     if is_locked(dir)? {
         return Ok(false);
     }
@@ -59,5 +58,9 @@ fn is_expired(dir: &Path, now: Wall, retention: Duration) -> io::Result<bool> {
         newest = newest.max(entry?.metadata()?.modified()?);
     }
     let now = UNIX_EPOCH + Duration::from_millis(u64::try_from(now.0).unwrap_or(0));
-    Ok(now.duration_since(newest).is_ok_and(|age| age >= retention))
+    let is_expired = now.duration_since(newest).is_ok_and(|age| age >= retention);
+    if is_expired {
+        fs::remove_dir_all(dir)?;
+    }
+    Ok(is_expired)
 }

@@ -8,12 +8,14 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use seawall_policy::{Mono, Wall};
 use seawall_store::Position;
+use tempfile::TempDir;
 
 use super::*;
 use crate::event::{EventKind, intents};
 use crate::gateway::acks::Acks;
 use crate::gateway::cursor::{ClientShard, SessionCursor};
 use crate::gateway::entry::{Checkpoint, Entry, EntryBody, Recipients, SessionId};
+use crate::gateway::fixture::new_cursor;
 use crate::gateway::view::View;
 use crate::id::Id;
 
@@ -37,15 +39,9 @@ fn secs(s: u64) -> Mono {
 }
 
 fn message(lsn: u64, guild: u64, text: &str) -> Entry {
-    let (to, d) = (
-        Recipients::Channel { guild: Id(guild), channel: Id(lsn % 3) },
-        Bytes::copy_from_slice(text.as_bytes()),
-    );
-    let (origin, mentions) = (Some((0, Position(lsn))), Box::default());
-    Entry {
-        lsn,
-        body: EntryBody::Dispatch { origin, to, t: EventKind::MessageCreate, author: None, mentions, d },
-    }
+    let to = Recipients::Channel { guild: Id(guild), channel: Id(lsn % 3) };
+    let (origin, t, d) = (Some((0, Position(lsn))), EventKind::MessageCreate, Bytes::from(text.to_owned()));
+    Entry { lsn, body: EntryBody::Dispatch { origin, to, t, author: None, mentions: Box::default(), d } }
 }
 
 fn progress(lsn: u64) -> Entry {
@@ -54,16 +50,8 @@ fn progress(lsn: u64) -> Entry {
 
 fn checkpoint(session: u8, seq: u64, lsn: u64) -> Checkpoint {
     let view = View::new([(Id(1), [].into())]);
-    let cursor = SessionCursor {
-        session: SessionId([session; 16]),
-        user: Id(u64::from(session)),
-        intents: intents::KNOWN,
-        client_shard: ClientShard::ALL,
-        seq,
-        lsn,
-        view,
-        skip: None,
-    };
+    let (user, session) = (Id(u64::from(session)), SessionId([session; 16]));
+    let cursor = SessionCursor { session, user, intents: intents::KNOWN, seq, lsn, view, ..new_cursor() };
     Checkpoint { token_hash: [0; 32], generation: 1, cursor }
 }
 
@@ -75,14 +63,23 @@ fn read(dir: &Path, after: u64) -> Result<Vec<Entry>, JournalError> {
     Reader::open(dir, BOOT)?.entries(after)?.collect()
 }
 
+fn create(positions: &[Position]) -> (TempDir, Writer) {
+    let root = tempfile::tempdir().unwrap();
+    let writer = Writer::create(options(root.path()), secs(0), positions).unwrap();
+    (root, writer)
+}
+
+fn load(dir: &Path) -> LoadedJournal {
+    Reader::open(dir, BOOT).unwrap().load(1 << 20).unwrap()
+}
+
 fn segment(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("{index:08}.journal"))
 }
 
 #[test]
 fn appended_entries_are_read_across_segments() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[Position(5)]).unwrap();
+    let (_root, mut writer) = create(&[Position(5)]);
     let all: Vec<_> = (1..=9).map(|lsn| message(lsn, 1, "{}")).collect();
     writer.append(&all[..4]).unwrap();
     assert!(!writer.is_due(secs(59)) && writer.is_due(secs(60)));
@@ -95,7 +92,7 @@ fn appended_entries_are_read_across_segments() {
     assert_eq!(numbered(0), all);
     assert_eq!(numbered(4), all[4..]);
     assert_eq!(numbered(7), all[7..]);
-    let loaded = Reader::open(writer.dir(), BOOT).unwrap().load(1 << 20).unwrap();
+    let loaded = load(writer.dir());
     assert_eq!(loaded.checkpoints, HashMap::from([(SessionId([1; 16]), checkpoint(1, 0, 0))]));
     let slots: Vec<_> = loaded.batch.after(0).unwrap().iter().map(|s| s.entry().clone()).collect();
     assert_eq!((slots, &*loaded.positions), (all, &[Position(9)][..]));
@@ -103,25 +100,17 @@ fn appended_entries_are_read_across_segments() {
 
 #[test]
 fn full_segment_is_due_to_roll() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[]).unwrap();
+    let (_root, mut writer) = create(&[]);
     writer.append([&message(1, 1, &"x".repeat(1 << 20))]).unwrap();
     assert!(writer.is_due(secs(0)));
 }
 
 #[test]
 fn only_resumable_sessions_are_loaded() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[]).unwrap();
+    let (_root, mut writer) = create(&[]);
     let (old, new, ended) = (checkpoint(1, 1, 0), checkpoint(1, 3, 2), checkpoint(2, 1, 0));
-    writer
-        .append(&[
-            checkpoint_entry(0, &old),
-            checkpoint_entry(0, &ended),
-            message(1, 1, "1"),
-            message(2, 1, "2"),
-        ])
-        .unwrap();
+    let checkpoints = [checkpoint_entry(0, &old), checkpoint_entry(0, &ended)];
+    writer.append(checkpoints.iter().chain(&[message(1, 1, "1"), message(2, 1, "2")])).unwrap();
     let end = Entry { lsn: 2, body: EntryBody::SessionEnded { session: ended.cursor.session } };
     writer.append(&[checkpoint_entry(2, &new), end, message(3, 1, "3")]).unwrap();
     let reader = Reader::open(writer.dir(), BOOT).unwrap();
@@ -132,17 +121,10 @@ fn only_resumable_sessions_are_loaded() {
 
 #[test]
 fn load_includes_metadata_appended_between_passes() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[Position(0)]).unwrap();
+    let (_root, mut writer) = create(&[Position(0)]);
     let (stays, ends, moving) = (checkpoint(1, 0, 0), checkpoint(2, 0, 0), checkpoint(3, 0, 0));
-    let first = [
-        checkpoint_entry(0, &stays),
-        checkpoint_entry(0, &ends),
-        checkpoint_entry(0, &moving),
-        message(1, 1, "one"),
-        progress(1),
-    ];
-    writer.append(&first).unwrap();
+    let checkpoints = [&stays, &ends, &moving].map(|checkpoint| checkpoint_entry(0, checkpoint));
+    writer.append(checkpoints.iter().chain(&[message(1, 1, "one"), progress(1)])).unwrap();
     let reader = Reader::open(writer.dir(), BOOT).unwrap();
     let metadata = reader.read_metadata().unwrap();
     writer.append(&[message(2, 1, "two"), progress(2)]).unwrap();
@@ -158,8 +140,7 @@ fn load_includes_metadata_appended_between_passes() {
 
 #[test]
 fn load_keeps_the_newest_entries_within_the_limit() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[]).unwrap();
+    let (_root, mut writer) = create(&[]);
     let (pinned, recent) = (checkpoint(1, 1, 0), checkpoint(2, 3, 2));
     writer.append(&[checkpoint_entry(0, &pinned), message(1, 1, "111"), message(2, 1, "22")]).unwrap();
     writer.append(&[checkpoint_entry(2, &recent), message(3, 1, "333"), message(4, 1, "4")]).unwrap();
@@ -173,32 +154,26 @@ fn load_keeps_the_newest_entries_within_the_limit() {
 
 #[test]
 fn large_checkpoints_are_split_across_records() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[]).unwrap();
+    let (_root, mut writer) = create(&[]);
     // Each id takes eight bytes.
     let hidden = (0..RECORD_MAX as u64 / 40).map(|n| Id(u64::MAX - n)).rev().collect();
     let view = View::new([(Id(1), hidden)]);
-    let checkpoints: Vec<Checkpoint> = (0..5)
-        .map(|n| {
-            let checkpoint = checkpoint(n, 0, 0);
-            Checkpoint { cursor: SessionCursor { view: view.clone(), ..checkpoint.cursor }, ..checkpoint }
-        })
-        .collect();
+    let mut checkpoints = [0, 1, 2, 3, 4].map(|n| checkpoint(n, 0, 0));
+    checkpoints.iter_mut().for_each(|checkpoint| checkpoint.cursor.view = view.clone());
     writer.roll(secs(60), &checkpoints).unwrap();
-    let loaded = Reader::open(writer.dir(), BOOT).unwrap().load(1 << 20).unwrap();
+    let loaded = load(writer.dir());
     assert_eq!(loaded.checkpoints.len(), checkpoints.len());
 }
 
 #[test]
 fn segment_header_positions_exclude_failed_appends() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[Position(0)]).unwrap();
+    let (_root, mut writer) = create(&[Position(0)]);
     writer.append(&[checkpoint_entry(0, &checkpoint(1, 0, 0)), message(1, 1, "one"), progress(1)]).unwrap();
     writer.set_disk_full(true);
     writer.append(&[message(2, 1, "two"), progress(2)]).unwrap_err();
     writer.set_disk_full(false);
     writer.roll(secs(60), &[checkpoint(1, 0, 0)]).unwrap();
-    let loaded = Reader::open(writer.dir(), BOOT).unwrap().load(1 << 20).unwrap();
+    let loaded = load(writer.dir());
     assert_eq!((loaded.batch.head(), &*loaded.positions), (1, &[Position(1)][..]));
 }
 
@@ -216,8 +191,8 @@ fn lock_shows_whether_the_writer_is_live() {
 
 /// Writes two batches to each of two segments. Returns the second segment's length and head LSN after each
 /// write.
-fn write_two_segments(root: &Path) -> (PathBuf, Vec<(u64, u64)>) {
-    let mut writer = Writer::create(options(root), secs(0), &[Position(0)]).unwrap();
+fn write_two_segments() -> (TempDir, PathBuf, Vec<(u64, u64)>) {
+    let (root, mut writer) = create(&[Position(0)]);
     writer.append(&[checkpoint_entry(0, &checkpoint(1, 0, 0)), message(1, 1, "one")]).unwrap();
     writer.append(&[message(2, 1, "two"), progress(2)]).unwrap();
     writer.roll(secs(60), &[checkpoint(1, 1, 1)]).unwrap();
@@ -228,13 +203,12 @@ fn write_two_segments(root: &Path) -> (PathBuf, Vec<(u64, u64)>) {
         writer.append(batch).unwrap();
         ends.push((fs::metadata(&file).unwrap().len(), writer.head()));
     }
-    (writer.dir().to_owned(), ends)
+    (root, writer.dir().to_owned(), ends)
 }
 
 #[test]
 fn torn_tail_yields_the_complete_batches() {
-    let root = tempfile::tempdir().unwrap();
-    let (dir, ends) = write_two_segments(root.path());
+    let (_root, dir, ends) = write_two_segments();
     let file = segment(&dir, 2);
     let original = fs::read(&file).unwrap();
     for len in 0..=original.len() {
@@ -242,21 +216,17 @@ fn torn_tail_yields_the_complete_batches() {
         let head = ends.iter().rev().find(|(end, _)| *end <= len as u64).map_or(2, |(_, head)| *head);
         let numbered = read(&dir, 0).unwrap().into_iter().filter(|e| e.body.is_numbered());
         assert_eq!(numbered.last().unwrap().lsn, head, "{len}");
-        let loaded = Reader::open(&dir, BOOT).unwrap().load(1 << 20).unwrap();
+        let loaded = load(&dir);
         let checkpoint = &loaded.checkpoints[&SessionId([1; 16])];
-        assert_eq!(
-            (loaded.batch.head(), loaded.batch.after(checkpoint.cursor.lsn).is_some()),
-            (head, true),
-            "{len}"
-        );
+        let is_covered = loaded.batch.after(checkpoint.cursor.lsn).is_some();
+        assert_eq!((loaded.batch.head(), is_covered), (head, true), "{len}");
         assert_eq!(loaded.positions[0].0, if head < 4 { 2 } else { 4 }, "{len}");
     }
 }
 
 #[test]
 fn any_flipped_bit_is_detected() {
-    let root = tempfile::tempdir().unwrap();
-    let (dir, _) = write_two_segments(root.path());
+    let (_root, dir, _) = write_two_segments();
     for index in [1, 2] {
         let file = segment(&dir, index);
         let original = fs::read(&file).unwrap();
@@ -277,8 +247,7 @@ fn any_flipped_bit_is_detected() {
 
 #[test]
 fn truncated_or_missing_middle_segment_is_corruption() {
-    let root = tempfile::tempdir().unwrap();
-    let (dir, _) = write_two_segments(root.path());
+    let (_root, dir, _) = write_two_segments();
     let file = segment(&dir, 1);
     let original = fs::read(&file).unwrap();
     for len in 0..original.len() {
@@ -297,10 +266,9 @@ fn truncated_or_missing_middle_segment_is_corruption() {
 
 #[test]
 fn other_boots_newer_formats_and_deleted_lsns_are_rejected() {
-    let root = tempfile::tempdir().unwrap();
-    let (dir, _) = write_two_segments(root.path());
+    let (_root, dir, _) = write_two_segments();
     assert!(matches!(Reader::open(&dir, "another"), Err(JournalError::OtherBoot { .. })));
-    assert!(matches!(Reader::open(&root.path().join("no"), BOOT), Err(JournalError::Directory { .. })));
+    assert!(matches!(Reader::open(&dir.with_file_name("no"), BOOT), Err(JournalError::Directory { .. })));
     fs::remove_file(segment(&dir, 1)).unwrap();
     assert_eq!(read(&dir, 2).unwrap().iter().filter(|e| e.body.is_numbered()).count(), 3);
     assert!(matches!(read(&dir, 1), Err(JournalError::TooOld { .. })));
@@ -313,8 +281,7 @@ fn other_boots_newer_formats_and_deleted_lsns_are_rejected() {
 
 #[test]
 fn segment_is_kept_while_needed_plus_retention() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[]).unwrap();
+    let (_root, mut writer) = create(&[]);
     let dir = writer.dir().to_owned();
     let first = || segment(&dir, 1).exists();
     writer.append(&[message(1, 1, ""), message(2, 1, "")]).unwrap();
@@ -332,8 +299,7 @@ fn segment_is_kept_while_needed_plus_retention() {
 
 #[test]
 fn failed_write_is_reported_and_leaves_no_partial_record() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[]).unwrap();
+    let (_root, mut writer) = create(&[]);
     writer.append([&message(1, 1, "one")]).unwrap();
     writer.set_disk_full(true);
     let retried = message(2, 1, "two");
@@ -364,8 +330,7 @@ fn failed_write_is_reported_and_leaves_no_partial_record() {
 
 #[test]
 fn truncated_metadata_in_the_middle_is_corruption() {
-    let root = tempfile::tempdir().unwrap();
-    let mut writer = Writer::create(options(root.path()), secs(0), &[]).unwrap();
+    let (_root, mut writer) = create(&[]);
     writer.append([&message(1, 1, "one")]).unwrap();
     writer.append([&progress(1)]).unwrap();
     writer.roll(secs(60), &[]).unwrap();
@@ -408,8 +373,7 @@ proptest! {
         at in any::<prop::sample::Index>(),
         junk in vec(any::<u8>(), 0..40),
     ) {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, _) = write_two_segments(root.path());
+        let (_root, dir, _) = write_two_segments();
         let original = read(&dir, 0).unwrap();
         let file = segment(&dir, 2);
         let mut bytes = fs::read(&file).unwrap();
@@ -582,8 +546,7 @@ proptest! {
                 Step::Wait(s) => now += s,
             }
         }
-        let reader = Reader::open(&dir, BOOT).unwrap();
-        let loaded = reader.load(1 << 20).unwrap();
+        let loaded = load(&dir);
         for (session, first) in sessions.iter().zip(&first) {
             let everything = missed(first, &all, 0);
             prop_assert!(everything.iter().map(|(s, ..)| *s).eq((3..).take(everything.len())), "contiguous");

@@ -11,7 +11,7 @@ use seawall_policy::Mono;
 use seawall_store::Position;
 
 use super::super::entry::{Checkpoint, Entry, EntryBody};
-use super::format::{self, LOCK, SegmentHeader, put_entry, put_preamble, put_record};
+use super::format::{LOCK, SegmentHeader, put_entry, put_preamble, put_record, segment_path};
 use super::{JournalError, dir};
 
 /// The location and limits of a journal.
@@ -82,7 +82,6 @@ impl Writer {
     pub fn create(options: Options, now: Mono, positions: &[Position]) -> Result<Writer, JournalError> {
         let dir = dir(&options.root, &options.gateway);
         let lock = lock(&dir)?;
-        let scratch = Vec::new();
         let header = SegmentHeader {
             gateway: options.gateway.clone(),
             boot_id: options.boot_id.clone(),
@@ -93,17 +92,15 @@ impl Writer {
         let mut bytes = Vec::new();
         put_header(&mut bytes, &header)?;
         let active = create_segment(&dir, &header, &bytes, now)?;
-        let closed = VecDeque::new();
-        let positions = positions.into();
         Ok(Writer {
             options,
             dir,
             _lock: lock,
             active,
-            closed,
+            closed: VecDeque::new(),
             head: 0,
-            positions,
-            scratch,
+            positions: header.positions,
+            scratch: Vec::new(),
             is_failing: false,
         })
     }
@@ -114,7 +111,6 @@ impl Writer {
         self.head
     }
 
-    /// The journal's directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
@@ -167,10 +163,7 @@ impl Writer {
             }
             file.write_all(&self.scratch)
         })();
-        written.map_err(|source| JournalError::Segment {
-            file: format::segment_path(&self.dir, *index),
-            source,
-        })?;
+        written.map_err(|source| JournalError::Segment { file: segment_path(&self.dir, *index), source })?;
         *len += self.scratch.len() as u64;
         Ok(())
     }
@@ -225,18 +218,15 @@ impl Writer {
                     && let Some(checkpoint) = checkpoints.next()
                 {
                     floor = floor.min(checkpoint.cursor.lsn);
-                    put_entry(
-                        out,
-                        &Entry { lsn: self.head, body: EntryBody::Checkpoint(Box::new(checkpoint.clone())) },
-                    );
+                    let body = EntryBody::Checkpoint(Box::new(checkpoint.clone()));
+                    put_entry(out, &Entry { lsn: self.head, body });
                 }
             })?;
         }
         if self.is_failing {
             // A partial record in any segment but the last would count as corruption.
             let Segment { file, len, index, .. } = &self.active;
-            let io_error =
-                |source| JournalError::Segment { file: format::segment_path(&self.dir, *index), source };
+            let io_error = |source| JournalError::Segment { file: segment_path(&self.dir, *index), source };
             file.set_len(*len).map_err(io_error)?;
         }
         let created = create_segment(&self.dir, &header, &bytes, now);
@@ -260,7 +250,7 @@ impl Writer {
         let is_expired = |c: &ClosedSegment| c.idle_since.is_some_and(|since| now.since(since) >= retention);
         while self.closed.front().is_some_and(is_expired) {
             let Some(oldest) = self.closed.pop_front() else { break };
-            let file = format::segment_path(&self.dir, oldest.index);
+            let file = segment_path(&self.dir, oldest.index);
             if let Err(error) = fs::remove_file(&file) {
                 tracing::warn!(file = %file.display(), %error, "cannot remove old journal segment");
             }
@@ -293,7 +283,7 @@ fn create_segment(
     bytes: &[u8],
     created_at: Mono,
 ) -> Result<Segment, JournalError> {
-    let path = format::segment_path(dir, header.index);
+    let path = segment_path(dir, header.index);
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
     let created = opened.and_then(|mut file| {
         // A partial start would count as corruption once another segment follows.
@@ -309,11 +299,8 @@ fn create_segment(
 impl Writer {
     /// Makes all writes fail as on a full disk, or restores them.
     pub(super) fn set_disk_full(&mut self, is_full: bool) {
-        let path = if is_full {
-            PathBuf::from("/dev/full")
-        } else {
-            format::segment_path(&self.dir, self.active.index)
-        };
+        let path =
+            if is_full { PathBuf::from("/dev/full") } else { segment_path(&self.dir, self.active.index) };
         self.active.file = OpenOptions::new().write(true).open(path).expect("the file exists");
     }
 }

@@ -19,10 +19,8 @@ async fn local_resume_defeats_an_earlier_takeover_attempt() {
     let (conn, _client) = connect().await;
     assert!(try_resume(&hub, &conn, &ann, &session, 1).await);
     let expected = (stale.gateway.as_str(), stale.generation);
-    assert!(
-        !fixture.storage.session_take_over(&stale.id, expected, &other.env.gateway).await.unwrap(),
-        "the stale claim fails"
-    );
+    let claimed = fixture.storage.session_take_over(&stale.id, expected, &other.env.gateway).await;
+    assert!(!claimed.unwrap(), "the stale claim fails");
     // The journal's new checkpoint matches the record, so a later takeover succeeds.
     let (conn, _client) = connect().await;
     assert!(try_resume(&other, &conn, &ann, &session, 2).await);

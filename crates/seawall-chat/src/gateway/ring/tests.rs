@@ -1,16 +1,12 @@
-use bytes::Bytes;
-
 use super::*;
 use crate::event::EventKind;
-use crate::gateway::entry::{Entry, EntryBody, Recipients};
+use crate::gateway::entry::{Entry, Recipients, dispatch_to};
 use crate::id::Id;
 
 const BYTES_MAX: usize = 64 << 20;
 
 fn slot(lsn: u64, bytes: usize) -> Arc<Slot> {
-    let d = Bytes::from(vec![b' '; bytes]);
-    let (to, t) = (Recipients::Guild(Id(1)), EventKind::TypingStart);
-    let body = EntryBody::Dispatch { origin: None, to, t, author: None, mentions: Box::default(), d };
+    let body = dispatch_to(Recipients::Guild(Id(1)), EventKind::TypingStart, vec![b' '; bytes]);
     Arc::new(Slot::new(Entry { lsn, body }))
 }
 

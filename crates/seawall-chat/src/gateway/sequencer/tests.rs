@@ -47,11 +47,8 @@ async fn oversized_entry_ends_only_its_own_session() {
     let small = to_session(ben.id, EventKind::MessageCreate, "{}");
     let head = hub.log.lock().head();
     let batch = vec![large.clone(), small, large, progress(9)];
-    assert!(
-        tokio::time::timeout(HANG, hub.sequencer.append_with_retry(batch, &[]))
-            .await
-            .expect("the append was retried forever")
-    );
+    let appended = tokio::time::timeout(HANG, hub.sequencer.append_with_retry(batch, &[])).await;
+    assert!(appended.expect("the append was retried forever"));
     assert!(hub.log.session(ann.id).is_none());
     assert_eq!(client.next().await.unwrap()["t"], "READY");
     assert_eq!(client.next().await.unwrap()["op"], 9);
@@ -71,12 +68,8 @@ async fn segment_header_excludes_events_not_yet_journaled() {
     let (bodies, departures) = hub.sequencer.translate(&mut vec![large_event(ann.id, next)].into_iter());
     fixture.clock.advance_monotonic(Duration::from_secs(60));
     hub.log.roll_journal(fixture.clock.now());
-    let load = || {
-        Reader::open(&dir(&hub.env.journal_root, &hub.env.gateway), &hub.env.boot_id)
-            .unwrap()
-            .load(BYTES)
-            .unwrap()
-    };
+    let dir = dir(&hub.env.journal_root, &hub.env.gateway);
+    let load = || Reader::open(&dir, &hub.env.boot_id).unwrap().load(BYTES).unwrap();
     assert_eq!(load().positions, before);
     assert!(hub.sequencer.append_with_retry(bodies, &departures).await);
     assert_eq!(&*load().positions, &[Position(next)]);
