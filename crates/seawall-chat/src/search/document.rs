@@ -1,7 +1,7 @@
 //! The index schema, and the mapping from messages to documents and from events to index changes.
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, from_str};
 use tantivy::schema::{FAST, Field, INDEXED, IndexRecordOption, Schema, TextFieldIndexing, TextOptions};
 use tantivy::{TantivyDocument, Term};
 
@@ -78,24 +78,20 @@ impl Fields {
 
 /// Lists the [`Has`] filters that a message matches.
 fn has_filters(message: &Message) -> Vec<Has> {
-    let mut has = Vec::new();
-    let mut mark = |matches: bool, filter: Has| {
-        if matches {
-            has.push(filter);
-        }
-    };
     let has_file = |kind: &str| {
         let is_kind = |file: &Value| file["content_type"].as_str().is_some_and(|t| t.starts_with(kind));
         message.attachments.iter().any(is_kind)
     };
     let has_embed = |part: &str| message.visible_embeds().iter().any(|embed| embed[part].is_object());
-    mark(message.content.contains("http://") || message.content.contains("https://"), Has::Link);
-    mark(!message.visible_embeds().is_empty(), Has::Embed);
-    mark(!message.attachments.is_empty(), Has::File);
-    mark(has_file("image/") || has_embed("image") || has_embed("thumbnail"), Has::Image);
-    mark(has_file("video/") || has_embed("video"), Has::Video);
-    mark(has_file("audio/"), Has::Sound);
-    has
+    let filters = [
+        (Has::Link, message.content.contains("http://") || message.content.contains("https://")),
+        (Has::Embed, !message.visible_embeds().is_empty()),
+        (Has::File, !message.attachments.is_empty()),
+        (Has::Image, has_file("image/") || has_embed("image") || has_embed("thumbnail")),
+        (Has::Video, has_file("video/") || has_embed("video")),
+        (Has::Sound, has_file("audio/")),
+    ];
+    filters.into_iter().filter_map(|(filter, matches)| matches.then_some(filter)).collect()
 }
 
 /// An idempotent change to the index.
@@ -127,25 +123,15 @@ struct IdsPayload {
 pub(super) fn change_for(event: &Event) -> Result<Option<IndexChange>, serde_json::Error> {
     let Some(guild) = event.to.guild() else { return Ok(None) };
     let raw = event.d.get();
-    Ok(match event.t {
-        EventKind::MessageCreate | EventKind::MessageUpdate => {
-            Some(IndexChange::Put(guild, serde_json::from_str(raw)?))
-        }
-        EventKind::MessageDelete => {
-            Some(IndexChange::DeleteMessages(vec![serde_json::from_str::<IdPayload>(raw)?.id]))
-        }
-        EventKind::MessageDeleteBulk => {
-            Some(IndexChange::DeleteMessages(serde_json::from_str::<IdsPayload>(raw)?.ids))
-        }
-        EventKind::ChannelDelete => {
-            Some(IndexChange::DeleteChannel(serde_json::from_str::<IdPayload>(raw)?.id))
-        }
+    Ok(Some(match event.t {
+        EventKind::MessageCreate | EventKind::MessageUpdate => IndexChange::Put(guild, from_str(raw)?),
+        EventKind::MessageDelete => IndexChange::DeleteMessages(vec![from_str::<IdPayload>(raw)?.id]),
+        EventKind::MessageDeleteBulk => IndexChange::DeleteMessages(from_str::<IdsPayload>(raw)?.ids),
+        EventKind::ChannelDelete => IndexChange::DeleteChannel(from_str::<IdPayload>(raw)?.id),
         // GUILD_DELETE sent to a single user only means that the user left.
-        EventKind::GuildDelete if matches!(event.to, Audience::Guild(_)) => {
-            Some(IndexChange::DeleteGuild(guild))
-        }
-        _ => None,
-    })
+        EventKind::GuildDelete if matches!(event.to, Audience::Guild(_)) => IndexChange::DeleteGuild(guild),
+        _ => return Ok(None),
+    }))
 }
 
 #[cfg(test)]
@@ -187,17 +173,12 @@ mod tests {
         };
         let guild = || Audience::Guild(Id(1));
         let payload = json!({ "id": "7" });
+        let change = |t| convert(t, guild(), payload.clone()).unwrap().unwrap();
         assert!(
-            matches!(convert(EventKind::MessageDelete, guild(), payload.clone()), Ok(Some(IndexChange::DeleteMessages(ids))) if ids == [Id(7)])
+            matches!(change(EventKind::MessageDelete), IndexChange::DeleteMessages(ids) if ids == [Id(7)])
         );
-        assert!(matches!(
-            convert(EventKind::GuildDelete, guild(), payload.clone()),
-            Ok(Some(IndexChange::DeleteGuild(Id(1))))
-        ));
-        assert!(matches!(
-            convert(EventKind::ChannelDelete, guild(), payload.clone()),
-            Ok(Some(IndexChange::DeleteChannel(Id(7))))
-        ));
+        assert!(matches!(change(EventKind::GuildDelete), IndexChange::DeleteGuild(Id(1))));
+        assert!(matches!(change(EventKind::ChannelDelete), IndexChange::DeleteChannel(Id(7))));
         let users = Audience::Users(vec![Id(3)]);
         assert!(matches!(convert(EventKind::GuildDelete, users.clone(), payload.clone()), Ok(None)));
         assert!(matches!(convert(EventKind::MessageDelete, users, payload.clone()), Ok(None)));

@@ -157,23 +157,16 @@ impl Writer {
     /// Applies changes in order. Searches see them only after [`Writer::commit`].
     pub(super) fn apply(&mut self, changes: &[IndexChange]) -> Result<(), IndexError> {
         let fields = self.index.fields;
+        let delete = |field, id: Id| _ = self.writer.delete_term(Fields::id_term(field, id));
         for change in changes {
             match change {
                 IndexChange::Put(guild, message) => {
-                    self.writer.delete_term(Fields::id_term(fields.id, message.id));
+                    delete(fields.id, message.id);
                     self.writer.add_document(fields.document(*guild, message))?;
                 }
-                IndexChange::DeleteMessages(ids) => {
-                    for id in ids {
-                        self.writer.delete_term(Fields::id_term(fields.id, *id));
-                    }
-                }
-                IndexChange::DeleteChannel(id) => {
-                    self.writer.delete_term(Fields::id_term(fields.channel, *id));
-                }
-                IndexChange::DeleteGuild(id) => {
-                    self.writer.delete_term(Fields::id_term(fields.guild, *id));
-                }
+                IndexChange::DeleteMessages(ids) => ids.iter().for_each(|id| delete(fields.id, *id)),
+                IndexChange::DeleteChannel(id) => delete(fields.channel, *id),
+                IndexChange::DeleteGuild(id) => delete(fields.guild, *id),
             }
         }
         Ok(())
@@ -204,18 +197,11 @@ impl Index {
             TopDocs::with_limit(query.limit.clamp(1, LIMIT_MAX)).and_offset(query.offset.min(OFFSET_MAX));
         let by_id = |order| (SortByStaticFastValue::<u64>::for_field(ID), order);
         let (total, found) = match query.sort {
-            Sort::Newest => {
-                let (total, found) = searcher.search(&search, &(Count, page.order_by(by_id(Order::Desc))))?;
-                (total, addresses(found))
-            }
-            Sort::Oldest => {
-                let (total, found) = searcher.search(&search, &(Count, page.order_by(by_id(Order::Asc))))?;
-                (total, addresses(found))
-            }
+            Sort::Newest => addresses(searcher.search(&search, &(Count, page.order_by(by_id(Order::Desc))))?),
+            Sort::Oldest => addresses(searcher.search(&search, &(Count, page.order_by(by_id(Order::Asc))))?),
             Sort::Relevance => {
                 let best = ((SortBySimilarityScore, Order::Desc), by_id(Order::Desc));
-                let (total, found) = searcher.search(&search, &(Count, page.order_by(best)))?;
-                (total, addresses(found))
+                addresses(searcher.search(&search, &(Count, page.order_by(best)))?)
             }
         };
         let page = found.into_iter().map(|at| hit(&searcher, at)).collect::<Result<Vec<_>, _>>()?;
@@ -250,10 +236,8 @@ impl Index {
             clauses.must(values(fields.author_type, query.author_types.iter().map(|t| *t as u64).collect()));
         }
         if !query.author_types_not.is_empty() {
-            clauses.must_not(values(
-                fields.author_type,
-                query.author_types_not.iter().map(|t| *t as u64).collect(),
-            ));
+            let types = query.author_types_not.iter().map(|t| *t as u64).collect();
+            clauses.must_not(values(fields.author_type, types));
         }
         for has in &query.has {
             clauses.must(values(fields.has, vec![*has as u64]));
@@ -288,8 +272,9 @@ impl Clauses {
     }
 }
 
-fn addresses<T>(found: Vec<(T, DocAddress)>) -> Vec<DocAddress> {
-    found.into_iter().map(|(_, at)| at).collect()
+/// Drops the sort keys from a count and its page.
+fn addresses<T>((total, found): (usize, Vec<(T, DocAddress)>)) -> (usize, Vec<DocAddress>) {
+    (total, found.into_iter().map(|(_, at)| at).collect())
 }
 
 fn hit(searcher: &Searcher, at: DocAddress) -> Result<Option<Hit>, TantivyError> {

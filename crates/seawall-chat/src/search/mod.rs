@@ -105,12 +105,10 @@ impl Search {
         }))
     }
 
-    /// Sets the mode for subsequent searches.
     pub fn set_mode(&self, mode: Mode) {
         self.0.mode.store(mode as u8, Ordering::Relaxed);
     }
 
-    /// Returns the current mode.
     #[must_use]
     pub fn mode(&self) -> Mode {
         Mode::from_u8(self.0.mode.load(Ordering::Relaxed))
@@ -176,9 +174,5 @@ impl Search {
     #[must_use]
     pub fn document_count(&self) -> Option<u64> {
         self.0.ready.borrow().as_ref().map(|index| index.document_count())
-    }
-
-    fn owner(&self) -> &Client {
-        &self.0.owner
     }
 }

@@ -11,7 +11,6 @@ use crate::id::Id;
 pub enum Has {
     /// A URL in the content.
     Link,
-    /// An embed.
     Embed,
     /// Any file.
     File,
@@ -21,9 +20,7 @@ pub enum Has {
     Video,
     /// An audio file.
     Sound,
-    /// A sticker.
     Sticker,
-    /// A poll.
     Poll,
     /// A forwarded message.
     Snapshot,
@@ -50,7 +47,6 @@ impl Has {
 pub enum AuthorType {
     /// A human user.
     User,
-    /// A bot.
     Bot,
     /// A webhook. Matches nothing, since webhooks are not supported.
     Webhook,
@@ -66,10 +62,8 @@ impl AuthorType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Sort {
-    /// Newest first.
     #[default]
     Newest,
-    /// Oldest first.
     Oldest,
     /// Highest score first, with ties broken by newest.
     Relevance,
@@ -79,7 +73,6 @@ pub enum Sort {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Query {
-    /// The guild to search.
     pub guild: Id,
     /// The channels to search, limited to those whose history the user can read. An empty list matches
     /// nothing.
@@ -108,20 +101,16 @@ pub struct Query {
     pub limit: usize,
     /// Number of results to skip.
     pub offset: usize,
-    /// Order of the results.
     pub sort: Sort,
 }
 
 /// A matching message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hit {
-    /// Channel id.
     pub channel: Id,
-    /// Message id.
     pub message: Id,
 }
 
-/// The result of a search.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Hits {
     /// Total number of matches.

@@ -43,7 +43,7 @@ pub fn routes(search: &Search) -> Router {
 }
 
 async fn handle_search(State(search): State<Search>, headers: HeaderMap, body: Bytes) -> Response {
-    if let Err(status) = search.owner().authorize(&headers) {
+    if let Err(status) = search.0.owner.authorize(&headers) {
         return json_response(status, Body::empty());
     }
     let Ok(query) = serde_json::from_slice::<Query>(&body) else {

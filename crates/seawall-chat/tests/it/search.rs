@@ -1,5 +1,6 @@
 //! Tests the search index with a real owner and store: results stay exact across crashes and damaged files.
 
+use std::fs;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use seawall_chat::id::Id;
 use seawall_chat::owner::limits::Limits;
 use seawall_chat::search::limits::{LIMIT_MAX, OFFSET_MAX, PAGE_MAX};
 use seawall_chat::search::{AuthorType, Has, Hits, Mode, Query, Search, Sort, remote};
-pub(crate) use seawall_testkit::wait::eventually;
+use seawall_testkit::wait::eventually;
 use serde_json::json;
 use tempfile::tempdir;
 
@@ -44,7 +45,7 @@ impl SearchProcess {
 
     /// Waits until the index is ready and holds exactly this many messages.
     pub(crate) async fn wait_indexed(&self, messages: u64) {
-        eventually("the index has caught up", async || self.search.document_count() == Some(messages)).await;
+        caught_up(async || self.search.document_count() == Some(messages)).await;
     }
 
     pub(crate) async fn find(&self, query: Query) -> Hits {
@@ -57,7 +58,7 @@ impl SearchProcess {
         hits.page.iter().map(|hit| hit.message).collect()
     }
 
-    async fn edit(&self, user: Id, channel: Id, message: Id, content: &str) {
+    pub(crate) async fn edit(&self, user: Id, channel: Id, message: Id, content: &str) {
         let command = Command::UpdateMessage {
             channel,
             message,
@@ -70,9 +71,14 @@ impl SearchProcess {
         self.process.as_user(user, command).await.unwrap();
     }
 
-    async fn delete(&self, user: Id, channel: Id, message: Id) {
+    pub(crate) async fn delete(&self, user: Id, channel: Id, message: Id) {
         self.process.as_user(user, Command::DeleteMessage { channel, message }).await.unwrap();
     }
+}
+
+/// Waits until the index has caught up with the changes that `condition` looks for.
+pub(crate) async fn caught_up(condition: impl AsyncFn() -> bool) {
+    eventually("the index has caught up", condition).await;
 }
 
 /// Damages the index directory.
@@ -94,16 +100,17 @@ async fn index_follows_creates_edits_and_deletes() {
     let (guild, general) = s.process.guild(ada, "engines").await;
     let other = s.process.channel(guild, "other").await;
     let both = [general, other];
+    let find = async |content: &str| s.find_ids(text_query(guild, &both, content)).await;
     let first = s.process.send(ada, general, "The Analytical ENGINE weaves").await.unwrap();
     let second = s.process.send(ada, other, "an engine of brass").await.unwrap();
     let third = s.process.send(ada, other, "東京都に行く 🔥").await.unwrap();
     s.wait_indexed(3).await;
-    assert_eq!(s.find_ids(text_query(guild, &both, "engine")).await, [second, first]);
-    assert_eq!(s.find_ids(text_query(guild, &both, "engine analytical")).await, [first], "all words");
+    assert_eq!(find("engine").await, [second, first]);
+    assert_eq!(find("engine analytical").await, [first], "all words");
     assert_eq!(s.find_ids(text_query(guild, &[other], "engine")).await, [second], "only these channels");
-    assert_eq!(s.find_ids(text_query(guild, &both, "京都")).await, [third]);
-    assert_eq!(s.find_ids(text_query(guild, &both, "🔥")).await, [third]);
-    assert_eq!(s.find_ids(text_query(guild, &both, "!?\"")).await, []);
+    assert_eq!(find("京都").await, [third]);
+    assert_eq!(find("🔥").await, [third]);
+    assert_eq!(find("!?\"").await, []);
     assert_eq!(s.find_ids(text_query(guild, &[], "engine")).await, []);
     assert_eq!(s.find_ids(text_query(Id(guild.0 + 1), &both, "engine")).await, [], "another guild");
     assert_eq!(
@@ -112,19 +119,12 @@ async fn index_follows_creates_edits_and_deletes() {
     );
 
     s.edit(ada, general, first, "it weaves patterns").await;
-    eventually("the index has caught up", async || {
-        s.find_ids(text_query(guild, &both, "engine")).await == [second]
-    })
-    .await;
-    assert_eq!(s.find_ids(text_query(guild, &both, "patterns")).await, [first], "edited, not duplicated");
+    caught_up(async || find("engine").await == [second]).await;
+    assert_eq!(find("patterns").await, [first], "edited, not duplicated");
     s.delete(ada, other, second).await;
-    eventually("the index has caught up", async || {
-        s.find_ids(text_query(guild, &both, "engine")).await.is_empty()
-    })
-    .await;
+    caught_up(async || find("engine").await.is_empty()).await;
     s.process.as_operator(Command::DeleteChannel { channel: other }).await.unwrap();
-    eventually("the index has caught up", async || s.find_ids(match_all(guild, &both)).await == [first])
-        .await;
+    caught_up(async || s.find_ids(match_all(guild, &both)).await == [first]).await;
     s.process.as_user(ada, Command::DeleteGuild { guild }).await.unwrap();
     s.wait_indexed(0).await;
 }
@@ -134,10 +134,8 @@ async fn each_filter_narrows_the_results() {
     let data = tempdir().unwrap();
     let s = SearchProcess::start(data.path(), 1).await;
     let ada = s.process.user("ada").await;
-    let created = s
-        .process
-        .as_operator(Command::CreateUser { username: "bot".to_owned(), global_name: None, bot: true })
-        .await;
+    let create = Command::CreateUser { username: "bot".to_owned(), global_name: None, bot: true };
+    let created = s.process.as_operator(create).await;
     let bot = id(&body(&created.unwrap())["user"]);
     let (guild, channel) = s.process.guild(ada, "engines").await;
     s.process.join(guild, bot).await;
@@ -151,10 +149,7 @@ async fn each_filter_narrows_the_results() {
     let c = id(&body(&c));
     s.process.as_user(ada, Command::Pin { channel, message: b, pinned: true }).await.unwrap();
     let pinned = Query { pinned: Some(true), ..match_all(guild, &[channel]) };
-    eventually("the index has caught up", async || {
-        s.search.document_count().is_some() && s.find_ids(pinned.clone()).await == [b]
-    })
-    .await;
+    caught_up(async || s.search.document_count().is_some() && s.find_ids(pinned.clone()).await == [b]).await;
     let check = async |query: Query, expected: &[Id]| {
         let actual = s.find_ids(Query { guild, channels: vec![channel], limit: 25, ..query.clone() }).await;
         assert_eq!(actual, expected, "{query:?}");
@@ -283,26 +278,26 @@ async fn unusable_index_is_rebuilt() {
         s.wait_indexed(sent.len() as u64 + 4).await;
     }
     let damages: [(&str, Damage); 5] = [
-        ("missing", |index| std::fs::remove_dir_all(index).unwrap()),
+        ("missing", |index| fs::remove_dir_all(index).unwrap()),
         ("another format", |index| {
-            let meta = std::fs::read_to_string(index.join("meta.json")).unwrap();
+            let meta = fs::read_to_string(index.join("meta.json")).unwrap();
             let other = meta.replace("\\\"format\\\":1", "\\\"format\\\":0");
             assert_ne!(meta, other);
-            std::fs::write(index.join("meta.json"), other).unwrap();
+            fs::write(index.join("meta.json"), other).unwrap();
         }),
         ("ahead of the store", |index| {
-            let meta = std::fs::read_to_string(index.join("meta.json")).unwrap();
+            let meta = fs::read_to_string(index.join("meta.json")).unwrap();
             let at = meta.find("positions\\\":[").unwrap() + "positions\\\":[".len();
-            std::fs::write(index.join("meta.json"), format!("{}9{}", &meta[..at], &meta[at..])).unwrap();
+            fs::write(index.join("meta.json"), format!("{}9{}", &meta[..at], &meta[at..])).unwrap();
         }),
-        ("invalid metadata", |index| std::fs::write(index.join("meta.json"), "{").unwrap()),
+        ("invalid metadata", |index| fs::write(index.join("meta.json"), "{").unwrap()),
         ("damaged", |index| {
-            for entry in std::fs::read_dir(index).unwrap() {
+            for entry in fs::read_dir(index).unwrap() {
                 let path = entry.unwrap().path();
                 if path.extension().is_some_and(|e| e == "idx" || e == "term") {
-                    let mut bytes = std::fs::read(&path).unwrap();
+                    let mut bytes = fs::read(&path).unwrap();
                     bytes[0] ^= 0xFF;
-                    std::fs::write(&path, bytes).unwrap();
+                    fs::write(&path, bytes).unwrap();
                 }
             }
         }),
@@ -310,7 +305,7 @@ async fn unusable_index_is_rebuilt() {
     for (case, damage) in damages {
         // Wait for the previous process to release the lock.
         eventually("the index lock is released", async || {
-            std::fs::File::open(data.path().join("chat/search/lock")).unwrap().try_lock().is_ok()
+            fs::File::open(data.path().join("chat/search/lock")).unwrap().try_lock().is_ok()
         })
         .await;
         damage(&index);
@@ -336,8 +331,8 @@ async fn unusable_index_is_rebuilt() {
 async fn search_is_rejected_while_unready_or_shed() {
     let data = tempdir().unwrap();
     // Simulate another process that still holds the index lock.
-    std::fs::create_dir_all(data.path().join("chat/search")).unwrap();
-    let lock = std::fs::File::create(data.path().join("chat/search/lock")).unwrap();
+    fs::create_dir_all(data.path().join("chat/search")).unwrap();
+    let lock = fs::File::create(data.path().join("chat/search/lock")).unwrap();
     lock.try_lock().unwrap();
     let s = SearchProcess::start(data.path(), 1).await;
     let ada = s.process.user("ada").await;

@@ -10,7 +10,7 @@ use seawall_chat::id::Id;
 use seawall_chat::search::{Query, Sort};
 use tempfile::tempdir;
 
-use crate::search::{SearchProcess, eventually, match_all};
+use crate::search::{SearchProcess, caught_up, match_all};
 
 const WORDS: [&str; 8] = ["gear", "Gear", "brass", "ENGINE", "東京都", "京", "élan", "x1"];
 
@@ -24,7 +24,7 @@ enum Step {
     DropChannel { channel: usize },
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct QuerySpec {
     channels: Vec<usize>,
     words: Vec<usize>,
@@ -113,51 +113,31 @@ async fn run(s: &SearchProcess, ada: Id, steps: Vec<Step>, queries: Vec<QuerySpe
                 let Some(message) = nth(index) else { continue };
                 let entry = model.get_mut(&message).unwrap();
                 entry.content = text(&words);
-                let command = Command::UpdateMessage {
-                    channel: ids[entry.channel],
-                    message,
-                    content: Some(entry.content.clone()),
-                    embeds: None,
-                    components: None,
-                    flags: None,
-                    allowed_mentions: None,
-                };
-                s.process.as_user(ada, command).await.unwrap();
+                s.edit(ada, ids[entry.channel], message, &entry.content).await;
             }
             Step::Pin { index, pinned } => {
                 let Some(message) = nth(index) else { continue };
                 let entry = model.get_mut(&message).unwrap();
                 entry.pinned = pinned;
-                s.process
-                    .as_user(ada, Command::Pin { channel: ids[entry.channel], message, pinned })
-                    .await
-                    .unwrap();
+                let command = Command::Pin { channel: ids[entry.channel], message, pinned };
+                s.process.as_user(ada, command).await.unwrap();
             }
             Step::Delete { index } => {
                 let Some(message) = nth(index) else { continue };
                 let entry = model.remove(&message).unwrap();
-                s.process
-                    .as_user(ada, Command::DeleteMessage { channel: ids[entry.channel], message })
-                    .await
-                    .unwrap();
+                s.delete(ada, ids[entry.channel], message).await;
             }
             Step::DeleteMany { from } => {
                 let Some(first) = nth(from) else { continue };
                 let channel = model[&first].channel;
-                let messages: Vec<Id> = model
-                    .range(first..)
-                    .filter(|(_, s)| s.channel == channel)
-                    .map(|(id, _)| *id)
-                    .take(5)
-                    .collect();
+                let later = model.range(first..).filter(|(_, entry)| entry.channel == channel);
+                let messages: Vec<Id> = later.map(|(id, _)| *id).take(5).collect();
                 if messages.len() < 2 {
                     continue;
                 }
                 model.retain(|id, _| !messages.contains(id));
-                s.process
-                    .as_user(ada, Command::DeleteMessages { channel: ids[channel], messages })
-                    .await
-                    .unwrap();
+                let command = Command::DeleteMessages { channel: ids[channel], messages };
+                s.process.as_user(ada, command).await.unwrap();
             }
             Step::DropChannel { channel } => {
                 let Some(id) = channels[channel].take() else { continue };
@@ -169,26 +149,11 @@ async fn run(s: &SearchProcess, ada: Id, steps: Vec<Step>, queries: Vec<QuerySpe
     // The marker is the last change, so once it is indexed all earlier changes are too.
     let marker = s.process.send(ada, general, "marker").await.unwrap();
     let marked = Query { content: "marker".to_owned(), ..match_all(guild, &[general]) };
-    eventually("the index has caught up", async || {
-        s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 1)
-    })
-    .await;
-    s.process.as_user(ada, Command::DeleteMessage { channel: general, message: marker }).await.unwrap();
-    eventually("the index has caught up", async || {
-        s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 0)
-    })
-    .await;
+    caught_up(async || s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 1)).await;
+    s.delete(ada, general, marker).await;
+    caught_up(async || s.search.find(marked.clone()).await.is_ok_and(|hits| hits.total == 0)).await;
 
-    let match_everything = QuerySpec {
-        channels: vec![0, 1, 2],
-        words: Vec::new(),
-        pinned: None,
-        min: None,
-        max: None,
-        offset: 0,
-        limit: 25,
-        is_oldest_first: false,
-    };
+    let match_everything = QuerySpec { channels: vec![0, 1, 2], limit: 25, ..QuerySpec::default() };
     for spec in std::iter::once(match_everything).chain(queries) {
         let nth = |index: usize| model.keys().nth(index % model.len().max(1)).copied();
         let (min, max) = (spec.min.and_then(nth), spec.max.and_then(nth));

@@ -1,11 +1,9 @@
 //! Discord's search route: response format, authorization and query validation.
 
-use std::fmt::Write;
-
 use serde_json::{Value, json};
 
 use crate::rest_support::{ApiResponse, Chat, Fixture, chat, fixture, text};
-use crate::search::eventually;
+use crate::search::caught_up;
 
 async fn search(chat: &Chat, fixture: &Fixture, token: &str, query: &str) -> ApiResponse {
     chat.get(&format!("/guilds/{}/messages/search?{query}", fixture.guild), token).await
@@ -21,10 +19,7 @@ async fn search_ids(chat: &Chat, fixture: &Fixture, token: &str, query: &str) ->
 }
 
 fn escaped(raw: &str) -> String {
-    raw.bytes().fold(String::new(), |mut all, byte| {
-        write!(all, "%{byte:02X}").unwrap();
-        all
-    })
+    raw.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
 /// Waits until the guild owner finds this many messages. Checks the body of any 202 received meanwhile.
@@ -35,7 +30,7 @@ async fn wait_indexed(chat: &Chat, fixture: &Fixture, messages: usize) {
         "documents_indexed": 0,
         "retry_after": 2,
     });
-    eventually("the index has caught up", async || {
+    caught_up(async || {
         let response = search(chat, fixture, &fixture.owner.token, "").await;
         if response.status == 202 {
             assert_eq!(response.json(), not_indexed);
@@ -53,19 +48,14 @@ async fn results_have_the_usual_message_format() {
     let first = chat.send(c, member_token, "gears of brass").await;
     let second = chat.send(c, token, "more gears").await;
     wait_indexed(&chat, &fixture, 2).await;
-    assert_eq!(search_ids(&chat, &fixture, token, "content=gears").await, [second.as_str(), first.as_str()]);
-    assert_eq!(
-        search_ids(&chat, &fixture, token, "content=gears&sort_order=asc").await,
-        [first.as_str(), second.as_str()]
-    );
-    assert_eq!(
-        search_ids(&chat, &fixture, token, &format!("author_id={}", fixture.member.id)).await,
-        [first.as_str()]
-    );
+    let find = async |query: &str| search_ids(&chat, &fixture, token, query).await;
+    assert_eq!(find("content=gears").await, [second.as_str(), first.as_str()]);
+    assert_eq!(find("content=gears&sort_order=asc").await, [first.as_str(), second.as_str()]);
+    assert_eq!(find(&format!("author_id={}", fixture.member.id)).await, [first.as_str()]);
     let both = format!("author_id={}&author_id={}", fixture.member.id, fixture.owner.id);
-    assert_eq!(search_ids(&chat, &fixture, token, &both).await, [second.as_str(), first.as_str()]);
-    assert_eq!(search_ids(&chat, &fixture, token, "has=-link&author_type=bot&pinned=false").await.len(), 2);
-    assert_eq!(search_ids(&chat, &fixture, token, &format!("max_id={second}")).await, [first.as_str()]);
+    assert_eq!(find(&both).await, [second.as_str(), first.as_str()]);
+    assert_eq!(find("has=-link&author_type=bot&pinned=false").await.len(), 2);
+    assert_eq!(find(&format!("max_id={second}")).await, [first.as_str()]);
     let fire = format!("/channels/{c}/messages/{first}/reactions/%F0%9F%94%A5/@me");
     chat.call("PUT", &fire, token, Value::Null).await.ok();
     let results = search(&chat, &fixture, token, "content=brass").await.ok();
