@@ -5,37 +5,15 @@ use std::time::Duration;
 use seawall_chat::Config;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::shed::{self, Shares, Step};
+use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
-use tempfile::tempdir;
 use tokio::time::Instant;
 
-use crate::gateway_support::{
-    ALL_INTENTS, Client, GuildIds, Process, TestUser, call, call_ok, config, create_guild, create_user, join,
-    send_message,
-};
+use crate::gateway_support::{ALL_INTENTS, Client, Process, TestUser, config};
 use crate::rest_support::{chat, fixture};
 
-/// Ann, the recipient, and Ben are in the same guild.
-struct Setup {
-    ann: TestUser,
-    ben: TestUser,
-    guild_ids: GuildIds,
-}
-
-async fn setup(server: &Process) -> Setup {
-    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
-    let guild_ids = create_guild(server.addr, &ann).await;
-    join(server.addr, &guild_ids, &ben).await;
-    Setup { ann, ben, guild_ids }
-}
-
 async fn set_level(server: &Process, level: Value) -> Value {
-    call_ok(server.addr, "PUT", "admin/ladder", "", json!({ "level": level })).await
-}
-
-async fn start_typing(server: &Process, setup: &Setup) {
-    let path = format!("v10/channels/{}/typing", setup.guild_ids.channel);
-    call_ok(server.addr, "POST", &path, &setup.ben.token, Value::Null).await;
+    server.call_ok("PUT", "admin/ladder", "", json!({ "level": level })).await
 }
 
 async fn set_presence(client: &mut Client, status: &str) {
@@ -63,7 +41,7 @@ async fn levels_restrict_search_and_history_but_never_sending() {
     {
         let report = chat.admin("PUT", "/ladder", json!({ "level": level })).await.ok();
         assert_eq!((&report["level"], &report["pinned"]), (&json!(level), &json!(level)), "{report}");
-        crate::search::eventually("the level has changed", async || {
+        eventually("the level has changed", async || {
             let response = chat.get(&search, me).await;
             (response.status, response.json()["code"].as_u64()) == search_result
         })
@@ -84,15 +62,11 @@ async fn levels_restrict_search_and_history_but_never_sending() {
     assert_eq!(chat.admin("GET", "/ladder", Value::Null).await.ok(), report);
     let page = chat.get(&format!("{history}?limit=40"), me).await.ok();
     assert_eq!(page.as_array().unwrap().len(), 34);
-    crate::search::eventually("the level has changed", async || chat.get(&search, me).await.status == 200)
-        .await;
+    eventually("the level has changed", async || chat.get(&search, me).await.status == 200).await;
     assert!(chat.raw("GET", "/-/ready", "", b"").await.text().contains(r#""state":"ready""#));
     for invalid in [json!({}), json!({ "level": 5 }), json!({ "level": -1 }), json!({ "level": "x" })] {
-        assert_eq!(
-            chat.admin("PUT", "/ladder", invalid.clone()).await.code(),
-            (400, Some(50035)),
-            "{invalid}"
-        );
+        let response = chat.admin("PUT", "/ladder", invalid.clone()).await;
+        assert_eq!(response.code(), (400, Some(50035)), "{invalid}");
     }
 }
 
@@ -116,11 +90,8 @@ async fn degradation_endpoint_pins_levels_for_operators_only() {
         ("POST", "", "", 405, "method_not_allowed"),
     ] {
         let response = send(method, headers, body).await;
-        assert_eq!(
-            (response.status, &response.json()["error"]["code"]),
-            (status, &json!(code)),
-            "{method} {body}"
-        );
+        let actual = (response.status, response.json()["error"]["code"].take());
+        assert_eq!(actual, (status, json!(code)), "{method} {body}");
     }
     assert_eq!(send("GET", "", "").await.ok(), pinned);
     assert_eq!(send("PUT", "", r#"{"level":null}"#).await.ok()["pinned"], Value::Null);
@@ -128,47 +99,42 @@ async fn degradation_endpoint_pins_levels_for_operators_only() {
 
 #[tokio::test]
 async fn level_1_delays_typing_only() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let setup = setup(&server).await;
-    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    let mut ben = Client::identified(server.addr, &setup.ben, ALL_INTENTS).await;
+    let server = Process::standalone(config()).await;
+    let (ann, ben, guild) = server.seed().await;
+    let mut recipient = server.session(&ann, ALL_INTENTS).await;
+    let mut sender = server.session(&ben, ALL_INTENTS).await;
     set_level(&server, json!(1)).await;
     let start = Instant::now();
-    start_typing(&server, &setup).await;
-    ann.next_dispatch("TYPING_START").await;
+    server.start_typing(&guild, &ben).await;
+    recipient.next_dispatch("TYPING_START").await;
     assert!(start.elapsed() >= Duration::from_millis(250));
-    set_presence(&mut ben, "dnd").await;
-    while ann.next_dispatch("PRESENCE_UPDATE").await["status"] != "dnd" {}
+    set_presence(&mut sender, "dnd").await;
+    while recipient.next_dispatch("PRESENCE_UPDATE").await["status"] != "dnd" {}
     // A new message cancels its author's delayed typing event.
-    start_typing(&server, &setup).await;
-    send_message(server.addr, &setup.guild_ids, &setup.ben, "spoken").await;
-    assert_eq!(ann.next_dispatch("MESSAGE_CREATE").await["content"], "spoken");
+    server.start_typing(&guild, &ben).await;
+    server.send_message(&guild, &ben, "spoken").await;
+    assert_eq!(recipient.next_content().await, "spoken");
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert!(ann.heartbeat().await.iter().all(|received| received["t"] != "TYPING_START"));
+    assert!(recipient.heartbeat().await.iter().all(|received| received["t"] != "TYPING_START"));
 }
 
 #[tokio::test]
 async fn level_2_delays_reactions_up_to_a_second() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let setup = setup(&server).await;
-    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    let mut resuming = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    let message = send_message(server.addr, &setup.guild_ids, &setup.ben, "react to this").await;
-    ann.next_dispatch("MESSAGE_CREATE").await;
+    let server = Process::standalone(config()).await;
+    let (ann, ben, guild) = server.seed().await;
+    let mut recipient = server.session(&ann, ALL_INTENTS).await;
+    let mut resuming = server.session(&ann, ALL_INTENTS).await;
+    let message = server.send_message(&guild, &ben, "react to this").await;
+    recipient.next_dispatch("MESSAGE_CREATE").await;
     resuming.next_dispatch("MESSAGE_CREATE").await;
-    let path = format!(
-        "v10/channels/{}/messages/{}/reactions",
-        setup.guild_ids.channel,
-        message["id"].as_str().unwrap()
-    );
+    let path =
+        format!("v10/channels/{}/messages/{}/reactions", guild.channel, message["id"].as_str().unwrap());
     let react = async |method, emoji: &str| {
-        call_ok(server.addr, method, &format!("{path}/{emoji}/@me"), &setup.ben.token, Value::Null).await
+        server.call_ok(method, &format!("{path}/{emoji}/@me"), &ben.token, Value::Null).await
     };
     // At level 0 a reaction is sent without waiting for another event.
     react("PUT", "%F0%9F%91%8D").await;
-    ann.next_dispatch("MESSAGE_REACTION_ADD").await;
+    recipient.next_dispatch("MESSAGE_REACTION_ADD").await;
     resuming.next_dispatch("MESSAGE_REACTION_ADD").await;
 
     set_level(&server, json!(2)).await;
@@ -179,9 +145,9 @@ async fn level_2_delays_reactions_up_to_a_second() {
         let start = Instant::now();
         react("DELETE", "%F0%9F%91%8D").await;
         react("PUT", "%F0%9F%91%8D").await;
-        ann.next_dispatch("MESSAGE_REACTION_REMOVE").await;
+        recipient.next_dispatch("MESSAGE_REACTION_REMOVE").await;
         let delay = start.elapsed();
-        assert_eq!(ann.next_dispatch("MESSAGE_REACTION_ADD").await["emoji"]["name"], "\u{1f44d}");
+        assert_eq!(recipient.next_dispatch("MESSAGE_REACTION_ADD").await["emoji"]["name"], "\u{1f44d}");
         if delay >= Duration::from_secs(1) {
             break;
         }
@@ -190,46 +156,45 @@ async fn level_2_delays_reactions_up_to_a_second() {
     }
     // A delayed reaction is already in the log, so a resume replays it.
     react("PUT", "%F0%9F%91%8E").await;
-    let mut resumed = resuming.resume(server.addr, &setup.ann).await;
+    let mut resumed = resuming.resume(server.addr, &ann).await;
     let replayed = resumed.dispatches_until("RESUMED").await;
     let last = replayed.iter().rfind(|(t, _)| t.contains("REACTION")).unwrap();
     assert_eq!((last.0.as_str(), &last.1["emoji"]["name"]), ("MESSAGE_REACTION_ADD", &json!("\u{1f44e}")));
-    ann.next_dispatch("MESSAGE_REACTION_ADD").await;
+    recipient.next_dispatch("MESSAGE_REACTION_ADD").await;
 
     // The next event flushes a delayed reaction.
     react("DELETE", "%F0%9F%91%8E").await;
-    send_message(server.addr, &setup.guild_ids, &setup.ben, "next").await;
-    let received = ann.dispatches_until("MESSAGE_CREATE").await;
+    server.send_message(&guild, &ben, "next").await;
+    let received = recipient.dispatches_until("MESSAGE_CREATE").await;
     assert!(received.iter().any(|(t, _)| t == "MESSAGE_REACTION_REMOVE"), "{received:?}");
     // A reaction that is pending when the level drops is still delivered.
     react("PUT", "%F0%9F%91%8E").await;
     set_level(&server, json!(0)).await;
-    ann.next_dispatch("MESSAGE_REACTION_ADD").await;
+    recipient.next_dispatch("MESSAGE_REACTION_ADD").await;
     react("DELETE", "%F0%9F%91%8E").await;
-    ann.next_dispatch("MESSAGE_REACTION_REMOVE").await;
+    recipient.next_dispatch("MESSAGE_REACTION_REMOVE").await;
 }
 
 #[tokio::test]
 async fn level_3_withholds_presences_but_not_messages() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let setup = setup(&server).await;
-    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    let mut ben = Client::identified(server.addr, &setup.ben, ALL_INTENTS).await;
-    set_presence(&mut ben, "online").await;
-    ann.next_dispatch("PRESENCE_UPDATE").await;
+    let server = Process::standalone(config()).await;
+    let (ann, ben, guild) = server.seed().await;
+    let mut recipient = server.session(&ann, ALL_INTENTS).await;
+    let mut sender = server.session(&ben, ALL_INTENTS).await;
+    set_presence(&mut sender, "online").await;
+    recipient.next_dispatch("PRESENCE_UPDATE").await;
     set_level(&server, json!(3)).await;
-    ann.heartbeat().await;
-    set_presence(&mut ben, "dnd").await;
-    set_presence(&mut ben, "idle").await;
+    recipient.heartbeat().await;
+    set_presence(&mut sender, "dnd").await;
+    set_presence(&mut sender, "idle").await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    send_message(server.addr, &setup.guild_ids, &setup.ben, "heard all the same").await;
-    let received = ann.dispatches_until("MESSAGE_CREATE").await;
-    assert!(!received.iter().any(|event| is_event_for(event, "PRESENCE_UPDATE", &setup.ben)), "{received:?}");
+    server.send_message(&guild, &ben, "heard all the same").await;
+    let received = recipient.dispatches_until("MESSAGE_CREATE").await;
+    assert!(!received.iter().any(|event| is_event_for(event, "PRESENCE_UPDATE", &ben)), "{received:?}");
     set_level(&server, json!(0)).await;
     loop {
-        let d = ann.next_dispatch("PRESENCE_UPDATE").await;
-        if d["user"]["id"] == setup.ben.id {
+        let d = recipient.next_dispatch("PRESENCE_UPDATE").await;
+        if d["user"]["id"] == ben.id {
             assert_eq!(d["status"], "idle", "only the current presence is sent");
             return;
         }
@@ -238,69 +203,61 @@ async fn level_3_withholds_presences_but_not_messages() {
 
 #[tokio::test]
 async fn level_4_accepts_messages_and_dispatches_them_later() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let setup = setup(&server).await;
-    let mut connected = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    let mut resuming = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    send_message(server.addr, &setup.guild_ids, &setup.ben, "before").await;
+    let server = Process::standalone(config()).await;
+    let (ann, ben, guild) = server.seed().await;
+    let mut connected = server.session(&ann, ALL_INTENTS).await;
+    let mut resuming = server.session(&ann, ALL_INTENTS).await;
+    server.send_message(&guild, &ben, "before").await;
     connected.next_dispatch("MESSAGE_CREATE").await;
     resuming.next_dispatch("MESSAGE_CREATE").await;
     set_level(&server, json!(4)).await;
     connected.heartbeat().await;
     for n in 0..20 {
-        send_message(server.addr, &setup.guild_ids, &setup.ben, &format!("{n}")).await;
+        server.send_message(&guild, &ben, &format!("{n}")).await;
     }
-    let path = format!("v10/channels/{}/messages?limit=20", setup.guild_ids.channel);
-    let (status, history) = call(server.addr, "GET", &path, &setup.ann.token, Value::Null).await;
+    let path = format!("v10/channels/{}/messages?limit=20", guild.channel);
+    let (status, history) = server.call("GET", &path, &ann.token, Value::Null).await;
     assert_eq!((status, history.as_array().unwrap().len()), (200, 20));
     tokio::time::sleep(Duration::from_millis(300)).await;
     // A heartbeat is acknowledged but flushes nothing.
     assert_eq!((connected.heartbeat().await, connected.heartbeat().await), (vec![], vec![]));
-    let mut resuming = resuming.resume(server.addr, &setup.ann).await;
+    let mut resuming = resuming.resume(server.addr, &ann).await;
     assert_eq!(resuming.heartbeat().await, [] as [Value; 0]);
-    let mut new = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
+    let mut new = server.session(&ann, ALL_INTENTS).await;
     set_level(&server, json!(0)).await;
-    send_message(server.addr, &setup.guild_ids, &setup.ben, "after").await;
+    server.send_message(&guild, &ben, "after").await;
     for client in [&mut connected, &mut resuming] {
         for n in 0..20 {
-            assert_eq!(client.next_dispatch("MESSAGE_CREATE").await["content"], format!("{n}"));
+            assert_eq!(client.next_content().await, format!("{n}"));
         }
-        assert_eq!(client.next_dispatch("MESSAGE_CREATE").await["content"], "after");
+        assert_eq!(client.next_content().await, "after");
     }
-    assert_eq!(new.next_dispatch("MESSAGE_CREATE").await["content"], "after");
+    assert_eq!(new.next_content().await, "after");
 }
 
 #[tokio::test]
 async fn shed_events_are_absent_from_replays() {
-    let data = tempdir().unwrap();
     // Drop half of all presences, at any load.
     let half = Step { drop: Shares { p1: 0.5, ..Shares::default() }, ..Step::default() };
     let shed = shed::Policy { steps: vec![half], ..shed::Policy::priority_default() };
-    let server = Process::start_with(
-        data.path(),
-        Config { listener: ListenerConfig { shed, ..config().listener }, ..config() },
-        &[],
-    )
-    .await;
-    let setup = setup(&server).await;
-    let mut ann = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    let resuming = Client::identified(server.addr, &setup.ann, ALL_INTENTS).await;
-    let mut ben = Client::identified(server.addr, &setup.ben, ALL_INTENTS).await;
+    let listener = ListenerConfig { shed, ..config().listener };
+    let server = Process::standalone(Config { listener, ..config() }).await;
+    let (ann, ben, guild) = server.seed().await;
+    let mut recipient = server.session(&ann, ALL_INTENTS).await;
+    let resuming = server.session(&ann, ALL_INTENTS).await;
+    let mut sender = server.session(&ben, ALL_INTENTS).await;
     for n in 0..10 {
-        set_presence(&mut ben, if n % 2 == 0 { "dnd" } else { "idle" }).await;
+        set_presence(&mut sender, if n % 2 == 0 { "dnd" } else { "idle" }).await;
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
-    send_message(server.addr, &setup.guild_ids, &setup.ben, "the end").await;
-    let live = ann.dispatches_until("MESSAGE_CREATE").await;
+    server.send_message(&guild, &ben, "the end").await;
+    let live = recipient.dispatches_until("MESSAGE_CREATE").await;
     let dropped = server.metric(r#"seawall_chat_events_shed_total{event="PRESENCE_UPDATE"}"#);
     assert!(dropped >= 3, "only {dropped} presences were dropped");
-    let mut replayed = resuming.resume(server.addr, &setup.ann).await;
+    let mut replayed = resuming.resume(server.addr, &ann).await;
     let replay = replayed.dispatches_until("MESSAGE_CREATE").await;
     let bens_events = |all: Vec<(String, Value)>| {
-        all.into_iter()
-            .filter(|e| e.1["user"]["id"] == setup.ben.id || e.0 == "MESSAGE_CREATE")
-            .collect::<Vec<_>>()
+        all.into_iter().filter(|e| e.1["user"]["id"] == ben.id || e.0 == "MESSAGE_CREATE").collect::<Vec<_>>()
     };
     assert_eq!(bens_events(replay), bens_events(live));
 }

@@ -2,26 +2,23 @@
 
 use std::time::Duration;
 
+use seawall_chat::Config;
 use seawall_testkit::http::request;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::gateway_support::{
-    ALL_INTENTS, Client, HANG, Process, TestUser, call, call_ok, config, create_guild, create_user, join,
-    send_message,
-};
+use crate::gateway_support::{ALL_INTENTS, Client, HANG, Process, TestUser, config};
 
 const JSON: &str = "?v=10&encoding=json";
 
 #[tokio::test]
 async fn each_client_error_gets_its_close_code() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
-    let guild_ids = create_guild(server.addr, &ann).await;
-    let mut other = Client::identified(server.addr, &ann, ALL_INTENTS).await;
+    let server = Process::standalone(config()).await;
+    let (ann, ben) = (server.create_user("ann").await, server.create_user("ben").await);
+    let guild = server.create_guild(&ann).await;
+    let mut other = server.session(&ann, ALL_INTENTS).await;
 
     let deep = format!(r#"{{"op":2,"d":{}{}}}"#, "[".repeat(1900), "]".repeat(1900));
     let identify = |d: Value| Message::text(json!({"op": 2, "d": d}).to_string());
@@ -48,13 +45,13 @@ async fn each_client_error_gets_its_close_code() {
         assert_eq!(Client::connect_raw(server.addr, query).await.wait_closed().await, 4012, "{query}");
     }
     for op in [2, 6] {
-        let mut twice = Client::identified(server.addr, &ben, ALL_INTENTS).await;
+        let mut twice = server.session(&ben, ALL_INTENTS).await;
         twice.send(op, json!({"token": ben.token, "intents": 0})).await;
         assert_eq!(twice.wait_closed().await, 4005);
     }
 
-    send_message(server.addr, &guild_ids, &ann, "still here").await;
-    assert_eq!(other.next_dispatch("MESSAGE_CREATE").await["content"], "still here");
+    server.send_message(&guild, &ann, "still here").await;
+    assert_eq!(other.next_content().await, "still here");
     assert!(server.metric(r#"seawall_chat_closes_total{code="4002"}"#) >= 5);
 }
 
@@ -62,14 +59,11 @@ async fn each_client_error_gets_its_close_code() {
 async fn token_reset_closes_sessions_on_all_gateways() {
     let data = tempdir().unwrap();
     let (server, second) = (Process::start(data.path()).await, Process::start(data.path()).await);
-    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
-    let mut old = [
-        Client::identified(server.addr, &ben, ALL_INTENTS).await,
-        Client::identified(second.addr, &ben, ALL_INTENTS).await,
-    ];
-    let mut other = Client::identified(server.addr, &ann, ALL_INTENTS).await;
-    let resuming = Client::identified(server.addr, &ben, ALL_INTENTS).await;
-    let reset = call_ok(server.addr, "POST", &format!("admin/users/{}/token", ben.id), "", Value::Null).await;
+    let (ann, ben) = (server.create_user("ann").await, server.create_user("ben").await);
+    let mut old = [server.session(&ben, ALL_INTENTS).await, second.session(&ben, ALL_INTENTS).await];
+    let mut other = server.session(&ann, ALL_INTENTS).await;
+    let resuming = server.session(&ben, ALL_INTENTS).await;
+    let reset = server.call_ok("POST", &format!("admin/users/{}/token", ben.id), "", Value::Null).await;
     for client in &mut old {
         assert_eq!(client.wait_closed().await, 4004);
     }
@@ -77,30 +71,26 @@ async fn token_reset_closes_sessions_on_all_gateways() {
     assert_eq!(resuming.wait_closed().await, 4004);
     other.heartbeat().await;
     let renewed = TestUser { token: reset["token"].as_str().unwrap().to_owned(), ..ben };
-    Client::identified(server.addr, &renewed, ALL_INTENTS).await.heartbeat().await;
+    server.session(&renewed, ALL_INTENTS).await.heartbeat().await;
 }
 
 #[tokio::test]
 async fn privileged_intents_can_be_disabled() {
-    let data = tempdir().unwrap();
-    let server =
-        Process::start_with(data.path(), seawall_chat::Config { privileged_intents: false, ..config() }, &[])
-            .await;
-    let ann = create_user(server.addr, "ann").await;
+    let server = Process::standalone(Config { privileged_intents: false, ..config() }).await;
+    let ann = server.create_user("ann").await;
     for (intents, code) in [(1 << 1, 4014), (1 << 8, 4014), (1 << 15, 4014)] {
         let mut client = Client::connect(server.addr, JSON).await;
         client.send(2, json!({"token": ann.token, "intents": intents})).await;
         assert_eq!(client.wait_closed().await, code);
     }
-    Client::identified(server.addr, &ann, 1).await;
+    server.session(&ann, 1).await;
 }
 
 #[tokio::test]
 async fn more_than_120_events_per_minute_closes_4008() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let ann = create_user(server.addr, "ann").await;
-    let mut client = Client::identified(server.addr, &ann, 0).await;
+    let server = Process::standalone(config()).await;
+    let ann = server.create_user("ann").await;
+    let mut client = server.session(&ann, 0).await;
     for _ in 0..119 {
         client.send(1, Value::Null).await;
         assert_eq!(client.next().await["op"], 11);
@@ -111,13 +101,12 @@ async fn more_than_120_events_per_minute_closes_4008() {
 
 #[tokio::test]
 async fn heartbeat_timeout_closes_4000_before_and_after_identify() {
-    let data = tempdir().unwrap();
-    let quick = seawall_chat::Config { heartbeat_interval: Duration::from_secs(1), ..config() };
-    let server = Process::start_with(data.path(), quick, &[]).await;
-    let ann = create_user(server.addr, "ann").await;
+    let quick = Config { heartbeat_interval: Duration::from_secs(1), ..config() };
+    let server = Process::standalone(quick).await;
+    let ann = server.create_user("ann").await;
     let mut silent = Client::connect(server.addr, JSON).await;
-    let mut session = Client::identified(server.addr, &ann, 0).await;
-    let mut heartbeating = Client::identified(server.addr, &ann, 0).await;
+    let mut session = server.session(&ann, 0).await;
+    let mut heartbeating = server.session(&ann, 0).await;
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_millis(900)).await;
         heartbeating.heartbeat().await;
@@ -128,8 +117,7 @@ async fn heartbeat_timeout_closes_4000_before_and_after_identify() {
 
 #[tokio::test]
 async fn malformed_frames_get_websocket_close_codes() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
+    let server = Process::standalone(config()).await;
     for (frame, code) in [
         // An unmasked frame, a reserved bit, a reserved opcode, invalid UTF-8.
         (&[0x81, 2, b'{', b'}'][..], 1002_u16),
@@ -148,11 +136,10 @@ async fn malformed_frames_get_websocket_close_codes() {
 
 #[tokio::test]
 async fn only_normal_close_codes_end_the_session() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let ann = create_user(server.addr, "ann").await;
+    let server = Process::standalone(config()).await;
+    let ann = server.create_user("ann").await;
     for (code, is_resumable) in [(1000, false), (1001, false), (4000, true), (3999, true)] {
-        let mut client = Client::identified(server.addr, &ann, ALL_INTENTS).await;
+        let mut client = server.session(&ann, ALL_INTENTS).await;
         assert_eq!(client.close(code).await, code);
         let mut again = client.resume(server.addr, &ann).await;
         let response = again.next().await;
@@ -166,9 +153,8 @@ async fn only_normal_close_codes_end_the_session() {
 
 #[tokio::test]
 async fn port_serves_gateway_on_any_path_and_http() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let ann = create_user(server.addr, "ann").await;
+    let server = Process::standalone(config()).await;
+    let ann = server.create_user("ann").await;
     for query in ["?v=10", "/", "/?v=9&encoding=json", "g/3?v=10", ""] {
         let mut client = Client::connect(server.addr, query).await;
         client.send(1, Value::Null).await;
@@ -177,40 +163,35 @@ async fn port_serves_gateway_on_any_path_and_http() {
     }
     let ready = request(server.addr, "GET", "/-/ready", "", b"").await;
     assert!(ready.status == 200 && ready.text().contains("\"ready\":true"), "{ready:?}");
-    let (status, gateway) = call(server.addr, "GET", "v10/gateway", "", Value::Null).await;
+    let (status, gateway) = server.call("GET", "v10/gateway", "", Value::Null).await;
     assert_eq!((status, &gateway["url"]), (200, &json!(format!("ws://{}", server.addr))));
 }
 
 #[tokio::test]
 async fn identify_rate_limit_sends_invalid_session() {
-    let data = tempdir().unwrap();
-    let server =
-        Process::start_with(data.path(), seawall_chat::Config { identify_max: 2, ..config() }, &[]).await;
-    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
+    let server = Process::standalone(Config { identify_max: 2, ..config() }).await;
+    let (ann, ben) = (server.create_user("ann").await, server.create_user("ben").await);
     for _ in 0..2 {
-        Client::identified(server.addr, &ann, 0).await;
+        server.session(&ann, 0).await;
     }
     let mut third = Client::connect(server.addr, JSON).await;
     third.send(2, json!({"token": ann.token, "intents": 0})).await;
     assert_eq!(third.next().await["op"], 9);
-    Client::identified(server.addr, &ben, 0).await;
+    server.session(&ben, 0).await;
     tokio::time::sleep(Duration::from_secs(6)).await;
     third.identify(&ann, 0).await;
 }
 
 #[tokio::test]
 async fn leaving_a_guild_stops_its_events() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
-    let guild_ids = create_guild(server.addr, &ann).await;
-    join(server.addr, &guild_ids, &ben).await;
-    let mut client = Client::identified(server.addr, &ben, ALL_INTENTS).await;
-    let path = format!("v10/users/@me/guilds/{}", guild_ids.guild);
-    let (status, _) = call(server.addr, "DELETE", &path, &ben.token, Value::Null).await;
+    let server = Process::standalone(config()).await;
+    let (ann, ben, guild) = server.seed().await;
+    let mut client = server.session(&ben, ALL_INTENTS).await;
+    let path = format!("v10/users/@me/guilds/{}", guild.id);
+    let (status, _) = server.call("DELETE", &path, &ben.token, Value::Null).await;
     assert_eq!(status, 204);
-    send_message(server.addr, &guild_ids, &ann, "secret").await;
+    server.send_message(&guild, &ann, "secret").await;
     let received = client.dispatches_until("GUILD_DELETE").await;
-    assert_eq!(received.last().unwrap().1, json!({"id": guild_ids.guild}));
+    assert_eq!(received.last().unwrap().1, json!({"id": guild.id}));
     assert!(client.heartbeat().await.is_empty());
 }

@@ -10,15 +10,11 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestCaseResult, TestRunner};
 use serde_json::{Value, json};
-use tempfile::{TempDir, tempdir};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::gateway_support::{
-    ALL_INTENTS, Client, GuildIds, HANG, Process, TestUser, config, create_guild, create_user, join,
-    send_message,
-};
+use crate::gateway_support::{ALL_INTENTS, Client, HANG, Process, TestGuild, TestUser, config};
 use grammar::{ClientMessage, frame};
 
 const QUERY: &str = "?v=10&encoding=json";
@@ -30,8 +26,7 @@ struct Fixture {
     server: Process,
     ann: TestUser,
     ben: TestUser,
-    guild_ids: GuildIds,
-    _data: TempDir,
+    guild: TestGuild,
 }
 
 /// Everything that the server sent on one connection.
@@ -53,7 +48,6 @@ struct Expected {
 
 impl Fixture {
     async fn start() -> (Fixture, Client) {
-        let data = tempdir().unwrap();
         let config = seawall_chat::Config {
             identify_max: u32::MAX,
             // The bystander sends no heartbeats during the run.
@@ -62,22 +56,19 @@ impl Fixture {
             session_ttl: Duration::from_secs(1),
             ..config()
         };
-        let server = Process::start_with(data.path(), config, &[]).await;
-        let (ann, ben) = (create_user(server.addr, "ann").await, create_user(server.addr, "ben").await);
-        let guild_ids = create_guild(server.addr, &ann).await;
-        join(server.addr, &guild_ids, &ben).await;
-        let bystander = Client::identified(server.addr, &ann, ALL_INTENTS).await;
-        (Fixture { server, ann, ben, guild_ids, _data: data }, bystander)
+        let server = Process::standalone(config).await;
+        let (ann, ben, guild) = server.seed().await;
+        let bystander = server.session(&ann, ALL_INTENTS).await;
+        (Fixture { server, ann, ben, guild }, bystander)
     }
 
     /// Runs one conversation, and checks the response and that other clients are unaffected.
     async fn check(&self, n: u32, messages: &[ClientMessage], bystander: &mut Client) -> TestCaseResult {
         let (mut session, mut wire) = (String::new(), Vec::new());
         if messages.iter().any(ClientMessage::needs_session) {
-            session = Client::identified(self.server.addr, &self.ben, 0).await.session;
+            session = self.server.session(&self.ben, 0).await.session;
         }
-        let names =
-            [("@TOKEN@", &*self.ben.token), ("@GUILD@", &*self.guild_ids.guild), ("@SESSION@", &*session)];
+        let names = [("@TOKEN@", &*self.ben.token), ("@GUILD@", &*self.guild.id), ("@SESSION@", &*session)];
         let payloads: Vec<_> = messages.iter().map(|message| message.payload(&names)).collect();
         messages.iter().zip(&payloads).for_each(|(message, payload)| message.frames(payload, &mut wire));
         frame(true, 1, [0; 4], br#"{"op":1,"d":null}"#, &mut wire);
@@ -85,10 +76,8 @@ impl Fixture {
 
         let socket = Client::connect(self.server.addr, QUERY).await.into_socket();
         let content = format!("meanwhile {n}");
-        let (response, _) = tokio::join!(
-            converse(socket, &wire),
-            send_message(self.server.addr, &self.guild_ids, &self.ann, &content)
-        );
+        let (response, _) =
+            tokio::join!(converse(socket, &wire), self.server.send_message(&self.guild, &self.ann, &content));
         let printable: Vec<_> = payloads.iter().map(|payload| String::from_utf8_lossy(payload)).collect();
         let expected = expected(messages, &payloads);
         prop_assert!(
@@ -99,9 +88,9 @@ impl Fixture {
             expected
         );
 
-        while bystander.next_dispatch("MESSAGE_CREATE").await["content"] != content {}
+        while bystander.next_content().await != content {}
         if n.is_multiple_of(LOGIN_EVERY) {
-            let mut new = Client::identified(self.server.addr, &self.ben, ALL_INTENTS).await;
+            let mut new = self.server.session(&self.ben, ALL_INTENTS).await;
             new.heartbeat().await;
             prop_assert_eq!(new.close(1000).await, 1000);
         }

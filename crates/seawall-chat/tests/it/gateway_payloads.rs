@@ -2,9 +2,8 @@
 //! field must be present with the same type.
 
 use serde_json::{Value, json};
-use tempfile::tempdir;
 
-use crate::gateway_support::{ALL_INTENTS, Client, Process, create_guild, create_user};
+use crate::gateway_support::{ALL_INTENTS, Client, Process, config};
 
 const HELLO: &str = r#"{"op":10,"s":null,"t":null,"d":{"heartbeat_interval":41250}}"#;
 const READY: &str = include_str!("../golden/ready.json");
@@ -37,10 +36,9 @@ fn compare(path: &str, golden: &Value, actual: &Value) {
 
 #[tokio::test]
 async fn initial_payloads_have_all_golden_fields() {
-    let data = tempdir().unwrap();
-    let server = Process::start(data.path()).await;
-    let ann = create_user(server.addr, "ann").await;
-    let guild_ids = create_guild(server.addr, &ann).await;
+    let server = Process::standalone(config()).await;
+    let ann = server.create_user("ann").await;
+    let guild = server.create_guild(&ann).await;
     let mut client = Client::connect_raw(server.addr, "?v=10&encoding=json").await;
     let golden: Value = serde_json::from_str(HELLO).unwrap();
     assert_eq!(client.next().await, golden);
@@ -49,7 +47,7 @@ async fn initial_payloads_have_all_golden_fields() {
         .await;
     let ready = client.next().await;
     compare("READY", &serde_json::from_str(READY).unwrap(), &ready);
-    assert_eq!(ready["d"]["guilds"], json!([{"id": guild_ids.guild, "unavailable": true}]));
+    assert_eq!(ready["d"]["guilds"], json!([{"id": guild.id, "unavailable": true}]));
     assert_eq!(ready["d"]["resume_gateway_url"], format!("ws://{}", server.addr));
     assert_eq!(ready["d"]["shard"], json!([0, 1]));
     let session = ready["d"]["session_id"].as_str().unwrap();

@@ -22,6 +22,7 @@ use seawall_store::{Files, Options};
 use seawall_testkit::http::request;
 pub(crate) use seawall_testkit::wait::HANG;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -30,6 +31,8 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+use crate::rest_support::text;
 
 /// Intent bits 0 to 16, which include the privileged ones.
 pub(crate) const ALL_INTENTS: u64 = (1 << 17) - 1;
@@ -40,6 +43,8 @@ pub(crate) struct Process {
     pub(crate) addr: SocketAddr,
     pub(crate) host: Host,
     running: Running,
+    /// The data directory, unless it is shared with other processes.
+    data: Option<TempDir>,
 }
 
 pub(crate) fn config() -> Config {
@@ -70,6 +75,14 @@ pub(crate) fn config() -> Config {
 }
 
 impl Process {
+    /// Starts a process in its own temporary directory.
+    pub(crate) async fn standalone(config: Config) -> Process {
+        let data = tempfile::tempdir().unwrap();
+        let mut process = Process::start_with(data.path(), config, &[]).await;
+        process.data = Some(data);
+        process
+    }
+
     pub(crate) async fn start(data: &Path) -> Process {
         Process::start_with(data, config(), &[]).await
     }
@@ -85,12 +98,8 @@ impl Process {
             plants: Failpoints::new(&failpoints).unwrap(),
             ..seawall_testkit::host_on("chat", runtime.handle())
         };
-        let files = Files::new(Options {
-            data: data.to_owned(),
-            clock,
-            seed: random_seed(),
-            plants: Default::default(),
-        });
+        let options =
+            Options { data: data.to_owned(), clock, seed: random_seed(), plants: Default::default() };
         let unused_addr = SocketAddr::from(([127, 0, 0, 1], 1)).to_string();
         let discovery = Settings {
             config: serde_json::from_value(json!({ "registry": [unused_addr] })).unwrap(),
@@ -98,14 +107,14 @@ impl Process {
             cache_dir: data.join("discovery"),
         };
         let (_, live) = watch::channel(Arc::new(config.clone()));
-        let deps = Deps { host: host.clone(), files, discovery, config: live };
+        let deps = Deps { host: host.clone(), files: Files::new(options), discovery, config: live };
         let (started_tx, started_rx) = oneshot::channel();
         host.tasks.critical("test-start", async move {
             drop(started_tx.send(seawall_chat::start(config, deps).await));
         });
         let running = started_rx.await.unwrap().unwrap();
         let addr = running.endpoints[0].addr;
-        Process { runtime: Some(runtime), addr, host, running }
+        Process { runtime: Some(runtime), addr, host, running, data: None }
     }
 
     /// Simulates `kill -9`: nothing more is written or sent.
@@ -125,6 +134,69 @@ impl Process {
         let value = page.lines().find_map(|l| l.strip_prefix(line)?.trim().parse::<f64>().ok());
         value.unwrap_or(0.0) as u64
     }
+
+    /// Sends a REST request.
+    pub(crate) async fn call(&self, method: &str, path: &str, token: &str, body: Value) -> (u16, Value) {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let auth = if token.is_empty() { String::new() } else { format!("Authorization: Bot {token}\r\n") };
+        let headers = format!("{auth}Content-Type: application/json\r\n");
+        let response = request(self.addr, method, &format!("/api/{path}"), &headers, body.as_bytes()).await;
+        (response.status, response.json())
+    }
+
+    /// Sends a REST request and expects success.
+    pub(crate) async fn call_ok(&self, method: &str, path: &str, token: &str, body: Value) -> Value {
+        let start = std::time::Instant::now();
+        loop {
+            let (status, response) = self.call(method, path, token, body.clone()).await;
+            // Retry while the lease of a killed owner expires.
+            let should_retry = matches!(status, 503 | 504) && start.elapsed() < HANG;
+            if !should_retry {
+                assert!((200..300).contains(&status), "{method} {path}: {status} {response}");
+                return response;
+            }
+        }
+    }
+
+    /// Only "ann" is a bot.
+    pub(crate) async fn create_user(&self, name: &str) -> TestUser {
+        let body = json!({"username": name, "bot": name == "ann"});
+        let created = self.call_ok("POST", "admin/users", "", body).await;
+        TestUser { id: text(&created["user"]["id"]), token: text(&created["token"]) }
+    }
+
+    pub(crate) async fn create_guild(&self, owner: &TestUser) -> TestGuild {
+        let created = self.call_ok("POST", "v10/guilds", &owner.token, json!({"name": "a guild"})).await;
+        let channel = created["channels"].as_array().unwrap().iter().find(|c| c["type"] == 0).unwrap();
+        TestGuild { id: text(&created["id"]), channel: text(&channel["id"]) }
+    }
+
+    pub(crate) async fn join(&self, guild: &TestGuild, user: &TestUser) {
+        self.call_ok("PUT", &format!("admin/guilds/{}/members/{}", guild.id, user.id), "", Value::Null).await;
+    }
+
+    /// Creates Ann, Ben, and a guild that Ann owns and Ben has joined.
+    pub(crate) async fn seed(&self) -> (TestUser, TestUser, TestGuild) {
+        let (ann, ben) = (self.create_user("ann").await, self.create_user("ben").await);
+        let guild = self.create_guild(&ann).await;
+        self.join(&guild, &ben).await;
+        (ann, ben, guild)
+    }
+
+    pub(crate) async fn send_message(&self, guild: &TestGuild, user: &TestUser, content: &str) -> Value {
+        let path = format!("v10/channels/{}/messages", guild.channel);
+        self.call_ok("POST", &path, &user.token, json!({"content": content})).await
+    }
+
+    pub(crate) async fn start_typing(&self, guild: &TestGuild, user: &TestUser) {
+        let path = format!("v10/channels/{}/typing", guild.channel);
+        self.call_ok("POST", &path, &user.token, Value::Null).await;
+    }
+
+    /// See [`Client::identified`].
+    pub(crate) async fn session(&self, user: &TestUser, intents: u64) -> Client {
+        Client::identified(self.addr, user, intents).await
+    }
 }
 
 impl Drop for Process {
@@ -140,35 +212,6 @@ fn random_seed() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-/// Sends a REST request.
-pub(crate) async fn call(
-    addr: SocketAddr,
-    method: &str,
-    path: &str,
-    token: &str,
-    body: Value,
-) -> (u16, Value) {
-    let body = if body.is_null() { String::new() } else { body.to_string() };
-    let auth = if token.is_empty() { String::new() } else { format!("Authorization: Bot {token}\r\n") };
-    let headers = format!("{auth}Content-Type: application/json\r\n");
-    let response = request(addr, method, &format!("/api/{path}"), &headers, body.as_bytes()).await;
-    (response.status, response.json())
-}
-
-/// Sends a REST request and expects success.
-pub(crate) async fn call_ok(addr: SocketAddr, method: &str, path: &str, token: &str, body: Value) -> Value {
-    let start = std::time::Instant::now();
-    loop {
-        let (status, response) = call(addr, method, path, token, body.clone()).await;
-        // Retry while the lease of a killed owner expires.
-        let should_retry = matches!(status, 503 | 504) && start.elapsed() < HANG;
-        if !should_retry {
-            assert!((200..300).contains(&status), "{method} {path}: {status} {response}");
-            return response;
-        }
-    }
-}
-
 /// A user with a token.
 #[derive(Debug, Clone)]
 pub(crate) struct TestUser {
@@ -176,52 +219,11 @@ pub(crate) struct TestUser {
     pub(crate) token: String,
 }
 
-/// Creates a user. Only "ann" is a bot.
-pub(crate) async fn create_user(addr: SocketAddr, name: &str) -> TestUser {
-    let created =
-        call_ok(addr, "POST", "admin/users", "", json!({"username": name, "bot": name == "ann"})).await;
-    TestUser {
-        id: created["user"]["id"].as_str().unwrap().to_owned(),
-        token: created["token"].as_str().unwrap().to_owned(),
-    }
-}
-
 /// A guild with its first channel.
 #[derive(Debug, Clone)]
-pub(crate) struct GuildIds {
-    pub(crate) guild: String,
+pub(crate) struct TestGuild {
+    pub(crate) id: String,
     pub(crate) channel: String,
-}
-
-pub(crate) async fn create_guild(addr: SocketAddr, owner: &TestUser) -> GuildIds {
-    let created = call_ok(addr, "POST", "v10/guilds", &owner.token, json!({"name": "a guild"})).await;
-    let channels = created["channels"].as_array().unwrap();
-    let text = channels.iter().find(|c| c["type"] == 0).unwrap();
-    GuildIds {
-        guild: created["id"].as_str().unwrap().to_owned(),
-        channel: text["id"].as_str().unwrap().to_owned(),
-    }
-}
-
-pub(crate) async fn join(addr: SocketAddr, guild_ids: &GuildIds, user: &TestUser) {
-    call_ok(addr, "PUT", &format!("admin/guilds/{}/members/{}", guild_ids.guild, user.id), "", Value::Null)
-        .await;
-}
-
-pub(crate) async fn send_message(
-    addr: SocketAddr,
-    guild_ids: &GuildIds,
-    user: &TestUser,
-    content: &str,
-) -> Value {
-    call_ok(
-        addr,
-        "POST",
-        &format!("v10/channels/{}/messages", guild_ids.channel),
-        &user.token,
-        json!({"content": content}),
-    )
-    .await
 }
 
 /// A client's transport decompression.
@@ -312,15 +314,10 @@ impl Client {
         drop(self.socket.send(message).await);
     }
 
-    /// The next payload.
     pub(crate) async fn next(&mut self) -> Value {
         let text = loop {
-            let message = timeout(HANG, self.socket.next())
-                .await
-                .expect("timed out waiting for a frame")
-                .expect("connection closed")
-                .unwrap();
-            match message {
+            let next = timeout(HANG, self.socket.next()).await.expect("timed out waiting for a frame");
+            match next.expect("connection closed").unwrap() {
                 Message::Ping(_) | Message::Pong(_) => {}
                 Message::Close(frame) => panic!("closed: {frame:?}"),
                 message => break self.decompressor.decode(message),
@@ -345,6 +342,11 @@ impl Client {
             }
             assert_ne!(payload["op"], 9, "the session is invalid");
         }
+    }
+
+    /// Returns the content of the next MESSAGE_CREATE.
+    pub(crate) async fn next_content(&mut self) -> Value {
+        self.next_dispatch("MESSAGE_CREATE").await["content"].take()
     }
 
     /// Returns all dispatches up to and including the next one named `t`.

@@ -268,12 +268,8 @@ fn generated() -> impl Strategy<Value = Payload> {
             };
             let is_heartbeat =
                 op == Some(1) && without_session.may_continue && without_session.codes.is_empty();
-            Payload {
-                text: format!("{{{}}}", all.join(",")).into_bytes(),
-                without_session,
-                with_session,
-                is_heartbeat,
-            }
+            let text = format!("{{{}}}", all.join(",")).into_bytes();
+            Payload { text, without_session, with_session, is_heartbeat }
         },
     )
 }
@@ -377,13 +373,9 @@ fn message(case: impl Strategy<Value = Payload>) -> impl Strategy<Value = Client
 /// A conversation: a few payloads, usually a valid IDENTIFY, then more payloads.
 fn conversation<S: Strategy<Value = Payload>>(case: fn() -> S) -> impl Strategy<Value = Vec<ClientMessage>> {
     let login = message(Just(OPCODE_FIELDS[1].1).prop_map(|fields| {
-        Payload {
-            text: format!("{{\"op\":2,\"d\":{}}}", object(fields, &vec![FieldEdit::Keep; fields.len()]))
-                .into_bytes(),
-            without_session: OPENS_SESSION,
-            with_session: closes(&[4005]),
-            is_heartbeat: false,
-        }
+        let d = object(fields, &vec![FieldEdit::Keep; fields.len()]);
+        let text = format!("{{\"op\":2,\"d\":{d}}}").into_bytes();
+        Payload { text, without_session: OPENS_SESSION, with_session: closes(&[4005]), is_heartbeat: false }
     }));
     let login = prop_oneof![1 => Just(None), 3 => login.prop_map(Some)];
     (vec(message(case()), 0..2), login, vec(message(case()), 0..5))
