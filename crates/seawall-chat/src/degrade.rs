@@ -42,13 +42,10 @@ const NO_OWNER: &str = "no process owns the guilds: writes fail and no new event
 /// The currently degraded features.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Effects {
-    /// The search mode.
     pub search: Mode,
-    /// Typing events are delayed.
     pub typing_delayed: bool,
     /// Reactions do not wake sessions immediately.
     pub reactions_delayed: bool,
-    /// Presence updates are not sent.
     pub presence_off: bool,
     /// Pages of history are short.
     pub history_limited: bool,
@@ -143,7 +140,6 @@ impl Degradation {
         self.0.state.subscribe()
     }
 
-    /// The currently degraded features.
     #[must_use]
     pub fn effects(&self) -> Effects {
         *self.0.effects.borrow()
@@ -174,7 +170,6 @@ impl Degradation {
         Ok(())
     }
 
-    /// The current status.
     #[must_use]
     pub fn report(&self) -> Report {
         Report::from(&self.lock().core)

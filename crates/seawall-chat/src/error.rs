@@ -20,16 +20,12 @@ pub enum ApiError {
     /// No such invite, or it has expired.
     #[error("Unknown Invite")]
     UnknownInvite,
-    /// No such member.
     #[error("Unknown Member")]
     UnknownMember,
-    /// No such message.
     #[error("Unknown Message")]
     UnknownMessage,
-    /// No such role.
     #[error("Unknown Role")]
     UnknownRole,
-    /// No such user.
     #[error("Unknown User")]
     UnknownUser,
     /// Not an emoji.
@@ -50,21 +46,14 @@ pub enum ApiError {
     /// 20 different emoji are on the message.
     #[error("Maximum number of reactions reached (20)")]
     TooManyReactions,
-    /// A resource limit was reached.
     #[error("Maximum number of {what} reached ({max})")]
-    TooMany {
-        /// The limited resource.
-        what: String,
-        /// The limit.
-        max: u64,
-    },
+    TooMany { what: String, max: u64 },
     /// Rate limited by a channel's slow mode.
     #[error("You are being rate limited.")]
     SlowMode {
         /// Seconds.
         retry_after: f64,
     },
-    /// Banned from this guild.
     #[error("The user is banned from this guild.")]
     Banned,
     /// One request moves several channels to other categories.
@@ -79,7 +68,6 @@ pub enum ApiError {
     /// The message belongs to another user.
     #[error("Cannot edit a message authored by another user")]
     NotAuthor,
-    /// The message is empty.
     #[error("Cannot send an empty message")]
     EmptyMessage,
     /// A DM to oneself, or from a bot to a bot.
@@ -91,13 +79,11 @@ pub enum ApiError {
     /// Bulk deletion of fewer than 2, more than 100, or of messages older than two weeks.
     #[error("{0}")]
     BulkDelete(BulkDeleteError),
-    /// The body is not valid JSON.
     #[error("The request body contains invalid JSON.")]
     BadJson,
     /// Field errors: path (`content`, `embeds.0.title`), code (`BASE_TYPE_MAX_LENGTH`) and message.
     #[error("Invalid Form Body")]
     Form(Vec<(String, String, String)>),
-    /// The body is larger than accepted.
     #[error("Request entity too large")]
     TooLarge,
     /// The server is overloaded; the client should back off.
@@ -125,7 +111,6 @@ pub enum BulkDeleteError {
         "Provided too few or too many messages to delete. Must provide at least 2 and fewer than 100 messages to delete"
     )]
     Count,
-    /// A message is too old.
     #[error("A message provided was too old to bulk delete")]
     TooOld,
 }
@@ -137,7 +122,6 @@ impl ApiError {
         ApiError::Form(vec![(path.to_owned(), code.to_owned(), message.into())])
     }
 
-    /// The HTTP status.
     #[must_use]
     pub fn status(&self) -> u16 {
         match self {

@@ -9,7 +9,6 @@ use crate::id::Id;
 /// commit as the change they describe; ephemeral ones (typing) exist only in memory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Event {
-    /// Event type.
     pub t: EventKind,
     /// The users that may receive it.
     pub to: Audience,
@@ -31,12 +30,7 @@ pub enum Audience {
     /// Every member of a guild.
     Guild(Id),
     /// The members that can view a channel.
-    Channel {
-        /// The guild.
-        guild: Id,
-        /// The channel.
-        channel: Id,
-    },
+    Channel { guild: Id, channel: Id },
     /// Specific users, regardless of guild: for DMs and profile updates.
     Users(Vec<Id>),
 }
@@ -58,37 +52,28 @@ pub enum EventKind {
     /// A guild's full state.
     #[serde(rename = "GUILD_CREATE")]
     GuildCreate,
-    /// A guild's settings changed.
     #[serde(rename = "GUILD_UPDATE")]
     GuildUpdate,
     /// A guild was deleted, or the recipient left it.
     #[serde(rename = "GUILD_DELETE")]
     GuildDelete,
-    /// A new channel.
     #[serde(rename = "CHANNEL_CREATE")]
     ChannelCreate,
-    /// A channel changed.
     #[serde(rename = "CHANNEL_UPDATE")]
     ChannelUpdate,
-    /// A channel was deleted.
     #[serde(rename = "CHANNEL_DELETE")]
     ChannelDelete,
     /// A message was pinned or unpinned.
     #[serde(rename = "CHANNEL_PINS_UPDATE")]
     ChannelPinsUpdate,
-    /// A new role.
     #[serde(rename = "GUILD_ROLE_CREATE")]
     RoleCreate,
-    /// A role changed.
     #[serde(rename = "GUILD_ROLE_UPDATE")]
     RoleUpdate,
-    /// A role was deleted.
     #[serde(rename = "GUILD_ROLE_DELETE")]
     RoleDelete,
-    /// A member joined.
     #[serde(rename = "GUILD_MEMBER_ADD")]
     MemberAdd,
-    /// A member changed.
     #[serde(rename = "GUILD_MEMBER_UPDATE")]
     MemberUpdate,
     /// A member left or was removed.
@@ -97,46 +82,33 @@ pub enum EventKind {
     /// The response to Request Guild Members.
     #[serde(rename = "GUILD_MEMBERS_CHUNK")]
     MembersChunk,
-    /// A user was banned.
     #[serde(rename = "GUILD_BAN_ADD")]
     BanAdd,
-    /// A user was unbanned.
     #[serde(rename = "GUILD_BAN_REMOVE")]
     BanRemove,
-    /// A new invite.
     #[serde(rename = "INVITE_CREATE")]
     InviteCreate,
-    /// An invite was deleted.
     #[serde(rename = "INVITE_DELETE")]
     InviteDelete,
     /// A user's status or activities changed.
     #[serde(rename = "PRESENCE_UPDATE")]
     PresenceUpdate,
-    /// A new message.
     #[serde(rename = "MESSAGE_CREATE")]
     MessageCreate,
-    /// A message changed.
     #[serde(rename = "MESSAGE_UPDATE")]
     MessageUpdate,
-    /// A message was deleted.
     #[serde(rename = "MESSAGE_DELETE")]
     MessageDelete,
-    /// Several messages were deleted.
     #[serde(rename = "MESSAGE_DELETE_BULK")]
     MessageDeleteBulk,
-    /// A reaction was added.
     #[serde(rename = "MESSAGE_REACTION_ADD")]
     ReactionAdd,
-    /// A reaction was removed.
     #[serde(rename = "MESSAGE_REACTION_REMOVE")]
     ReactionRemove,
-    /// All reactions of a message were removed.
     #[serde(rename = "MESSAGE_REACTION_REMOVE_ALL")]
     ReactionRemoveAll,
-    /// All reactions with one emoji were removed.
     #[serde(rename = "MESSAGE_REACTION_REMOVE_EMOJI")]
     ReactionRemoveEmoji,
-    /// A user started typing.
     #[serde(rename = "TYPING_START")]
     TypingStart,
     /// The recipient's own profile changed.
@@ -158,21 +130,13 @@ pub mod intents {
     pub const GUILD_MEMBERS: u64 = 1 << 1;
     /// Bans.
     pub const GUILD_MODERATION: u64 = 1 << 2;
-    /// Invites.
     pub const GUILD_INVITES: u64 = 1 << 6;
-    /// Presences.
     pub const GUILD_PRESENCES: u64 = 1 << 8;
-    /// Messages in guilds.
     pub const GUILD_MESSAGES: u64 = 1 << 9;
-    /// Reactions in guilds.
     pub const GUILD_MESSAGE_REACTIONS: u64 = 1 << 10;
-    /// Typing in guilds.
     pub const GUILD_MESSAGE_TYPING: u64 = 1 << 11;
-    /// Direct messages.
     pub const DIRECT_MESSAGES: u64 = 1 << 12;
-    /// Reactions in direct messages.
     pub const DIRECT_MESSAGE_REACTIONS: u64 = 1 << 13;
-    /// Typing in direct messages.
     pub const DIRECT_MESSAGE_TYPING: u64 = 1 << 14;
     /// Content of messages that neither mention the user nor come from it.
     pub const MESSAGE_CONTENT: u64 = 1 << 15;
@@ -181,7 +145,6 @@ pub mod intents {
 }
 
 impl EventKind {
-    /// Whether this is a reaction event.
     #[must_use]
     pub fn is_reaction(self) -> bool {
         use EventKind::{ReactionAdd, ReactionRemove, ReactionRemoveAll, ReactionRemoveEmoji};
@@ -265,7 +228,6 @@ impl EventKind {
 /// A user's presence, merged from all its sessions by the owner.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Presence {
-    /// User id.
     pub user: Id,
     /// `online`, `idle`, `dnd` or `offline`; an invisible user appears `offline`.
     pub status: String,

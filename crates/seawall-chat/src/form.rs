@@ -65,7 +65,6 @@ impl Form {
         None
     }
 
-    /// Adds the errors of a nested form.
     pub(crate) fn merge_errors(&mut self, inner: Form) {
         self.errors.extend(inner.errors);
     }
@@ -142,7 +141,6 @@ impl Form {
         if self.errors.is_empty() { Ok(()) } else { Err(ApiError::Form(self.errors)) }
     }
 
-    /// Records a field error.
     pub(crate) fn add_error(&mut self, key: &str, code: &str, message: impl Into<String>) {
         let path = self.field_path(key);
         self.push(path, code, message);
@@ -174,7 +172,6 @@ impl Form {
         self.fields.remove(key).filter(|v| !v.is_null())
     }
 
-    /// Whether the field is present and null.
     fn is_null(&self, key: &str) -> bool {
         self.fields.get(key).is_some_and(Value::is_null)
     }
@@ -334,7 +331,6 @@ impl Form {
         }
     }
 
-    /// Permission bits.
     pub(crate) fn permissions(&mut self, key: &str) -> Option<Permissions> {
         let value = self.value(key)?;
         let bits = parse_id(&value).map(|id| Permissions(id.0));
@@ -369,7 +365,6 @@ fn is_blank(value: &Value) -> bool {
     }
 }
 
-/// The error message for an invalid timestamp.
 pub(crate) fn invalid_timestamp_message(value: &str) -> String {
     format!("Could not parse \"{value}\". Should be ISO8601.")
 }
@@ -383,7 +378,6 @@ pub(crate) fn parse_id(value: &Value) -> Option<Id> {
     }
 }
 
-/// The error message for an invalid id.
 pub(crate) fn invalid_id_message(value: &str) -> String {
     format!("Value \"{value}\" is not snowflake.")
 }

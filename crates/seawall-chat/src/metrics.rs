@@ -5,7 +5,6 @@ use seawall_net::telemetry::{Counter, Family, Gauge, Scope};
 
 use crate::event::EventKind;
 
-/// The outcome of a resume request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResumeOutcome {
     /// Replayed from this process's memory.
@@ -18,7 +17,6 @@ pub enum ResumeOutcome {
     Unknown,
     /// The session exists, but an exact replay cannot be guaranteed.
     Uncertain,
-    /// Too far behind.
     TooFarBehind,
 }
 
@@ -97,7 +95,6 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics.
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
@@ -118,12 +115,10 @@ impl Metrics {
         }
     }
 
-    /// Counts a shed event.
     pub fn shed(&self, event: EventKind) {
         self.shed.get_or_create(&EventLabel { event: event.name() }).inc();
     }
 
-    /// Counts a resume request.
     pub fn resume(&self, outcome: ResumeOutcome) {
         self.resumes.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
     }

@@ -32,7 +32,6 @@ pub fn parse_timestamp(text: &str) -> Option<Wall> {
 /// A user's public profile.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct User {
-    /// User id.
     pub id: Id,
     /// Unique username.
     pub username: String,
@@ -45,10 +44,8 @@ pub struct User {
     /// Avatar hash; never set.
     #[serde(default)]
     pub avatar: Option<String>,
-    /// Whether the user is a bot.
     #[serde(default)]
     pub bot: bool,
-    /// Public flags.
     #[serde(default)]
     pub public_flags: u64,
     /// The same, under the name some libraries read.
@@ -72,7 +69,6 @@ pub struct Guild {
     pub icon: Option<String>,
     /// The guild owner, which has all permissions.
     pub owner_id: Id,
-    /// Description.
     #[serde(default)]
     pub description: Option<String>,
     /// The channel for system messages about members.
@@ -80,10 +76,8 @@ pub struct Guild {
     pub system_channel_id: Option<Id>,
 }
 
-/// A role.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Role {
-    /// Role id.
     pub id: Id,
     /// Name, 1 to 100 characters.
     pub name: String,
@@ -96,7 +90,6 @@ pub struct Role {
     /// Position in the role hierarchy; `@everyone` is 0. In a tie, the older id ranks higher.
     #[serde(default)]
     pub position: i64,
-    /// Permissions that the role grants.
     pub permissions: Permissions,
     /// Whether anyone may mention it.
     #[serde(default)]
@@ -111,25 +104,20 @@ pub struct Overwrite {
     /// [`Overwrite::ROLE`] or [`Overwrite::MEMBER`].
     #[serde(rename = "type")]
     pub kind: u8,
-    /// Permissions allowed in the channel.
     #[serde(default)]
     pub allow: Permissions,
-    /// Permissions denied in the channel.
     #[serde(default)]
     pub deny: Permissions,
 }
 
 impl Overwrite {
-    /// Applies to a role.
     pub const ROLE: u8 = 0;
-    /// Applies to one member.
     pub const MEMBER: u8 = 1;
 }
 
 /// A guild channel or a DM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Channel {
-    /// Channel id.
     pub id: Id,
     /// [`Channel::TEXT`] and so on.
     #[serde(rename = "type")]
@@ -155,7 +143,6 @@ pub struct Channel {
     /// Slow mode: seconds between two messages of one member, 0 to 21,600.
     #[serde(default)]
     pub rate_limit_per_user: u32,
-    /// Permission overwrites.
     #[serde(default)]
     pub permission_overwrites: Vec<Overwrite>,
     /// The newest message; possibly deleted since.
@@ -210,9 +197,7 @@ impl Channel {
 /// A user in a guild.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Member {
-    /// The user.
     pub user: User,
-    /// Nickname in this guild.
     #[serde(default)]
     pub nick: Option<String>,
     /// Its roles, without `@everyone`.
@@ -226,7 +211,6 @@ pub struct Member {
     /// Never set.
     #[serde(default)]
     pub mute: bool,
-    /// Member flags.
     #[serde(default)]
     pub flags: u64,
     /// Always false: there is no membership screening.
@@ -255,12 +239,9 @@ impl Member {
     }
 }
 
-/// A ban.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Ban {
-    /// The reason that the moderator gave.
     pub reason: Option<String>,
-    /// The banned user.
     pub user: User,
 }
 
@@ -302,16 +283,13 @@ impl Emoji {
 /// The reactions with one emoji, from one user's point of view.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reaction {
-    /// Number of reactions.
     pub count: u64,
     /// Whether the current user reacted.
     pub me: bool,
-    /// The emoji.
     pub emoji: Emoji,
     /// Always false: there are no super reactions.
     #[serde(default)]
     pub me_burst: bool,
-    /// The count by kind.
     #[serde(default)]
     pub count_details: CountDetails,
     /// Always empty.
@@ -324,7 +302,6 @@ pub struct Reaction {
 pub struct CountDetails {
     /// Super reactions; always 0.
     pub burst: u64,
-    /// Normal reactions.
     pub normal: u64,
 }
 
@@ -334,44 +311,33 @@ pub struct MessageReference {
     /// Reference type; always 0, a reply.
     #[serde(rename = "type", default)]
     pub kind: u8,
-    /// The message.
     #[serde(default)]
     pub message_id: Option<Id>,
-    /// Its channel.
     #[serde(default)]
     pub channel_id: Option<Id>,
-    /// Its guild.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guild_id: Option<Id>,
 }
 
-/// A message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Message {
-    /// Message id.
     pub id: Id,
-    /// Channel id.
     pub channel_id: Id,
-    /// The author.
     pub author: User,
     /// Text, up to 2,000 characters.
     pub content: String,
     /// Creation time, in [`iso`] format.
     pub timestamp: String,
-    /// Time of the last edit.
     #[serde(default)]
     pub edited_timestamp: Option<String>,
     /// Always false: there is no text-to-speech.
     #[serde(default)]
     pub tts: bool,
-    /// Whether it mentions everyone.
     #[serde(default)]
     pub mention_everyone: bool,
-    /// Mentioned users.
     #[serde(default)]
     pub mentions: Vec<User>,
-    /// Mentioned roles.
     #[serde(default)]
     pub mention_roles: Vec<Id>,
     /// Always empty: attachments are not supported.
@@ -380,13 +346,11 @@ pub struct Message {
     /// Embeds. Stored but not serialised while [`Message::SUPPRESS_EMBEDS`] is set.
     #[serde(default)]
     pub embeds: Vec<Value>,
-    /// Buttons and other components.
     #[serde(default)]
     pub components: Vec<Value>,
     /// Reactions; left out where there are none, as Discord does.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reactions: Vec<Reaction>,
-    /// Whether it is pinned.
     #[serde(default)]
     pub pinned: bool,
     /// [`Message::DEFAULT`] or [`Message::REPLY`].
@@ -398,7 +362,6 @@ pub struct Message {
     /// The client's nonce, echoed back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<Value>,
-    /// Reference to the message being replied to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_reference: Option<MessageReference>,
     /// The full message being replied to; null if it was deleted.
@@ -409,7 +372,6 @@ pub struct Message {
 impl Message {
     /// An ordinary message.
     pub const DEFAULT: u8 = 0;
-    /// A reply.
     pub const REPLY: u8 = 19;
 
     /// Flag: the embeds are not shown.
@@ -443,16 +405,12 @@ impl<'de> Deserialize<'de> for Message {
     }
 }
 
-/// An invite to a guild.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Invite {
-    /// Invite code.
     pub code: String,
-    /// Guild id.
     pub guild_id: Id,
     /// The channel that opens first.
     pub channel_id: Id,
-    /// The user that created the invite.
     pub inviter: User,
     /// Creation time, in [`iso`] format.
     pub created_at: String,
@@ -460,7 +418,6 @@ pub struct Invite {
     pub max_age: u32,
     /// Maximum uses; 0 is unlimited.
     pub max_uses: u32,
-    /// Uses so far.
     pub uses: u32,
     /// Whether the invite grants only temporary membership.
     #[serde(default)]

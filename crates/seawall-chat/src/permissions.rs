@@ -10,15 +10,11 @@ use crate::model::Overwrite;
 pub struct Permissions(pub u64);
 
 impl Permissions {
-    /// No permission.
     pub const NONE: Permissions = Permissions(0);
     /// Every bit, known or not.
     pub const ALL: Permissions = Permissions(u64::MAX >> 1);
-    /// Create invites.
     pub const CREATE_INVITE: Permissions = Permissions(1);
-    /// Kick members.
     pub const KICK_MEMBERS: Permissions = Permissions(1 << 1);
-    /// Ban members.
     pub const BAN_MEMBERS: Permissions = Permissions(1 << 2);
     /// Grants all permissions and bypasses overwrites.
     pub const ADMINISTRATOR: Permissions = Permissions(1 << 3);
@@ -32,15 +28,12 @@ impl Permissions {
     pub const VIEW_AUDIT_LOG: Permissions = Permissions(1 << 7);
     /// View a channel and receive its new messages.
     pub const VIEW_CHANNEL: Permissions = Permissions(1 << 10);
-    /// Send messages.
     pub const SEND_MESSAGES: Permissions = Permissions(1 << 11);
     /// Delete and pin other people's messages.
     pub const MANAGE_MESSAGES: Permissions = Permissions(1 << 13);
     /// Send embeds.
     pub const EMBED_LINKS: Permissions = Permissions(1 << 14);
-    /// Read message history.
     pub const READ_HISTORY: Permissions = Permissions(1 << 16);
-    /// Mention everyone.
     pub const MENTION_EVERYONE: Permissions = Permissions(1 << 17);
     /// Change one's own nickname.
     pub const CHANGE_NICK: Permissions = Permissions(1 << 26);
@@ -50,9 +43,7 @@ impl Permissions {
     pub const MANAGE_ROLES: Permissions = Permissions(1 << 28);
     /// Time members out.
     pub const MODERATE_MEMBERS: Permissions = Permissions(1 << 40);
-    /// Pin and unpin messages.
     pub const PIN_MESSAGES: Permissions = Permissions(1 << 51);
-    /// Send messages regardless of slow mode.
     pub const BYPASS_SLOWMODE: Permissions = Permissions(1 << 52);
     /// The most that a timed-out member keeps.
     pub const TIMED_OUT: Permissions = Permissions(Permissions::VIEW_CHANNEL.0 | Permissions::READ_HISTORY.0);
@@ -71,13 +62,11 @@ impl Permissions {
         self.0 & other.0 != 0
     }
 
-    /// With `other` added.
     #[must_use]
     pub fn with(self, other: Permissions) -> Permissions {
         Permissions(self.0 | other.0)
     }
 
-    /// Without `other`.
     #[must_use]
     pub fn without(self, other: Permissions) -> Permissions {
         Permissions(self.0 & !other.0)

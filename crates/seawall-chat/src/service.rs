@@ -27,9 +27,6 @@ pub(crate) struct Service {
 
 impl Service {
     /// Opens the store, finds the owner, and starts the gateway at each shard's current position.
-    ///
-    /// # Errors
-    /// A component cannot be opened.
     pub(crate) async fn open(
         config: &Config,
         host: &Host,

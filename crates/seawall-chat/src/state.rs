@@ -16,16 +16,13 @@ use crate::model::{Channel, Guild, Member, Role, User, iso};
 use crate::owner::limits::Limits;
 use crate::permissions::{self, Permissions};
 
-/// One guild.
 #[derive(Debug, Clone)]
 pub struct GuildState {
     /// Its settings.
     pub guild: Guild,
     /// Its roles; `@everyone` has the guild's id.
     pub roles: BTreeMap<Id, Role>,
-    /// Its channels.
     pub channels: BTreeMap<Id, Channel>,
-    /// Its members.
     pub members: HashMap<Id, Member>,
 }
 
@@ -33,9 +30,7 @@ pub struct GuildState {
 #[derive(Debug, thiserror::Error)]
 #[error("malformed {kind} event payload")]
 pub struct MalformedEvent {
-    /// The event type.
     pub kind: &'static str,
-    /// The parse error.
     #[source]
     pub source: serde_json::Error,
 }
@@ -161,7 +156,6 @@ impl GuildState {
         permissions::in_channel(base, &channel.permission_overwrites, self.guild.id, &member.roles, user)
     }
 
-    /// Whether a member can view a channel.
     #[must_use]
     pub fn can_view(&self, user: Id, channel: Id) -> bool {
         self.granted_in(user, channel).has(Permissions::VIEW_CHANNEL)

@@ -50,17 +50,13 @@ const SESSION_REQUESTS_MAX: usize = 16;
 /// A gateway session, as listed by the admin API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionInfo {
-    /// Session id.
     pub id: String,
-    /// The session's user.
     pub user: Id,
     /// Whether a client is currently connected.
     pub connected: bool,
-    /// The last sequence number assigned.
     pub seq: u64,
     /// Number of guilds it receives events from.
     pub guilds: usize,
-    /// Gateway intents.
     pub intents: u64,
     /// The gateway process that holds the session.
     pub gateway: String,
@@ -85,7 +81,6 @@ pub enum SessionRequest {
     List(oneshot::Sender<Vec<SessionInfo>>),
     /// Kick a session.
     Kick {
-        /// Session id.
         session: String,
         /// How to end it.
         mode: KickMode,
@@ -141,7 +136,6 @@ async fn require_operator(State(api): State<Arc<Api>>, request: Request, next: N
     }
 }
 
-/// A request to the admin API.
 struct AdminRequest {
     api: Arc<Api>,
     headers: HeaderMap,

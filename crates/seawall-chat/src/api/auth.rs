@@ -21,7 +21,6 @@ const TOKENS_MAX: usize = 16_384;
 /// Longer tokens are rejected without a lookup. Issued tokens have at most 72 characters.
 const TOKEN_LEN_MAX: usize = 128;
 
-/// An authenticated caller.
 #[derive(Debug)]
 pub(super) struct Caller {
     /// The token's user, up to [`TTL`] stale.

@@ -12,7 +12,6 @@ use crate::error::ApiError;
 /// serde_json stops at 128 levels.
 const DEPTH_MAX: usize = 32;
 
-/// Maximum parts in a multipart body.
 const PARTS_MAX: usize = 32;
 
 /// Reads the body as JSON. An empty body is an empty object.

@@ -17,7 +17,6 @@ const NAME: std::ops::RangeInclusive<usize> = 1..=100;
 const TOPIC_MAX: usize = 1024;
 /// Maximum slow mode interval in seconds (six hours).
 const SLOW_MODE_MAX: u32 = 21_600;
-/// Maximum permission overwrites per channel.
 const OVERWRITES_MAX: usize = 500;
 /// Maximum position of a channel or role.
 pub(super) const POSITION_MAX: i64 = 1_000_000;

@@ -178,12 +178,10 @@ impl RequestContext {
         value.parse().ok()
     }
 
-    /// Returns a path parameter.
     pub(super) fn param(&self, name: &str) -> &str {
         self.params.iter().find(|(k, _)| k == name).map_or("", |(_, v)| v)
     }
 
-    /// Parses a path parameter as an id.
     pub(super) fn id(&self, name: &str) -> Result<Id, ApiError> {
         let text = self.param(name);
         let invalid =
@@ -201,7 +199,6 @@ impl RequestContext {
         self.query.iter().filter(move |(k, v)| k == name && !v.is_empty()).map(|(_, v)| v.as_str())
     }
 
-    /// Parses a query parameter as an id.
     pub(super) fn query_id(&self, name: &str) -> Result<Option<Id>, ApiError> {
         let Some(text) = self.query(name) else { return Ok(None) };
         let invalid =
@@ -250,7 +247,6 @@ impl RequestContext {
         self.api.clock.wall()
     }
 
-    /// Parses the `limit` query parameter.
     pub(super) fn limit(&self, range: RangeInclusive<i64>, default: usize) -> Result<usize, ApiError> {
         let Some(text) = self.query("limit") else { return Ok(default) };
         let Ok(number) = text.parse::<i64>() else {
@@ -340,7 +336,6 @@ impl RequestContext {
 }
 
 impl Api {
-    /// Submits a command to the owner.
     pub(super) async fn submit(
         &self,
         requester: Option<Id>,

@@ -33,7 +33,6 @@ pub(super) fn json_bytes(status: StatusCode, body: impl Into<Bytes>) -> Response
     response
 }
 
-/// Renders an [`ApiError`].
 pub(super) fn response(error: &ApiError) -> Response {
     let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut body = json!({ "message": error.to_string(), "code": error.code() });

@@ -15,7 +15,6 @@ use crate::state::GuildState;
 const LIMIT_MAX: i64 = 1000;
 /// Maximum characters in a nickname.
 const NICK_MAX: usize = 32;
-/// Maximum roles per member.
 const ROLES_MAX: usize = 250;
 const TIMEOUT_DAYS_MAX: i64 = 28;
 

@@ -70,9 +70,7 @@ pub struct ApiParts {
     pub owner: Client,
     /// Guild state, shared with the gateway.
     pub replica: Arc<Replica>,
-    /// Message search.
     pub search: Search,
-    /// The degradation controller.
     pub degradation: Degradation,
     /// Gateway sessions, for the admin API. `None` if this process runs no gateway.
     pub sessions: Option<admin::SessionsHandle>,

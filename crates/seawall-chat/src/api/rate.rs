@@ -32,13 +32,10 @@ pub struct Rates {
     pub global: Policy,
     /// Message creation (Discord: 5 per 5 s per channel).
     pub messages: Policy,
-    /// Message edits.
     pub edits: Policy,
-    /// Message deletions.
     pub deletes: Policy,
     /// Adding and removing reactions (Discord: one per 250 ms).
     pub reactions: Policy,
-    /// Typing indicators.
     pub typing: Policy,
     /// All other writes.
     pub changes: Policy,

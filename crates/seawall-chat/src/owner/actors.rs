@@ -23,12 +23,10 @@ use crate::command::{CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::id::Id;
 
-/// Identifies an actor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ActorKey {
     /// A guild and everything in it.
     Guild(Id),
-    /// A DM channel.
     Direct(Id),
     /// A user. The older of two users handles opening their DM.
     User(Id),

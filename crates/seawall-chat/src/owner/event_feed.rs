@@ -65,9 +65,6 @@ impl<'a> EventFeed<'a> {
     }
 
     /// Runs until the term ends.
-    ///
-    /// # Errors
-    /// The subscriber is gone.
     pub(super) async fn run(mut self) -> Result<(), SubscriberGone> {
         let (term, gateway) = (self.term.clone(), self.gateway.clone());
         term.presences().gateway_subscribed(&gateway);

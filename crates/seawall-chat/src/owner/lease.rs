@@ -15,7 +15,6 @@ use crate::storage::{Storage, StorageError};
 /// The current owner, as far as this process knows.
 #[derive(Clone)]
 pub(super) enum OwnerState {
-    /// No known owner.
     NoOwner,
     /// This process.
     Local(Arc<OwnershipTerm>),

@@ -5,13 +5,9 @@ use std::time::Duration;
 /// Resource limits. The defaults are Discord's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Channels of a guild.
     pub channels_max: usize,
-    /// Roles of a guild.
     pub roles_max: usize,
-    /// Members of a guild.
     pub members_max: usize,
-    /// Invites of a guild.
     pub invites_max: usize,
     /// Guilds a user may be in.
     pub guilds_max: usize,
@@ -19,7 +15,6 @@ pub struct Limits {
     pub pins_max: usize,
     /// Different emoji on one message.
     pub emoji_max: usize,
-    /// Permission overwrites of a channel.
     pub overwrites_max: usize,
 }
 

@@ -70,20 +70,11 @@ pub enum FeedItem {
         epoch: u64,
     },
     /// A committed event.
-    Durable {
-        /// Shard index.
-        shard: u32,
-        /// Commit position.
-        at: Position,
-        /// The event.
-        event: Event,
-    },
+    Durable { shard: u32, at: Position, event: Event },
     /// Another gateway has taken over a session.
     #[serde(rename = "moved")]
     SessionMoved {
-        /// Shard index.
         shard: u32,
-        /// Commit position.
         at: Position,
         /// The session and its new gateway.
         #[serde(rename = "moved")]
@@ -92,9 +83,7 @@ pub enum FeedItem {
     /// A user's token was reset; earlier tokens are revoked.
     #[serde(rename = "renewed")]
     TokenReset {
-        /// Shard index.
         shard: u32,
-        /// Commit position.
         at: Position,
         /// The user and the valid token's hash.
         #[serde(rename = "renewed")]
@@ -102,17 +91,11 @@ pub enum FeedItem {
     },
     /// A commit without an event, or with one that this build does not know. It only advances the position.
     #[serde(rename = "passed")]
-    Progress {
-        /// Shard index.
-        shard: u32,
-        /// Commit position.
-        at: Position,
-    },
+    Progress { shard: u32, at: Position },
     /// The requested changes are past retention and were deleted. The subscriber must discard its state for
     /// this shard; the feed continues after `resume_at`.
     #[serde(rename = "missed")]
     Gap {
-        /// Shard index.
         shard: u32,
         /// The position after which the feed continues.
         #[serde(rename = "now")]
@@ -311,7 +294,6 @@ impl Client {
         drop(owner_state.wait_for(|owner_state| !matches!(owner_state, OwnerState::Local(_))).await);
     }
 
-    /// Whether this process is the owner.
     #[must_use]
     pub fn is_owner(&self) -> bool {
         matches!(&*self.0.owner_state.borrow(), OwnerState::Local(_))

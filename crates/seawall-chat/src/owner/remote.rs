@@ -129,9 +129,6 @@ pub(super) async fn submit(
 }
 
 /// Reads the lease holder's event feed until the connection or the term ends. Durable items advance `from`.
-///
-/// # Errors
-/// The local subscriber is gone.
 pub(super) async fn subscribe(
     http: &Http,
     lease: &Lease,

@@ -25,7 +25,6 @@ use crate::storage::{ChannelLocation, Committed, Storage, StorageError, hk_direc
 /// The fencing scope claimed on every shard.
 pub(super) const SCOPE: &str = "chat";
 
-/// The owner's metrics.
 #[derive(Clone)]
 pub(super) struct Metrics {
     pub(super) panics: Counter,

@@ -22,7 +22,6 @@ const POSITION_PROBE: Sql =
 /// A gateway took over a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionMove {
-    /// Session id.
     pub session: String,
     /// The session's new gateway.
     pub gateway: String,
@@ -33,7 +32,6 @@ pub struct SessionMove {
 /// A user's token was reset, revoking all earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenReset {
-    /// User id.
     pub user: Id,
     /// The [hash](super::token_hash) of the only valid token.
     pub token_hash: [u8; 32],
@@ -90,9 +88,6 @@ pub fn parse_event(event: &seawall_store::Event) -> Result<Option<Change>, Stora
 
 impl Storage {
     /// The newest committed position of a shard.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.shards.get(shard);
         Ok(read_shard(shard, &POSITION_PROBE, vec![shard.hk_min().into()]).await?.at)
@@ -101,8 +96,7 @@ impl Storage {
     /// Saves a named follower's cursor, so that the shard retains changes after `at`, for days if needed.
     /// Advancing the cursor releases earlier changes.
     ///
-    /// # Errors
-    /// See [`StorageError`]; safe to retry.
+    /// Safe to retry after an error.
     pub async fn save_cursor(&self, shard: u32, follower: &str, at: Position) -> Result<(), StorageError> {
         let save = self.shards.get(shard).cursor_save(follower, at);
         let written = timeout(WRITE_TIMEOUT, save).await.unwrap_or(WriteOutcome::Unknown);

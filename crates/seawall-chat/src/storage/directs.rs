@@ -33,9 +33,6 @@ const DIRECTS_OF: Sql = Sql {
 
 impl Storage {
     /// A channel's location; `None` if the channel never existed. Cached after the first read.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn channel_location(&self, channel: Id) -> Result<Option<ChannelLocation>, StorageError> {
         if let Some(location) = self.locations.get(&channel) {
             return Ok(Some(location));
@@ -48,18 +45,12 @@ impl Storage {
     }
 
     /// A DM channel, with both users as `recipients`.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn direct(&self, channel: Id) -> Result<Option<Channel>, StorageError> {
         let found = self.read(&DIRECT, hk_direct(channel), vec![channel.into()]).await?;
         found.rows.first().map(parse_direct).transpose()
     }
 
     /// The open direct messages of a user, the newest first, at most [`DIRECTS_MAX`]; `recipients` are the others.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn directs_of(&self, user: Id) -> Result<Vec<Channel>, StorageError> {
         let args = vec![user.into(), true.into(), (DIRECTS_MAX as i64).into()];
         let mut channels = Vec::new();
@@ -73,9 +64,6 @@ impl Storage {
     }
 
     /// The channel of two users, if one was ever opened.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn direct_between(&self, one: Id, other: Id) -> Result<Option<Id>, StorageError> {
         let (older, younger) = (one.min(other), one.max(other));
         let found = self.read(&BETWEEN, hk_user(older), vec![older.into(), younger.into()]).await?;

@@ -4,7 +4,6 @@ use seawall_store::{ClaimError, Mismatch, Position, ReadError, RejectReason, Row
 
 use crate::error::ApiError;
 
-/// Why a storage operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
     /// Overloaded or timed out. Nothing was written.
@@ -42,7 +41,6 @@ pub enum ChangeStreamError {
         /// The oldest position from which reading can resume.
         oldest: Position,
     },
-    /// The read failed.
     #[error(transparent)]
     Read(#[from] StorageError),
 }

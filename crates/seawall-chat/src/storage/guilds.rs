@@ -64,9 +64,6 @@ const BAN: Sql = Sql {
 impl Storage {
     /// Loads a whole guild, and a position up to which it contains every commit. It may also contain parts of
     /// later commits; applying the events after that position makes it consistent.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn guild(&self, guild: Id) -> Result<Option<(GuildState, Position)>, StorageError> {
         let hk = hk_guild(guild);
         // Read first, so that its position is the oldest of all.
@@ -89,9 +86,6 @@ impl Storage {
     }
 
     /// A page of at most `max` (`hk`, guild id) pairs of a shard, sorted, starting after `after`.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn guild_page(
         &self,
         shard: u32,
@@ -106,35 +100,23 @@ impl Storage {
     }
 
     /// The channels of a guild, in the order of ids.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn channel_ids(&self, guild: Id) -> Result<Vec<Id>, StorageError> {
         self.read_all_pages(&CHANNEL_IDS, hk_guild(guild), guild, |row| id(row, 0), |id| *id).await
     }
 
     /// A guild's bans, ordered by user id.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn bans(&self, guild: Id) -> Result<Vec<Ban>, StorageError> {
         let ban = |row: &Row| Ok(Ban { user: json(row, 0)?, reason: opt_text(row, 1)? });
         self.read_all_pages(&BANS, hk_guild(guild), guild, ban, |ban| ban.user.id).await
     }
 
     /// The end of a user's timeout in a guild, whether or not the user is a member.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn timeout(&self, guild: Id, user: Id) -> Result<Option<String>, StorageError> {
         let found = self.read(&TIMEOUT, hk_guild(guild), vec![guild.into(), user.into()]).await?;
         found.rows.first().map_or(Ok(None), |row| opt_text(row, 0))
     }
 
     /// Whether a user is banned.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn is_banned(&self, guild: Id, user: Id) -> Result<bool, StorageError> {
         Ok(!self.read(&BAN, hk_guild(guild), vec![guild.into(), user.into()]).await?.rows.is_empty())
     }

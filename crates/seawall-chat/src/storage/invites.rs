@@ -37,9 +37,6 @@ const EXPIRED: Sql = Sql {
 
 impl Storage {
     /// An invite, unless it has expired or is used up.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn invite(&self, code: &str) -> Result<Option<Invite>, StorageError> {
         let lookup = self.read(&LOOKUP, hk_invite(code), vec![code.into()]).await?;
         let Some(row) = lookup.rows.first() else { return Ok(None) };
@@ -50,9 +47,6 @@ impl Storage {
     }
 
     /// A guild's valid invites, at most [`INVITES_MAX`].
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn invites(&self, guild: Id) -> Result<Vec<Invite>, StorageError> {
         let args = vec![guild.into(), self.now().0.into(), (INVITES_MAX as i64).into()];
         let found = self.read(&INVITES, hk_guild(guild), args).await?;
@@ -60,9 +54,6 @@ impl Storage {
     }
 
     /// The codes of up to `max` invites of a guild that have expired or are used up.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn expired_invites(&self, guild: Id, max: u32) -> Result<Vec<String>, StorageError> {
         let args = vec![guild.into(), self.now().0.into(), i64::from(max).into()];
         let found = self.read(&EXPIRED, hk_guild(guild), args).await?;

@@ -26,9 +26,6 @@ const RELEASE: Sql =
 
 impl Storage {
     /// The current lease.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn lease(&self) -> Result<Option<Lease>, StorageError> {
         let first = self.shards.get(0);
         let found = read_shard(first, &FIND, vec![first.hk_min().into()]).await?;
@@ -44,8 +41,7 @@ impl Storage {
     /// Acquires or renews the lease: writes `new` if the row still equals `expected`. Returns false if
     /// another process changed it first.
     ///
-    /// # Errors
-    /// See [`StorageError`]. The write may still have succeeded; check with [`Storage::lease`].
+    /// After an error the write may still have succeeded; check with [`Storage::lease`].
     pub async fn lease_acquire(&self, new: &Lease, expected: Option<&Lease>) -> Result<bool, StorageError> {
         let result = self
             .write_resolved(batch(self.shards.get(0).hk_min(), None, vec![self.acquire_op(new, expected)]))
@@ -72,9 +68,6 @@ impl Storage {
     }
 
     /// Releases the lease if `holder` still holds it, so that the next owner need not wait.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn lease_release(&self, holder: &str) -> Result<(), StorageError> {
         let hk = self.shards.get(0).hk_min();
         self.write_resolved(batch(hk, None, vec![expect_any(&RELEASE, vec![hk.into(), holder.into()])]))

@@ -71,7 +71,6 @@ const REACTORS: Sql = Sql {
 /// Which part of a channel's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Page {
-    /// The newest.
     Newest,
     /// The messages just before this id.
     Before(Id),
@@ -83,9 +82,6 @@ pub enum Page {
 
 impl Storage {
     /// At most `limit` messages, newest first, with reactions from `reader`'s point of view.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn messages(
         &self,
         location: ChannelLocation,
@@ -124,9 +120,6 @@ impl Storage {
     }
 
     /// One message.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn message(
         &self,
         location: ChannelLocation,
@@ -143,9 +136,6 @@ impl Storage {
 
     /// At most `max` messages after `after`, oldest first, without reactions or referenced messages; fewer if
     /// they are large. For full scans: only an empty result marks the end.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn messages_after(
         &self,
         location: ChannelLocation,
@@ -167,9 +157,6 @@ impl Storage {
     }
 
     /// The pinned messages of a channel with the time of pinning, the latest first.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn pins(
         &self,
         location: ChannelLocation,
@@ -187,9 +174,6 @@ impl Storage {
     }
 
     /// The users that reacted with an emoji, ordered by id, after `after`.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn reactors(
         &self,
         location: ChannelLocation,
@@ -208,9 +192,6 @@ impl Storage {
     }
 
     /// The (message, author) pairs of those `messages` that exist.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn authors(
         &self,
         location: ChannelLocation,
@@ -229,9 +210,6 @@ impl Storage {
     }
 
     /// At most `max` ids of an author's messages in a channel, from `since` on, oldest first.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn message_ids_by(
         &self,
         location: ChannelLocation,

@@ -71,9 +71,6 @@ pub struct Storage {
 
 impl Storage {
     /// Opens the shard files, creating missing ones.
-    ///
-    /// # Errors
-    /// A file cannot be opened.
     pub async fn open(files: Files, shards: u32, host: &Host) -> Result<Arc<Storage>, Fault> {
         let open = host.tasks.blocking(move || files.open(SET, shards, SCHEMA));
         let set = open.await.map_err(|e| Fault::because("cannot open the chat database", e))?;
@@ -87,7 +84,6 @@ impl Storage {
         Storage { shards, clock, locations: Cache::new(LOCATION_CACHE_CAPACITY) }
     }
 
-    /// The number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.shards.len()
@@ -113,8 +109,7 @@ impl Storage {
 
     /// Claims `scope` on every shard, fencing its previous owner. Returns one epoch per shard.
     ///
-    /// # Errors
-    /// See [`StorageError`]; safe to retry.
+    /// Safe to retry after an error.
     pub async fn claim(&self, scope: &str) -> Result<Vec<Epoch>, StorageError> {
         let mut epochs = Vec::new();
         for shard in self.shards.iter() {

@@ -11,7 +11,6 @@ use crate::id::Id;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChannelLocation {
-    /// A guild.
     Guild(Id),
     /// A DM, which is placed by its own id.
     Direct,
@@ -27,7 +26,6 @@ impl ChannelLocation {
         }
     }
 
-    /// The guild, if any.
     #[must_use]
     pub fn guild(self) -> Option<Id> {
         match self {

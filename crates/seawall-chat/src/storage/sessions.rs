@@ -41,12 +41,9 @@ const SWEEP: Sql = Sql {
                (SELECT s.hk, s.id FROM chat_sessions AS s WHERE s.seen_at < $1 ORDER BY s.seen_at LIMIT $2)
            RETURNING id",
 };
-/// A session's stored record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionRecord {
-    /// Session id.
     pub id: String,
-    /// User id.
     pub user: Id,
     /// Hash of the token that opened the session; only that token may resume it.
     pub token_hash: [u8; 32],
@@ -60,9 +57,6 @@ pub struct SessionRecord {
 
 impl Storage {
     /// Inserts or replaces a session's record.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn session_put(&self, record: &SessionRecord) -> Result<(), StorageError> {
         let hk = hk_session(&record.id);
         let args = vec![
@@ -79,9 +73,6 @@ impl Storage {
     }
 
     /// A session's record.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn session(&self, session: &str) -> Result<Option<SessionRecord>, StorageError> {
         let found = self.read(&FIND, hk_session(session), vec![session.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
@@ -102,8 +93,7 @@ impl Storage {
     /// The change stream notifies the previous gateway. A gateway can take over its own session to make
     /// concurrent takeovers fail. Returns false if another gateway won or the session is gone.
     ///
-    /// # Errors
-    /// See [`StorageError`]; a retry with the same arguments resolves an unknown outcome.
+    /// A retry with the same arguments resolves an unknown outcome.
     pub async fn session_take_over(
         &self,
         session: &str,
@@ -139,9 +129,6 @@ impl Storage {
     }
 
     /// Deletes a session's record.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn session_delete(&self, session: &str) -> Result<(), StorageError> {
         let hk = hk_session(session);
         self.write_resolved(batch(hk, None, vec![expect_any(&DELETE, vec![hk.into(), session.into()])]))
@@ -151,9 +138,6 @@ impl Storage {
 
     /// Marks all sessions of a gateway as alive. Call it more often than the age at which
     /// [`Storage::sessions_sweep`] deletes them.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn sessions_touch(&self, gateway: &str) -> Result<(), StorageError> {
         let now = self.now().0;
         for shard in self.shards.iter() {
@@ -164,9 +148,6 @@ impl Storage {
     }
 
     /// Deletes records not seen since `before`, a bounded number of each shard. Returns how many.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn sessions_sweep(&self, before: Wall) -> Result<usize, StorageError> {
         let mut swept = 0;
         for shard in self.shards.iter() {

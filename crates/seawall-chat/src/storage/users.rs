@@ -58,17 +58,11 @@ pub fn token_hash(token: &str) -> [u8; 32] {
 
 impl Storage {
     /// A user.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn user(&self, id: Id) -> Result<Option<User>, StorageError> {
         self.read(&USER, hk_user(id), vec![id.into()]).await?.rows.first().map(parse_user).transpose()
     }
 
     /// These users, in this order; those that do not exist are left out.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn users(&self, ids: &[Id]) -> Result<Vec<User>, StorageError> {
         let mut users = Vec::with_capacity(ids.len());
         for id in ids {
@@ -78,9 +72,6 @@ impl Storage {
     }
 
     /// The user of a token and the token's hash; `None` for a token that is malformed, forged or revoked.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn user_of_token(&self, token: &str) -> Result<Option<(User, [u8; 32])>, StorageError> {
         let Some(id) = token_user(token) else { return Ok(None) };
         let hash = token_hash(token);
@@ -90,9 +81,6 @@ impl Storage {
 
     /// The user that has claimed a name, case-insensitively. That user may not exist if its creator crashed
     /// after the claim; the name can then be taken over.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn user_named(&self, username: &str) -> Result<Option<Id>, StorageError> {
         let found = self.read(&NAME, hk_name(username), vec![fold_case(username).into()]).await?;
         found.rows.first().map(|row| id(row, 0)).transpose()
@@ -100,9 +88,6 @@ impl Storage {
 
     /// The guilds in a user's lookup rows, oldest first. Some may be stale: the guild's member list is
     /// authoritative.
-    ///
-    /// # Errors
-    /// See [`StorageError`].
     pub async fn guilds_of(&self, user: Id) -> Result<Vec<Id>, StorageError> {
         self.read_all_pages(&GUILDS_OF, hk_user(user), user, |row| id(row, 0), |guild| *guild).await
     }

@@ -56,16 +56,11 @@ pub fn create(cx: &mut Context<'_>, name: String, owner: User) -> Plan {
     plan
 }
 
-/// Changes to a guild's settings.
 #[derive(Debug, Default)]
 pub struct GuildChanges {
-    /// New name.
     pub name: Option<String>,
-    /// New description.
     pub description: Patch<String>,
-    /// New channel for system messages about members.
     pub system_channel_id: Patch<Id>,
-    /// New owner.
     pub owner_id: Option<Id>,
 }
 

@@ -12,10 +12,8 @@ use crate::model::{Channel, Invite, User, iso};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 
-/// The settings of a new invite.
 #[derive(Debug, Clone, Copy)]
 pub struct InviteOptions {
-    /// Channel id.
     pub channel: Id,
     /// Lifetime in seconds; 0 never expires.
     pub max_age: u32,

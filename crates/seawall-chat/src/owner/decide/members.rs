@@ -36,7 +36,6 @@ pub fn without_user(member: &Member) -> Value {
 /// A user that is about to join a guild.
 #[derive(Debug)]
 pub struct Joiner {
-    /// The user.
     pub user: User,
     /// The number of other guilds it is in.
     pub guilds: usize,

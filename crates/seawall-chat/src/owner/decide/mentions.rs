@@ -11,15 +11,12 @@ const MENTIONS_MAX: usize = 100;
 /// The mentions in a text, deduplicated, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Mentions {
-    /// Users.
     pub users: Vec<Id>,
-    /// Roles.
     pub roles: Vec<Id>,
     /// `@everyone` or `@here`.
     pub everyone: bool,
 }
 
-/// Extracts the mentions from a text.
 #[must_use]
 pub fn parse_mentions(text: &str) -> Mentions {
     let mut found =

@@ -20,9 +20,7 @@ use crate::state::GuildState;
 /// A reference to the channel that a message is in.
 #[derive(Clone, Copy)]
 pub enum ChannelRef<'a> {
-    /// A guild channel.
     Guild(&'a GuildState, Id),
-    /// A DM.
     Direct(&'a Channel),
 }
 
@@ -64,7 +62,6 @@ impl<'a> ChannelRef<'a> {
         }
     }
 
-    /// The channel's id.
     #[must_use]
     pub fn channel(self) -> Id {
         match self {
@@ -73,7 +70,6 @@ impl<'a> ChannelRef<'a> {
         }
     }
 
-    /// The channel's guild, if any.
     #[must_use]
     pub fn guild(self) -> Option<Id> {
         match self {
@@ -116,7 +112,6 @@ impl<'a> ChannelRef<'a> {
 /// The result of looking up the message being replied to.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ReplyTarget {
-    /// The new message is not a reply.
     NotAReply,
     /// The referenced message.
     Found(Box<Message>),
@@ -254,16 +249,11 @@ fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -
     dispatch
 }
 
-/// Changes to a message.
 #[derive(Debug, Default)]
 pub struct MessageChanges {
-    /// New text.
     pub content: Option<String>,
-    /// New embeds.
     pub embeds: Option<Vec<Value>>,
-    /// New components.
     pub components: Option<Vec<Value>>,
-    /// New flags.
     pub flags: Option<u64>,
     /// Which mentions of the new text count.
     pub allowed_mentions: Option<Value>,

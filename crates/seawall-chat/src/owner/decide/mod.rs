@@ -43,33 +43,22 @@ pub enum RowChange {
     Guild(Guild),
     /// Deletes a guild and everything in it.
     GuildDeleted(Id),
-    /// A role.
     Role(Id, Role),
-    /// Deletes a role.
     RoleDeleted(Id, Id),
-    /// A channel.
     Channel(Id, Channel),
     /// Deletes a channel and its messages.
     ChannelDeleted(Id, Id),
-    /// A member.
     Member(Id, Member),
-    /// Removes a member.
     MemberRemoved(Id, Id),
     /// A timeout is set or removed: guild, user, its end.
     Timeout(Id, Id, Option<String>),
-    /// A ban.
     Ban(Id, Ban),
-    /// Removes a ban.
     BanRemoved(Id, Id),
-    /// A new invite.
     Invite(Invite),
     /// Counts one use of an invite.
     InviteUsed(Id, String),
-    /// Deletes an invite.
     InviteDeleted(Id, String),
-    /// A new message.
     Message(Box<Message>),
-    /// An edited message.
     MessageEdited(Box<Message>),
     /// Deletes a message and its reactions.
     MessageDeleted(Id, Id),
@@ -99,7 +88,6 @@ pub enum LookupRow {
 pub struct Plan {
     /// Rows to write. If empty, nothing is written and the events are ephemeral.
     pub rows: Vec<RowChange>,
-    /// Events to publish.
     pub events: Vec<Event>,
     /// The response body.
     pub reply: Box<RawValue>,
@@ -127,9 +115,7 @@ impl Plan {
 pub struct Context<'a> {
     /// The requesting user; `None` is the operator.
     pub requester: Option<Id>,
-    /// The current time.
     pub now: Wall,
-    /// Resource limits.
     pub limits: &'a Limits,
     /// Generates a new id.
     pub ids: &'a mut dyn FnMut() -> Id,
@@ -140,12 +126,10 @@ pub struct Context<'a> {
 pub struct Caller {
     /// The user; `None` is the operator.
     pub user: Option<Id>,
-    /// The time of the check.
     pub now: Wall,
 }
 
 impl Context<'_> {
-    /// The caller, for permission checks.
     #[must_use]
     pub fn caller(&self) -> Caller {
         Caller { user: self.requester, now: self.now }

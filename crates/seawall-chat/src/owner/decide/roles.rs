@@ -133,9 +133,6 @@ pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id) -> Result<Plan, 
 }
 
 /// Checks that a role ranks below the requester's highest role.
-///
-/// # Errors
-/// It does not.
 pub fn check_below(state: &GuildState, requester: Option<Id>, role: &Role) -> Result<(), ApiError> {
     let is_below = requester.is_none_or(|requester| role_rank(role) < state.rank(requester));
     if is_below { Ok(()) } else { Err(ApiError::MissingPermissions) }

@@ -18,7 +18,6 @@ pub fn require_operator(requester: Option<Id>) -> Result<(), ApiError> {
     if requester.is_none() { Ok(()) } else { Err(ApiError::MissingPermissions) }
 }
 
-/// A new user.
 #[must_use]
 pub fn create(id: Id, username: String, global_name: Option<String>, bot: bool) -> User {
     User {
@@ -63,7 +62,6 @@ pub fn check_can_dm(requester: &User, other: &User) -> Result<(), ApiError> {
     if is_rejected { Err(ApiError::CannotMessageUser) } else { Ok(()) }
 }
 
-/// A new DM channel.
 #[must_use]
 pub fn new_direct(id: Id, a: User, b: User) -> Channel {
     Channel { recipients: vec![a, b], ..Channel::new(id, Channel::DM, None) }

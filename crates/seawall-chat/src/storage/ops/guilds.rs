@@ -91,7 +91,6 @@ pub fn guild_insert(guild: &Guild) -> Op {
     expect_one(&INSERT, settings(guild))
 }
 
-/// Updates a guild's settings.
 #[must_use]
 pub fn guild_update(guild: &Guild) -> Op {
     expect_one(&UPDATE, settings(guild))
@@ -178,7 +177,6 @@ pub fn member_put(guild: Id, member: &Member) -> Op {
     expect_one(&MEMBER_PUT, args)
 }
 
-/// Removes a member.
 #[must_use]
 pub fn member_delete(guild: Id, user: Id) -> Op {
     expect_one(&MEMBER_DELETE, key_args(guild, user))

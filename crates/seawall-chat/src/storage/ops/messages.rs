@@ -129,7 +129,6 @@ pub fn reaction_remove(location: ChannelLocation, channel: Id, message: Id, emoj
     expect_one(&UNREACT, args)
 }
 
-/// Removes all reactions with one emoji.
 #[must_use]
 pub fn reactions_remove_emoji(location: ChannelLocation, channel: Id, message: Id, emoji: &str) -> Op {
     let mut args = key_args(location, channel, message);
@@ -137,7 +136,6 @@ pub fn reactions_remove_emoji(location: ChannelLocation, channel: Id, message: I
     expect_any(&UNREACT_EMOJI, args)
 }
 
-/// Removes all reactions of a message.
 #[must_use]
 pub fn reactions_remove_all(location: ChannelLocation, channel: Id, message: Id) -> Op {
     expect_any(&UNREACT_ALL, key_args(location, channel, message))
