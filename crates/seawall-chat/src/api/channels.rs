@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::context::{ChannelAccess, Reply, RequestContext};
 use super::rate::Bucket;
 use super::{HandlerResult, RouteTable};
-use crate::command::{ChannelFields, ChannelMove, Command, CommandResponse};
+use crate::command::{ChannelFields, ChannelMove, Command, CommandResponse, Patch};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::id::Id;
@@ -89,7 +89,7 @@ async fn modify(mut ctx: RequestContext) -> HandlerResult {
     let change = parse_fields(&mut form);
     // Only the guild's route syncs. Accepting it here would leave a channel public that the caller thinks is private.
     // discord.js sends it here together with the category's overwrites, which has the intended effect.
-    if change.permission_overwrites.is_none() && !matches!(change.parent_id, crate::command::Patch::Clear) {
+    if change.permission_overwrites.is_none() && !matches!(change.parent_id, Patch::Clear) {
         form.unsupported(&["lock_permissions"]);
     }
     form.finish()?;
@@ -111,8 +111,7 @@ async fn reorder(mut ctx: RequestContext) -> HandlerResult {
         let lock_permissions = form.bool("lock_permissions").unwrap_or(false);
         moves.push(ChannelMove { id, position, parent_id, lock_permissions });
     })?;
-    ctx.submit(Command::ArrangeChannels { guild, moves }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::ArrangeChannels { guild, moves }).await
 }
 
 /// Parses `[{"id", "position"}]`, the body that reorders channels or roles, and calls `each` for every entry.
@@ -142,8 +141,7 @@ pub(super) fn parse_positions(
 }
 
 async fn trigger_typing(ctx: RequestContext) -> HandlerResult {
-    ctx.submit(Command::Typing { channel: ctx.id("channel_id")? }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::Typing { channel: ctx.id("channel_id")? }).await
 }
 
 async fn set_overwrite(mut ctx: RequestContext) -> HandlerResult {
@@ -152,14 +150,12 @@ async fn set_overwrite(mut ctx: RequestContext) -> HandlerResult {
     let overwrite = parse_overwrite(&mut form, Some(target));
     form.finish()?;
     let overwrite = overwrite.ok_or(ApiError::Internal)?;
-    ctx.submit(Command::SetOverwrite { channel, overwrite }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::SetOverwrite { channel, overwrite }).await
 }
 
 async fn delete_overwrite(ctx: RequestContext) -> HandlerResult {
     let (channel, target) = (ctx.id("channel_id")?, ctx.id("overwrite_id")?);
-    ctx.submit(Command::DeleteOverwrite { channel, target }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::DeleteOverwrite { channel, target }).await
 }
 
 fn parse_fields(form: &mut Form) -> ChannelFields {
@@ -209,8 +205,7 @@ fn parse_overwrites(form: &mut Form) -> Option<Vec<Overwrite>> {
 fn parse_overwrite(form: &mut Form, target: Option<Id>) -> Option<Overwrite> {
     let id = target.or_else(|| {
         let id = form.id("id");
-        form.require("id", id.as_ref());
-        id
+        form.required("id", id)
     });
     // Some libraries send the type as a string.
     let kind = match form.value("type") {

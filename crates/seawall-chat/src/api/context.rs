@@ -110,7 +110,7 @@ impl ChannelAccess {
     /// Whether the caller can read the message history.
     pub(super) fn can_read_history(&self) -> bool {
         match self {
-            ChannelAccess::Guild { permissions: may, .. } => may.has(Permissions::READ_HISTORY),
+            ChannelAccess::Guild { permissions, .. } => permissions.has(Permissions::READ_HISTORY),
             ChannelAccess::Direct(_) => true,
         }
     }
@@ -183,10 +183,7 @@ impl RequestContext {
     }
 
     pub(super) fn id(&self, name: &str) -> Result<Id, ApiError> {
-        let text = self.param(name);
-        let invalid =
-            || ApiError::field(name, "NUMBER_TYPE_COERCE", form::invalid_id_message(&form::truncate(text)));
-        text.parse().map_err(|_| invalid())
+        parse_id(name, self.param(name))
     }
 
     /// Returns a query parameter. An empty one counts as absent.
@@ -200,10 +197,7 @@ impl RequestContext {
     }
 
     pub(super) fn query_id(&self, name: &str) -> Result<Option<Id>, ApiError> {
-        let Some(text) = self.query(name) else { return Ok(None) };
-        let invalid =
-            || ApiError::field(name, "NUMBER_TYPE_COERCE", form::invalid_id_message(&form::truncate(text)));
-        text.parse().map(Some).map_err(|_| invalid())
+        self.query(name).map(|text| parse_id(name, text)).transpose()
     }
 
     /// Parses a boolean query parameter; false if absent.
@@ -230,11 +224,8 @@ impl RequestContext {
     pub(super) fn audit_log_reason(&self) -> Result<Option<String>, ApiError> {
         let reason = match self.headers.get("x-audit-log-reason") {
             Some(header) => percent_decode(header.as_bytes()).decode_utf8().map_err(|_| {
-                ApiError::field(
-                    "reason",
-                    "STRING_TYPE_CONVERT",
-                    "X-Audit-Log-Reason must be URL-encoded UTF-8.",
-                )
+                let message = "X-Audit-Log-Reason must be URL-encoded UTF-8.";
+                ApiError::field("reason", "STRING_TYPE_CONVERT", message)
             })?,
             None => self.query("reason").unwrap_or_default().into(),
         };
@@ -325,6 +316,11 @@ impl RequestContext {
         self.submit_keyed(command, self.api.keys.next()).await
     }
 
+    /// Submits a command and responds with 204.
+    pub(super) async fn submit_no_content(&self, command: Command) -> Result<Reply, ApiError> {
+        self.submit(command).await.map(|_| Reply::Empty)
+    }
+
     /// Submits a command with the given idempotency key, so that a repeat is applied only once.
     pub(super) async fn submit_keyed(
         &self,
@@ -353,6 +349,11 @@ impl Api {
         }
         Ok(response)
     }
+}
+
+fn parse_id(name: &str, text: &str) -> Result<Id, ApiError> {
+    let message = || form::invalid_id_message(&form::truncate(text));
+    text.parse().map_err(|_| ApiError::field(name, "NUMBER_TYPE_COERCE", message()))
 }
 
 /// Whether a command changes the state that the replica follows. Other commands may commit without a change

@@ -94,8 +94,7 @@ async fn modify(mut ctx: RequestContext) -> HandlerResult {
 
 async fn delete(ctx: RequestContext) -> HandlerResult {
     let guild = ctx.id("guild_id")?;
-    ctx.submit(Command::DeleteGuild { guild }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::DeleteGuild { guild }).await
 }
 
 async fn list_bans(ctx: RequestContext) -> HandlerResult {
@@ -128,13 +127,17 @@ async fn ban(mut ctx: RequestContext) -> HandlerResult {
     let days = form.count("delete_message_days", DELETE_SECONDS_MAX / 86_400);
     form.finish()?;
     let delete_message_seconds = seconds.or(days.map(|d| d * 86_400)).unwrap_or(0);
-    ctx.submit(Command::Ban { guild, user, delete_message_seconds, reason: ctx.audit_log_reason()? }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::Ban {
+        guild,
+        user,
+        delete_message_seconds,
+        reason: ctx.audit_log_reason()?,
+    })
+    .await
 }
 
 async fn unban(ctx: RequestContext) -> HandlerResult {
     let user = ctx.id("user_id")?;
     let guild = ctx.id("guild_id")?;
-    ctx.submit(Command::Unban { guild, user }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::Unban { guild, user }).await
 }

@@ -125,8 +125,7 @@ fn parse_nick(form: &mut Form) -> Patch<String> {
 async fn remove(ctx: RequestContext) -> HandlerResult {
     let user = ctx.id("user_id")?;
     let guild = ctx.id("guild_id")?;
-    ctx.submit(Command::RemoveMember { guild, user }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::RemoveMember { guild, user }).await
 }
 
 async fn add_role(ctx: RequestContext) -> HandlerResult {
@@ -140,6 +139,5 @@ async fn remove_role(ctx: RequestContext) -> HandlerResult {
 async fn set_role(ctx: RequestContext, has: bool) -> HandlerResult {
     let (user, role) = (ctx.id("user_id")?, ctx.id("role_id")?);
     let guild = ctx.id("guild_id")?;
-    ctx.submit(Command::SetMemberRole { guild, user, role, has }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::SetMemberRole { guild, user, role, has }).await
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
 use super::{HandlerResult, RouteTable, mentions};
-use crate::command::{Command, MessageFields};
+use crate::command::{Command, MessageFields, Patch};
 use crate::degrade::HISTORY_MAX;
 use crate::error::{ApiError, BulkDeleteError};
 use crate::form::{
@@ -73,8 +73,7 @@ async fn list(ctx: RequestContext) -> HandlerResult {
         return Ok(Reply::Json(Value::Array(Vec::new())));
     }
     let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-    let read = ctx.api.storage.messages(access.location(), channel, page, limit, ctx.me.id);
-    let page = read.await?;
+    let page = ctx.api.storage.messages(access.location(), channel, page, limit, ctx.me.id).await?;
     Reply::json(&page.iter().map(MessageView).collect::<Vec<_>>())
 }
 
@@ -171,9 +170,8 @@ fn parse_flags(form: &mut Form) -> Option<u64> {
 fn parse_reference(form: &mut Form, channel: Id, message: &mut MessageFields) {
     let Some(value) = form.value("message_reference") else { return };
     let Some(mut inner) = form.nested("message_reference", value) else { return };
-    let id = inner.id("message_id");
-    inner.require("message_id", id.as_ref());
-    message.reply_to = id;
+    message.reply_to = inner.id("message_id");
+    inner.require("message_id", message.reply_to.as_ref());
     message.fail_if_not_exists = inner.bool("fail_if_not_exists").unwrap_or(true);
     inner.choice("type", &[0]);
     if inner.id("channel_id").is_some_and(|other| other != channel) {
@@ -214,8 +212,7 @@ async fn edit(mut ctx: RequestContext) -> HandlerResult {
     Ok(Reply::Raw(ctx.submit(command).await?.body))
 }
 
-fn clear_to_default<T: Default>(patch: crate::command::Patch<T>) -> Option<T> {
-    use crate::command::Patch;
+fn clear_to_default<T: Default>(patch: Patch<T>) -> Option<T> {
     match patch {
         Patch::Keep => None,
         Patch::Clear => Some(T::default()),
@@ -225,8 +222,7 @@ fn clear_to_default<T: Default>(patch: crate::command::Patch<T>) -> Option<T> {
 
 async fn delete(ctx: RequestContext) -> HandlerResult {
     let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
-    ctx.submit(Command::DeleteMessage { channel, message }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::DeleteMessage { channel, message }).await
 }
 
 async fn bulk_delete(mut ctx: RequestContext) -> HandlerResult {
@@ -239,14 +235,10 @@ async fn bulk_delete(mut ctx: RequestContext) -> HandlerResult {
         return Err(ApiError::BulkDelete(BulkDeleteError::Count));
     }
     if messages.iter().enumerate().any(|(i, id)| messages[..i].contains(id)) {
-        return Err(ApiError::field(
-            "messages",
-            "SET_TYPE_ALREADY_CONTAINS_VALUE",
-            "A message is listed twice.",
-        ));
+        let text = "A message is listed twice.";
+        return Err(ApiError::field("messages", "SET_TYPE_ALREADY_CONTAINS_VALUE", text));
     }
-    ctx.submit(Command::DeleteMessages { channel, messages }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::DeleteMessages { channel, messages }).await
 }
 
 /// Parses a list of ids without a length limit: bulk delete has its own error for that.
@@ -307,6 +299,5 @@ async fn unpin(ctx: RequestContext) -> HandlerResult {
 
 async fn set_pin(ctx: RequestContext, pinned: bool) -> HandlerResult {
     let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
-    ctx.submit(Command::Pin { channel, message, pinned }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::Pin { channel, message, pinned }).await
 }

@@ -45,8 +45,7 @@ async fn list(ctx: RequestContext) -> HandlerResult {
 async fn create(ctx: RequestContext) -> HandlerResult {
     let emoji = parse_emoji(&ctx)?;
     let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
-    ctx.submit(Command::AddReaction { channel, message, emoji }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::AddReaction { channel, message, emoji }).await
 }
 
 async fn delete_own(ctx: RequestContext) -> HandlerResult {
@@ -70,8 +69,7 @@ async fn clear(ctx: RequestContext) -> HandlerResult {
 
 async fn remove(ctx: RequestContext, emoji: Option<String>, user: Option<crate::id::Id>) -> HandlerResult {
     let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
-    ctx.submit(Command::RemoveReactions { channel, message, emoji, user }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::RemoveReactions { channel, message, emoji, user }).await
 }
 
 fn parse_emoji(ctx: &RequestContext) -> Result<String, ApiError> {

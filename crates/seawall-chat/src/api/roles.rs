@@ -57,8 +57,7 @@ async fn modify(mut ctx: RequestContext) -> HandlerResult {
 async fn delete(ctx: RequestContext) -> HandlerResult {
     let role = ctx.id("role_id")?;
     let guild = ctx.id("guild_id")?;
-    ctx.submit(Command::DeleteRole { guild, role }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::DeleteRole { guild, role }).await
 }
 
 /// Responds with all roles.

@@ -132,8 +132,7 @@ async fn get_current_member(ctx: RequestContext) -> HandlerResult {
 
 async fn leave(ctx: RequestContext) -> HandlerResult {
     let guild = ctx.id("guild_id")?;
-    ctx.submit(Command::RemoveMember { guild, user: ctx.me.id }).await?;
-    Ok(Reply::Empty)
+    ctx.submit_no_content(Command::RemoveMember { guild, user: ctx.me.id }).await
 }
 
 async fn list_directs(ctx: RequestContext) -> HandlerResult {

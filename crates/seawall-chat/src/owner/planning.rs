@@ -3,10 +3,10 @@
 use seawall_policy::Wall;
 
 use super::decide::guilds::GuildChanges;
-use super::decide::messages::ChannelRef;
+use super::decide::messages::{ChannelRef, MessageChanges};
 use super::decide::{
-    Caller, LookupRow, Plan, RowChange, categories, channels, guilds, invites, members, messages, reactions,
-    roles, users,
+    Caller, LookupRow, Plan, PlanResult, RowChange, categories, channels, guilds, invites, members, messages,
+    reactions, roles, users,
 };
 use super::guild_actor::{ActorState, GuildActor};
 use super::limits::WRITE_TIMEOUT;
@@ -27,7 +27,7 @@ const INVITE_ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopq
 
 impl GuildActor {
     /// Plans any request other than creating a message.
-    pub(super) async fn plan(&self, request: &CommandRequest) -> Result<Plan, ApiError> {
+    pub(super) async fn plan(&self, request: &CommandRequest) -> PlanResult {
         match (&request.command, &self.state) {
             (Command::SyncProfile(user), _) => self.plan_profile_update(user),
             (_, ActorState::Guild(state)) => self.plan_guild_command(state, request).await,
@@ -39,7 +39,7 @@ impl GuildActor {
         Caller { user, now: self.term.clock.wall() }
     }
 
-    fn plan_profile_update(&self, user: &User) -> Result<Plan, ApiError> {
+    fn plan_profile_update(&self, user: &User) -> PlanResult {
         match &self.state {
             ActorState::Guild(state) => {
                 self.decide(Some(user.id), |cx| members::update_profile(state, cx, user.clone()))
@@ -54,11 +54,7 @@ impl GuildActor {
         }
     }
 
-    async fn plan_guild_command(
-        &self,
-        state: &GuildState,
-        request: &CommandRequest,
-    ) -> Result<Plan, ApiError> {
+    async fn plan_guild_command(&self, state: &GuildState, request: &CommandRequest) -> PlanResult {
         let requester = request.requester;
         match request.command.clone() {
             Command::UpdateGuild { name, description, system_channel_id, owner_id, .. } => {
@@ -106,11 +102,7 @@ impl GuildActor {
         }
     }
 
-    async fn plan_member_command(
-        &self,
-        state: &GuildState,
-        request: &CommandRequest,
-    ) -> Result<Plan, ApiError> {
+    async fn plan_member_command(&self, state: &GuildState, request: &CommandRequest) -> PlanResult {
         let requester = request.requester;
         match request.command.clone() {
             Command::AddMember { user, .. } => {
@@ -177,22 +169,15 @@ impl GuildActor {
         Ok(recent)
     }
 
-    async fn plan_invite_command(
-        &self,
-        state: &GuildState,
-        request: &CommandRequest,
-    ) -> Result<Plan, ApiError> {
+    async fn plan_invite_command(&self, state: &GuildState, request: &CommandRequest) -> PlanResult {
         let (requester, store) = (request.requester, &self.term.storage);
         match request.command.clone() {
             Command::CreateInvite { channel, max_age, max_uses, unique } => {
                 let options = invites::InviteOptions { channel, max_age, max_uses, unique };
                 let existing = store.invites(state.guild.id).await?;
-                let inviter = match requester {
-                    Some(user) => state.members.get(&user).map(|m| m.user.clone()),
-                    // The operator's invites are attributed to the guild owner.
-                    None => state.members.get(&state.guild.owner_id).map(|m| m.user.clone()),
-                };
-                let inviter = inviter.ok_or(ApiError::UnknownChannel)?;
+                // The operator's invites are attributed to the guild owner.
+                let inviter = state.members.get(&requester.unwrap_or(state.guild.owner_id));
+                let inviter = inviter.ok_or(ApiError::UnknownChannel)?.user.clone();
                 let random = self.term.random::<8>()?;
                 let code = random
                     .iter()
@@ -222,11 +207,7 @@ impl GuildActor {
         }
     }
 
-    async fn plan_direct_command(
-        &self,
-        channel: &Channel,
-        request: &CommandRequest,
-    ) -> Result<Plan, ApiError> {
+    async fn plan_direct_command(&self, channel: &Channel, request: &CommandRequest) -> PlanResult {
         match &request.command {
             Command::DeleteChannel { .. } => self.close_direct(channel, request.requester).await,
             Command::UpdateChannel { .. }
@@ -241,7 +222,7 @@ impl GuildActor {
     }
 
     /// Closing a DM only hides it; the next message reopens it.
-    async fn close_direct(&self, channel: &Channel, requester: Option<Id>) -> Result<Plan, ApiError> {
+    async fn close_direct(&self, channel: &Channel, requester: Option<Id>) -> PlanResult {
         let user = requester.ok_or(ApiError::Unauthorized)?;
         ChannelRef::Direct(channel).permissions(self.caller(requester))?;
         let deadline = self.term.clock.now() + WRITE_TIMEOUT;
@@ -253,7 +234,7 @@ impl GuildActor {
         Ok(Plan::no_op(&users::direct_for(channel, user)))
     }
 
-    async fn plan_message_command(&self, request: &CommandRequest) -> Result<Plan, ApiError> {
+    async fn plan_message_command(&self, request: &CommandRequest) -> PlanResult {
         let requester = request.requester;
         match request.command.clone() {
             Command::UpdateMessage {
@@ -265,8 +246,7 @@ impl GuildActor {
                 flags,
                 allowed_mentions,
             } => {
-                let change =
-                    messages::MessageChanges { content, embeds, components, flags, allowed_mentions };
+                let change = MessageChanges { content, embeds, components, flags, allowed_mentions };
                 let found = self.message(channel, message, requester).await?;
                 let channel_ref = self.channel_ref(channel)?;
                 self.decide(requester, |cx| messages::update(channel_ref, cx, found, change))

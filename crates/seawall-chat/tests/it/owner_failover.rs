@@ -1,6 +1,7 @@
 //! Tests of the owner's guarantees: ordering, idempotency, actor panics and failover.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seawall_chat::command::{ChannelFields, Command, CommandRequest, MessageFields, Patch};
@@ -47,10 +48,7 @@ async fn until_owner(p: &Process) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_is_acknowledged_stored_and_published() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ada = p.user("ada").await;
-    let (guild, channel) = p.guild(ada, "engines").await;
+    let (p, ada, guild, channel) = Process::with_guild(1).await;
     let message_id = p.send(ada, channel, "hello").await.unwrap();
     assert_eq!(history(&p, guild, channel).await, [message_id]);
     assert_eq!(recv_messages(&mut p.subscribe("g"), 1).await, [message_id]);
@@ -76,10 +74,7 @@ async fn concurrent_messages_commit_in_id_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn same_nonce_creates_one_message() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ada = p.user("ada").await;
-    let (guild, channel) = p.guild(ada, "engines").await;
+    let (p, ada, guild, channel) = Process::with_guild(1).await;
     let mut sending = JoinSet::new();
     for _ in 0..20 {
         let (client, request) = (p.client.clone(), nonce_request(ada, channel, "n"));
@@ -88,13 +83,13 @@ async fn same_nonce_creates_one_message() {
     let all = sending.join_all().await;
     assert_eq!(all.iter().filter(|response| !response.replayed).count(), 1);
     let ids = all.iter().map(|response| id(&body(response))).collect::<Vec<_>>();
-    let later = p.client.submit(nonce_request(ada, channel, "n")).await.unwrap();
+    let later = p.submit(nonce_request(ada, channel, "n")).await;
     assert!(later.replayed);
     assert_eq!(body(&later)["nonce"], "n");
     assert!(ids.iter().all(|i| *i == id(&body(&later))), "{ids:?}");
     assert_eq!(history(&p, guild, channel).await.len(), 1);
     // A different nonce creates a new message.
-    p.client.submit(nonce_request(ada, channel, "m")).await.unwrap();
+    p.submit(nonce_request(ada, channel, "m")).await;
     assert_eq!(history(&p, guild, channel).await.len(), 2);
 }
 
@@ -104,31 +99,28 @@ async fn nonce_survives_failover_and_lost_permissions() {
     let first = Process::start(data.path()).await;
     let ada = first.user("ada").await;
     let (guild, channel) = first.guild(ada, "engines").await;
-    let message_id = id(&body(&first.client.submit(nonce_request(ada, channel, "n")).await.unwrap()));
+    let message_id = id(&body(&first.submit(nonce_request(ada, channel, "n")).await));
     let second = Process::start(data.path()).await;
     drop(first);
-    let retry = second.client.submit(nonce_request(ada, channel, "n")).await.unwrap();
+    let retry = second.submit(nonce_request(ada, channel, "n")).await;
     assert_eq!((id(&body(&retry)), retry.replayed), (message_id, true));
     // After the author has left the guild, a retry still returns the original message.
     let bob = second.user("bob").await;
     second.join(guild, bob).await;
-    let message_id = id(&body(&second.client.submit(nonce_request(bob, channel, "n")).await.unwrap()));
+    let message_id = id(&body(&second.submit(nonce_request(bob, channel, "n")).await));
     second.as_operator(Command::RemoveMember { guild, user: bob }).await.unwrap();
-    let retry = second.client.submit(nonce_request(bob, channel, "n")).await.unwrap();
+    let retry = second.submit(nonce_request(bob, channel, "n")).await;
     assert_eq!((id(&body(&retry)), retry.replayed), (message_id, true));
     assert_eq!(second.send(bob, channel, "hello?").await, Err(ApiError::UnknownChannel));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nonce_expires_after_ten_minutes() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ada = p.user("ada").await;
-    let (guild, channel) = p.guild(ada, "engines").await;
+    let (p, ada, guild, channel) = Process::with_guild(1).await;
     let mut sent = Vec::new();
     for _ in 0..3 {
-        let first = p.client.submit(nonce_request(ada, channel, "1")).await.unwrap();
-        let retry = p.client.submit(nonce_request(ada, channel, "1")).await.unwrap();
+        let first = p.submit(nonce_request(ada, channel, "1")).await;
+        let retry = p.submit(nonce_request(ada, channel, "1")).await;
         assert_eq!((first.replayed, retry.replayed, id(&body(&first))), (false, true, id(&body(&retry))));
         sent.push(id(&body(&first)));
         p.clock.advance_wall(Duration::from_secs(601));
@@ -139,8 +131,8 @@ async fn nonce_expires_after_ten_minutes() {
     p.join(guild, bob).await;
     let change = ChannelFields { rate_limit_per_user: Some(60), ..ChannelFields::default() };
     p.as_user(ada, Command::UpdateChannel { channel, change }).await.unwrap();
-    let first = p.client.submit(nonce_request(bob, channel, "1")).await.unwrap();
-    let retry = p.client.submit(nonce_request(bob, channel, "1")).await.unwrap();
+    let first = p.submit(nonce_request(bob, channel, "1")).await;
+    let retry = p.submit(nonce_request(bob, channel, "1")).await;
     assert_eq!((retry.replayed, id(&body(&first))), (true, id(&body(&retry))));
     let error = p.client.submit(nonce_request(bob, channel, "2")).await.unwrap_err();
     assert_eq!(error.code(), 20016);
@@ -148,25 +140,24 @@ async fn nonce_expires_after_ten_minutes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retried_command_is_idempotent_with_same_response() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let ada = p.user("ada").await;
     let create = command_request(Some(ada), Command::CreateGuild { name: "engines".to_owned(), owner: None });
-    let first = p.client.submit(create.clone()).await.unwrap();
-    let retry = p.client.submit(create).await.unwrap();
+    let first = p.submit(create.clone()).await;
+    let retry = p.submit(create).await;
     assert_eq!((body(&first), true), (body(&retry), retry.replayed));
     let guild = id(&body(&first));
     let role = command_request(Some(ada), Command::CreateRole { guild, role: Default::default() });
-    let first = p.client.submit(role.clone()).await.unwrap();
-    let retry = p.client.submit(role).await.unwrap();
+    let first = p.submit(role.clone()).await;
+    let retry = p.submit(role).await;
     assert_eq!((body(&first), true), (body(&retry), retry.replayed));
     assert_eq!(p.storage.guild(guild).await.unwrap().unwrap().0.roles.len(), 2);
     let create = command_request(
         None,
         Command::CreateUser { username: "bob".to_owned(), global_name: None, bot: true },
     );
-    let first = body(&p.client.submit(create.clone()).await.unwrap());
-    let retry = body(&p.client.submit(create).await.unwrap());
+    let first = body(&p.submit(create.clone()).await);
+    let retry = body(&p.submit(create).await);
     assert_eq!(first["user"], retry["user"]);
     // The first token may never have reached the client; only the latest works.
     let token = retry["token"].as_str().unwrap();
@@ -176,17 +167,16 @@ async fn retried_command_is_idempotent_with_same_response() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn panicked_guild_restarts_quickly_without_affecting_others() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let ada = p.user("ada").await;
     let (_, faulty) = p.guild(ada, "panic-now").await;
     let (_, healthy) = p.guild(ada, "engines").await;
     p.send(ada, faulty, "well so far").await.unwrap();
-    let (client, stop) = (p.client.clone(), Arc::new(std::sync::atomic::AtomicBool::new(false)));
+    let (client, stop) = (p.client.clone(), Arc::new(AtomicBool::new(false)));
     let (stopping, mut others) = (stop.clone(), JoinSet::new());
     others.spawn(async move {
         let mut count = 0;
-        while !stopping.load(std::sync::atomic::Ordering::Relaxed) {
+        while !stopping.load(Ordering::Relaxed) {
             client.submit(command_request(Some(ada), message(healthy, "all is well"))).await.unwrap();
             count += 1;
         }
@@ -212,7 +202,7 @@ async fn panicked_guild_restarts_quickly_without_affecting_others() {
     // three times, 30 ms apart, before it fails.
     assert!(recovery_time < Duration::from_millis(300), "{recovery_time:?}");
     assert!(send_time < Duration::from_millis(100), "{send_time:?}");
-    stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     assert!(others.join_all().await[0] > 5);
     assert!(p.host.metrics.encode().contains("owner_actor_panics_total 15"));
 }
@@ -413,10 +403,7 @@ async fn typing_and_presence_reach_all_processes_without_persisting() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_subscriber_loses_only_ephemeral_events() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ada = p.user("ada").await;
-    let (_, channel) = p.guild(ada, "engines").await;
+    let (p, ada, _, channel) = Process::with_guild(1).await;
     let mut slow = p.subscribe("slow");
     assert!(matches!(recv(&mut slow).await, FeedItem::Owner { .. }));
     let mut sent = Vec::new();
@@ -445,8 +432,7 @@ async fn lagging_subscriber_loses_only_ephemeral_events() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owner_routes_require_the_lease_key() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let lease = p.storage.lease().await.unwrap().unwrap();
     let authorized = format!("Authorization: Bearer {}\r\n", lease.key);
     for (method, path, headers, body, status) in [
@@ -504,7 +490,7 @@ async fn failover_under_load_neither_loses_nor_duplicates() {
         }
     }
     assert_eq!(texts.len(), 800);
-    let in_guild = seawall_chat::storage::ChannelLocation::Guild;
+    let in_guild = ChannelLocation::Guild;
     for guild in second.storage.guilds_of(ada).await.unwrap() {
         let was_sent = |id: &&Id| sent.contains(id);
         let page = second.storage.messages(in_guild(guild), channel, Page::Newest, 100, ada).await.unwrap();
@@ -528,10 +514,7 @@ async fn unknown_write_outcome_is_retried_until_resolved() {
     // Every batch with an idempotency key now fails mid-transaction.
     const BREAK: Sql = Sql { name: "break", text: "ALTER TABLE sw_idem RENAME COLUMN answer TO lost" };
     const REPAIR: Sql = Sql { name: "mend", text: "ALTER TABLE sw_idem RENAME COLUMN lost TO answer" };
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ada = p.user("ada").await;
-    let (guild, channel) = p.guild(ada, "engines").await;
+    let (p, ada, guild, channel) = Process::with_guild(1).await;
     inject_fault(&p, &BREAK).await;
     let short = CommandRequest { timeout_ms: 300, ..command_request(Some(ada), message(channel, "short")) };
     assert_eq!(p.client.submit(short).await.unwrap_err(), ApiError::OutcomeUnknown);
@@ -550,10 +533,7 @@ async fn unknown_write_outcome_is_retried_until_resolved() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscriber_behind_retention_receives_a_gap() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ada = p.user("ada").await;
-    let (_, channel) = p.guild(ada, "engines").await;
+    let (p, ada, _, channel) = Process::with_guild(1).await;
     p.send(ada, channel, "long ago").await.unwrap();
     p.clock.advance_wall(Duration::from_secs(600));
     // Wait until the store has deleted the old changes.
@@ -577,8 +557,7 @@ async fn subscriber_behind_retention_receives_a_gap() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejoining_immediately_keeps_the_guild_lookup_row() {
-    let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let p = Process::standalone(3).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, _) = p.guild(ada, "engines").await;
     for _ in 0..10 {
@@ -590,9 +569,9 @@ async fn rejoining_immediately_keeps_the_guild_lookup_row() {
     // A delayed retry does not undo later commands.
     p.join(guild, bob).await;
     let leave = command_request(Some(bob), Command::RemoveMember { guild, user: bob });
-    p.client.submit(leave.clone()).await.unwrap();
+    p.submit(leave.clone()).await;
     p.join(guild, bob).await;
-    assert!(p.client.submit(leave).await.unwrap().replayed);
+    assert!(p.submit(leave).await.replayed);
     assert_eq!(p.storage.guilds_of(bob).await.unwrap(), [guild]);
 }
 
@@ -602,8 +581,7 @@ fn create_user(name: &str) -> Command {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_username_claims_have_one_winner() {
-    let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let p = Process::standalone(3).await;
     let ada = p.user("ada").await;
     for round in 0..40 {
         let name = format!("name{round}");
@@ -617,8 +595,7 @@ async fn concurrent_username_claims_have_one_winner() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_cannot_reclaim_a_taken_over_username() {
     const SAVE_RESPONSE: Sql = Sql { name: "keep an answer", text: "SELECT CAST($1 AS TEXT)" };
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let first = command_request(None, create_user("eve"));
     // Simulate a first attempt that claimed the name but never created the user.
     let (hk, orphan) = (hk_name("eve"), Id(77));

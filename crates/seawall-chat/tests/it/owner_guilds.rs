@@ -35,8 +35,7 @@ fn fields(content: &str) -> MessageFields {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn create_guild_adds_owner_role_and_channel() {
-    let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let p = Process::standalone(3).await;
     let ada = p.user("ada").await;
     let mut feed = p.subscribe("g");
     let (guild, channel) = p.guild(ada, "engines").await;
@@ -51,17 +50,16 @@ async fn create_guild_adds_owner_role_and_channel() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_event_includes_member_guild_and_mentions() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
     let mut feed = p.subscribe("g");
     let role = RoleFields { name: Some("crew".to_owned()), mentionable: Some(true), ..RoleFields::default() };
-    let role = id(&body(&p.as_user(ada, Command::CreateRole { guild, role }).await.unwrap()));
+    let role = id(&p.ok(ada, Command::CreateRole { guild, role }).await);
     let quieter = Permissions::EVERYONE.without(Permissions::MENTION_EVERYONE);
     let change = RoleFields { permissions: Some(quieter), ..RoleFields::default() };
-    p.as_user(ada, Command::UpdateRole { guild, role: guild, change }).await.unwrap();
+    p.ok(ada, Command::UpdateRole { guild, role: guild, change }).await;
     let text = format!("<@{ada}> <@&{role}> <@77> @everyone");
     let first = p.send(bob, channel, &text).await.unwrap();
     let (dispatch, d) = event(&mut feed, "MESSAGE_CREATE").await;
@@ -77,31 +75,29 @@ async fn message_event_includes_member_guild_and_mentions() {
     for (allowed, everyone) in [(None, true), (Some(quiet), false)] {
         reply.allowed_mentions = allowed;
         let command = Command::CreateMessage { channel, message: reply.clone() };
-        let response = body(&p.as_user(ada, command).await.unwrap());
+        let response = p.ok(ada, command).await;
         assert_eq!((&response["mention_everyone"], id(&response["mentions"][0])), (&json!(everyone), bob));
         assert_eq!((&response["type"], id(&response["referenced_message"])), (&json!(19), first));
         assert!(response.get("guild_id").is_none());
     }
     // Reply to a deleted message.
-    p.as_user(bob, Command::DeleteMessage { channel, message: first }).await.unwrap();
-    let plain =
-        body(&p.as_user(ada, Command::CreateMessage { channel, message: reply.clone() }).await.unwrap());
+    p.ok(bob, Command::DeleteMessage { channel, message: first }).await;
+    let plain = p.ok(ada, Command::CreateMessage { channel, message: reply.clone() }).await;
     assert_eq!(plain["type"], 0);
     reply.fail_if_not_exists = true;
-    let rejected = p.as_user(ada, Command::CreateMessage { channel, message: reply }).await.unwrap_err();
+    let rejected = p.err(ada, Command::CreateMessage { channel, message: reply }).await;
     assert_eq!(rejected.code(), 50035);
     assert_eq!(p.send(ada, channel, "").await, Err(ApiError::EmptyMessage));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_mode_limits_members_but_not_moderators() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
     let change = ChannelFields { rate_limit_per_user: Some(60), ..ChannelFields::default() };
-    p.as_user(ada, Command::UpdateChannel { channel, change }).await.unwrap();
+    p.ok(ada, Command::UpdateChannel { channel, change }).await;
     for _ in 0..3 {
         p.send(ada, channel, "as often as I like").await.unwrap();
     }
@@ -114,8 +110,7 @@ async fn slow_mode_limits_members_but_not_moderators() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_support_edits_reactions_pins_and_deletion() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
@@ -130,107 +125,101 @@ async fn messages_support_edits_reactions_pins_and_deletion() {
         flags,
         allowed_mentions: None,
     };
-    let edited = body(&p.as_user(bob, edit(None, Some("two"))).await.unwrap());
+    let edited = p.ok(bob, edit(None, Some("two"))).await;
     assert_eq!((&edited["content"], edited["edited_timestamp"].is_string()), (&json!("two"), true));
-    assert_eq!(p.as_user(bob, edit(None, Some(""))).await.unwrap_err(), ApiError::EmptyMessage);
+    assert_eq!(p.err(bob, edit(None, Some(""))).await, ApiError::EmptyMessage);
     // Suppressing another user's embeds requires MANAGE_MESSAGES.
-    p.as_user(ada, edit(Some(4), None)).await.unwrap();
+    p.ok(ada, edit(Some(4), None)).await;
     let (_, d) = event(&mut feed, "MESSAGE_UPDATE").await;
     assert_eq!((id(&d), &d["content"], &d["guild_id"]), (message_id, &json!("two"), &json!(guild)));
 
     let react = |emoji: &str| Command::AddReaction { channel, message: message_id, emoji: emoji.to_owned() };
-    p.as_user(ada, react("👍")).await.unwrap();
+    p.ok(ada, react("👍")).await;
     assert_eq!(p.as_user(ada, react("👍")).await.unwrap().at, None);
-    assert_eq!(p.as_user(ada, react("name:123")).await.unwrap_err(), ApiError::UnknownEmoji);
+    assert_eq!(p.err(ada, react("name:123")).await, ApiError::UnknownEmoji);
     let (_, d) = event(&mut feed, "MESSAGE_REACTION_ADD").await;
     assert_eq!((&d["user_id"], &d["emoji"]["name"], &d["type"]), (&json!(ada), &json!("👍"), &json!(0)));
     assert_eq!((&d["message_author_id"], id(&d["member"]["user"])), (&json!(bob), ada));
     for n in 0..19u32 {
         let emoji = char::from_u32(0x1F600 + n).unwrap().to_string();
-        p.as_user(bob, react(&emoji)).await.unwrap();
+        p.ok(bob, react(&emoji)).await;
     }
-    assert_eq!(p.as_user(bob, react("🎉")).await.unwrap_err(), ApiError::TooManyReactions);
-    p.as_user(bob, react("👍")).await.unwrap();
+    assert_eq!(p.err(bob, react("🎉")).await, ApiError::TooManyReactions);
+    p.ok(bob, react("👍")).await;
     let remove = |emoji: Option<&str>, user| Command::RemoveReactions {
         channel,
         message: message_id,
         emoji: emoji.map(str::to_owned),
         user,
     };
-    p.as_user(bob, remove(Some("👍"), Some(bob))).await.unwrap();
+    p.ok(bob, remove(Some("👍"), Some(bob))).await;
     let (_, d) = event(&mut feed, "MESSAGE_REACTION_REMOVE").await;
     assert_eq!((&d["user_id"], d.get("member")), (&json!(bob), None));
-    p.as_user(ada, remove(Some("👍"), None)).await.unwrap();
+    p.ok(ada, remove(Some("👍"), None)).await;
     event(&mut feed, "MESSAGE_REACTION_REMOVE_EMOJI").await;
-    p.as_user(ada, remove(None, None)).await.unwrap();
+    p.ok(ada, remove(None, None)).await;
     event(&mut feed, "MESSAGE_REACTION_REMOVE_ALL").await;
     let stored =
         p.storage.message(ChannelLocation::Guild(guild), channel, message_id, ada).await.unwrap().unwrap();
     assert!(stored.reactions.is_empty());
 
-    p.as_user(ada, Command::Pin { channel, message: message_id, pinned: true }).await.unwrap();
+    p.ok(ada, Command::Pin { channel, message: message_id, pinned: true }).await;
     let (_, d) = event(&mut feed, "CHANNEL_PINS_UPDATE").await;
     assert!(d["last_pin_timestamp"].is_string());
     assert_eq!(event(&mut feed, "MESSAGE_UPDATE").await.1["pinned"], true);
     assert_eq!(p.storage.pins(ChannelLocation::Guild(guild), channel, ada).await.unwrap().len(), 1);
     for n in 0..49 {
         let message = p.send(bob, channel, &n.to_string()).await.unwrap();
-        p.as_user(ada, Command::Pin { channel, message, pinned: true }).await.unwrap();
+        p.ok(ada, Command::Pin { channel, message, pinned: true }).await;
     }
     let one_more = p.send(bob, channel, "50").await.unwrap();
     let pin = Command::Pin { channel, message: one_more, pinned: true };
-    assert_eq!(p.as_user(ada, pin).await.unwrap_err(), ApiError::TooManyPins);
+    assert_eq!(p.err(ada, pin).await, ApiError::TooManyPins);
 
     let bulk_delete = |messages| Command::DeleteMessages { channel, messages };
+    assert_eq!(p.err(ada, bulk_delete(vec![message_id])).await, ApiError::BulkDelete(BulkDeleteError::Count));
     assert_eq!(
-        p.as_user(ada, bulk_delete(vec![message_id])).await.unwrap_err(),
-        ApiError::BulkDelete(BulkDeleteError::Count)
-    );
-    assert_eq!(
-        p.as_user(ada, bulk_delete(vec![message_id, Id(5)])).await.unwrap_err(),
+        p.err(ada, bulk_delete(vec![message_id, Id(5)])).await,
         ApiError::BulkDelete(BulkDeleteError::TooOld)
     );
     // An unknown id is skipped.
-    p.as_user(ada, bulk_delete(vec![message_id, one_more, Id(one_more.0 + 1)])).await.unwrap();
+    p.ok(ada, bulk_delete(vec![message_id, one_more, Id(one_more.0 + 1)])).await;
     let (_, d) = event(&mut feed, "MESSAGE_DELETE_BULK").await;
     assert_eq!(d["ids"], json!([message_id, one_more]));
     let delete = Command::DeleteMessage { channel, message: message_id };
-    assert_eq!(p.as_user(bob, delete).await.unwrap_err(), ApiError::UnknownMessage);
+    assert_eq!(p.err(bob, delete).await, ApiError::UnknownMessage);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_join_by_invite_leave_and_get_banned() {
-    let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let p = Process::standalone(3).await;
     let (ada, bob, eve) = (p.user("ada").await, p.user("bob").await, p.user("eve").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     let mut feed = p.subscribe("g");
     let create = |unique| Command::CreateInvite { channel, max_age: 600, max_uses: 1, unique };
-    let first = body(&p.as_user(ada, create(false)).await.unwrap());
-    let same = body(&p.as_user(ada, create(false)).await.unwrap());
-    let other = body(&p.as_user(ada, create(true)).await.unwrap());
+    let first = p.ok(ada, create(false)).await;
+    let same = p.ok(ada, create(false)).await;
+    let other = p.ok(ada, create(true)).await;
     assert_eq!(first["code"], same["code"]);
     assert_ne!(first["code"], other["code"]);
     assert_eq!((&first["guild"]["name"], id(&first["channel"])), (&json!("engines"), channel));
     let (_, d) = event(&mut feed, "INVITE_CREATE").await;
     assert!(d["expires_at"].is_string() && d["code"] == first["code"]);
     let accept = |invite: &Value| Command::UseInvite { code: invite["code"].as_str().unwrap().to_owned() };
-    p.as_user(bob, accept(&first)).await.unwrap();
+    p.ok(bob, accept(&first)).await;
     assert_eq!(id(&event(&mut feed, "GUILD_MEMBER_ADD").await.1["user"]), bob);
     // The invite had a single use.
-    assert_eq!(p.as_user(eve, accept(&first)).await.unwrap_err(), ApiError::UnknownInvite);
+    assert_eq!(p.err(eve, accept(&first)).await, ApiError::UnknownInvite);
     let message_id = p.send(bob, channel, "hello").await.unwrap();
-    p.as_user(ada, Command::Ban { guild, user: bob, delete_message_seconds: 600, reason: None })
-        .await
-        .unwrap();
+    p.ok(ada, Command::Ban { guild, user: bob, delete_message_seconds: 600, reason: None }).await;
     assert_eq!(id(&event(&mut feed, "GUILD_BAN_ADD").await.1["user"]), bob);
     assert_eq!(id(&event(&mut feed, "GUILD_MEMBER_REMOVE").await.1["user"]), bob);
     assert_eq!(event(&mut feed, "MESSAGE_DELETE_BULK").await.1["ids"], json!([message_id]));
-    assert_eq!(p.as_user(bob, accept(&other)).await.unwrap_err(), ApiError::Banned);
-    p.as_user(ada, Command::Unban { guild, user: bob }).await.unwrap();
-    assert_eq!(p.as_user(ada, Command::Unban { guild, user: bob }).await.unwrap_err(), ApiError::UnknownBan);
-    p.as_user(bob, accept(&other)).await.unwrap();
-    p.as_user(bob, Command::RemoveMember { guild, user: bob }).await.unwrap();
+    assert_eq!(p.err(bob, accept(&other)).await, ApiError::Banned);
+    p.ok(ada, Command::Unban { guild, user: bob }).await;
+    assert_eq!(p.err(ada, Command::Unban { guild, user: bob }).await, ApiError::UnknownBan);
+    p.ok(bob, accept(&other)).await;
+    p.ok(bob, Command::RemoveMember { guild, user: bob }).await;
     assert_eq!(p.send(bob, channel, "hello").await, Err(ApiError::UnknownChannel));
     // Wait for the lookup row to be deleted.
     for _ in 0..500 {
@@ -244,8 +233,7 @@ async fn members_join_by_invite_leave_and_get_banned() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_and_overwrites_cannot_escalate_permissions() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
@@ -256,20 +244,16 @@ async fn roles_and_overwrites_cannot_escalate_permissions() {
     };
     let create = |role| Command::CreateRole { guild, role };
     let permissions = Permissions::MANAGE_ROLES.with(Permissions::MANAGE_CHANNELS);
-    let steward = id(&body(&p.as_user(ada, create(role(permissions, 3))).await.unwrap()));
-    p.as_user(ada, Command::SetMemberRole { guild, user: bob, role: steward, has: true }).await.unwrap();
+    let steward = id(&p.ok(ada, create(role(permissions, 3))).await);
+    p.ok(ada, Command::SetMemberRole { guild, user: bob, role: steward, has: true }).await;
     // Bob can create roles below his own, with permissions that he has.
-    let mine = id(&body(&p.as_user(bob, create(role(Permissions::MANAGE_CHANNELS, 2))).await.unwrap()));
+    let mine = id(&p.ok(bob, create(role(Permissions::MANAGE_CHANNELS, 2))).await);
     for (invalid, reason) in [
         (role(Permissions::BAN_MEMBERS, 1), "more than he has"),
         (role(Permissions::ADMINISTRATOR, 1), "everything"),
         (role(Permissions::NONE, 4), "above his own"),
     ] {
-        assert_eq!(
-            p.as_user(bob, create(invalid)).await.unwrap_err(),
-            ApiError::MissingPermissions,
-            "{reason}"
-        );
+        assert_eq!(p.err(bob, create(invalid)).await, ApiError::MissingPermissions, "{reason}");
     }
     let change = |role, change| Command::UpdateRole { guild, role, change };
     for (role, invalid) in [
@@ -278,7 +262,7 @@ async fn roles_and_overwrites_cannot_escalate_permissions() {
         (steward, role(permissions, 3)),
         (guild, role(Permissions::EVERYONE.with(Permissions::ADMINISTRATOR), 0)),
     ] {
-        assert_eq!(p.as_user(bob, change(role, invalid)).await.unwrap_err(), ApiError::MissingPermissions);
+        assert_eq!(p.err(bob, change(role, invalid)).await, ApiError::MissingPermissions);
     }
     let overwrite = |id, kind, allow| Command::SetOverwrite {
         channel,
@@ -286,12 +270,12 @@ async fn roles_and_overwrites_cannot_escalate_permissions() {
     };
     let rejected = p.as_user(bob, overwrite(bob, Overwrite::MEMBER, Permissions::MANAGE_MESSAGES)).await;
     assert_eq!(rejected.unwrap_err(), ApiError::MissingPermissions);
-    p.as_user(bob, overwrite(mine, Overwrite::ROLE, Permissions::MANAGE_CHANNELS)).await.unwrap();
+    p.ok(bob, overwrite(mine, Overwrite::ROLE, Permissions::MANAGE_CHANNELS)).await;
     let rejected = p.as_user(ada, overwrite(Id(5), Overwrite::ROLE, Permissions::NONE)).await;
     assert_eq!(rejected.unwrap_err(), ApiError::UnknownRole);
     // A deleted role is removed from members and channels.
-    p.as_user(ada, Command::SetMemberRole { guild, user: bob, role: mine, has: true }).await.unwrap();
-    p.as_user(bob, Command::DeleteRole { guild, role: mine }).await.unwrap();
+    p.ok(ada, Command::SetMemberRole { guild, user: bob, role: mine, has: true }).await;
+    p.ok(bob, Command::DeleteRole { guild, role: mine }).await;
     let member = Command::UpdateMember {
         guild,
         user: bob,
@@ -299,19 +283,13 @@ async fn roles_and_overwrites_cannot_escalate_permissions() {
         roles: None,
         timeout: Patch::Keep,
     };
-    assert_eq!(body(&p.as_user(bob, member).await.unwrap())["roles"], json!([steward]));
-    assert_eq!(
-        p.as_user(ada, Command::DeleteRole { guild, role: mine }).await.unwrap_err(),
-        ApiError::UnknownRole
-    );
+    assert_eq!(p.ok(bob, member).await["roles"], json!([steward]));
+    assert_eq!(p.err(ada, Command::DeleteRole { guild, role: mine }).await, ApiError::UnknownRole);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_category_keeps_its_channels() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
-    let ada = p.user("ada").await;
-    let (guild, general) = p.guild(ada, "engines").await;
+    let (p, ada, guild, general) = Process::with_guild(1).await;
     let create = |name: &str, kind, parent_id| Command::CreateChannel {
         guild,
         channel: ChannelFields {
@@ -321,16 +299,16 @@ async fn deleting_a_category_keeps_its_channels() {
             ..ChannelFields::default()
         },
     };
-    let category = id(&body(&p.as_user(ada, create("c", Channel::CATEGORY, Patch::Keep)).await.unwrap()));
+    let category = id(&p.ok(ada, create("c", Channel::CATEGORY, Patch::Keep)).await);
     let inside = create("inside", Channel::TEXT, Patch::Set(category));
-    let inside = id(&body(&p.as_user(ada, inside).await.unwrap()));
+    let inside = id(&p.ok(ada, inside).await);
     for invalid in [create("x", Channel::TEXT, Patch::Set(general)), create("x", 9, Patch::Keep)] {
-        assert_eq!(p.as_user(ada, invalid).await.unwrap_err().code(), 50035);
+        assert_eq!(p.err(ada, invalid).await.code(), 50035);
     }
     assert_eq!(p.send(ada, category, "hello").await, Err(ApiError::WrongChannelType));
     let mut feed = p.subscribe("g");
-    p.as_user(ada, Command::DeleteChannel { channel: category }).await.unwrap();
-    p.as_user(ada, Command::DeleteChannel { channel: general }).await.unwrap();
+    p.ok(ada, Command::DeleteChannel { channel: category }).await;
+    p.ok(ada, Command::DeleteChannel { channel: general }).await;
     assert_eq!(id(&event(&mut feed, "CHANNEL_DELETE").await.1), category);
     assert_eq!(event(&mut feed, "CHANNEL_UPDATE").await.1["parent_id"], Value::Null);
     assert_eq!(event(&mut feed, "GUILD_UPDATE").await.1["system_channel_id"], Value::Null);
@@ -338,16 +316,15 @@ async fn deleting_a_category_keeps_its_channels() {
     assert_eq!(state.channels.keys().copied().collect::<Vec<_>>(), [inside]);
     assert_eq!((state.channels[&inside].parent_id, state.guild.system_channel_id), (None, None));
     assert_eq!(p.send(ada, general, "hello").await, Err(ApiError::UnknownChannel));
-    p.as_user(ada, Command::DeleteGuild { guild }).await.unwrap();
+    p.ok(ada, Command::DeleteGuild { guild }).await;
     event(&mut feed, "GUILD_DELETE").await;
     assert_eq!(p.send(ada, inside, "hello").await, Err(ApiError::UnknownChannel));
-    assert_eq!(p.as_user(ada, Command::DeleteGuild { guild }).await.unwrap_err(), ApiError::UnknownGuild);
+    assert_eq!(p.err(ada, Command::DeleteGuild { guild }).await, ApiError::UnknownGuild);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn direct_messages_are_private_to_two_users() {
-    let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let p = Process::standalone(3).await;
     let (ada, bob, eve) = (p.user("ada").await, p.user("bob").await, p.user("eve").await);
     let mut feed = p.subscribe("g");
     let open = |recipient| Command::OpenDirect { recipient };
@@ -369,52 +346,51 @@ async fn direct_messages_are_private_to_two_users() {
     assert!(d.get("guild_id").is_none() && d.get("member").is_none());
     assert_eq!(p.send(eve, channel, "me too").await, Err(ApiError::UnknownChannel));
     let edit = Command::DeleteMessage { channel, message: message_id };
-    assert_eq!(p.as_user(bob, edit).await.unwrap_err(), ApiError::MissingPermissions);
-    p.as_user(bob, Command::Pin { channel, message: message_id, pinned: true }).await.unwrap();
+    assert_eq!(p.err(bob, edit).await, ApiError::MissingPermissions);
+    p.ok(bob, Command::Pin { channel, message: message_id, pinned: true }).await;
     let rejected = p.as_user(bob, Command::UpdateChannel { channel, change: ChannelFields::default() }).await;
     assert_eq!(rejected.unwrap_err(), ApiError::WrongChannelType);
     // A closed DM is hidden until the next message.
     assert_eq!(p.storage.directs_of(bob).await.unwrap().len(), 1);
-    p.as_user(bob, Command::DeleteChannel { channel }).await.unwrap();
+    p.ok(bob, Command::DeleteChannel { channel }).await;
     assert!(p.storage.directs_of(bob).await.unwrap().is_empty());
     p.send(ada, channel, "are you there?").await.unwrap();
     assert_eq!(p.storage.directs_of(bob).await.unwrap().len(), 1);
-    assert_eq!(p.as_user(ada, open(ada)).await.unwrap_err(), ApiError::CannotMessageUser);
-    assert_eq!(p.as_user(ada, open(Id(5))).await.unwrap_err(), ApiError::UnknownUser);
+    assert_eq!(p.err(ada, open(ada)).await, ApiError::CannotMessageUser);
+    assert_eq!(p.err(ada, open(Id(5))).await, ApiError::UnknownUser);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn profile_changes_propagate_and_usernames_stay_unique() {
-    let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let p = Process::standalone(3).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
-    let direct = id(&body(&p.as_user(ada, Command::OpenDirect { recipient: bob }).await.unwrap()));
+    let direct = id(&p.ok(ada, Command::OpenDirect { recipient: bob }).await);
     let mut feed = p.subscribe("g");
     let rename =
         |name: &str| Command::UpdateUser { username: Some(name.to_owned()), global_name: Patch::Keep };
-    assert_eq!(p.as_user(ada, rename("BOB")).await.unwrap_err().code(), 50035);
-    p.as_user(ada, rename("countess")).await.unwrap();
+    assert_eq!(p.err(ada, rename("BOB")).await.code(), 50035);
+    p.ok(ada, rename("countess")).await;
     let (dispatch, d) = event(&mut feed, "USER_UPDATE").await;
     assert_eq!((dispatch.to, &d["username"]), (Audience::Users(vec![ada]), &json!("countess")));
     let mut replay = p.subscribe("again");
     assert_eq!(event(&mut replay, "GUILD_MEMBER_UPDATE").await.1["user"]["username"], "countess");
-    let response = body(&p.as_user(ada, message(channel, "hello")).await.unwrap());
+    let response = p.ok(ada, message(channel, "hello")).await;
     assert_eq!(response["author"]["username"], "countess");
-    let response = body(&p.as_user(ada, message(direct, "hello")).await.unwrap());
+    let response = p.ok(ada, message(direct, "hello")).await;
     assert_eq!(response["author"]["username"], "countess");
     let (state, _) = p.storage.guild(guild).await.unwrap().unwrap();
     assert_eq!(state.members[&ada].user.username, "countess");
     // The old name is free, the new one is not.
     p.user("ada").await;
-    p.as_user(bob, rename("Countess")).await.unwrap_err();
+    p.err(bob, rename("Countess")).await;
     let twice = Command::CreateUser { username: "bob".to_owned(), global_name: None, bot: false };
     assert_eq!(p.as_operator(twice).await.unwrap_err().code(), 50035);
     // Rename and rename back.
-    p.as_user(bob, rename("robert")).await.unwrap();
-    p.as_user(bob, rename("bob")).await.unwrap();
+    p.ok(bob, rename("robert")).await;
+    p.ok(bob, rename("bob")).await;
     p.user("robert").await;
-    p.as_user(bob, rename("robert")).await.unwrap_err();
+    p.err(bob, rename("robert")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -433,9 +409,9 @@ async fn resource_limits_are_enforced() {
     let (guild, channel) = p.guild(ada, "engines").await;
     p.join(guild, bob).await;
     p.channel(guild, "second").await;
-    p.as_user(ada, Command::CreateRole { guild, role: RoleFields::default() }).await.unwrap();
+    p.ok(ada, Command::CreateRole { guild, role: RoleFields::default() }).await;
     let invite = |unique| Command::CreateInvite { channel, max_age: 0, max_uses: 0, unique };
-    let code = body(&p.as_user(ada, invite(true)).await.unwrap())["code"].as_str().unwrap().to_owned();
+    let code = p.ok(ada, invite(true)).await["code"].as_str().unwrap().to_owned();
     p.guild(ada, "second").await;
     let one_more = ChannelFields { name: Some("third".to_owned()), ..ChannelFields::default() };
     for (requester, command, expected) in [
@@ -445,23 +421,22 @@ async fn resource_limits_are_enforced() {
         (ada, Command::CreateGuild { name: "third".to_owned(), owner: None }, 30001),
         (eve, Command::UseInvite { code }, 30019),
     ] {
-        let rejected = p.as_user(requester, command.clone()).await.unwrap_err();
+        let rejected = p.err(requester, command.clone()).await;
         assert_eq!(rejected.code(), expected, "{command:?}: {rejected}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_invite_deletes_expired_and_used_up_ones() {
-    let data = tempdir().unwrap();
-    let p = Process::start_with(data.path(), 3, Limits::default()).await;
+    let p = Process::standalone(3).await;
     let (ada, bob) = (p.user("ada").await, p.user("bob").await);
     let (guild, channel) = p.guild(ada, "engines").await;
     let create = async |max_age, max_uses| {
         let command = Command::CreateInvite { channel, max_age, max_uses, unique: true };
-        body(&p.as_user(ada, command).await.unwrap())["code"].as_str().unwrap().to_owned()
+        p.ok(ada, command).await["code"].as_str().unwrap().to_owned()
     };
     let (expired, used_up, valid) = (create(1, 0).await, create(0, 1).await, create(0, 0).await);
-    p.as_user(bob, Command::UseInvite { code: used_up.clone() }).await.unwrap();
+    p.ok(bob, Command::UseInvite { code: used_up.clone() }).await;
     p.clock.advance_wall(std::time::Duration::from_secs(1));
     create(0, 0).await;
     let commits = async |hk, op| {

@@ -78,7 +78,7 @@ async fn fixture(p: &Process, users: &Users) -> Fixture {
     let ban = Command::Ban { guild, user: users.id("banned"), delete_message_seconds: 0, reason: None };
     p.as_operator(ban).await.unwrap();
     let invite = Command::CreateInvite { channel, max_age: 0, max_uses: 0, unique: true };
-    let invite = body(&p.as_user(owner, invite).await.unwrap())["code"].as_str().unwrap().to_owned();
+    let invite = p.ok(owner, invite).await["code"].as_str().unwrap().to_owned();
     let banned = users.id("banned");
     Fixture { guild, channel, hidden, role: plain, admins, victim, messages, banned, invite }
 }
@@ -407,8 +407,7 @@ async fn permission_matrix_holds_for_every_command() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operator_can_run_every_command_needing_no_user() {
-    let data = tempdir().unwrap();
-    let p = Process::start(data.path()).await;
+    let p = Process::standalone(1).await;
     let mut users = HashMap::new();
     for caller in CALLERS.into_iter().chain(["victim"]) {
         users.insert(caller, p.user(caller).await);

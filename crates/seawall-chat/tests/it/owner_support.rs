@@ -17,6 +17,7 @@ use seawall_policy::Clock;
 use seawall_store::{Files, Options, Position};
 use seawall_testkit::clock::TestClock;
 use serde_json::Value;
+use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 /// A timeout that no passing test reaches.
@@ -29,6 +30,8 @@ pub(crate) struct Process {
     pub(crate) host: Host,
     pub(crate) clock: Arc<TestClock>,
     runtime: Option<Runtime>,
+    /// The data directory, unless the test owns it.
+    _data: Option<TempDir>,
 }
 
 impl Drop for Process {
@@ -40,6 +43,22 @@ impl Drop for Process {
 }
 
 impl Process {
+    /// Starts the only process on a new data directory.
+    pub(crate) async fn standalone(shards: u32) -> Process {
+        let data = tempfile::tempdir().unwrap();
+        let mut process = Process::start_with(data.path(), shards, Limits::default()).await;
+        process._data = Some(data);
+        process
+    }
+
+    /// A standalone process with one guild; also returns the ids of its owner, the guild and its channel.
+    pub(crate) async fn with_guild(shards: u32) -> (Process, Id, Id, Id) {
+        let process = Process::standalone(shards).await;
+        let ada = process.user("ada").await;
+        let (guild, channel) = process.guild(ada, "engines").await;
+        (process, ada, guild, channel)
+    }
+
     pub(crate) async fn start(data_dir: &Path) -> Process {
         Process::start_with(data_dir, 1, Limits::default()).await
     }
@@ -81,7 +100,7 @@ impl Process {
             drop(sender.send((client, storage)));
         });
         let (client, storage) = receiver.await.unwrap();
-        Process { client, storage, host, clock: test_clock, runtime: Some(runtime) }
+        Process { client, storage, host, clock: test_clock, runtime: Some(runtime), _data: None }
     }
 
     /// Submits a command as the operator.
@@ -94,6 +113,21 @@ impl Process {
         self.client.submit(command_request(Some(requester), command)).await
     }
 
+    /// Submits a request that must succeed.
+    pub(crate) async fn submit(&self, request: CommandRequest) -> CommandResponse {
+        self.client.submit(request).await.unwrap()
+    }
+
+    /// Submits a user's command that must succeed; returns the response body.
+    pub(crate) async fn ok(&self, requester: Id, command: Command) -> Value {
+        body(&self.as_user(requester, command).await.unwrap())
+    }
+
+    /// Submits a user's command that must be rejected.
+    pub(crate) async fn err(&self, requester: Id, command: Command) -> ApiError {
+        self.as_user(requester, command).await.unwrap_err()
+    }
+
     pub(crate) async fn user(&self, name: &str) -> Id {
         let command = Command::CreateUser { username: name.to_owned(), global_name: None, bot: false };
         let response = body(&self.as_operator(command).await.unwrap());
@@ -102,8 +136,7 @@ impl Process {
 
     /// Creates a guild; returns its id and its first channel's.
     pub(crate) async fn guild(&self, owner: Id, name: &str) -> (Id, Id) {
-        let response = self.as_user(owner, Command::CreateGuild { name: name.to_owned(), owner: None }).await;
-        let response = body(&response.unwrap());
+        let response = self.ok(owner, Command::CreateGuild { name: name.to_owned(), owner: None }).await;
         (id(&response), id(&response["channels"][0]))
     }
 

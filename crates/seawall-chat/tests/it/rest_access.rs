@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use seawall_chat::api;
 use serde_json::{Value, json};
 
+use self::Payload::{Content, Empty, Messages, Name, Nick, Overwrite, Positions, Recipient};
 use crate::rest_support::{Account, Chat, chat, text};
 
 /// HTTP status and Discord error code, which is 0 on success.
@@ -73,132 +74,112 @@ const fn manage_channel(method: &'static str, path: &'static str, payload: Paylo
 }
 
 const ROUTES: &[Row] = &[
-    open("GET", "/gateway/bot", Payload::Empty, OK),
-    open("GET", "/oauth2/applications/@me", Payload::Empty, OK),
-    open("GET", "/applications/@me", Payload::Empty, OK),
+    open("GET", "/gateway/bot", Empty, OK),
+    open("GET", "/oauth2/applications/@me", Empty, OK),
+    open("GET", "/applications/@me", Empty, OK),
     // The application in the path is the owner's.
-    row(
-        "GET",
-        "/applications/{application_id}/commands",
-        Payload::Empty,
-        [NO_ACCESS, NO_ACCESS, NO_ACCESS, OK],
-    ),
+    row("GET", "/applications/{application_id}/commands", Empty, [NO_ACCESS, NO_ACCESS, NO_ACCESS, OK]),
     row(
         "GET",
         "/applications/{application_id}/guilds/{guild_id}/commands",
-        Payload::Empty,
+        Empty,
         [NO_GUILD, NO_ACCESS, NO_ACCESS, OK],
     ),
-    open("GET", "/voice/regions", Payload::Empty, OK),
-    open("GET", "/soundboard-default-sounds", Payload::Empty, OK),
-    in_guild("GET", "/guilds/{guild_id}/emojis", Payload::Empty, OK),
-    in_guild("GET", "/guilds/{guild_id}/stickers", Payload::Empty, OK),
-    in_guild("GET", "/guilds/{guild_id}/threads/active", Payload::Empty, OK),
-    open("GET", "/users/@me", Payload::Empty, OK),
-    open("PATCH", "/users/@me", Payload::Empty, OK),
-    open("GET", "/users/{user_id}", Payload::Empty, OK),
-    open("GET", "/users/@me/guilds", Payload::Empty, OK),
-    in_guild("GET", "/users/@me/guilds/{guild_id}/member", Payload::Empty, OK),
+    open("GET", "/voice/regions", Empty, OK),
+    open("GET", "/soundboard-default-sounds", Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/emojis", Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/stickers", Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/threads/active", Empty, OK),
+    open("GET", "/users/@me", Empty, OK),
+    open("PATCH", "/users/@me", Empty, OK),
+    open("GET", "/users/{user_id}", Empty, OK),
+    open("GET", "/users/@me/guilds", Empty, OK),
+    in_guild("GET", "/users/@me/guilds/{guild_id}/member", Empty, OK),
     // The owner cannot leave its own guild.
-    row(
-        "DELETE",
-        "/users/@me/guilds/{guild_id}",
-        Payload::Empty,
-        [NO_GUILD, NO_CONTENT, NO_CONTENT, (403, 50013)],
-    ),
-    open("GET", "/users/@me/channels", Payload::Empty, OK),
-    open("POST", "/users/@me/channels", Payload::Recipient, OK),
-    open("POST", "/guilds", Payload::Name, CREATED),
-    in_guild("GET", "/guilds/{guild_id}", Payload::Empty, OK),
-    manage("PATCH", "/guilds/{guild_id}", Payload::Name, OK),
-    manage("DELETE", "/guilds/{guild_id}", Payload::Empty, NO_CONTENT),
-    manage("GET", "/guilds/{guild_id}/bans", Payload::Empty, OK),
-    manage("GET", "/guilds/{guild_id}/bans/{user_id}", Payload::Empty, (404, 10026)),
-    manage("PUT", "/guilds/{guild_id}/bans/{user_id}", Payload::Empty, NO_CONTENT),
-    manage("DELETE", "/guilds/{guild_id}/bans/{user_id}", Payload::Empty, (404, 10026)),
-    in_guild("GET", "/guilds/{guild_id}/members", Payload::Empty, OK),
-    in_guild("GET", "/guilds/{guild_id}/members/search", Payload::Empty, OK),
-    in_guild("PATCH", "/guilds/{guild_id}/members/@me", Payload::Nick, OK),
-    in_guild("PATCH", "/guilds/{guild_id}/members/@me/nick", Payload::Nick, OK),
-    in_guild("GET", "/guilds/{guild_id}/members/{user_id}", Payload::Empty, OK),
-    manage("PUT", "/guilds/{guild_id}/members/{user_id}", Payload::Empty, NO_PERMISSION),
-    manage("PATCH", "/guilds/{guild_id}/members/{user_id}", Payload::Nick, OK),
-    manage("DELETE", "/guilds/{guild_id}/members/{user_id}", Payload::Empty, NO_CONTENT),
-    manage("PUT", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Payload::Empty, NO_CONTENT),
-    manage("DELETE", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Payload::Empty, NO_CONTENT),
-    in_guild("GET", "/guilds/{guild_id}/roles", Payload::Empty, OK),
-    manage("POST", "/guilds/{guild_id}/roles", Payload::Name, OK),
-    manage("PATCH", "/guilds/{guild_id}/roles", Payload::Positions, OK),
-    in_guild("GET", "/guilds/{guild_id}/roles/{role_id}", Payload::Empty, OK),
-    manage("PATCH", "/guilds/{guild_id}/roles/{role_id}", Payload::Name, OK),
-    manage("DELETE", "/guilds/{guild_id}/roles/{role_id}", Payload::Empty, NO_CONTENT),
-    in_channel("GET", "/channels/{channel_id}", Payload::Empty, OK),
-    manage_channel("PATCH", "/channels/{channel_id}", Payload::Name, OK),
-    manage_channel("DELETE", "/channels/{channel_id}", Payload::Empty, OK),
-    manage_channel(
-        "PUT",
-        "/channels/{channel_id}/permissions/{overwrite_id}",
-        Payload::Overwrite,
-        NO_CONTENT,
-    ),
-    manage_channel("DELETE", "/channels/{channel_id}/permissions/{overwrite_id}", Payload::Empty, NO_CONTENT),
-    in_channel("POST", "/channels/{channel_id}/typing", Payload::Empty, NO_CONTENT),
-    in_guild("GET", "/guilds/{guild_id}/channels", Payload::Empty, OK),
-    manage("POST", "/guilds/{guild_id}/channels", Payload::Name, CREATED),
-    manage("PATCH", "/guilds/{guild_id}/channels", Payload::Positions, NO_CONTENT),
-    manage("GET", "/guilds/{guild_id}/invites", Payload::Empty, OK),
-    manage_channel("GET", "/channels/{channel_id}/invites", Payload::Empty, OK),
-    in_channel("POST", "/channels/{channel_id}/invites", Payload::Empty, OK),
-    open("GET", "/invites/{code}", Payload::Empty, OK),
-    open("POST", "/invites/{code}", Payload::Empty, OK),
-    row("DELETE", "/invites/{code}", Payload::Empty, [(404, 10006), NO_PERMISSION, NO_PERMISSION, OK]),
-    in_channel("GET", "/channels/{channel_id}/messages", Payload::Empty, OK),
-    in_channel("POST", "/channels/{channel_id}/messages", Payload::Content, OK),
-    manage_channel("POST", "/channels/{channel_id}/messages/bulk-delete", Payload::Messages, NO_CONTENT),
-    in_channel("GET", "/channels/{channel_id}/messages/pins", Payload::Empty, OK),
-    manage_channel("PUT", "/channels/{channel_id}/messages/pins/{message_id}", Payload::Empty, NO_CONTENT),
-    manage_channel("DELETE", "/channels/{channel_id}/messages/pins/{message_id}", Payload::Empty, NO_CONTENT),
-    in_channel("GET", "/channels/{channel_id}/messages/{message_id}", Payload::Empty, OK),
+    row("DELETE", "/users/@me/guilds/{guild_id}", Empty, [NO_GUILD, NO_CONTENT, NO_CONTENT, (403, 50013)]),
+    open("GET", "/users/@me/channels", Empty, OK),
+    open("POST", "/users/@me/channels", Recipient, OK),
+    open("POST", "/guilds", Name, CREATED),
+    in_guild("GET", "/guilds/{guild_id}", Empty, OK),
+    manage("PATCH", "/guilds/{guild_id}", Name, OK),
+    manage("DELETE", "/guilds/{guild_id}", Empty, NO_CONTENT),
+    manage("GET", "/guilds/{guild_id}/bans", Empty, OK),
+    manage("GET", "/guilds/{guild_id}/bans/{user_id}", Empty, (404, 10026)),
+    manage("PUT", "/guilds/{guild_id}/bans/{user_id}", Empty, NO_CONTENT),
+    manage("DELETE", "/guilds/{guild_id}/bans/{user_id}", Empty, (404, 10026)),
+    in_guild("GET", "/guilds/{guild_id}/members", Empty, OK),
+    in_guild("GET", "/guilds/{guild_id}/members/search", Empty, OK),
+    in_guild("PATCH", "/guilds/{guild_id}/members/@me", Nick, OK),
+    in_guild("PATCH", "/guilds/{guild_id}/members/@me/nick", Nick, OK),
+    in_guild("GET", "/guilds/{guild_id}/members/{user_id}", Empty, OK),
+    manage("PUT", "/guilds/{guild_id}/members/{user_id}", Empty, NO_PERMISSION),
+    manage("PATCH", "/guilds/{guild_id}/members/{user_id}", Nick, OK),
+    manage("DELETE", "/guilds/{guild_id}/members/{user_id}", Empty, NO_CONTENT),
+    manage("PUT", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Empty, NO_CONTENT),
+    manage("DELETE", "/guilds/{guild_id}/members/{user_id}/roles/{role_id}", Empty, NO_CONTENT),
+    in_guild("GET", "/guilds/{guild_id}/roles", Empty, OK),
+    manage("POST", "/guilds/{guild_id}/roles", Name, OK),
+    manage("PATCH", "/guilds/{guild_id}/roles", Positions, OK),
+    in_guild("GET", "/guilds/{guild_id}/roles/{role_id}", Empty, OK),
+    manage("PATCH", "/guilds/{guild_id}/roles/{role_id}", Name, OK),
+    manage("DELETE", "/guilds/{guild_id}/roles/{role_id}", Empty, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}", Empty, OK),
+    manage_channel("PATCH", "/channels/{channel_id}", Name, OK),
+    manage_channel("DELETE", "/channels/{channel_id}", Empty, OK),
+    manage_channel("PUT", "/channels/{channel_id}/permissions/{overwrite_id}", Overwrite, NO_CONTENT),
+    manage_channel("DELETE", "/channels/{channel_id}/permissions/{overwrite_id}", Empty, NO_CONTENT),
+    in_channel("POST", "/channels/{channel_id}/typing", Empty, NO_CONTENT),
+    in_guild("GET", "/guilds/{guild_id}/channels", Empty, OK),
+    manage("POST", "/guilds/{guild_id}/channels", Name, CREATED),
+    manage("PATCH", "/guilds/{guild_id}/channels", Positions, NO_CONTENT),
+    manage("GET", "/guilds/{guild_id}/invites", Empty, OK),
+    manage_channel("GET", "/channels/{channel_id}/invites", Empty, OK),
+    in_channel("POST", "/channels/{channel_id}/invites", Empty, OK),
+    open("GET", "/invites/{code}", Empty, OK),
+    open("POST", "/invites/{code}", Empty, OK),
+    row("DELETE", "/invites/{code}", Empty, [(404, 10006), NO_PERMISSION, NO_PERMISSION, OK]),
+    in_channel("GET", "/channels/{channel_id}/messages", Empty, OK),
+    in_channel("POST", "/channels/{channel_id}/messages", Content, OK),
+    manage_channel("POST", "/channels/{channel_id}/messages/bulk-delete", Messages, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}/messages/pins", Empty, OK),
+    manage_channel("PUT", "/channels/{channel_id}/messages/pins/{message_id}", Empty, NO_CONTENT),
+    manage_channel("DELETE", "/channels/{channel_id}/messages/pins/{message_id}", Empty, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}/messages/{message_id}", Empty, OK),
     // The messages are the owner's.
     row(
         "PATCH",
         "/channels/{channel_id}/messages/{message_id}",
-        Payload::Content,
+        Content,
         [NO_CHANNEL, NO_ACCESS, (403, 50005), OK],
     ),
-    manage_channel("DELETE", "/channels/{channel_id}/messages/{message_id}", Payload::Empty, NO_CONTENT),
-    in_channel("GET", "/channels/{channel_id}/pins", Payload::Empty, OK),
-    manage_channel("PUT", "/channels/{channel_id}/pins/{message_id}", Payload::Empty, NO_CONTENT),
-    manage_channel("DELETE", "/channels/{channel_id}/pins/{message_id}", Payload::Empty, NO_CONTENT),
-    manage_channel(
-        "DELETE",
-        "/channels/{channel_id}/messages/{message_id}/reactions",
-        Payload::Empty,
-        NO_CONTENT,
-    ),
-    in_channel("GET", "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}", Payload::Empty, OK),
+    manage_channel("DELETE", "/channels/{channel_id}/messages/{message_id}", Empty, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}/pins", Empty, OK),
+    manage_channel("PUT", "/channels/{channel_id}/pins/{message_id}", Empty, NO_CONTENT),
+    manage_channel("DELETE", "/channels/{channel_id}/pins/{message_id}", Empty, NO_CONTENT),
+    manage_channel("DELETE", "/channels/{channel_id}/messages/{message_id}/reactions", Empty, NO_CONTENT),
+    in_channel("GET", "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}", Empty, OK),
     manage_channel(
         "DELETE",
         "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}",
-        Payload::Empty,
+        Empty,
         NO_CONTENT,
     ),
     in_channel(
         "PUT",
         "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/@me",
-        Payload::Empty,
+        Empty,
         NO_CONTENT,
     ),
     in_channel(
         "DELETE",
         "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/@me",
-        Payload::Empty,
+        Empty,
         NO_CONTENT,
     ),
     manage_channel(
         "DELETE",
         "/channels/{channel_id}/messages/{message_id}/reactions/{emoji}/{user_id}",
-        Payload::Empty,
+        Empty,
         NO_CONTENT,
     ),
 ];
@@ -227,17 +208,16 @@ async fn fixture(chat: &Chat, n: usize) -> Fixture {
     let outsider = chat.user(&format!("outsider{n}")).await;
     let human = chat.admin("POST", "/users", json!({ "username": format!("person{n}") })).await.ok();
     let token = &owner.token;
-    let created = chat.call("POST", "/guilds", token, json!({ "name": "guild" })).await.ok();
+    let created = chat.post("/guilds", token, json!({ "name": "guild" })).await.ok();
     let (guild, channel) = (text(&created["id"]), text(&created["channels"][0]["id"]));
     let bystander = chat.user(&format!("bystander{n}")).await.id;
     for user in [&member.id, &blocked.id, &bystander] {
         chat.admin("PUT", &format!("/guilds/{guild}/members/{user}"), Value::Null).await.ok();
     }
     let deny = json!({ "type": 1, "deny": "1024" });
-    chat.call("PUT", &format!("/channels/{channel}/permissions/{}", blocked.id), token, deny).await.ok();
-    let role =
-        chat.call("POST", &format!("/guilds/{guild}/roles"), token, json!({ "name": "role" })).await.ok();
-    let invite = chat.call("POST", &format!("/channels/{channel}/invites"), token, json!({})).await.ok();
+    chat.put(&format!("/channels/{channel}/permissions/{}", blocked.id), token, deny).await.ok();
+    let role = chat.post(&format!("/guilds/{guild}/roles"), token, json!({ "name": "role" })).await.ok();
+    let invite = chat.post(&format!("/channels/{channel}/invites"), token, json!({})).await.ok();
     let messages = [chat.send(&channel, token, "one").await, chat.send(&channel, token, "two").await];
     Fixture {
         owner,
@@ -272,15 +252,15 @@ impl Fixture {
 
     fn body(&self, row: &Row) -> Value {
         match row.payload {
-            Payload::Empty => Value::Null,
-            Payload::Name => json!({ "name": "another name" }),
-            Payload::Content => json!({ "content": "words" }),
-            Payload::Nick => json!({ "nick": "nick" }),
-            Payload::Overwrite => json!({ "type": 0, "allow": "2048" }),
-            Payload::Positions if row.path.ends_with("roles") => json!([{ "id": self.role, "position": 1 }]),
-            Payload::Positions => json!([{ "id": self.channel, "position": 1 }]),
-            Payload::Messages => json!({ "messages": self.messages }),
-            Payload::Recipient => json!({ "recipient_id": self.human }),
+            Empty => Value::Null,
+            Name => json!({ "name": "another name" }),
+            Content => json!({ "content": "words" }),
+            Nick => json!({ "nick": "nick" }),
+            Overwrite => json!({ "type": 0, "allow": "2048" }),
+            Positions if row.path.ends_with("roles") => json!([{ "id": self.role, "position": 1 }]),
+            Positions => json!([{ "id": self.channel, "position": 1 }]),
+            Messages => json!({ "messages": self.messages }),
+            Recipient => json!({ "recipient_id": self.human }),
         }
     }
 }

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::rest_support::{
-    Chat, OPERATOR_TOKEN, chat, chat_with_operator_token, files, fixture, golden, host, no_limits, text,
+    Chat, OPERATOR_TOKEN, chat, chat_with_operator_token, files, golden, host, no_limits, setup, text,
 };
 
 /// Passes every request to the router.
@@ -147,8 +147,7 @@ async fn configured_operator_token_is_required() {
 
 #[tokio::test]
 async fn without_operator_token_only_local_callers_are_allowed() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let routes = [
         ("POST", "/users"),
         ("GET", "/users?username=owner"),

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rest_support::{ApiResponse, Chat, Fixture, chat, fixture};
+use crate::rest_support::{ApiResponse, Chat, Fixture, setup};
 
 async fn post(chat: &Chat, fixture: &Fixture, content_type: &str, body: &[u8]) -> ApiResponse {
     let headers = format!("Authorization: Bot {}\r\nContent-Type: {content_type}\r\n", fixture.owner.token);
@@ -36,8 +36,7 @@ fn collect(path: &str, node: &Value, found: &mut Vec<(String, String)>) {
 
 #[tokio::test]
 async fn invalid_json_is_rejected() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let deep = |n: usize| format!("{{\"embeds\":{}{}}}", "[".repeat(n), "]".repeat(n)).into_bytes();
     for (name, body) in [
         ("truncated", b"{\"content\":\"x".to_vec()),
@@ -62,8 +61,7 @@ async fn invalid_json_is_rejected() {
 
 #[tokio::test]
 async fn invalid_fields_are_reported_by_path() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (c, g) = (&fixture.general, &fixture.guild);
     let messages = format!("/channels/{c}/messages");
     let long = |n: usize| "x".repeat(n);
@@ -242,26 +240,24 @@ async fn invalid_fields_are_reported_by_path() {
         assert_eq!(field_errors(&response), [(field.to_owned(), code.to_owned())], "{method} {path} {body}");
     }
     let two = json!({ "content": long(2001), "nonce": long(26) });
-    let response = chat.call("POST", &messages, &fixture.owner.token, two).await;
+    let response = chat.post(&messages, &fixture.owner.token, two).await;
     assert_eq!(field_errors(&response).len(), 2, "all errors are reported together");
 }
 
 #[tokio::test]
 async fn harmless_extras_from_libraries_are_accepted() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (c, token) = (&fixture.general, &fixture.owner.token);
     let body = json!({
         "content": "hi", "tts": false, "embeds": null, "nonce": null, "sticker_ids": [], "poll": null, "unheard_of": {},
         "allowed_mentions": { "parse": ["users"], "replied_user": false }, "flags": 4096.0, "attachments": [],
         "message_reference": null, "components": null,
     });
-    let message = chat.call("POST", &format!("/channels/{c}/messages"), token, body).await.ok();
+    let message = chat.post(&format!("/channels/{c}/messages"), token, body).await.ok();
     assert_eq!((&message["content"], &message["flags"]), (&json!("hi"), &json!(4096)));
     // The limit counts characters, not bytes.
     let long = "ä".repeat(2000);
-    let message =
-        chat.call("POST", &format!("/channels/{c}/messages"), token, json!({ "content": long })).await.ok();
+    let message = chat.post(&format!("/channels/{c}/messages"), token, json!({ "content": long })).await.ok();
     assert_eq!(message["content"], long);
     // The serenity library starts queries with `?&`.
     let page = chat.get(&format!("/channels/{c}/messages?&limit=1&x=&before="), token).await.ok();
@@ -278,8 +274,7 @@ async fn harmless_extras_from_libraries_are_accepted() {
 
 #[tokio::test]
 async fn multipart_accepts_json_and_rejects_files() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let content_type = "multipart/form-data; boundary=----x";
     let part = |name: &str, content: &str| {
         format!("------x\r\nContent-Disposition: form-data; {name}\r\n\r\n{content}\r\n")

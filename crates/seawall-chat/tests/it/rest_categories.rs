@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rest_support::{ApiResponse, Chat, Fixture, chat, fixture};
+use crate::rest_support::{ApiResponse, Chat, Fixture, setup};
 
 const MANAGE_CHANNELS: u64 = 1 << 4;
 const MANAGE_ROLES: u64 = 1 << 28;
@@ -19,7 +19,7 @@ async fn member_reads(chat: &Chat, fixture: &Fixture, channel: &str) -> bool {
 }
 
 async fn reorder(chat: &Chat, fixture: &Fixture, token: &str, entries: Value) -> ApiResponse {
-    chat.call("PATCH", &format!("/guilds/{}/channels", fixture.guild), token, entries).await
+    chat.patch(&format!("/guilds/{}/channels", fixture.guild), token, entries).await
 }
 
 async fn field(chat: &Chat, fixture: &Fixture, channel: &str, key: &str) -> Value {
@@ -28,8 +28,7 @@ async fn field(chat: &Chat, fixture: &Fixture, channel: &str, key: &str) -> Valu
 
 #[tokio::test]
 async fn new_channel_inherits_category_overwrites() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let private = category(&chat, &fixture, true).await;
     let own = json!([{ "id": fixture.guild, "type": 0, "deny": "2048" }]);
     // discord.py sends an empty list when the caller gives no overwrites.
@@ -42,14 +41,13 @@ async fn new_channel_inherits_category_overwrites() {
 
 #[tokio::test]
 async fn category_edits_reach_synced_channels_only() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (owner, guild) = (&fixture.owner.token, &fixture.guild);
     let parent = category(&chat, &fixture, false).await;
     let synced = fixture.channel(&chat, json!({ "name": "synced", "parent_id": parent })).await;
     let unsynced = fixture.channel(&chat, json!({ "name": "unsynced", "parent_id": parent })).await;
     let mute = json!({ "type": 0, "deny": "2048" });
-    chat.call("PUT", &format!("/channels/{unsynced}/permissions/{guild}"), owner, mute).await.ok();
+    chat.put(&format!("/channels/{unsynced}/permissions/{guild}"), owner, mute).await.ok();
 
     let everyone = format!("/channels/{parent}/permissions/{guild}");
     let replace_all = json!({ "permission_overwrites": [{ "id": guild, "type": 0, "deny": "1024" }] });
@@ -66,8 +64,7 @@ async fn category_edits_reach_synced_channels_only() {
 
 #[tokio::test]
 async fn lock_permissions_syncs_moved_channel() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (owner, channel) = (&fixture.owner.token, &fixture.general);
     let private = category(&chat, &fixture, true).await;
     for (parent, lock, is_readable) in
@@ -82,14 +79,13 @@ async fn lock_permissions_syncs_moved_channel() {
 
 #[tokio::test]
 async fn reordering_channels_is_atomic_and_checks_each_entry() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (member, general, hidden) = (&fixture.member.token, &fixture.general, &fixture.hidden);
     let parent = category(&chat, &fixture, false).await;
     let first = json!({ "id": general, "position": 9 });
     assert_eq!(reorder(&chat, &fixture, member, json!([first])).await.code(), (403, Some(50013)));
     fixture.grant(&chat, &fixture.member, MANAGE_CHANNELS).await;
-    let other = chat.call("POST", "/guilds", member, json!({ "name": "other" })).await.ok();
+    let other = chat.post("/guilds", member, json!({ "name": "other" })).await.ok();
     let moved = |id: &str| json!({ "id": id, "parent_id": parent });
     for (entries, expected) in [
         (json!([first, { "id": other["channels"][0]["id"], "position": 1 }]), (404, Some(10003))),
@@ -108,14 +104,13 @@ async fn reordering_channels_is_atomic_and_checks_each_entry() {
 
 #[tokio::test]
 async fn new_channel_overwrites_are_limited_to_creator_permissions() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     fixture.grant(&chat, &fixture.member, MANAGE_CHANNELS).await;
     let path = format!("/guilds/{}/channels", fixture.guild);
     let create = async |deny: u64| {
         let overwrites = json!([{ "id": fixture.guild, "type": 0, "deny": deny.to_string() }]);
         let body = json!({ "name": "new", "permission_overwrites": overwrites });
-        chat.call("POST", &path, &fixture.member.token, body).await.status
+        chat.post(&path, &fixture.member.token, body).await.status
     };
     assert_eq!((create(1 << 11).await, create(1 << 13).await), (201, 403));
     fixture.grant(&chat, &fixture.member, MANAGE_ROLES).await;
@@ -124,8 +119,7 @@ async fn new_channel_overwrites_are_limited_to_creator_permissions() {
 
 #[tokio::test]
 async fn category_holds_at_most_fifty_channels() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let parent = category(&chat, &fixture, false).await;
     for _ in 0..50 {
         fixture.channel(&chat, json!({ "name": "child", "parent_id": parent })).await;

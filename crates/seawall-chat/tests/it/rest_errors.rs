@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rest_support::{ApiResponse, chat, fixture};
+use crate::rest_support::{ApiResponse, chat, setup};
 
 fn assert_error(response: &ApiResponse, status: u16, code: u64, message: &str) {
     assert_eq!(response.status, status, "{response:?}");
@@ -33,11 +33,10 @@ async fn all_api_versions_serve_the_same_routes() {
 
 #[tokio::test]
 async fn at_me_may_be_percent_encoded() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.member.token;
     let path = format!("/guilds/{}/members/%40me", fixture.guild);
-    assert_eq!(chat.call("PATCH", &path, token, json!({ "nick": "n" })).await.ok()["nick"], "n");
+    assert_eq!(chat.patch(&path, token, json!({ "nick": "n" })).await.ok()["nick"], "n");
     assert_eq!(
         chat.get("/users/%40me/guilds?with_counts=true", token).await.ok()[0]["approximate_member_count"],
         2
@@ -46,8 +45,7 @@ async fn at_me_may_be_percent_encoded() {
 
 #[tokio::test]
 async fn invalid_tokens_are_unauthorized() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let last = if fixture.member.token.ends_with('x') { 'y' } else { 'x' };
     let forged = format!("{}{last}", &fixture.member.token[..fixture.member.token.len() - 1]);
     let other = fixture.outsider.token.split('.').next_back().unwrap();
@@ -65,8 +63,7 @@ async fn invalid_tokens_are_unauthorized() {
 /// Triggers each error code, mostly as the guild owner so that permission checks pass.
 #[tokio::test]
 async fn each_error_code_has_its_documented_body() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (g, c, token) = (&fixture.guild, &fixture.general, &fixture.owner.token);
     let message = chat.send(c, token, "hi").await;
     let member_message = chat.send(c, &fixture.member.token, "mine").await;
@@ -146,7 +143,7 @@ async fn each_error_code_has_its_documented_body() {
     assert_error(&chat.get(&hidden, member).await, 403, 50001, "Missing Access");
     let rename = json!({ "name": "mine now" });
     assert_error(
-        &chat.call("PATCH", &format!("/guilds/{g}"), member, rename).await,
+        &chat.patch(&format!("/guilds/{g}"), member, rename).await,
         403,
         50013,
         "Missing Permissions",
@@ -160,23 +157,22 @@ async fn each_error_code_has_its_documented_body() {
 
 #[tokio::test]
 async fn reaction_and_pin_limits_are_enforced() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (c, token) = (&fixture.general, &fixture.owner.token);
     let message = chat.send(c, token, "hi").await;
     for n in 0..20_u32 {
         let emoji = char::from_u32(0x1F600 + n).unwrap();
         let escaped: String = emoji.to_string().bytes().map(|b| format!("%{b:02X}")).collect();
         let path = format!("/channels/{c}/messages/{message}/reactions/{escaped}/@me");
-        assert_eq!(chat.call("PUT", &path, token, Value::Null).await.status, 204);
+        assert_eq!(chat.put(&path, token, Value::Null).await.status, 204);
     }
     let path = format!("/channels/{c}/messages/{message}/reactions/%F0%9F%94%A5/@me");
-    let response = chat.call("PUT", &path, token, Value::Null).await;
+    let response = chat.put(&path, token, Value::Null).await;
     assert_error(&response, 400, 30010, "Maximum number of reactions reached (20)");
 
     for n in 0..51 {
         let id = chat.send(c, token, &n.to_string()).await;
-        let response = chat.call("PUT", &format!("/channels/{c}/pins/{id}"), token, Value::Null).await;
+        let response = chat.put(&format!("/channels/{c}/pins/{id}"), token, Value::Null).await;
         if n < 50 {
             assert_eq!(response.status, 204, "{n}: {response:?}");
         } else {
@@ -187,16 +183,14 @@ async fn reaction_and_pin_limits_are_enforced() {
 
 #[tokio::test]
 async fn slow_mode_reports_retry_after() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let human = chat.human("human").await;
     fixture.join(&chat, &human).await;
     let (c, member) = (&fixture.general, &human.token);
     let slow = json!({ "rate_limit_per_user": 120 });
-    chat.call("PATCH", &format!("/channels/{c}"), &fixture.owner.token, slow).await.ok();
+    chat.patch(&format!("/channels/{c}"), &fixture.owner.token, slow).await.ok();
     chat.send(c, member, "one").await;
-    let response =
-        chat.call("POST", &format!("/channels/{c}/messages"), member, json!({ "content": "two" })).await;
+    let response = chat.post(&format!("/channels/{c}/messages"), member, json!({ "content": "two" })).await;
     assert_eq!(response.code(), (429, Some(20016)), "{response:?}");
     let body = response.json();
     let wait = body["retry_after"].as_f64().unwrap();
@@ -209,20 +203,18 @@ async fn slow_mode_reports_retry_after() {
 
 #[tokio::test]
 async fn banned_user_cannot_rejoin_until_unbanned() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (g, token) = (&fixture.guild, &fixture.owner.token);
-    let invite =
-        chat.call("POST", &format!("/channels/{}/invites", fixture.general), token, json!({})).await.ok();
+    let invite = chat.post(&format!("/channels/{}/invites", fixture.general), token, json!({})).await.ok();
     let code = invite["code"].as_str().unwrap();
     let path = format!("/guilds/{g}/bans/{}", fixture.member.id);
-    assert_eq!(chat.call("PUT", &path, token, json!({ "delete_message_days": 1 })).await.status, 204);
-    let rejoin = chat.call("POST", &format!("/invites/{code}"), &fixture.member.token, Value::Null).await;
+    assert_eq!(chat.put(&path, token, json!({ "delete_message_days": 1 })).await.status, 204);
+    let rejoin = chat.post(&format!("/invites/{code}"), &fixture.member.token, Value::Null).await;
     assert_error(&rejoin, 403, 40007, "The user is banned from this guild.");
     let ban = chat.get(&path, token).await.ok();
     assert_eq!((&ban["reason"], &ban["user"]["id"]), (&Value::Null, &json!(fixture.member.id)));
     assert_eq!(chat.get(&format!("/guilds/{g}/bans"), token).await.ok(), json!([ban]));
-    assert_eq!(chat.call("DELETE", &path, token, Value::Null).await.status, 204);
-    chat.call("POST", &format!("/invites/{code}"), &fixture.member.token, Value::Null).await.ok();
+    assert_eq!(chat.delete(&path, token).await.status, 204);
+    chat.post(&format!("/invites/{code}"), &fixture.member.token, Value::Null).await.ok();
     assert_eq!(chat.get(&format!("/guilds/{g}"), &fixture.member.token).await.status, 200);
 }

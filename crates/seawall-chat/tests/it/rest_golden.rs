@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rest_support::{Chat, Fixture, chat, fixture, golden, text};
+use crate::rest_support::{Chat, Fixture, golden, setup, text};
 
 const EVERYONE: &str = "1071698660929";
 
@@ -79,8 +79,7 @@ async fn get(chat: &Chat, path: &str, token: &str) -> Value {
 
 #[tokio::test]
 async fn user_and_application_match_golden() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;
     golden(&get(&chat, "/users/@me", token).await, &current_user("owner"));
     golden(&get(&chat, &format!("/users/{}", fixture.member.id), token).await, &user("member"));
@@ -111,22 +110,19 @@ async fn user_and_application_match_golden() {
     let threads = json!({ "threads": [], "members": [] });
     golden(&get(&chat, &format!("/guilds/{g}/threads/active"), token).await, &threads);
 
-    let changed = chat.call("PATCH", "/users/@me", token, json!({ "global_name": "The Owner" })).await.ok();
+    let changed = chat.patch("/users/@me", token, json!({ "global_name": "The Owner" })).await.ok();
     let mut expected = current_user("owner");
     expected["global_name"] = json!("The Owner");
     golden(&changed, &expected);
     golden(&get(&chat, "/users/@me", token).await, &expected);
-    let reverted = chat
-        .call("PATCH", "/users/@me", token, json!({ "global_name": null, "username": "owner2" }))
-        .await
-        .ok();
+    let reverted =
+        chat.patch("/users/@me", token, json!({ "global_name": null, "username": "owner2" })).await.ok();
     golden(&reverted, &current_user("owner2"));
 }
 
 #[tokio::test]
 async fn guilds_match_golden() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;
     let path = format!("/guilds/{}", fixture.guild);
     golden(&get(&chat, &path, token).await, &guild(&fixture, "guild"));
@@ -137,7 +133,7 @@ async fn guilds_match_golden() {
     let change = json!({ "name": "renamed", "description": "of what" });
     let mut renamed = guild(&fixture, "renamed");
     renamed["description"] = json!("of what");
-    golden(&chat.call("PATCH", &path, token, change).await.ok(), &renamed);
+    golden(&chat.patch(&path, token, change).await.ok(), &renamed);
     golden(&get(&chat, &path, token).await, &renamed);
 
     let partial_guilds = |owner: bool, permissions: &str| {
@@ -150,7 +146,7 @@ async fn guilds_match_golden() {
     golden(&get(&chat, "/users/@me/guilds", &fixture.member.token).await, &partial_guilds(false, EVERYONE));
     golden(&get(&chat, "/users/@me/guilds", &fixture.outsider.token).await, &json!([]));
 
-    let created = chat.call("POST", "/guilds", token, json!({ "name": "second", "region": "x" })).await;
+    let created = chat.post("/guilds", token, json!({ "name": "second", "region": "x" })).await;
     assert_eq!(created.status, 201);
     let created = created.ok();
     let mut expected = guild(&fixture, "second");
@@ -177,15 +173,14 @@ async fn guilds_match_golden() {
     assert_eq!(ids(page("limit=1")).await, std::slice::from_ref(&first));
     assert_eq!(ids(page(&format!("after={first}"))).await, std::slice::from_ref(&second));
     assert_eq!(ids(page(&format!("before={second}"))).await, std::slice::from_ref(&first));
-    assert_eq!(chat.call("DELETE", &format!("/guilds/{second}"), token, Value::Null).await.status, 204);
+    assert_eq!(chat.delete(&format!("/guilds/{second}"), token).await.status, 204);
     assert_eq!(ids(page("")).await, [first]);
     assert_eq!(chat.get(&format!("/guilds/{second}"), token).await.code(), (404, Some(10004)));
 }
 
 #[tokio::test]
 async fn channels_and_direct_messages_match_golden() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;
     let (g, c) = (&fixture.guild, &fixture.general);
     golden(&get(&chat, &format!("/channels/{c}"), token).await, &channel("general", 0));
@@ -193,7 +188,7 @@ async fn channels_and_direct_messages_match_golden() {
     golden(&get(&chat, &format!("/guilds/{g}/channels"), token).await, &all);
 
     let body = json!({ "name": "topics", "topic": "all", "type": 0, "nsfw": true, "rate_limit_per_user": 5, "position": 7 });
-    let created = chat.call("POST", &format!("/guilds/{g}/channels"), token, body).await;
+    let created = chat.post(&format!("/guilds/{g}/channels"), token, body).await;
     assert_eq!(created.status, 201);
     let created = created.ok();
     let mut expected = channel("topics", 7);
@@ -205,20 +200,20 @@ async fn channels_and_direct_messages_match_golden() {
     expected["topic"] = Value::Null;
     expected["name"] = json!("renamed");
     let change = json!({ "name": "renamed", "topic": null });
-    golden(&chat.call("PATCH", &path, token, change).await.ok(), &expected);
+    golden(&chat.patch(&path, token, change).await.ok(), &expected);
     let overwrite = json!({ "type": "member", "allow": "2048", "deny": null });
     let overwrite_path = format!("{path}/permissions/{}", fixture.member.id);
-    assert_eq!(chat.call("PUT", &overwrite_path, token, overwrite).await.status, 204);
+    assert_eq!(chat.put(&overwrite_path, token, overwrite).await.status, 204);
     expected["permission_overwrites"] =
         json!([{ "id": fixture.member.id, "type": 1, "allow": "2048", "deny": "0" }]);
     golden(&get(&chat, &path, token).await, &expected);
-    assert_eq!(chat.call("DELETE", &overwrite_path, token, Value::Null).await.status, 204);
+    assert_eq!(chat.delete(&overwrite_path, token).await.status, 204);
     expected["permission_overwrites"] = json!([]);
     let order =
         json!([{ "id": text(&created["id"]), "position": 3 }, { "id": c, "position": 4, "parent_id": null }]);
-    assert_eq!(chat.call("PATCH", &format!("/guilds/{g}/channels"), token, order).await.status, 204);
+    assert_eq!(chat.patch(&format!("/guilds/{g}/channels"), token, order).await.status, 204);
     expected["position"] = json!(3);
-    golden(&chat.call("DELETE", &path, token, Value::Null).await.ok(), &expected);
+    golden(&chat.delete(&path, token).await.ok(), &expected);
     assert_eq!(chat.get(&path, token).await.code(), (404, Some(10003)));
     golden(&get(&chat, &format!("/channels/{c}"), token).await, &channel("general", 4));
 
@@ -232,17 +227,13 @@ async fn channels_and_direct_messages_match_golden() {
     golden(&get(&chat, "/users/@me/channels", member_token).await, &json!([direct]));
     let found = chat.admin("GET", "/users?username=person", Value::Null).await.ok();
     let again = json!({ "recipient_id": found[0]["id"] });
-    golden(&chat.call("POST", "/users/@me/channels", member_token, again).await.ok(), &direct);
-    golden(
-        &chat.call("DELETE", &format!("/channels/{}", fixture.direct), member_token, Value::Null).await.ok(),
-        &direct,
-    );
+    golden(&chat.post("/users/@me/channels", member_token, again).await.ok(), &direct);
+    golden(&chat.delete(&format!("/channels/{}", fixture.direct), member_token).await.ok(), &direct);
 }
 
 #[tokio::test]
 async fn members_and_roles_match_golden() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;
     let g = &fixture.guild;
     let path = format!("/guilds/{g}/members/{}", fixture.member.id);
@@ -261,7 +252,7 @@ async fn members_and_roles_match_golden() {
     let roles = format!("/guilds/{g}/roles");
     golden(&get(&chat, &roles, token).await, &json!([role("@everyone", 0)]));
     let body = json!({ "name": "red", "colors": { "primary_color": 0xFF_0000 }, "permissions": "1024", "hoist": true });
-    let created = chat.call("POST", &roles, token, body).await.ok();
+    let created = chat.post(&roles, token, body).await.ok();
     let mut red = role("red", 1);
     red["color"] = json!(0xFF_0000);
     red["colors"]["primary_color"] = json!(0xFF_0000);
@@ -270,42 +261,39 @@ async fn members_and_roles_match_golden() {
     golden(&created, &red);
     let id = text(&created["id"]);
     red["name"] = json!("crimson");
-    let crimson =
-        chat.call("PATCH", &format!("{roles}/{id}"), token, json!({ "name": "crimson" })).await.ok();
+    let crimson = chat.patch(&format!("{roles}/{id}"), token, json!({ "name": "crimson" })).await.ok();
     golden(&crimson, &red);
     golden(&get(&chat, &format!("{roles}/{id}"), token).await, &red);
     red["position"] = json!(2);
-    let moved = chat.call("PATCH", &roles, token, json!([{ "id": id, "position": 2 }])).await.ok();
+    let moved = chat.patch(&roles, token, json!([{ "id": id, "position": 2 }])).await.ok();
     golden(&moved, &json!([role("@everyone", 0), red]));
 
     let role_path = format!("{path}/roles/{id}");
-    assert_eq!(chat.call("PUT", &role_path, token, Value::Null).await.status, 204);
+    assert_eq!(chat.put(&role_path, token, Value::Null).await.status, 204);
     let mut expected = member("member");
     expected["roles"] = json!([id]);
     golden(&get(&chat, &path, token).await, &expected);
-    assert_eq!(chat.call("DELETE", &role_path, token, Value::Null).await.status, 204);
+    assert_eq!(chat.delete(&role_path, token).await.status, 204);
     let both = json!({ "nick": "Mem", "roles": [id] });
     expected["nick"] = json!("Mem");
-    golden(&chat.call("PATCH", &path, token, both).await.ok(), &expected);
+    golden(&chat.patch(&path, token, both).await.ok(), &expected);
     let member_token = &fixture.member.token;
     expected["nick"] = Value::Null;
-    let cleared = chat.call("PATCH", &format!("{list}/@me"), member_token, json!({ "nick": "" })).await.ok();
+    let cleared = chat.patch(&format!("{list}/@me"), member_token, json!({ "nick": "" })).await.ok();
     golden(&cleared, &expected);
-    assert_eq!(chat.call("DELETE", &format!("{roles}/{id}"), token, Value::Null).await.status, 204);
+    assert_eq!(chat.delete(&format!("{roles}/{id}"), token).await.status, 204);
     golden(&get(&chat, &path, token).await, &member("member"));
-    assert_eq!(chat.call("DELETE", &path, token, Value::Null).await.status, 204);
+    assert_eq!(chat.delete(&path, token).await.status, 204);
     golden(&get(&chat, &format!("{list}?limit=9"), token).await, &json!([member("owner")]));
 }
 
 #[tokio::test]
 async fn invites_match_golden() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;
     let (g, c) = (&fixture.guild, &fixture.general);
-    let created = chat
-        .call("POST", &format!("/channels/{c}/invites"), token, json!({ "max_age": 3600, "max_uses": 5 }))
-        .await;
+    let created =
+        chat.post(&format!("/channels/{c}/invites"), token, json!({ "max_age": 3600, "max_uses": 5 })).await;
     assert_eq!(created.status, 200);
     let created = created.ok();
     let partial = json!({
@@ -335,30 +323,23 @@ async fn invites_match_golden() {
     golden(&get(&chat, &format!("/channels/{c}/invites"), token).await, &json!([full(0)]));
     let mut three = partial.clone();
     three["approximate_member_count"] = json!(3);
-    let joined = chat.call("POST", &path, &fixture.outsider.token, Value::Null).await.ok();
+    let joined = chat.post(&path, &fixture.outsider.token, Value::Null).await.ok();
     assert_eq!(joined["code"], code.as_str());
     golden(&get(&chat, &path, token).await, &three);
     let mut used = full(1);
     used["approximate_member_count"] = json!(3);
     golden(&get(&chat, &format!("/guilds/{g}/invites"), token).await, &json!([used]));
-    golden(&chat.call("DELETE", &path, token, Value::Null).await.ok(), &three);
+    golden(&chat.delete(&path, token).await.ok(), &three);
     assert_eq!(chat.get(&path, token).await.code(), (404, Some(10006)));
-    let permanent =
-        chat.call("POST", &format!("/channels/{c}/invites"), token, json!({ "max_age": 0 })).await.ok();
+    let permanent = chat.post(&format!("/channels/{c}/invites"), token, json!({ "max_age": 0 })).await.ok();
     assert_eq!(permanent["expires_at"], Value::Null);
-    assert_eq!(
-        chat.call("DELETE", &format!("/users/@me/guilds/{g}"), &fixture.outsider.token, Value::Null)
-            .await
-            .status,
-        204
-    );
+    assert_eq!(chat.delete(&format!("/users/@me/guilds/{g}"), &fixture.outsider.token).await.status, 204);
     assert_eq!(chat.get(&format!("/guilds/{g}"), &fixture.outsider.token).await.code(), (404, Some(10004)));
 }
 
 #[tokio::test]
 async fn messages_reactions_and_pins_match_golden() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;
     let c = &fixture.general;
     let path = format!("/channels/{c}/messages");
@@ -366,7 +347,7 @@ async fn messages_reactions_and_pins_match_golden() {
         "content": format!("hi <@{}>", fixture.member.id), "nonce": "abc",
         "embeds": [{ "title": "t", "fields": [{ "name": "n", "value": "v" }] }],
     });
-    let sent = chat.call("POST", &path, token, body).await;
+    let sent = chat.post(&path, token, body).await;
     assert_eq!(sent.status, 200);
     let sent = sent.ok();
     let mut expected = message(&format!("hi <@{}>", fixture.member.id), "owner");
@@ -385,7 +366,7 @@ async fn messages_reactions_and_pins_match_golden() {
     golden(&stored, &expected);
 
     let reply = json!({ "content": "re", "message_reference": { "message_id": first, "channel_id": c, "guild_id": fixture.guild } });
-    let replied = chat.call("POST", &path, &fixture.member.token, reply).await.ok();
+    let replied = chat.post(&path, &fixture.member.token, reply).await.ok();
     let mut expected_reply = message("re", "member");
     expected_reply["type"] = json!(19);
     expected_reply["mentions"] = json!([user("owner")]);
@@ -398,14 +379,8 @@ async fn messages_reactions_and_pins_match_golden() {
     golden(&replied, &expected_reply);
 
     let react = format!("{message_path}/reactions/%F0%9F%94%A5");
-    assert_eq!(
-        chat.call("PUT", &format!("{react}/@me"), &fixture.member.token, Value::Null).await.status,
-        204
-    );
-    assert_eq!(
-        chat.call("PUT", &format!("{react}/@me"), &fixture.member.token, Value::Null).await.status,
-        204
-    );
+    assert_eq!(chat.put(&format!("{react}/@me"), &fixture.member.token, Value::Null).await.status, 204);
+    assert_eq!(chat.put(&format!("{react}/@me"), &fixture.member.token, Value::Null).await.status, 204);
     let mut with_reaction = expected.clone();
     let reaction = |mine: bool| {
         json!([{
@@ -419,33 +394,26 @@ async fn messages_reactions_and_pins_match_golden() {
     golden(&get(&chat, &message_path, &fixture.member.token).await, &with_reaction);
     golden(&get(&chat, &react, token).await, &json!([user("member")]));
     golden(&get(&chat, &format!("{react}?after={}", fixture.member.id), token).await, &json!([]));
-    assert_eq!(
-        chat.call("DELETE", &format!("{react}/@me"), &fixture.member.token, Value::Null).await.status,
-        204
-    );
+    assert_eq!(chat.delete(&format!("{react}/@me"), &fixture.member.token).await.status, 204);
     golden(&get(&chat, &message_path, token).await, &expected);
 
     let pin = format!("/channels/{c}/messages/pins/{first}");
-    assert_eq!(chat.call("PUT", &pin, token, Value::Null).await.status, 204);
+    assert_eq!(chat.put(&pin, token, Value::Null).await.status, 204);
     expected["pinned"] = json!(true);
     golden(&get(&chat, &format!("/channels/{c}/pins"), token).await, &json!([expected]));
     let page = json!({ "items": [{ "pinned_at": "<time>", "message": expected }], "has_more": false });
     golden(&get(&chat, &format!("/channels/{c}/messages/pins"), token).await, &page);
-    assert_eq!(
-        chat.call("DELETE", &format!("/channels/{c}/pins/{first}"), token, Value::Null).await.status,
-        204
-    );
+    assert_eq!(chat.delete(&format!("/channels/{c}/pins/{first}"), token).await.status, 204);
     golden(&get(&chat, &format!("/channels/{c}/pins"), token).await, &json!([]));
 
-    let edit =
-        chat.call("PATCH", &message_path, token, json!({ "content": "changed", "embeds": null })).await.ok();
+    let edit = chat.patch(&message_path, token, json!({ "content": "changed", "embeds": null })).await.ok();
     let mut changed = message("changed", "owner");
     changed["edited_timestamp"] = json!("<time>");
     if edit.get("nonce").is_some() {
         changed["nonce"] = json!("abc");
     }
     golden(&edit, &changed);
-    assert_eq!(chat.call("DELETE", &message_path, token, Value::Null).await.status, 204);
+    assert_eq!(chat.delete(&message_path, token).await.status, 204);
     assert_eq!(chat.get(&message_path, token).await.code(), (404, Some(10008)));
     let orphan = get(&chat, &format!("{path}/{}", text(&replied["id"])), token).await;
     assert_eq!(orphan.get("referenced_message"), Some(&Value::Null), "null marks a deleted target: {orphan}");

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rest_support::{Chat, chat, fixture, text};
+use crate::rest_support::{Chat, setup, text};
 
 async fn page(chat: &Chat, channel: &str, token: &str, query: &str) -> Vec<String> {
     let response = chat.get(&format!("/channels/{channel}/messages?{query}"), token).await.ok();
@@ -11,8 +11,7 @@ async fn page(chat: &Chat, channel: &str, token: &str, query: &str) -> Vec<Strin
 
 #[tokio::test]
 async fn history_pages_before_after_and_around() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (c, token) = (&fixture.general, &fixture.owner.token);
     let mut all = Vec::new();
     for n in 0..120 {
@@ -44,19 +43,15 @@ async fn history_pages_before_after_and_around() {
     assert_eq!(walked, newest(0, 120));
 
     let deleted = json!({ "messages": all[10..20] });
-    assert_eq!(
-        chat.call("POST", &format!("/channels/{c}/messages/bulk-delete"), token, deleted).await.status,
-        204
-    );
+    assert_eq!(chat.post(&format!("/channels/{c}/messages/bulk-delete"), token, deleted).await.status, 204);
     assert_eq!(page(&chat, c, token, &format!("limit=2&before={}", all[20])).await, newest(8, 10));
 }
 
 #[tokio::test]
 async fn enforced_nonce_deduplicates_messages() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let path = format!("/channels/{}/messages", fixture.general);
-    let send = async |token: &str, body: Value| chat.call("POST", &path, token, body).await.ok();
+    let send = async |token: &str, body: Value| chat.post(&path, token, body).await.ok();
     let (token, other) = (&fixture.owner.token, &fixture.member.token);
     let once = json!({ "content": "once", "nonce": "n-1", "enforce_nonce": true });
     let first = send(token, once.clone()).await;
@@ -81,11 +76,10 @@ async fn enforced_nonce_deduplicates_messages() {
 
 #[tokio::test]
 async fn concurrent_sends_with_one_nonce_create_one_message() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let path = format!("/channels/{}/messages", fixture.general);
     let body = json!({ "content": "once", "nonce": "together", "enforce_nonce": true });
-    let send = || chat.call("POST", &path, &fixture.owner.token, body.clone());
+    let send = || chat.post(&path, &fixture.owner.token, body.clone());
     let (a, b, c, d) = tokio::join!(send(), send(), send(), send());
     let ids = [a, b, c, d].map(|response| text(&response.ok()["id"]));
     assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
@@ -94,13 +88,12 @@ async fn concurrent_sends_with_one_nonce_create_one_message() {
 
 #[tokio::test]
 async fn history_is_empty_without_read_permission() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (c, token, member_token) = (&fixture.general, &fixture.owner.token, &fixture.member.token);
     let id = chat.send(c, token, "before you").await;
-    chat.call("PUT", &format!("/channels/{c}/pins/{id}"), token, Value::Null).await.ok();
+    chat.put(&format!("/channels/{c}/pins/{id}"), token, Value::Null).await.ok();
     let deny = json!({ "type": 0, "deny": (1 << 16).to_string() });
-    chat.call("PUT", &format!("/channels/{c}/permissions/{}", fixture.guild), token, deny).await.ok();
+    chat.put(&format!("/channels/{c}/permissions/{}", fixture.guild), token, deny).await.ok();
     assert_eq!(page(&chat, c, member_token, "").await, [] as [&str; 0]);
     assert_eq!(chat.get(&format!("/channels/{c}/pins"), member_token).await.ok(), json!([]));
     for message in [id.as_str(), "1"] {
@@ -118,8 +111,7 @@ async fn history_is_empty_without_read_permission() {
 
 #[tokio::test]
 async fn direct_messages_are_hidden_from_other_users() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (d, member_token) = (&fixture.direct, &fixture.member.token);
     let id = chat.send(d, member_token, "between us").await;
     assert_eq!(page(&chat, d, member_token, "").await, std::slice::from_ref(&id));
@@ -133,8 +125,7 @@ async fn direct_messages_are_hidden_from_other_users() {
         ] {
             assert_eq!(chat.get(&path, token).await.code(), (404, Some(10003)), "{path}");
         }
-        let response =
-            chat.call("POST", &format!("/channels/{d}/messages"), token, json!({ "content": "x" })).await;
+        let response = chat.post(&format!("/channels/{d}/messages"), token, json!({ "content": "x" })).await;
         assert_eq!(response.code(), (404, Some(10003)));
     }
 }

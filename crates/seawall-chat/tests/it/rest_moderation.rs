@@ -7,7 +7,7 @@ use seawall_policy::Wall;
 use serde_json::{Value, json};
 
 use crate::rest_bodies::field_errors;
-use crate::rest_support::{Account, ApiResponse, Chat, Fixture, chat, fixture, text};
+use crate::rest_support::{Account, ApiResponse, Chat, Fixture, setup, text};
 
 const ADMINISTRATOR: u64 = 1 << 3;
 const BAN_MEMBERS: u64 = 1 << 2;
@@ -28,19 +28,18 @@ async fn time_out(
     until: &Value,
 ) -> ApiResponse {
     let path = format!("/guilds/{}/members/{}", fixture.guild, target.id);
-    chat.call("PATCH", &path, &by.token, json!({ "communication_disabled_until": until })).await
+    chat.patch(&path, &by.token, json!({ "communication_disabled_until": until })).await
 }
 
 #[tokio::test]
 async fn timed_out_member_can_only_read() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (owner, member, guild) = (&fixture.owner, &fixture.member, &fixture.guild);
     fixture.grant(&chat, member, BAN_MEMBERS).await;
     let channel = format!("/channels/{}", fixture.general);
     let message = format!("{channel}/messages/{}", chat.send(&fixture.general, &member.token, "mine").await);
     let reaction = format!("{message}/reactions/%F0%9F%94%A5/@me");
-    chat.call("PUT", &reaction, &owner.token, Value::Null).await.ok();
+    chat.put(&reaction, &owner.token, Value::Null).await.ok();
     let actions = [
         ("POST", format!("{channel}/messages"), json!({ "content": "x" })),
         ("PATCH", message.clone(), json!({ "content": "x" })),
@@ -69,27 +68,20 @@ async fn timed_out_member_can_only_read() {
 
 #[tokio::test]
 async fn timeout_survives_leaving_and_rejoining() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (member, until) = (&fixture.member, in_days(1));
     time_out(&chat, &fixture, &fixture.owner, member, &until).await.ok();
     let invites = format!("/channels/{}/invites", fixture.general);
-    let invite = chat.call("POST", &invites, &fixture.owner.token, json!({})).await.ok();
-    chat.call("DELETE", &format!("/users/@me/guilds/{}", fixture.guild), &member.token, Value::Null)
-        .await
-        .ok();
-    chat.call("POST", &format!("/invites/{}", text(&invite["code"])), &member.token, Value::Null).await.ok();
+    let invite = chat.post(&invites, &fixture.owner.token, json!({})).await.ok();
+    chat.delete(&format!("/users/@me/guilds/{}", fixture.guild), &member.token).await.ok();
+    chat.post(&format!("/invites/{}", text(&invite["code"])), &member.token, Value::Null).await.ok();
     let messages = format!("/channels/{}/messages", fixture.general);
-    assert_eq!(
-        chat.call("POST", &messages, &member.token, json!({ "content": "x" })).await.code(),
-        FORBIDDEN
-    );
+    assert_eq!(chat.post(&messages, &member.token, json!({ "content": "x" })).await.code(), FORBIDDEN);
 }
 
 #[tokio::test]
 async fn timeout_needs_moderate_members_and_exempts_administrators() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (owner, moderator, target, until) = (&fixture.owner, &fixture.member, &fixture.outsider, in_days(1));
     fixture.join(&chat, target).await;
     assert_eq!(time_out(&chat, &fixture, moderator, target, &until).await.code(), FORBIDDEN);
@@ -108,8 +100,7 @@ async fn timeout_needs_moderate_members_and_exempts_administrators() {
 
 #[tokio::test]
 async fn ban_stores_audit_log_reason() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (owner, bans) = (&fixture.owner.token, format!("/guilds/{}/bans", fixture.guild));
     let path = format!("{bans}/{}", fixture.member.id);
     let ban = async |reason: &str| {
@@ -126,52 +117,48 @@ async fn ban_stores_audit_log_reason() {
 
 #[tokio::test]
 async fn role_lists_may_include_unchanged_roles() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (guild, member) = (&fixture.guild, &fixture.member.token);
     let roles = format!("/guilds/{guild}/roles");
     let top = fixture.grant(&chat, &fixture.member, MANAGE_ROLES).await;
     let low = fixture.grant(&chat, &fixture.owner, 0).await;
-    chat.call("PATCH", &roles, &fixture.owner.token, json!([{ "id": top, "position": 5 }])).await.ok();
+    chat.patch(&roles, &fixture.owner.token, json!([{ "id": top, "position": 5 }])).await.ok();
     let position = async || chat.get(&format!("{roles}/{low}"), member).await.ok()["position"].clone();
 
     let rejected = json!([{ "id": low, "position": 2 }, { "id": top, "position": 6 }]);
-    assert_eq!(chat.call("PATCH", &roles, member, rejected).await.code(), FORBIDDEN);
+    assert_eq!(chat.patch(&roles, member, rejected).await.code(), FORBIDDEN);
     assert_eq!(position().await, 1, "a rejected request changes nothing");
     // discord.js sends every role, in both requests.
     let all =
         json!([{ "id": guild, "position": 0 }, { "id": low, "position": 2 }, { "id": top, "position": 5 }]);
-    chat.call("PATCH", &roles, member, all).await.ok();
+    chat.patch(&roles, member, all).await.ok();
     assert_eq!(position().await, 2);
     let path = format!("/guilds/{guild}/members/{}", fixture.member.id);
-    let updated = chat.call("PATCH", &path, member, json!({ "roles": [guild, top, low] })).await.ok();
+    let updated = chat.patch(&path, member, json!({ "roles": [guild, top, low] })).await.ok();
     assert_eq!(updated["roles"], json!([top, low]));
 }
 
 #[tokio::test]
 async fn names_follow_discords_rules() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.owner.token;
     for name in ["everyone", "Here", " here ", "a@b", "a#b", "a:b", "a```b", "a\u{200B}b", " a ", "   "] {
         let body = json!({ "username": name });
         assert_eq!(
-            field_errors(&chat.call("PATCH", "/users/@me", token, body.clone()).await)[0].0,
+            field_errors(&chat.patch("/users/@me", token, body.clone()).await)[0].0,
             "username",
             "{name}"
         );
         assert_eq!(field_errors(&chat.admin("POST", "/users", body).await)[0].0, "username", "{name}");
     }
-    let rename = async |token: &str, name: &str| {
-        chat.call("PATCH", "/users/@me", token, json!({ "username": name })).await
-    };
+    let rename =
+        async |token: &str, name: &str| chat.patch("/users/@me", token, json!({ "username": name })).await;
     assert_eq!(field_errors(&rename(token, "MyDiscordBot").await)[0].0, "username");
     assert_eq!(rename(token, "  two   words ").await.ok()["username"], "two words");
     // The operator may use the word, and a name that a user already has stays valid.
     rename(&chat.user("discord-bridge").await.token, "discord-bridge").await.ok();
     let path = format!("/guilds/{}", fixture.guild);
-    let nick =
-        chat.call("PATCH", &format!("{path}/members/@me"), token, json!({ "nick": " a  b " })).await.ok();
+    let nick = chat.patch(&format!("{path}/members/@me"), token, json!({ "nick": " a  b " })).await.ok();
     assert_eq!(nick["nick"], "a b");
-    assert_eq!(field_errors(&chat.call("PATCH", &path, token, json!({ "name": " x " })).await)[0].0, "name");
+    assert_eq!(field_errors(&chat.patch(&path, token, json!({ "name": " x " })).await)[0].0, "name");
 }

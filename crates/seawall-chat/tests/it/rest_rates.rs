@@ -6,7 +6,7 @@ use seawall_chat::api::Rates;
 use seawall_policy::rate::{Per, Policy, Rate};
 use serde_json::{Value, json};
 
-use crate::rest_support::{ApiResponse, chat, chat_with, fixture, no_limits};
+use crate::rest_support::{ApiResponse, chat_with, fixture, no_limits, setup};
 
 const HEADERS: [&str; 5] = [
     "x-ratelimit-limit",
@@ -22,8 +22,7 @@ fn number(response: &ApiResponse, name: &str) -> f64 {
 
 #[tokio::test]
 async fn every_response_has_rate_limit_headers() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let token = &fixture.member.token;
     let c = &fixture.general;
     for (method, path, body) in [
@@ -57,7 +56,7 @@ async fn message_limit_returns_accurate_retry_after() {
     let (path, token) = (format!("/channels/{}/messages", fixture.general), &fixture.owner.token);
     let start = chat.host.clock.now();
     for sent in 0..5_u32 {
-        let response = chat.call("POST", &path, token, json!({ "content": sent.to_string() })).await;
+        let response = chat.post(&path, token, json!({ "content": sent.to_string() })).await;
         assert_eq!(response.status, 200, "{response:?}");
         assert_eq!(number(&response, "x-ratelimit-limit"), 5.0);
         // On a slow machine, some quota may have refilled by now.
@@ -71,7 +70,7 @@ async fn message_limit_returns_accurate_retry_after() {
     }
     let mut rejected = None;
     for _ in 0..200 {
-        let response = chat.call("POST", &path, token, json!({ "content": "more" })).await;
+        let response = chat.post(&path, token, json!({ "content": "more" })).await;
         if response.status == 429 {
             rejected = Some(response);
             break;
@@ -93,11 +92,11 @@ async fn message_limit_returns_accurate_retry_after() {
     assert_eq!(number(&rejected, "x-ratelimit-remaining"), 0.0);
     // Other channels, tokens and buckets have separate limits.
     let other = format!("/channels/{}/messages", fixture.hidden);
-    assert_eq!(chat.call("POST", &other, token, json!({ "content": "x" })).await.status, 200);
-    assert_eq!(chat.call("POST", &path, &fixture.member.token, json!({ "content": "x" })).await.status, 200);
+    assert_eq!(chat.post(&other, token, json!({ "content": "x" })).await.status, 200);
+    assert_eq!(chat.post(&path, &fixture.member.token, json!({ "content": "x" })).await.status, 200);
     assert_eq!(chat.get(&path, token).await.status, 200);
     tokio::time::sleep(Duration::from_secs_f64(wait)).await;
-    assert_eq!(chat.call("POST", &path, token, json!({ "content": "x" })).await.status, 200);
+    assert_eq!(chat.post(&path, token, json!({ "content": "x" })).await.status, 200);
 }
 
 #[tokio::test]

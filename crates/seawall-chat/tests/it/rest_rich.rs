@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::rest_bodies::field_errors;
-use crate::rest_support::{chat, fixture, text};
+use crate::rest_support::{setup, text};
 
 const V2: u64 = 1 << 15;
 
@@ -27,8 +27,7 @@ fn with(mut base: Value, more: Value) -> Value {
 
 /// Sends each body as a new message and as an edit, and expects exactly one error, at the given path.
 async fn assert_rejected(table: Vec<(Value, String)>) {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (token, messages) = (&fixture.owner.token, format!("/channels/{}/messages", fixture.general));
     let existing = format!("{messages}/{}", chat.send(&fixture.general, token, "untouched").await);
     for (body, path) in table {
@@ -145,8 +144,7 @@ async fn invalid_components_are_rejected_by_path() {
 
 #[tokio::test]
 async fn valid_embeds_and_components_are_normalized() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (token, messages) = (&fixture.owner.token, format!("/channels/{}/messages", fixture.general));
     let embed = json!({
         "title": " t ", "color": 255, "timestamp": "2026-03-01T14:00:00+02:00", "flags": 0, "footer": {}, "odd": [1],
@@ -155,7 +153,7 @@ async fn valid_embeds_and_components_are_normalized() {
     let components = [row(&[button("a"), with(button("b"), json!({ "id": 2, "emoji": { "name": "🔥" } }))])];
     let body =
         json!({ "embeds": [embed, { "timestamp": "2026-03-01T12:00:00.5" }], "components": components });
-    let sent = chat.call("POST", &messages, token, body).await.ok();
+    let sent = chat.post(&messages, token, body).await.ok();
     let embeds = json!([
         {
             "type": "rich", "title": "t", "color": 255, "timestamp": "2026-03-01T12:00:00.000000+00:00",
@@ -174,14 +172,12 @@ async fn valid_embeds_and_components_are_normalized() {
 
     let mention = format!("hi <@{}>", fixture.member.id);
     let container = json!({ "type": 17, "components": [display(&mention), { "type": 14 }] });
-    let sent =
-        chat.call("POST", &messages, token, json!({ "components": [container], "flags": V2 })).await.ok();
+    let sent = chat.post(&messages, token, json!({ "components": [container], "flags": V2 })).await.ok();
     let separator = json!({ "type": 14, "id": 3, "divider": true, "spacing": 1 });
     assert_eq!(sent["components"][0]["components"][1], separator);
     assert_eq!(sent["mentions"][0]["id"], fixture.member.id);
     let path = format!("{messages}/{}", text(&sent["id"]));
-    let edited =
-        chat.call("PATCH", &path, token, json!({ "components": [display("bye")], "flags": 0 })).await.ok();
+    let edited = chat.patch(&path, token, json!({ "components": [display("bye")], "flags": 0 })).await.ok();
     assert_eq!(
         (&edited["flags"], &edited["mentions"]),
         (&json!(V2), &json!([])),

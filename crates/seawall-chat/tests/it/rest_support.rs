@@ -160,6 +160,22 @@ impl Chat {
         self.call("GET", path, token, Value::Null).await
     }
 
+    pub(crate) async fn post(&self, path: &str, token: &str, body: Value) -> ApiResponse {
+        self.call("POST", path, token, body).await
+    }
+
+    pub(crate) async fn put(&self, path: &str, token: &str, body: Value) -> ApiResponse {
+        self.call("PUT", path, token, body).await
+    }
+
+    pub(crate) async fn patch(&self, path: &str, token: &str, body: Value) -> ApiResponse {
+        self.call("PATCH", path, token, body).await
+    }
+
+    pub(crate) async fn delete(&self, path: &str, token: &str) -> ApiResponse {
+        self.call("DELETE", path, token, Value::Null).await
+    }
+
     pub(crate) async fn admin(&self, method: &str, path: &str, body: Value) -> ApiResponse {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let path = format!("/api/admin{path}");
@@ -178,16 +194,13 @@ impl Chat {
 
     async fn account(&self, name: &str, bot: bool) -> Account {
         let created = self.admin("POST", "/users", json!({ "username": name, "bot": bot })).await.ok();
-        Account {
-            id: created["user"]["id"].as_str().unwrap().to_owned(),
-            token: created["token"].as_str().unwrap().to_owned(),
-        }
+        Account { id: text(&created["user"]["id"]), token: text(&created["token"]) }
     }
 
     /// Sends a message and returns its id.
     pub(crate) async fn send(&self, channel: &str, token: &str, content: &str) -> String {
         let path = format!("/channels/{channel}/messages");
-        let message = self.call("POST", &path, token, json!({ "content": content })).await.ok();
+        let message = self.post(&path, token, json!({ "content": content })).await.ok();
         text(&message["id"])
     }
 }
@@ -211,6 +224,13 @@ pub(crate) struct Fixture {
     pub(crate) direct: String,
 }
 
+/// Starts a server and creates the [`Fixture`] in it.
+pub(crate) async fn setup() -> (Chat, Fixture) {
+    let chat = chat().await;
+    let fixture = fixture(&chat).await;
+    (chat, fixture)
+}
+
 pub(crate) async fn fixture(chat: &Chat) -> Fixture {
     let owner = chat.user("owner").await;
     let member = chat.user("member").await;
@@ -223,12 +243,12 @@ pub(crate) async fn fixture(chat: &Chat) -> Fixture {
         "name": "hidden",
         "permission_overwrites": [{ "id": guild, "type": 0, "deny": "1024" }],
     });
-    let created = chat.call("POST", &format!("/guilds/{guild}/channels"), &owner.token, secret).await.ok();
+    let created = chat.post(&format!("/guilds/{guild}/channels"), &owner.token, secret).await.ok();
     let hidden = text(&created["id"]);
     // Two bots cannot open a DM, so the recipient is human.
     let human = chat.admin("POST", "/users", json!({ "username": "person" })).await.ok();
     let body = json!({ "recipient_id": human["user"]["id"] });
-    let created = chat.call("POST", "/users/@me/channels", &member.token, body).await.ok();
+    let created = chat.post("/users/@me/channels", &member.token, body).await.ok();
     Fixture { owner, member, outsider, guild, general, hidden, direct: text(&created["id"]) }
 }
 
@@ -237,16 +257,16 @@ impl Fixture {
     pub(crate) async fn grant(&self, chat: &Chat, holder: &Account, permissions: u64) -> String {
         let (guild, owner) = (&self.guild, &self.owner.token);
         let role = json!({ "permissions": permissions.to_string() });
-        let role = text(&chat.call("POST", &format!("/guilds/{guild}/roles"), owner, role).await.ok()["id"]);
+        let role = text(&chat.post(&format!("/guilds/{guild}/roles"), owner, role).await.ok()["id"]);
         let path = format!("/guilds/{guild}/members/{}/roles/{role}", holder.id);
-        chat.call("PUT", &path, owner, Value::Null).await.ok();
+        chat.put(&path, owner, Value::Null).await.ok();
         role
     }
 
     /// Creates a channel as the guild's owner; returns its id.
     pub(crate) async fn channel(&self, chat: &Chat, body: Value) -> String {
         let path = format!("/guilds/{}/channels", self.guild);
-        text(&chat.call("POST", &path, &self.owner.token, body).await.ok()["id"])
+        text(&chat.post(&path, &self.owner.token, body).await.ok()["id"])
     }
 
     /// Adds a user to the guild.

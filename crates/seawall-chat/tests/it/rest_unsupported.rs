@@ -4,14 +4,13 @@
 use serde_json::{Value, json};
 
 use crate::rest_bodies::field_errors;
-use crate::rest_support::{chat, fixture, text};
+use crate::rest_support::{setup, text};
 
 const IMAGE: &str = "data:image/png;base64,AAAA";
 
 #[tokio::test]
 async fn unimplemented_fields_accept_only_their_defaults() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (token, g, c) = (&fixture.owner.token, &fixture.guild, &fixture.general);
     let message = chat.send(c, token, "x").await;
     let role = fixture.grant(&chat, &fixture.member, 0).await;
@@ -119,13 +118,11 @@ async fn unimplemented_fields_accept_only_their_defaults() {
 
 #[tokio::test]
 async fn unimplemented_and_contradictory_parameters_are_rejected() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let (token, g, c) = (&fixture.owner.token, &fixture.guild, &fixture.general);
     let messages = format!("/channels/{c}/messages");
     let (one, two) = (chat.send(c, token, "x").await, chat.send(c, token, "y").await);
-    let code =
-        text(&chat.call("POST", &format!("/channels/{c}/invites"), token, json!({})).await.ok()["code"]);
+    let code = text(&chat.post(&format!("/channels/{c}/invites"), token, json!({})).await.ok()["code"]);
     let get = |path: String, key| ("GET", path, Value::Null, key);
     let mut table = vec![
         get(format!("{messages}?before={two}&after={one}"), "after"),
@@ -174,9 +171,8 @@ async fn unimplemented_and_contradictory_parameters_are_rejected() {
 
 #[tokio::test]
 async fn lock_permissions_is_accepted_with_overwrites() {
-    let chat = chat().await;
-    let fixture = fixture(&chat).await;
+    let (chat, fixture) = setup().await;
     let body = json!({ "lock_permissions": true, "permission_overwrites": [] });
     let path = format!("/channels/{}", fixture.general);
-    assert_eq!(chat.call("PATCH", &path, &fixture.owner.token, body).await.status, 200);
+    assert_eq!(chat.patch(&path, &fixture.owner.token, body).await.status, 200);
 }

@@ -20,6 +20,9 @@ use seawall_store::{Batch, Files, Op, Options, OwnerEpoch, Position, WriteOutcom
 use seawall_testkit::clock::TestClock;
 use tempfile::TempDir;
 
+/// The result of a batch whose first statement changed an unexpected number of rows.
+pub(crate) const CONFLICT: Result<Committed, StorageError> = Err(StorageError::Conflict { op: 0 });
+
 /// A store in its own temporary directory.
 pub(crate) struct TestStore {
     pub(crate) storage: Arc<Storage>,

@@ -3,11 +3,11 @@
 use seawall_chat::id::Id;
 use seawall_chat::model::{Ban, Channel, Invite, Member, Overwrite, iso};
 use seawall_chat::permissions::Permissions;
-use seawall_chat::storage::{ChannelLocation, Page, StorageError, hk_guild, hk_invite, ops};
+use seawall_chat::storage::{ChannelLocation, Page, hk_guild, hk_invite, ops};
 use seawall_policy::{Clock, Wall};
 use std::time::Duration;
 
-use crate::storage::{TestStore, channel, guild, member, message, role, user};
+use crate::storage::{CONFLICT, TestStore, channel, guild, member, message, role, user};
 
 const G: u64 = 1;
 
@@ -73,10 +73,7 @@ async fn deleted_role_is_removed_from_members_and_overwrites() {
     let (state, _) = store.storage.guild(Id(G)).await.unwrap().unwrap();
     assert!(state.members[&Id(3)].roles.is_empty());
     assert_eq!(state.channels[&Id(11)].permission_overwrites, [overwrite(3, 1), overwrite(G, 0)]);
-    assert_eq!(
-        store.try_write(hk, vec![ops::role_delete(Id(G), Id(30))]).await,
-        Err(StorageError::Conflict { op: 0 })
-    );
+    assert_eq!(store.try_write(hk, vec![ops::role_delete(Id(G), Id(30))]).await, CONFLICT);
 }
 
 #[tokio::test]
@@ -94,10 +91,7 @@ async fn members_and_bans_are_added_updated_and_removed() {
 
     let ban = Ban { reason: Some("spam".to_owned()), user: renamed };
     store.write(hk, vec![ops::member_delete(Id(G), Id(4)), ops::ban_put(Id(G), &ban)]).await;
-    assert_eq!(
-        store.try_write(hk, vec![ops::member_delete(Id(G), Id(4))]).await,
-        Err(StorageError::Conflict { op: 0 })
-    );
+    assert_eq!(store.try_write(hk, vec![ops::member_delete(Id(G), Id(4))]).await, CONFLICT);
     assert_eq!(storage.bans(Id(G)).await.unwrap(), [ban]);
     assert!(storage.is_banned(Id(G), Id(4)).await.unwrap());
     assert!(!storage.is_banned(Id(G), Id(3)).await.unwrap());
@@ -156,7 +150,7 @@ async fn deleted_guild_is_unreachable_and_swept() {
     store.write(hk, ops::guild_delete(Id(G))).await;
     assert!(storage.guild(Id(G)).await.unwrap().is_none());
     assert!(storage.bans(Id(G)).await.unwrap().is_empty());
-    assert_eq!(store.try_write(hk, ops::guild_delete(Id(G))).await, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(store.try_write(hk, ops::guild_delete(Id(G))).await, CONFLICT);
 
     let mut steps = 1;
     while !storage.sweep_channel(location, Id(11)).await.unwrap() {
@@ -193,7 +187,7 @@ async fn invite_is_valid_until_expired_or_used_up() {
     // A code cannot be remapped to another guild; writing it twice is harmless.
     store.write(hk_invite("ever"), vec![ops::invite_lookup_put("ever", Id(G))]).await;
     let stolen = store.try_write(hk_invite("ever"), vec![ops::invite_lookup_put("ever", Id(2))]).await;
-    assert_eq!(stolen, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(stolen, CONFLICT);
 
     let spend = |code: &'static str| {
         let now = store.clock.wall();
@@ -202,14 +196,14 @@ async fn invite_is_valid_until_expired_or_used_up() {
     for code in ["ever", "hour", "twice", "twice"] {
         spend(code).await.unwrap();
     }
-    assert_eq!(spend("twice").await, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(spend("twice").await, CONFLICT);
     assert_eq!(storage.invite("twice").await.unwrap(), None);
     let codes = |all: Vec<Invite>| all.into_iter().map(|i| (i.code, i.uses)).collect::<Vec<_>>();
     let valid = codes(storage.invites(Id(G)).await.unwrap());
     assert_eq!(valid, [("ever".to_owned(), 1), ("hour".to_owned(), 1)]);
 
     store.clock.advance_wall(Duration::from_secs(3601));
-    assert_eq!(spend("hour").await, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(spend("hour").await, CONFLICT);
     assert_eq!(codes(storage.invites(Id(G)).await.unwrap()), [("ever".to_owned(), 1)]);
     assert_eq!(storage.expired_invites(Id(G), 8).await.unwrap(), ["hour", "twice"]);
     assert!(storage.invite("ever").await.unwrap().is_some());

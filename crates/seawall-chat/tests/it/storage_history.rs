@@ -14,7 +14,7 @@ use seawall_store::{Files, Freshness, Options, Sql};
 use serde_json::json;
 use std::sync::Arc;
 
-use crate::storage::{TestStore, as_reply, message, user};
+use crate::storage::{CONFLICT, TestStore, as_reply, message, user};
 
 const LOCATION: ChannelLocation = ChannelLocation::Guild(Id(1));
 const C: Id = Id(11);
@@ -104,7 +104,7 @@ async fn message_round_trips_except_its_nonce() {
     assert_eq!(store.reopen().message(LOCATION, C, expected.id, ANN).await.unwrap(), Some(expected));
     let absent = message(9, 11, &user(3, "ann"), "x");
     let update = store.try_write(hk(), vec![ops::message_update(LOCATION, &absent)]).await;
-    assert_eq!(update, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(update, CONFLICT);
 }
 
 #[tokio::test]
@@ -170,7 +170,7 @@ async fn reactions_are_counted_in_first_use_order() {
     ];
     store.write(hk(), all).await;
     let twice = store.try_write(hk(), vec![add(20, "👍", 3, 9)]).await;
-    assert_eq!(twice, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(twice, CONFLICT);
 
     let page = storage.messages(LOCATION, C, Page::Newest, 50, ANN).await.unwrap();
     assert_eq!(page[2].reactions, [reaction("👎", 1, false), reaction("👍", 3, true)]);
@@ -186,7 +186,7 @@ async fn reactions_are_counted_in_first_use_order() {
 
     store.write(hk(), vec![ops::reaction_remove(LOCATION, C, Id(20), "👍", Id(4))]).await;
     let twice = store.try_write(hk(), vec![ops::reaction_remove(LOCATION, C, Id(20), "👍", Id(4))]).await;
-    assert_eq!(twice, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(twice, CONFLICT);
     assert_eq!(names(reactors(None, 100).await.unwrap()), ["u3", "u5"]);
     store.write(hk(), vec![ops::reactions_remove_emoji(LOCATION, C, Id(20), "👍")]).await;
     let one = storage.message(LOCATION, C, Id(20), ANN).await.unwrap().unwrap();
@@ -247,7 +247,7 @@ async fn pins_are_listed_latest_first() {
     assert_eq!(ids(&pins), [50, 9]);
     assert!(pins.iter().all(|m| m.pinned));
     assert_eq!((pins[0].reactions.len(), pins[1].reactions.len()), (0, 1));
-    assert_eq!(store.try_write(hk(), pin(999, Some(1))).await, Err(StorageError::Conflict { op: 0 }));
+    assert_eq!(store.try_write(hk(), pin(999, Some(1))).await, CONFLICT);
     assert!(!store.storage.message(LOCATION, C, Id(5), ANN).await.unwrap().unwrap().pinned);
 }
 

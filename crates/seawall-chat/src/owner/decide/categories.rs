@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::channels::plan_updates;
-use super::{Context, Plan, guild_permissions, require_in_channel, require_in_guild};
+use super::{Context, PlanResult, guild_permissions, require_in_channel, require_in_guild};
 use crate::command::{ChannelMove, Patch};
 use crate::error::ApiError;
 use crate::id::Id;
@@ -74,7 +74,7 @@ pub(super) fn parent_after(channel: &Channel, parent: &Patch<Id>) -> Option<Id> 
 ///
 /// # Errors
 /// An unknown channel, a missing permission, an invalid parent, or more than one change of parent.
-pub fn arrange(state: &GuildState, cx: &mut Context<'_>, moves: &[ChannelMove]) -> Result<Plan, ApiError> {
+pub fn arrange(state: &GuildState, cx: &mut Context<'_>, moves: &[ChannelMove]) -> PlanResult {
     let permissions = guild_permissions(state, cx.caller())?;
     let is_reparented = |entry: &&ChannelMove| {
         state.channels.get(&entry.id).is_some_and(|c| parent_after(c, &entry.parent_id) != c.parent_id)

@@ -4,7 +4,8 @@ use serde::Serialize;
 
 use super::guilds::patch;
 use super::{
-    Context, LookupRow, Plan, RowChange, categories, event, require_in_channel, require_in_guild, too_many,
+    Context, LookupRow, Plan, PlanResult, RowChange, categories, event, require_in_channel, require_in_guild,
+    too_many,
 };
 use crate::command::ChannelFields;
 use crate::error::ApiError;
@@ -19,7 +20,7 @@ use crate::state::GuildState;
 ///
 /// # Errors
 /// A missing permission, too many channels, or invalid fields.
-pub fn create(state: &GuildState, cx: &mut Context<'_>, mut fields: ChannelFields) -> Result<Plan, ApiError> {
+pub fn create(state: &GuildState, cx: &mut Context<'_>, mut fields: ChannelFields) -> PlanResult {
     let permissions = require_in_guild(state, cx.caller(), Permissions::MANAGE_CHANNELS)?;
     if state.channels.len() >= cx.limits.channels_max {
         return Err(too_many("guild channels", cx.limits.channels_max));
@@ -60,12 +61,7 @@ pub fn create(state: &GuildState, cx: &mut Context<'_>, mut fields: ChannelField
 ///
 /// # Errors
 /// A hidden channel, a missing permission, or invalid fields.
-pub fn update(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    id: Id,
-    fields: ChannelFields,
-) -> Result<Plan, ApiError> {
+pub fn update(state: &GuildState, cx: &mut Context<'_>, id: Id, fields: ChannelFields) -> PlanResult {
     let (found, permissions) = require_in_channel(state, cx.caller(), id, Permissions::MANAGE_CHANNELS)?;
     if fields.kind.is_some_and(|kind| kind != found.kind) {
         return Err(ApiError::field("type", UNSUPPORTED, "The type of a channel cannot be changed."));
@@ -79,12 +75,7 @@ pub fn update(
 ///
 /// # Errors
 /// A hidden channel or a missing permission.
-pub fn delete(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    id: Id,
-    invites: &[Invite],
-) -> Result<Plan, ApiError> {
+pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id, invites: &[Invite]) -> PlanResult {
     let (channel, _) = require_in_channel(state, cx.caller(), id, Permissions::MANAGE_CHANNELS)?;
     let guild = state.guild.id;
     let mut rows = vec![RowChange::ChannelDeleted(guild, id)];
@@ -116,12 +107,7 @@ const INVITES_WITH_CHANNEL_MAX: usize = 256;
 ///
 /// # Errors
 /// A hidden channel, a missing permission, or an unknown role.
-pub fn set_overwrite(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    id: Id,
-    overwrite: Overwrite,
-) -> Result<Plan, ApiError> {
+pub fn set_overwrite(state: &GuildState, cx: &mut Context<'_>, id: Id, overwrite: Overwrite) -> PlanResult {
     let (found, permissions) = require_in_channel(state, cx.caller(), id, Permissions::MANAGE_ROLES)?;
     let mut next = found.permission_overwrites.clone();
     next.retain(|o| o.id != overwrite.id);
@@ -135,12 +121,7 @@ pub fn set_overwrite(
 ///
 /// # Errors
 /// A hidden channel or a missing permission.
-pub fn delete_overwrite(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    id: Id,
-    target: Id,
-) -> Result<Plan, ApiError> {
+pub fn delete_overwrite(state: &GuildState, cx: &mut Context<'_>, id: Id, target: Id) -> PlanResult {
     let (found, permissions) = require_in_channel(state, cx.caller(), id, Permissions::MANAGE_ROLES)?;
     let mut next = found.permission_overwrites.clone();
     next.retain(|o| o.id != target);

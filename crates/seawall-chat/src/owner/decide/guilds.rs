@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Context, LookupRow, Plan, RowChange, event, guild_permissions, require_in_guild};
+use super::{Context, LookupRow, Plan, PlanResult, RowChange, event, guild_permissions, require_in_guild};
 use crate::command::Patch;
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
@@ -68,7 +68,7 @@ pub struct GuildChanges {
 ///
 /// # Errors
 /// A missing permission, or the channel or the new owner does not exist.
-pub fn update(state: &GuildState, cx: &mut Context<'_>, changes: GuildChanges) -> Result<Plan, ApiError> {
+pub fn update(state: &GuildState, cx: &mut Context<'_>, changes: GuildChanges) -> PlanResult {
     require_in_guild(state, cx.caller(), Permissions::MANAGE_GUILD)?;
     let mut next = state.clone_settings();
     if let Some(owner) = changes.owner_id.filter(|owner| *owner != state.guild.owner_id) {
@@ -113,7 +113,7 @@ pub(super) fn patch<T>(field: &mut Option<T>, patch: Patch<T>) {
 ///
 /// # Errors
 /// The caller is not the guild owner.
-pub fn delete(state: &GuildState, cx: &mut Context<'_>) -> Result<Plan, ApiError> {
+pub fn delete(state: &GuildState, cx: &mut Context<'_>) -> PlanResult {
     guild_permissions(state, cx.caller())?;
     let id = state.guild.id;
     if cx.requester.is_some_and(|requester| requester != state.guild.owner_id) {

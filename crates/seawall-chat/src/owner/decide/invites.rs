@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 
 use seawall_policy::Wall;
 
-use super::{Context, LookupRow, Plan, RowChange, event, extended, members, require_in_channel, too_many};
+use super::{
+    Context, LookupRow, Plan, PlanResult, RowChange, event, extended, members, require_in_channel, too_many,
+};
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
 use crate::id::Id;
@@ -34,7 +36,7 @@ pub fn create(
     inviter: User,
     existing: &[Invite],
     code: String,
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let (channel, _) = require_in_channel(state, cx.caller(), options.channel, Permissions::CREATE_INVITE)?;
     if channel.kind == Channel::CATEGORY {
         return Err(ApiError::WrongChannelType);
@@ -78,7 +80,7 @@ fn expires_at(from: Wall, max_age: u32) -> Option<String> {
 ///
 /// # Errors
 /// An unknown invite or a missing permission.
-pub fn delete(state: &GuildState, cx: &mut Context<'_>, found: Option<&Invite>) -> Result<Plan, ApiError> {
+pub fn delete(state: &GuildState, cx: &mut Context<'_>, found: Option<&Invite>) -> PlanResult {
     let invite = found.ok_or(ApiError::UnknownInvite)?;
     let guild = state.guild.id;
     if let Some(requester) = cx.requester {
@@ -111,7 +113,7 @@ pub fn accept(
     found: Option<&Invite>,
     joiner: members::Joiner,
     is_banned: bool,
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let invite = found.ok_or(ApiError::UnknownInvite)?;
     if !state.channels.contains_key(&invite.channel_id) {
         return Err(ApiError::UnknownInvite);

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::guilds::patch;
 use super::roles::check_below;
 use super::{
-    Context, LookupRow, Plan, RowChange, event, extended, guild_permissions, ranks_above, require_in_guild,
-    timeouts, too_many,
+    Context, LookupRow, Plan, PlanResult, RowChange, event, extended, guild_permissions, ranks_above,
+    require_in_guild, timeouts, too_many,
 };
 use crate::command::Patch;
 use crate::error::ApiError;
@@ -47,7 +47,7 @@ pub struct Joiner {
 ///
 /// # Errors
 /// The caller is not the operator, or too many members or guilds.
-pub fn add(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, ApiError> {
+pub fn add(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> PlanResult {
     guild_permissions(state, cx.caller())?;
     if cx.requester.is_some() {
         return Err(ApiError::MissingPermissions);
@@ -59,7 +59,7 @@ pub fn add(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<P
 ///
 /// # Errors
 /// Too many members, or too many guilds.
-pub(super) fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> Result<Plan, ApiError> {
+pub(super) fn join(state: &GuildState, cx: &mut Context<'_>, joiner: Joiner) -> PlanResult {
     let Joiner { user, guilds, timeout } = joiner;
     let guild = state.guild.id;
     if let Some(member) = state.members.get(&user.id) {
@@ -91,7 +91,7 @@ pub fn update(
     nick: Patch<String>,
     roles: Option<Vec<Id>>,
     timeout: Patch<String>,
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let permissions = guild_permissions(state, cx.caller())?;
     let found = state.members.get(&user).ok_or(ApiError::UnknownMember)?;
     let mut member = found.clone();
@@ -125,13 +125,7 @@ pub fn update(
 ///
 /// # Errors
 /// A missing permission, a role that does not rank below the caller, or an unknown member or role.
-pub fn set_role(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    user: Id,
-    role: Id,
-    has: bool,
-) -> Result<Plan, ApiError> {
+pub fn set_role(state: &GuildState, cx: &mut Context<'_>, user: Id, role: Id, has: bool) -> PlanResult {
     let permissions = guild_permissions(state, cx.caller())?;
     check_assignable(state, cx.requester, permissions, role)?;
     let found = state.members.get(&user).ok_or(ApiError::UnknownMember)?;
@@ -168,11 +162,8 @@ fn plan_update(state: &GuildState, cx: &Context<'_>, before: &Member, member: Me
     let dispatch = update_event(state.guild.id, cx.requester, &member);
     let mut rows = vec![RowChange::Member(state.guild.id, member.clone())];
     if before.communication_disabled_until != member.communication_disabled_until {
-        rows.push(RowChange::Timeout(
-            state.guild.id,
-            member.user.id,
-            member.communication_disabled_until.clone(),
-        ));
+        let until = member.communication_disabled_until.clone();
+        rows.push(RowChange::Timeout(state.guild.id, member.user.id, until));
     }
     Plan::new(rows, vec![dispatch], &member)
 }
@@ -186,7 +177,7 @@ fn update_event(guild: Id, author: Option<Id>, member: &Member) -> Event {
 ///
 /// # Errors
 /// The user is no longer a member.
-pub fn update_profile(state: &GuildState, cx: &mut Context<'_>, user: User) -> Result<Plan, ApiError> {
+pub fn update_profile(state: &GuildState, cx: &mut Context<'_>, user: User) -> PlanResult {
     let found = state.members.get(&user.id).ok_or(ApiError::UnknownMember)?;
     let member = Member { user, ..found.clone() };
     Ok(plan_update(state, cx, found, member))
@@ -196,7 +187,7 @@ pub fn update_profile(state: &GuildState, cx: &mut Context<'_>, user: User) -> R
 ///
 /// # Errors
 /// A missing permission, a member that does not rank below the caller, or an unknown member.
-pub fn remove(state: &GuildState, cx: &mut Context<'_>, user: Id) -> Result<Plan, ApiError> {
+pub fn remove(state: &GuildState, cx: &mut Context<'_>, user: Id) -> PlanResult {
     let is_self = cx.requester == Some(user);
     let needed = if is_self { Permissions::NONE } else { Permissions::KICK_MEMBERS };
     require_in_guild(state, cx.caller(), needed)?;
@@ -204,11 +195,8 @@ pub fn remove(state: &GuildState, cx: &mut Context<'_>, user: Id) -> Result<Plan
     if state.guild.owner_id == user || !is_self && !ranks_above(state, cx.requester, user) {
         return Err(ApiError::MissingPermissions);
     }
-    let mut plan = Plan::new(
-        vec![RowChange::MemberRemoved(state.guild.id, user)],
-        vec![remove_event(state, cx, found)],
-        &(),
-    );
+    let rows = vec![RowChange::MemberRemoved(state.guild.id, user)];
+    let mut plan = Plan::new(rows, vec![remove_event(state, cx, found)], &());
     plan.stale_lookups = vec![LookupRow::Guild(user, state.guild.id)];
     Ok(plan)
 }
@@ -223,12 +211,7 @@ fn remove_event(state: &GuildState, cx: &Context<'_>, member: &Member) -> Event 
 ///
 /// # Errors
 /// A missing permission, or a user that does not rank below the caller.
-pub fn ban(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    ban: Ban,
-    recent: &[(Id, Id)],
-) -> Result<Plan, ApiError> {
+pub fn ban(state: &GuildState, cx: &mut Context<'_>, ban: Ban, recent: &[(Id, Id)]) -> PlanResult {
     require_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
     let (guild, id) = (state.guild.id, ban.user.id);
     if state.guild.owner_id == id || cx.requester == Some(id) || !ranks_above(state, cx.requester, id) {
@@ -258,7 +241,7 @@ pub fn ban(
 ///
 /// # Errors
 /// A missing permission, or the user is not banned.
-pub fn unban(state: &GuildState, cx: &mut Context<'_>, banned: Option<User>) -> Result<Plan, ApiError> {
+pub fn unban(state: &GuildState, cx: &mut Context<'_>, banned: Option<User>) -> PlanResult {
     require_in_guild(state, cx.caller(), Permissions::BAN_MEMBERS)?;
     let user = banned.ok_or(ApiError::UnknownBan)?;
     let guild = state.guild.id;

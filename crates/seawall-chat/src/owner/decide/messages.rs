@@ -6,7 +6,9 @@ use seawall_policy::Wall;
 
 use super::members::without_user;
 use super::mentions::{AllowedMentions, parse_mentions};
-use super::{Caller, Context, Plan, RowChange, channel_permissions, event, extended, raw, timeouts};
+use super::{
+    Caller, Context, Plan, PlanResult, RowChange, channel_permissions, event, extended, raw, timeouts,
+};
 use crate::command::MessageFields;
 use crate::error::{ApiError, BulkDeleteError};
 use crate::event::{Audience, Event, EventKind};
@@ -129,7 +131,7 @@ pub fn create(
     fields: MessageFields,
     reply_target: ReplyTarget,
     wait: Option<f64>,
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let author = cx.user()?;
     let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::SEND_MESSAGES)?;
     if ![Channel::TEXT, Channel::DM].contains(&channel.kind) {
@@ -268,7 +270,7 @@ pub fn update(
     cx: &mut Context<'_>,
     found: Option<Message>,
     changes: MessageChanges,
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let (_, permissions) = channel_ref.permissions(cx.caller())?;
     channel_ref.forbid_timed_out(cx)?;
     let before = found.ok_or(ApiError::UnknownMessage)?;
@@ -335,11 +337,7 @@ fn without_own_reactions(mut message: Message) -> Message {
 ///
 /// # Errors
 /// A hidden channel, a missing permission, or an unknown message.
-pub fn delete(
-    channel_ref: ChannelRef<'_>,
-    cx: &mut Context<'_>,
-    found: Option<&Message>,
-) -> Result<Plan, ApiError> {
+pub fn delete(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>, found: Option<&Message>) -> PlanResult {
     let (channel, permissions) = channel_ref.permissions(cx.caller())?;
     let message = found.ok_or(ApiError::UnknownMessage)?;
     let is_own = cx.requester.is_none_or(|requester| requester == message.author.id);
@@ -375,11 +373,7 @@ pub fn check_bulk_delete(channel_ref: ChannelRef<'_>, now: Wall, messages: &[Id]
 ///
 /// # Errors
 /// A hidden channel or a missing permission.
-pub fn bulk_delete(
-    channel_ref: ChannelRef<'_>,
-    cx: &mut Context<'_>,
-    mut existing: Vec<Id>,
-) -> Result<Plan, ApiError> {
+pub fn bulk_delete(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>, mut existing: Vec<Id>) -> PlanResult {
     let (channel, _) = channel_ref.require(cx.caller(), Permissions::MANAGE_MESSAGES)?;
     let guild = channel_ref.guild().ok_or(ApiError::WrongChannelType)?;
     existing.sort_unstable();
@@ -407,7 +401,7 @@ pub fn pin(
     found: Option<Message>,
     is_pinned: bool,
     pins: &[(Wall, Message)],
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let (channel, permissions) = channel_ref.permissions(cx.caller())?;
     // MANAGE_MESSAGES counts too: stored roles were set up when it was the permission for pins.
     if channel_ref.guild().is_some()
@@ -439,7 +433,7 @@ pub fn pin(
 ///
 /// # Errors
 /// A hidden channel, or no permission to send messages.
-pub fn typing(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>) -> Result<Plan, ApiError> {
+pub fn typing(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>) -> PlanResult {
     let user = cx.user()?;
     let (channel, _) = channel_ref.require(cx.caller(), Permissions::SEND_MESSAGES)?;
     let seconds = cx.now.0.div_euclid(1000);

@@ -83,6 +83,9 @@ pub enum LookupRow {
     Invite(String, Id),
 }
 
+/// A command's plan, or why it is rejected.
+pub type PlanResult = Result<Plan, ApiError>;
+
 /// The effects of an accepted command.
 #[derive(Debug)]
 pub struct Plan {

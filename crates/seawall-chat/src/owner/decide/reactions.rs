@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::messages::ChannelRef;
-use super::{Context, Plan, RowChange, event};
+use super::{Context, Plan, PlanResult, RowChange, event};
 use crate::error::ApiError;
 use crate::event::EventKind;
 use crate::id::Id;
@@ -27,7 +27,7 @@ pub fn add(
     cx: &mut Context<'_>,
     found: Option<&Message>,
     emoji: String,
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let user = cx.user()?;
     let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::READ_HISTORY)?;
     channel_ref.forbid_timed_out(cx)?;
@@ -67,7 +67,7 @@ pub fn remove(
     found: Option<&Message>,
     emoji: Option<String>,
     user: Option<Id>,
-) -> Result<Plan, ApiError> {
+) -> PlanResult {
     let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::READ_HISTORY)?;
     let is_own = cx.requester.is_none() || emoji.is_some() && user.is_some() && user == cx.requester;
     if !is_own && !permissions.has(Permissions::MANAGE_MESSAGES) {

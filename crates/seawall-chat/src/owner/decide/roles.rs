@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{Context, Plan, RowChange, event, require_in_guild, too_many};
+use super::{Context, Plan, PlanResult, RowChange, event, require_in_guild, too_many};
 use crate::command::RoleFields;
 use crate::error::ApiError;
 use crate::event::{Audience, EventKind};
@@ -19,7 +19,7 @@ use crate::state::{GuildState, role_json, role_rank};
 ///
 /// # Errors
 /// A missing permission, too many roles, or permissions that the caller lacks.
-pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> Result<Plan, ApiError> {
+pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> PlanResult {
     let permissions = require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     if state.roles.len() >= cx.limits.roles_max {
         return Err(too_many("guild roles", cx.limits.roles_max));
@@ -51,12 +51,7 @@ pub fn create(state: &GuildState, cx: &mut Context<'_>, fields: RoleFields) -> R
 ///
 /// # Errors
 /// A missing permission, a role that does not rank below the caller, or an unknown role.
-pub fn update(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    id: Id,
-    fields: RoleFields,
-) -> Result<Plan, ApiError> {
+pub fn update(state: &GuildState, cx: &mut Context<'_>, id: Id, fields: RoleFields) -> PlanResult {
     let permissions = require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     let found = state.roles.get(&id).ok_or(ApiError::UnknownRole)?;
     let guild = state.guild.id;
@@ -79,11 +74,7 @@ pub fn update(
 ///
 /// # Errors
 /// A missing permission, an unknown role, or a role that is not below the caller's highest, before or after.
-pub fn arrange(
-    state: &GuildState,
-    cx: &mut Context<'_>,
-    positions: Vec<(Id, i64)>,
-) -> Result<Plan, ApiError> {
+pub fn arrange(state: &GuildState, cx: &mut Context<'_>, positions: Vec<(Id, i64)>) -> PlanResult {
     require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     let guild = state.guild.id;
     let mut plan = Plan::no_op(&());
@@ -119,7 +110,7 @@ fn check_change(state: &GuildState, cx: &Context<'_>, before: &Role, after: &Rol
 ///
 /// # Errors
 /// A missing permission, a role that does not rank below the caller, `@everyone`, or an unknown role.
-pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id) -> Result<Plan, ApiError> {
+pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id) -> PlanResult {
     require_in_guild(state, cx.caller(), Permissions::MANAGE_ROLES)?;
     let found = state.roles.get(&id).ok_or(ApiError::UnknownRole)?;
     let guild = state.guild.id;
