@@ -43,9 +43,8 @@ impl Storage {
     ///
     /// After an error the write may still have succeeded; check with [`Storage::lease`].
     pub async fn lease_acquire(&self, new: &Lease, expected: Option<&Lease>) -> Result<bool, StorageError> {
-        let result = self
-            .write_resolved(batch(self.shards.get(0).hk_min(), None, vec![self.acquire_op(new, expected)]))
-            .await;
+        let ops = vec![self.acquire_op(new, expected)];
+        let result = self.write_resolved(batch(self.shards.get(0).hk_min(), None, ops)).await;
         match result {
             Ok(_) => Ok(true),
             // A retry after an unknown outcome can conflict with its own first attempt.

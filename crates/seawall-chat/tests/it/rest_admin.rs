@@ -94,20 +94,17 @@ async fn admin_creates_and_finds_users_and_guilds() {
     golden(&created, &json!({ "user": user, "token": "<any>" }));
     let id = text(&created["user"]["id"]);
     for name in ["Alice", "alice"] {
-        assert_eq!(
-            chat.admin("GET", &format!("/users?username={name}"), Value::Null).await.ok(),
-            json!([created["user"]])
-        );
+        assert_eq!(chat.admin_get(&format!("/users?username={name}")).await.ok(), json!([created["user"]]));
     }
-    assert_eq!(chat.admin("GET", "/users?username=bob", Value::Null).await.ok(), json!([]));
-    assert_eq!(chat.admin("GET", "/users", Value::Null).await.code(), (400, Some(50035)));
+    assert_eq!(chat.admin_get("/users?username=bob").await.ok(), json!([]));
+    assert_eq!(chat.admin_get("/users").await.code(), (400, Some(50035)));
     let taken = chat.admin("POST", "/users", json!({ "username": "ALICE" })).await;
     assert_eq!(taken.json()["errors"]["username"]["_errors"][0]["code"], "USERNAME_ALREADY_TAKEN");
 
     let created = chat.admin("POST", "/guilds", json!({ "name": "guild", "owner_id": id })).await;
     assert_eq!(created.status, 201);
     let guild = text(&created.ok()["id"]);
-    let listed = chat.admin("GET", &format!("/guilds?user_id={id}"), Value::Null).await.ok();
+    let listed = chat.admin_get(&format!("/guilds?user_id={id}")).await.ok();
     assert_eq!(listed, json!([{ "id": guild, "name": "guild", "owner_id": id, "members": 1 }]));
     let unknown = chat.admin("POST", "/guilds", json!({ "name": "guild", "owner_id": "1" })).await;
     assert_eq!(unknown.code(), (404, Some(10013)));
@@ -117,7 +114,7 @@ async fn admin_creates_and_finds_users_and_guilds() {
     assert_eq!(unknown.code(), (404, Some(10013)));
     let unknown = chat.admin("PUT", &format!("/guilds/1/members/{id}"), Value::Null).await;
     assert_eq!(unknown.code(), (404, Some(10004)));
-    assert_eq!(chat.admin("GET", "/nothing", Value::Null).await.code(), (404, Some(0)));
+    assert_eq!(chat.admin_get("/nothing").await.code(), (404, Some(0)));
     assert_eq!(chat.admin("PATCH", "/users", Value::Null).await.code(), (405, Some(0)));
 }
 
@@ -175,7 +172,7 @@ async fn without_operator_token_only_local_callers_are_allowed() {
     let body = br#"{"username":"mallory"}"#;
     let simple = chat.raw("POST", "/api/admin/users", "Content-Type: text/plain\r\n", body).await;
     assert_eq!(simple.status, 400);
-    assert_eq!(chat.admin("GET", "/users?username=mallory", Value::Null).await.ok(), json!([]));
+    assert_eq!(chat.admin_get("/users?username=mallory").await.ok(), json!([]));
 }
 
 #[tokio::test]
@@ -207,8 +204,8 @@ async fn sessions_are_listed_and_kicked_through_the_gateway() {
         "id": "abc", "user": { "id": user.id, "username": "somebody" }, "connected": true, "seq": 7, "guilds": 2,
         "intents": 513, "gateway": "00c0ffee",
     });
-    assert_eq!(chat.admin("GET", "/sessions", Value::Null).await.ok(), json!([one, one]));
-    assert_eq!(chat.admin("GET", "/sessions?limit=1", Value::Null).await.ok(), json!([one]));
+    assert_eq!(chat.admin_get("/sessions").await.ok(), json!([one, one]));
+    assert_eq!(chat.admin_get("/sessions?limit=1").await.ok(), json!([one]));
     for (mode, expected) in
         [("tcp", KickMode::Tcp), ("reconnect", KickMode::Reconnect), ("invalid", KickMode::Invalid)]
     {

@@ -68,73 +68,58 @@ async fn each_error_code_has_its_documented_body() {
     let message = chat.send(c, token, "hi").await;
     let member_message = chat.send(c, &fixture.member.token, "mine").await;
     let member_message_path = format!("/channels/{c}/messages/{member_message}");
+    let messages = format!("/channels/{c}/messages");
+    let directs = "/users/@me/channels".to_owned();
+    let invite = "/invites/nothere".to_owned();
     let table = [
-        ("GET", "/channels/1".to_owned(), json!(null), (404, 10003), "Unknown Channel"),
-        ("GET", "/guilds/1".to_owned(), json!(null), (404, 10004), "Unknown Guild"),
-        ("GET", "/invites/nothere".to_owned(), json!(null), (404, 10006), "Unknown Invite"),
-        ("POST", "/invites/nothere".to_owned(), json!(null), (404, 10006), "Unknown Invite"),
-        ("DELETE", "/invites/nothere".to_owned(), json!(null), (404, 10006), "Unknown Invite"),
-        ("GET", format!("/guilds/{g}/members/1"), json!(null), (404, 10007), "Unknown Member"),
-        ("GET", format!("/channels/{c}/messages/1"), json!(null), (404, 10008), "Unknown Message"),
-        ("DELETE", format!("/channels/{c}/messages/1"), json!(null), (404, 10008), "Unknown Message"),
-        ("GET", format!("/guilds/{g}/roles/1"), json!(null), (404, 10011), "Unknown Role"),
-        ("PATCH", format!("/guilds/{g}/roles/1"), json!({}), (404, 10011), "Unknown Role"),
-        ("GET", "/users/1".to_owned(), json!(null), (404, 10013), "Unknown User"),
-        (
-            "POST",
-            "/users/@me/channels".to_owned(),
-            json!({ "recipient_id": "1" }),
-            (404, 10013),
-            "Unknown User",
-        ),
-        (
-            "PUT",
-            format!("/channels/{c}/messages/{message}/reactions/x/@me"),
-            json!(null),
-            (400, 10014),
-            "Unknown Emoji",
-        ),
-        ("GET", format!("/guilds/{g}/bans/1"), json!(null), (404, 10026), "Unknown Ban"),
-        ("DELETE", format!("/guilds/{g}/bans/1"), json!(null), (404, 10026), "Unknown Ban"),
+        ("GET", &"/channels/1".to_owned(), json!(null), (404, 10003), "Unknown Channel"),
+        ("GET", &"/guilds/1".to_owned(), json!(null), (404, 10004), "Unknown Guild"),
+        ("GET", &invite, json!(null), (404, 10006), "Unknown Invite"),
+        ("POST", &invite, json!(null), (404, 10006), "Unknown Invite"),
+        ("DELETE", &invite, json!(null), (404, 10006), "Unknown Invite"),
+        ("GET", &format!("/guilds/{g}/members/1"), json!(null), (404, 10007), "Unknown Member"),
+        ("GET", &format!("{messages}/1"), json!(null), (404, 10008), "Unknown Message"),
+        ("DELETE", &format!("{messages}/1"), json!(null), (404, 10008), "Unknown Message"),
+        ("GET", &format!("/guilds/{g}/roles/1"), json!(null), (404, 10011), "Unknown Role"),
+        ("PATCH", &format!("/guilds/{g}/roles/1"), json!({}), (404, 10011), "Unknown Role"),
+        ("GET", &"/users/1".to_owned(), json!(null), (404, 10013), "Unknown User"),
+        ("POST", &directs, json!({ "recipient_id": "1" }), (404, 10013), "Unknown User"),
+        ("PUT", &format!("{messages}/{message}/reactions/x/@me"), json!(null), (400, 10014), "Unknown Emoji"),
+        ("GET", &format!("/guilds/{g}/bans/1"), json!(null), (404, 10026), "Unknown Ban"),
+        ("DELETE", &format!("/guilds/{g}/bans/1"), json!(null), (404, 10026), "Unknown Ban"),
         (
             "PATCH",
-            member_message_path.clone(),
+            &member_message_path,
             json!({ "content": "x" }),
             (403, 50005),
             "Cannot edit a message authored by another user",
         ),
-        ("POST", format!("/channels/{c}/messages"), json!({}), (400, 50006), "Cannot send an empty message"),
+        ("POST", &messages, json!({}), (400, 50006), "Cannot send an empty message"),
+        ("POST", &messages, json!({ "content": " \n" }), (400, 50006), "Cannot send an empty message"),
         (
             "POST",
-            format!("/channels/{c}/messages"),
-            json!({ "content": " \n" }),
-            (400, 50006),
-            "Cannot send an empty message",
-        ),
-        (
-            "POST",
-            "/users/@me/channels".to_owned(),
+            &directs,
             json!({ "recipient_id": fixture.member.id }),
             (403, 50007),
             "Cannot send messages to this user",
         ),
         (
             "POST",
-            format!("/channels/{c}/messages/bulk-delete"),
+            &format!("{messages}/bulk-delete"),
             json!({ "messages": [message] }),
             (400, 50016),
             "Provided too few or too many messages to delete. Must provide at least 2 and fewer than 100 messages to delete",
         ),
         (
             "POST",
-            format!("/channels/{c}/messages/bulk-delete"),
+            &format!("{messages}/bulk-delete"),
             json!({ "messages": ["5", "6"] }),
             (400, 50034),
             "A message provided was too old to bulk delete",
         ),
     ];
     for (method, path, body, (status, code), message) in table {
-        let response = chat.call(method, &path, token, body).await;
+        let response = chat.call(method, path, token, body).await;
         assert_eq!(response.code(), (status, Some(code)), "{method} {path}: {response:?}");
         assert_error(&response, status, code, message);
     }

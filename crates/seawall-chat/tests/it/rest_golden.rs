@@ -225,7 +225,7 @@ async fn channels_and_direct_messages_match_golden() {
     let member_token = &fixture.member.token;
     golden(&get(&chat, &format!("/channels/{}", fixture.direct), member_token).await, &direct);
     golden(&get(&chat, "/users/@me/channels", member_token).await, &json!([direct]));
-    let found = chat.admin("GET", "/users?username=person", Value::Null).await.ok();
+    let found = chat.admin_get("/users?username=person").await.ok();
     let again = json!({ "recipient_id": found[0]["id"] });
     golden(&chat.post("/users/@me/channels", member_token, again).await.ok(), &direct);
     golden(&chat.delete(&format!("/channels/{}", fixture.direct), member_token).await.ok(), &direct);

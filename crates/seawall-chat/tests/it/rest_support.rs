@@ -182,6 +182,10 @@ impl Chat {
         self.raw(method, &path, "Content-Type: application/json\r\n", body.as_bytes()).await
     }
 
+    pub(crate) async fn admin_get(&self, path: &str) -> ApiResponse {
+        self.admin("GET", path, Value::Null).await
+    }
+
     /// Creates a bot user.
     pub(crate) async fn user(&self, name: &str) -> Account {
         self.account(name, true).await

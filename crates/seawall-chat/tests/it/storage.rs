@@ -13,7 +13,6 @@ use seawall_chat::storage::{
     Change, ChangeStreamError, ChannelLocation, Committed, Lease, SCHEMA, SET, Storage, StorageError, event,
     hk_guild, hk_user, idempotency_key, nonce_key, ops,
 };
-use seawall_net::host::Host;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{Batch, Files, Op, Options, OwnerEpoch, Position, WriteOutcome};
@@ -58,9 +57,12 @@ impl TestStore {
         Deadline::after(self.clock.now(), Duration::from_secs(20))
     }
 
-    pub(crate) async fn try_write(&self, hk: i64, ops: Vec<Op>) -> Result<Committed, StorageError> {
-        let batch = Batch { hk, key: None, owned: None, ops, tell: Vec::new() };
+    async fn commit(&self, batch: Batch) -> Result<Committed, StorageError> {
         Committed::from_written(self.storage.write(batch, self.deadline()).await)
+    }
+
+    pub(crate) async fn try_write(&self, hk: i64, ops: Vec<Op>) -> Result<Committed, StorageError> {
+        self.commit(Batch { hk, key: None, owned: None, ops, tell: Vec::new() }).await
     }
 
     pub(crate) async fn write(&self, hk: i64, ops: Vec<Op>) -> Committed {
@@ -170,12 +172,10 @@ async fn keyed_batch_commits_once_and_is_fenced() {
         tell: vec![event(&raw_event(EventKind::MessageCreate, 1, r#"{"id":"20"}"#), Id(1))],
     };
     let from = store.storage.position(0).await.unwrap();
-    let committed =
-        Committed::from_written(store.storage.write(batch(20, epoch), store.deadline()).await).unwrap();
+    let committed = store.commit(batch(20, epoch)).await.unwrap();
     assert_eq!((ops::returned_id(&committed.rows, 0), committed.replayed), (Some(Id(20)), false));
     // A retry publishes nothing and returns the first attempt's id.
-    let retry =
-        Committed::from_written(store.storage.write(batch(21, epoch), store.deadline()).await).unwrap();
+    let retry = store.commit(batch(21, epoch)).await.unwrap();
     assert_eq!(
         (ops::returned_id(&retry.rows, 0), retry.replayed, retry.at),
         (Some(Id(20)), true, committed.at)
@@ -191,7 +191,7 @@ async fn keyed_batch_commits_once_and_is_fenced() {
     store.storage.claim("chat").await.unwrap();
     let mut stale = batch(22, epoch);
     stale.key = None;
-    let fenced = Committed::from_written(store.storage.write(stale, store.deadline()).await);
+    let fenced = store.commit(stale).await;
     assert_eq!(fenced, Err(StorageError::Fenced));
     assert_eq!(store.storage.message(location, Id(11), Id(22), Id(3)).await.unwrap(), None);
 }
@@ -254,10 +254,6 @@ async fn commit_by_another_process_wakes_followers() {
     tokio::time::timeout(Duration::from_secs(10), woken).await.unwrap().unwrap();
 }
 
-fn host() -> Host {
-    seawall_testkit::host("chat")
-}
-
 #[tokio::test]
 async fn data_survives_reopening() {
     let store = TestStore::new(2);
@@ -272,7 +268,7 @@ async fn data_survives_reopening() {
     ];
     let events = vec![event(&raw_event(EventKind::GuildUpdate, 1, "1"), Id(1))];
     let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: ops_list, tell: events };
-    let at = Committed::from_written(store.storage.write(batch, store.deadline()).await).unwrap().at;
+    let at = store.commit(batch).await.unwrap().at;
     store
         .write(hk_user(Id(3)), vec![ops::user_insert(&ann, Wall(1)), ops::user_guild_put(Id(3), Id(1))])
         .await;
@@ -282,7 +278,7 @@ async fn data_survives_reopening() {
     let stored = store.storage.message(location, Id(11), Id(20), Id(3)).await.unwrap().unwrap();
 
     let data_dir = store.close();
-    let host = host();
+    let host = seawall_testkit::host("chat");
     let clock = host.clock.clone();
     let options = Options { data: data_dir.path().to_owned(), clock, seed: 8, plants: Default::default() };
     let storage = Storage::open(Files::new(options), 2, &host).await.unwrap();
@@ -302,7 +298,7 @@ async fn data_survives_reopening() {
 #[tokio::test]
 async fn opening_with_another_shard_count_fails() {
     let data_dir = TestStore::new(2).close();
-    let host = host();
+    let host = seawall_testkit::host("chat");
     let clock = host.clock.clone();
     let options = Options { data: data_dir.path().to_owned(), clock, seed: 8, plants: Default::default() };
     let Err(fault) = Storage::open(Files::new(options), 3, &host).await else { panic!("opened") };
@@ -385,7 +381,7 @@ async fn position_before_retention_is_too_old() {
     let store = TestStore::new(1);
     let events = vec![event(&raw_event(EventKind::GuildUpdate, 1, "1"), Id(1))];
     let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops: Vec::new(), tell: events };
-    let at = Committed::from_written(store.storage.write(batch, store.deadline()).await).unwrap().at;
+    let at = store.commit(batch).await.unwrap().at;
     // The store deletes old rows once a second while it is idle.
     store.clock.advance_wall(Duration::from_secs(8 * 24 * 3600));
     for _ in 0..200 {

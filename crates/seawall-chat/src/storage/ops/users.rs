@@ -86,10 +86,8 @@ pub fn name_claim(username: &str, user: Id) -> Op {
 /// Takes over a name from a user that was never created. Shard key: the name.
 #[must_use]
 pub fn name_take_over(username: &str, from: Id, user: Id) -> Op {
-    expect_one(
-        &TAKE_OVER,
-        vec![hk_name(username).into(), fold_case(username).into(), from.into(), user.into()],
-    )
+    let args = vec![hk_name(username).into(), fold_case(username).into(), from.into(), user.into()];
+    expect_one(&TAKE_OVER, args)
 }
 
 /// Releases a name if `user` holds it. Shard key: the name.
