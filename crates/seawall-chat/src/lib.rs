@@ -21,7 +21,7 @@
 pub mod api;
 pub mod command;
 mod config;
-pub mod degrade;
+pub mod degradation;
 pub mod error;
 pub mod event;
 mod form;
@@ -49,7 +49,7 @@ use seawall_net::load;
 use seawall_net::ops::Ops;
 use seawall_net::server::{Limits, Server};
 
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::gateway::ShedContext;
 use crate::service::Service;
 use crate::stack::UpgradeHandler;

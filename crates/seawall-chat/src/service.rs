@@ -7,7 +7,7 @@ use seawall_net::host::{Fault, Host};
 use seawall_store::{Files, Position};
 
 use crate::config::Config;
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::gateway::{Hub, HubParts, Replica, ShedContext};
 use crate::metrics::Metrics;
 use crate::owner::limits::Limits;

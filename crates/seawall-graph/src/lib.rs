@@ -26,7 +26,7 @@ pub mod api;
 pub mod cache;
 pub mod call;
 mod config;
-pub mod degrade;
+pub mod degradation;
 pub mod edges;
 pub mod follower;
 pub mod id;
@@ -53,7 +53,7 @@ use seawall_net::load;
 use seawall_net::tasks::Tasks;
 use seawall_store::{Files, ShardSet};
 
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::follower::Follower;
 use crate::leader::{Leader, Upstream};
 use crate::metrics::{CacheTier, Metrics};

@@ -159,7 +159,8 @@ impl Metrics {
                 .alias("stale_responses", "stale_answers")
                 .counter("stale_responses", "Responses that may be stale because a shard was unavailable"),
             writes_repaired: scope
-                .counter("links_repaired", "Interrupted cross-shard writes completed by the repair scan"),
+                .alias("writes_repaired", "links_repaired")
+                .counter("writes_repaired", "Interrupted cross-shard writes completed by the repair scan"),
             is_leader: scope
                 .alias("is_leader", "leads")
                 .gauge("is_leader", "1 if this process is the leader, else 0"),

@@ -7,7 +7,7 @@
 //! 3. The API (parsing, encoding), the service (names, limits, tickets) and the follower's cache. No layer
 //!    cancels a request at its deadline: the leader enforces it, and reports whether a write was started.
 //! 4. Next to the store, per shard: read permits, a degradation policy and two circuit breakers
-//!    ([`crate::degrade`]).
+//!    ([`crate::degradation`]).
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use seawall_policy::priority::Priority;
 use crate::NAME;
 use crate::api;
 use crate::config::Config;
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::service::Service;
 
 /// Assigns each request a priority and passes it to the router.

@@ -19,7 +19,7 @@ use seawall_policy::shed::Shedder;
 use seawall_policy::{Clock, Outcome};
 
 use crate::config::Config;
-use crate::degrade::{Capability, Degradation};
+use crate::degradation::{Capability, Degradation};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GuardRejection {

@@ -9,7 +9,7 @@
 //! ([`storage`]).
 //!
 //! Several processes can share one store. Leased id blocks keep their codes distinct, and the change stream
-//! invalidates their caches after a delete. [`degrade`] describes what happens when the stream or the store
+//! invalidates their caches after a delete. [`degradation`] describes what happens when the stream or the store
 //! fails.
 //!
 //! ## Invariants
@@ -21,7 +21,7 @@ pub mod allocator;
 pub mod api;
 pub mod codes;
 mod config;
-pub mod degrade;
+pub mod degradation;
 pub mod guard;
 mod import;
 pub mod metrics;
@@ -50,7 +50,7 @@ use siphasher::sip;
 use crate::allocator::Allocator;
 use crate::api::Api;
 use crate::codes::Codes;
-use crate::degrade::{Capability, Degradation};
+use crate::degradation::{Capability, Degradation};
 use crate::metrics::Metrics;
 use crate::redirect::Redirects;
 use crate::resolution::NOT_FOUND_TTL;

@@ -11,7 +11,7 @@ use seawall_store::{IdempotencyKey, Position};
 use siphasher::{sip, sip128};
 
 use crate::allocator::{AllocateError, Allocator, Block};
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::metrics::{CreateOutcome, Metrics, RedirectLabels, RedirectOutcome};
 use crate::name::{self, AliasError, Name};
 use crate::resolution::Resolution;

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::allocator::Block;
 use crate::config::Config;
-use crate::degrade::{Capability, Degradation};
+use crate::degradation::{Capability, Degradation};
 use crate::guard::{Guard, GuardRejection};
 use crate::metrics::Metrics;
 use crate::name::Name;

@@ -47,7 +47,9 @@ impl Metrics {
             watchers: scope.gauge("watchers", "Blocking queries currently waiting"),
             watchers_rejected: scope
                 .counter("watchers_refused", "Blocking queries rejected at registry.watchers_max"),
-            learners: scope.gauge("followers", "Learners (non-voters) replicating from this node"),
+            learners: scope
+                .alias("learners", "followers")
+                .gauge("learners", "Learners (non-voters) replicating from this node"),
             instances: scope.gauge("instances", "Service instances registered"),
             sessions: scope.gauge("sessions", "Active sessions"),
             propose_seconds: scope.seconds("propose_seconds", "Time until a change is durable and applied"),

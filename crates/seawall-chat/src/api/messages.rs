@@ -9,7 +9,7 @@ use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
 use super::{HandlerResult, RouteTable, mentions};
 use crate::command::{Command, MessageFields, Patch};
-use crate::degrade::HISTORY_MAX;
+use crate::degradation::HISTORY_MAX;
 use crate::error::{ApiError, BulkDeleteError};
 use crate::form::{
     Form, TextKind, UNSUPPORTED, echo, invalid_id_message, invalid_timestamp_message, parse_id, truncate,

@@ -54,7 +54,7 @@ pub use self::rate::Rates;
 use self::auth::TokenCache;
 use self::context::{Reply, RequestContext};
 use self::rate::{Bucket, RateLimitStatus, RateLimited, RateLimiters};
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::error::ApiError;
 use crate::gateway::{Hub, Replica};
 use crate::owner::Client;

@@ -37,7 +37,7 @@ use super::shedder::ShedContext;
 use super::view::View;
 use super::view_loader::ViewLoader;
 use crate::config::Config;
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::event::intents;
 use crate::id::Id;
 use crate::metrics::Metrics;

@@ -13,7 +13,7 @@ use super::log::Log;
 use super::payload::CloseReason;
 use super::ring::{Batch, Lagged};
 use super::session::{Session, SessionState};
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 
 /// Sessions flushed before yielding to other tasks.
 const YIELD_EVERY: usize = 64;

@@ -19,7 +19,7 @@ use super::index::SessionIndex;
 use super::journal::{self, Writer};
 use super::ring::Ring;
 use super::session::{Session, SessionState};
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::id::Id;
 
 /// Age at which the journal starts a new segment, which keeps its checkpoints recent.

@@ -21,7 +21,7 @@ use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
 use seawall_policy::shed::Decision;
 
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::event::{Event, EventKind};
 use crate::id::Id;
 use crate::metrics::Metrics;

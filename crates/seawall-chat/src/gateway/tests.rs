@@ -36,7 +36,7 @@ use super::replay::Replay;
 use super::session::Session;
 use super::sessions::HandshakeOutcome;
 use crate::config::Config;
-use crate::degrade::Degradation;
+use crate::degradation::Degradation;
 use crate::event::{EventKind, Presence, intents};
 use crate::id::Id;
 use crate::metrics::Metrics;

@@ -250,7 +250,7 @@ impl Client {
         self.0
             .host
             .tasks
-            .critical("chat-news", async move { client.run_subscription(gateway, from, sender).await });
+            .critical("chat-events", async move { client.run_subscription(gateway, from, sender).await });
         Subscription(receiver)
     }
 

@@ -266,12 +266,12 @@ async fn handle_subscribe(
     let (sender, mut receiver) = mpsc::channel(FEED_CAPACITY);
     let (lines, body) = mpsc::channel::<Bytes>(LINES_MAX);
     let (tasks, guard) = (term.tasks.clone(), term.track_remote_subscriber());
-    tasks.critical("chat-news-feed", async move {
+    tasks.critical("chat-event-stream", async move {
         let _guard = guard;
         // Ends with the term, or when the task below stops reading.
         drop(EventFeed::new(&term, query.gateway, sender, &mut from).run().await);
     });
-    tasks.critical("chat-news-lines", async move {
+    tasks.critical("chat-event-writer", async move {
         loop {
             let line = match timeout(FEED_HEARTBEAT_INTERVAL, receiver.recv()).await {
                 Ok(Some(item)) => match serde_json::to_vec(&item) {

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failing test should report its location")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
-mod degrade;
+mod degradation;
 mod gateway_closes;
 mod gateway_delivery;
 mod gateway_fuzz;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use seawall_chat::api::admin::{KickMode, SessionInfo, SessionRequest, SessionsHandle};
 use seawall_chat::api::{self, ApiParts};
-use seawall_chat::degrade::Degradation;
+use seawall_chat::degradation::Degradation;
 use seawall_chat::gateway::Replica;
 use seawall_chat::owner;
 use seawall_chat::search::Search;

@@ -46,7 +46,7 @@ struct Window {
 
 impl ChangeLog {
     pub(super) fn new() -> ChangeLog {
-        ChangeLog { incarnation: RandomState::new().hash_one("told") >> 1, window: Mutex::default() }
+        ChangeLog { incarnation: RandomState::new().hash_one("change log") >> 1, window: Mutex::default() }
     }
 
     /// Logs a key whose change the cache has applied.

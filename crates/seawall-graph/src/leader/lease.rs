@@ -9,7 +9,7 @@ use seawall_net::host::{Fault, Host, chain};
 use seawall_policy::deadline::Deadline;
 
 use super::{Leader, ReleaseState, Term};
-use crate::degrade::Role;
+use crate::degradation::Role;
 use crate::storage::StorageError;
 
 /// Time allowed for reading or writing the schema at the start of a term.

@@ -47,7 +47,7 @@ use self::writes::CROSS_SHARD_MAX;
 use crate::cache::{Cache, CacheUsage};
 use crate::call::{AssocType, Edge, GraphError, Key, Object, Version, WriteRequest};
 use crate::config::Config;
-use crate::degrade::{Degradation, STEP_INTERVAL, ShardStatus};
+use crate::degradation::{Degradation, STEP_INTERVAL, ShardStatus};
 use crate::edges::Edges;
 use crate::id::Id;
 use crate::message::{Changeset, FillRequest, KeyState, PointQuery, RangeQuery};

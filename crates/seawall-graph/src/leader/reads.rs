@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{FillResponse, Leader};
 use crate::cache::Requirement;
 use crate::call::{GraphError, Key, Version};
-use crate::degrade::CallKind;
+use crate::degradation::CallKind;
 use crate::edges::Edges;
 use crate::message::{FillRequest, KeyState, PointQuery, RangeQuery};
 use crate::metrics::FillOutcome;

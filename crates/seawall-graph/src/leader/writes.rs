@@ -10,7 +10,7 @@ use super::{Leader, Term};
 use crate::call::{
     AssocType, Data, GraphError, Idempotency, Key, ObjectType, Placement, Version, Write, WriteRequest,
 };
-use crate::degrade::{CallKind, CallPermit};
+use crate::degradation::{CallKind, CallPermit};
 use crate::id::{Id, LogicalShard};
 use crate::limits::UPDATE_ATTEMPTS_MAX;
 use crate::message::{Changeset, FillRequest, KeyState, ObjectState};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, Method};
-use seawall_links::degrade::Capability;
+use seawall_links::degradation::Capability;
 use seawall_links::redirect::Redirects;
 use seawall_links::service::{Service, ShortenRequest};
 use seawall_net::exchange::{Exchange, Head, InlineResponse, Next};

@@ -21,7 +21,7 @@ use super::problems::{bad_query, bad_request, invalid, problem};
 use super::wire::{Change, Changes, TierVersion, WireId, WireKey};
 use super::{Api, assoc_type, deadline, parse_query, parse_segment, request_parts};
 use crate::call::Key;
-use crate::degrade::ShardStatus;
+use crate::degradation::ShardStatus;
 use crate::leader::Upstream;
 use crate::limits::CHANGE_BATCH_MAX;
 use crate::schema::{Schema, TEXT_MAX};

@@ -191,7 +191,7 @@ impl Tail<'_> {
     fn report_session(&mut self, frame: &Value) {
         match frame["t"].as_str() {
             Some("READY") => {
-                let name = frame["d"]["user"]["username"].as_str().unwrap_or("nobody");
+                let name = frame["d"]["user"]["username"].as_str().unwrap_or("an unknown user");
                 eprintln!("connected as {}", escape(name));
                 if std::mem::take(&mut self.tracker.lost) {
                     eprintln!(
