@@ -31,8 +31,7 @@ const SERVICE_LEN_MAX: usize = 63;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The main listener.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
     /// Timeout for connecting to a backend. The kernel retransmits a SYN after 1 s; within a data centre that
     /// means the first was lost.
@@ -176,6 +175,10 @@ impl Default for Route {
     }
 }
 
+fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
+    Config::default().listener.overlay(input)
+}
+
 impl Default for Config {
     fn default() -> Config {
         Config {
@@ -241,17 +244,17 @@ impl Config {
     /// Validates the section and returns every error, each with a suggested fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
-        let mut errors = self.listener.check("balancer");
+        let mut errors = Vec::new();
+        if self.listener.listen == self.admin.listen && self.admin.listen.port() != 0 {
+            let advice = "use a different address from balancer.listen; the admin API needs its own port";
+            errors.push(format!("balancer.admin.listen: {advice}"));
+        }
+        errors.extend(self.listener.check("balancer"));
         let mut require = |ok: bool, message: &str| {
             if !ok {
                 errors.push(format!("balancer.{message}"));
             }
         };
-        let (listen, admin) = (self.listener.listen, self.admin.listen);
-        require(
-            listen != admin || listen.port() == 0,
-            "admin.listen: use a different address from balancer.listen; the admin API needs its own port",
-        );
         require(
             !self.connect_timeout.is_zero(),
             "connect_timeout: use a positive duration, such as \"1s\"; with 0 every connection fails",
@@ -377,13 +380,6 @@ fn merge_json(base: &mut Value, overrides: Value) {
 mod tests {
     use super::*;
 
-    /// Parses `text` on top of the default listener keys, which the binary always supplies.
-    fn parse(text: &str) -> Result<Config, toml::de::Error> {
-        let mut table = toml::Table::try_from(Config::default().listener).unwrap();
-        table.extend(text.parse::<toml::Table>()?);
-        table.try_into()
-    }
-
     #[test]
     fn default_config_is_valid_and_round_trips() {
         let default = Config::default();
@@ -394,11 +390,12 @@ mod tests {
 
     #[test]
     fn partial_breaker_section_keeps_balancer_defaults() {
-        let config: Config = parse("[breaker]\nopen = { for = '5s' }\nhalf_open.admit = 7").unwrap();
+        let config: Config =
+            toml::from_str::<Config>("[breaker]\nopen = { for = '5s' }\nhalf_open.admit = 7").unwrap();
         let preset = breaker::Policy::failure_ratio();
         assert_eq!((config.breaker.open.for_, config.breaker.half_open.admit), (Duration::from_secs(5), 7));
         assert_eq!((&config.breaker.trip, config.breaker.half_open.close_after), (&preset.trip, 3));
-        let error = parse("[breaker]\nopn = {}").unwrap_err().to_string();
+        let error = toml::from_str::<Config>("[breaker]\nopn = {}").unwrap_err().to_string();
         assert!(error.contains("opn"), "{error}");
     }
 
@@ -439,7 +436,7 @@ mod tests {
             host = "*"
             backends = ["127.0.0.1:0", "127.0.0.1:0"]
         "#;
-        let errors = parse(text).unwrap().check();
+        let errors = toml::from_str::<Config>(text).unwrap().check();
         let keys: Vec<&str> = errors.iter().map(|w| w.split_once(": ").unwrap().0).collect();
         assert_eq!(
             keys,
@@ -471,7 +468,7 @@ mod tests {
     #[test]
     fn unknown_key_is_rejected_by_name() {
         for text in ["listn = '127.0.0.1:1'", "[probe]\nlistn = 1", "[[route]]\nhost = '*'\nlistn = 1"] {
-            let error = parse(text).unwrap_err().to_string();
+            let error = toml::from_str::<Config>(text).unwrap_err().to_string();
             assert!(error.contains("listn"), "{error}");
         }
     }

@@ -21,8 +21,7 @@ const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The main listener.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
     /// Gateway URL advertised to clients, such as `wss://chat.example.org`; empty means the address in
     /// `listen`. With several processes, use the balancer's, so that a session outlives its gateway.
@@ -57,6 +56,10 @@ pub struct Config {
     /// The registry considers this process down after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
+}
+
+fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
+    Config::default().listener.overlay(input)
 }
 
 impl Default for Config {

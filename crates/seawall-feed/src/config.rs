@@ -19,8 +19,7 @@ const KEYS_MAX: u32 = 16_384;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The main listener.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
     /// Listen address of the ranker.
     pub ranker_listen: SocketAddr,
@@ -67,6 +66,10 @@ pub struct Config {
     /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
+}
+
+fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
+    Config::default().listener.overlay(input)
 }
 
 impl Default for Config {

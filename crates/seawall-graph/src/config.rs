@@ -21,8 +21,7 @@ const BODY_BYTES_MIN: u64 = 4 << 10;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The main listener.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
     /// Address of the RESP API, for Redis clients.
     pub resp_listen: SocketAddr,
@@ -59,6 +58,10 @@ pub struct Config {
     pub store_breaker: breaker::Policy,
     /// Per-shard degradation policy. At level 3, writes are rejected and reads may be stale.
     pub degradation: degradation::Policy,
+}
+
+fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
+    Config::default().listener.overlay(input)
 }
 
 impl Default for Config {

@@ -26,8 +26,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The main listener.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
     /// Base URL of short links: the service's public address.
     pub public_url: String,
@@ -65,6 +64,10 @@ pub struct Config {
     pub store_breaker: breaker::Policy,
     /// Per-client rate limit on creates, against abuse. Requests from this machine are exempt.
     pub create_rate: rate::Policy,
+}
+
+fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
+    Config::default().listener.overlay(input)
 }
 
 impl Default for Config {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{duration, shed};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::admission::Admission;
 use crate::host::Host;
 use crate::server::Limits;
 
 /// A listener's settings. A system flattens them into its own section, so they read `links.listen`, `chat.deadline`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ListenerConfig {
     /// The address to bind.
     pub listen: SocketAddr,
@@ -35,6 +35,30 @@ impl ListenerConfig {
             shed: shed::Policy::priority_default(),
             deadline: Duration::from_secs(5),
         }
+    }
+
+    /// Replaces the values that `input` sets. Defaults differ between systems, so there is no `Deserialize`.
+    ///
+    /// # Errors
+    /// A value is invalid.
+    pub fn overlay<'de, D: Deserializer<'de>>(self, input: D) -> Result<ListenerConfig, D::Error> {
+        #[derive(Deserialize)]
+        struct Keys {
+            listen: Option<SocketAddr>,
+            in_flight_max: Option<usize>,
+            shed: Option<shed::Policy>,
+            deadline: Option<Deadline>,
+        }
+        #[derive(Deserialize)]
+        struct Deadline(#[serde(with = "duration")] Duration);
+
+        let keys = Keys::deserialize(input)?;
+        Ok(ListenerConfig {
+            listen: keys.listen.unwrap_or(self.listen),
+            in_flight_max: keys.in_flight_max.unwrap_or(self.in_flight_max),
+            shed: keys.shed.unwrap_or(self.shed),
+            deadline: keys.deadline.map_or(self.deadline, |deadline| deadline.0),
+        })
     }
 
     /// Returns every invalid value as `SECTION.KEY: advice`.
