@@ -60,11 +60,9 @@ pub struct Backend {
     pub breaker: String,
     /// End of the ejection that follows a refused connection, in Unix milliseconds.
     pub ejected_until_ms: Option<i64>,
-    /// Attempts in flight.
     pub in_flight: usize,
     /// Attempts started.
     pub requests: u64,
-    /// Failed attempts.
     pub failures: u64,
 }
 
@@ -81,7 +79,6 @@ pub struct Route {
     pub host: String,
     /// Empty matches all paths.
     pub path_prefix: String,
-    /// The pool's name.
     pub pool: String,
 }
 
@@ -94,7 +91,6 @@ pub struct Explanation {
     pub route: Option<Route>,
     /// Backends eligible for the first attempt.
     pub candidates: Vec<String>,
-    /// The pool's other backends.
     pub others: Vec<ExcludedBackend>,
 }
 

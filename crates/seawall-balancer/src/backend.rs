@@ -79,7 +79,6 @@ struct ColdState {
 /// State changes caused by a finished attempt; the caller logs each.
 #[derive(Debug, Default, PartialEq)]
 pub struct StateChanges {
-    /// The breaker's transition, if any.
     pub breaker: Option<Transition>,
     /// The duration of a new ejection, if any.
     pub ejected: Option<Duration>,
@@ -106,7 +105,6 @@ impl Backend {
         self.addr
     }
 
-    /// Attempts in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
@@ -118,7 +116,6 @@ impl Backend {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// Failed attempts.
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
@@ -146,7 +143,6 @@ impl Backend {
         (now < until).then_some(until)
     }
 
-    /// The breaker's state at `now`.
     #[must_use]
     pub fn breaker_state(&self, now: Mono) -> breaker::State {
         self.breaker.load().state(now)

@@ -64,7 +64,6 @@ pub struct Config {
     pub route: Vec<Route>,
 }
 
-/// The `[balancer.admin]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Admin {
@@ -72,7 +71,6 @@ pub struct Admin {
     pub listen: SocketAddr,
 }
 
-/// The `[balancer.access_log]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessLog {
@@ -89,7 +87,6 @@ impl AccessLog {
     }
 }
 
-/// The `[balancer.probe]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Probe {
@@ -99,7 +96,6 @@ pub struct Probe {
     /// Time between the starts of two checks, with ±10 % jitter.
     #[serde(with = "duration")]
     pub interval: Duration,
-    /// Timeout of one check.
     #[serde(with = "duration")]
     pub timeout: Duration,
     /// Consecutive passes that mark a backend up.
@@ -117,7 +113,6 @@ pub enum ProbeKind {
     Tcp,
 }
 
-/// One `[[balancer.route]]`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
@@ -126,7 +121,6 @@ pub struct Route {
     /// Path prefix, matched by whole segments: `/api` matches `/api` and `/api/x`, not `/apix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_prefix: Option<String>,
-    /// A service in the registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// Static addresses, instead of `service`.

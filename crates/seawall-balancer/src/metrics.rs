@@ -34,7 +34,6 @@ pub enum RequestOutcome {
 /// Why a request was retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum RetryReason {
-    /// Connecting failed.
     Connect,
     /// The connection broke before a response.
     Broken,
@@ -79,7 +78,6 @@ pub struct Metrics {
     pub budget_exhausted: Counter,
     /// Ejections after a refused connection.
     pub ejections: Counter,
-    /// Breakers that opened.
     pub breaker_trips: Counter,
     /// Pools in panic mode, where health is ignored.
     pub pools_in_panic: Gauge,

@@ -56,7 +56,6 @@ impl Mode {
     }
 }
 
-/// A snapshot of a pool's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolHealth {
     /// The mode derived from the counts.
@@ -119,7 +118,6 @@ pub enum Exclusion {
     Ejected { until: Mono },
 }
 
-/// The kind of attempt that a backend is picked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttemptKind {
     /// The first attempt. If every breaker is open, a backend is picked regardless (fail open).

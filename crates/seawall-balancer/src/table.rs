@@ -81,7 +81,6 @@ fn is_host_name(name: &str) -> bool {
 /// Where a pool's backends come from; also its identity.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// A service in the registry.
     Service(String),
     /// The configuration.
     Static(Vec<SocketAddr>),
@@ -133,7 +132,6 @@ pub struct Table {
     pub config: Arc<Config>,
     /// All routes, sorted by host, then longest path prefix first.
     pub routes: Vec<RouteEntry>,
-    /// All distinct pools.
     pub pools: Vec<Arc<Pool>>,
     exact: HashMap<String, Range<usize>>,
     /// Longest suffix first.
@@ -164,7 +162,6 @@ impl Table {
         self.routes[range.clone()].iter().find(|r| has_path_prefix(path, &r.path_prefix))
     }
 
-    /// Each pool with its health at `now`.
     pub fn pool_health(&self, now: Mono) -> impl Iterator<Item = (&Arc<Pool>, PoolHealth)> {
         let threshold = self.config.panic_threshold;
         self.pools.iter().map(move |p| (p, PoolHealth::of(&p.members, threshold, now)))

@@ -1,4 +1,5 @@
-//! Commands sent to the guild owner. They are serializable, because the owner may be another process.
+//! Commands sent to the owner process, which runs all guilds. They are serializable, because it may be
+//! remote.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,7 +14,8 @@ use crate::permissions::Permissions;
 /// A command from a user or the operator.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CommandRequest {
-    /// The user whose permissions the owner checks. `None` is the operator, which has all permissions.
+    /// The user whose permissions the owner process checks. `None` is the operator, which has all
+    /// permissions.
     #[serde(rename = "actor")]
     pub requester: Option<Id>,
     pub command: Command,
@@ -48,7 +50,7 @@ pub enum Patch<T> {
     Set(T),
 }
 
-/// A state change. The API has validated the form of the fields (lengths, ranges); the owner checks
+/// A state change. The API has validated the form of the fields (lengths, ranges); the owner process checks
 /// everything that depends on state: permissions, existence, counts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -57,7 +59,6 @@ pub enum Command {
     CreateUser {
         /// 2 to 32 characters, unique.
         username: String,
-        /// Display name.
         global_name: Option<String>,
         bot: bool,
     },
@@ -83,7 +84,6 @@ pub enum Command {
         /// The guild's owner, when the operator creates it.
         owner: Option<Id>,
     },
-    /// Updates a guild and returns it.
     UpdateGuild {
         guild: Id,
         name: Option<String>,
@@ -98,12 +98,10 @@ pub enum Command {
         guild: Id,
     },
 
-    /// Creates a channel and returns it.
     CreateChannel {
         guild: Id,
         channel: ChannelFields,
     },
-    /// Updates a channel and returns it.
     UpdateChannel {
         channel: Id,
         change: ChannelFields,
@@ -124,25 +122,21 @@ pub enum Command {
         /// The complete overwrite.
         overwrite: Overwrite,
     },
-    /// Deletes one permission overwrite.
     DeleteOverwrite {
         channel: Id,
         /// Role or member id.
         target: Id,
     },
 
-    /// Creates a role and returns it.
     CreateRole {
         guild: Id,
         role: RoleFields,
     },
-    /// Updates a role and returns it.
     UpdateRole {
         guild: Id,
         role: Id,
         change: RoleFields,
     },
-    /// Reorders roles.
     ArrangeRoles {
         guild: Id,
         /// Roles and their new positions.
@@ -195,7 +189,6 @@ pub enum Command {
         user: Id,
     },
 
-    /// Creates an invite and returns it.
     CreateInvite {
         channel: Id,
         /// Lifetime in seconds; 0 never expires.
@@ -205,7 +198,6 @@ pub enum Command {
         /// Create a new code even if an equivalent invite exists.
         unique: bool,
     },
-    /// Deletes an invite and returns it.
     DeleteInvite {
         code: String,
     },
@@ -214,7 +206,6 @@ pub enum Command {
         code: String,
     },
 
-    /// Creates a message and returns it.
     CreateMessage {
         channel: Id,
         message: MessageFields,
@@ -249,7 +240,6 @@ pub enum Command {
     AddReaction {
         channel: Id,
         message: Id,
-        /// Unicode emoji.
         emoji: String,
     },
     /// Removes reactions: the requester's, another user's, all with one emoji, or all.
@@ -274,11 +264,10 @@ pub enum Command {
         session: String,
         /// `online`, `idle`, `dnd`, `invisible`, `offline`.
         status: String,
-        /// The session's activities.
         activities: Vec<Box<RawValue>>,
     },
-    /// Copies a changed profile into a guild or DM. Only the user's actor sends it, within the owner's
-    /// process, so it has no wire form.
+    /// Copies a changed profile into a guild or DM. Only the user's actor sends it, within the owner
+    /// process's process, so it has no wire form.
     #[serde(skip)]
     SyncProfile(Box<User>),
 }
@@ -291,9 +280,7 @@ pub struct ChannelFields {
     /// Channel type; cannot be changed later.
     pub kind: Option<u8>,
     pub topic: Patch<String>,
-    /// Sort position.
     pub position: Option<i64>,
-    /// Parent category.
     pub parent_id: Patch<Id>,
     /// Whether the channel is age-restricted.
     pub nsfw: Option<bool>,
@@ -330,7 +317,6 @@ pub struct RoleFields {
     pub position: Option<i64>,
 }
 
-/// The fields of a new message.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MessageFields {

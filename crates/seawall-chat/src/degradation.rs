@@ -76,7 +76,7 @@ impl Effects {
 pub struct Signals {
     /// Process load as the shedder sees it; `None` if it is not measured.
     pub load: Option<f64>,
-    /// Whether an owner exists whose event feed can be followed.
+    /// Whether an owner process exists whose event feed can be followed.
     pub has_owner: bool,
 }
 
@@ -145,7 +145,6 @@ impl Degradation {
         *self.0.effects.borrow()
     }
 
-    /// Subscribes to changes of the effects.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Effects> {
         self.0.effects.subscribe()

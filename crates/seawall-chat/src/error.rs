@@ -1,5 +1,5 @@
-//! API errors with Discord's status and JSON error codes. Used in REST responses and between the owner and
-//! other processes.
+//! API errors with Discord's status and JSON error codes. Used in REST responses and between the owner
+//! process and other processes.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,6 @@ pub enum ApiError {
     UnknownRole,
     #[error("Unknown User")]
     UnknownUser,
-    /// Not an emoji.
     #[error("Unknown Emoji")]
     UnknownEmoji,
     /// Not banned.

@@ -1,4 +1,4 @@
-//! Events that the owner publishes to the gateways: one record per event, never one per recipient.
+//! Events that the owner process publishes to the gateways: one record per event, never one per recipient.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -225,7 +225,7 @@ impl EventKind {
     }
 }
 
-/// A user's presence, merged from all its sessions by the owner.
+/// A user's presence, merged from all its sessions by the owner process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Presence {
     pub user: Id,

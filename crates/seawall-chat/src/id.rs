@@ -4,8 +4,8 @@
 //! 63                      22 21          12 11         0
 //! [ milliseconds since 2015 | owner's epoch | increment ]
 //! ```
-//! The owner's epoch replaces Discord's worker (5 bits) and process (5 bits) ids, so successive owners never
-//! generate the same id, regardless of their clocks.
+//! The owner process's epoch replaces Discord's worker (5 bits) and process (5 bits) ids, so successive
+//! owners never generate the same id, regardless of their clocks.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,7 +20,7 @@ pub const EPOCH_MS: u64 = 1_420_070_400_000;
 
 /// Bits of the increment within a millisecond.
 const INCREMENT_BITS: u32 = 12;
-/// Bits of the owner's epoch.
+/// Bits of the owner process's epoch.
 const OWNER_BITS: u32 = 10;
 /// Bits below the time.
 const TIME_SHIFT: u32 = INCREMENT_BITS + OWNER_BITS;
@@ -59,7 +59,7 @@ pub struct IdGenerator {
 }
 
 impl IdGenerator {
-    /// A generator for the owner that claimed `epoch`.
+    /// A generator for the owner process that claimed `epoch`.
     #[must_use]
     pub fn new(epoch: Epoch) -> IdGenerator {
         IdGenerator { owner: (epoch.0 % (1 << OWNER_BITS)) << INCREMENT_BITS, last: 0 }

@@ -15,8 +15,8 @@
 //!
 //! ## What is absent
 //!
-//! No voice, attachments or push notifications. A process without the owner's lease still serves every
-//! request: it forwards commands to the lease holder.
+//! No voice, attachments or push notifications. A process without the owner process's lease still serves
+//! every request: it forwards commands to the lease holder.
 
 pub mod api;
 pub mod command;

@@ -11,7 +11,7 @@ pub enum ResumeOutcome {
     Memory,
     /// Replayed from this process's own journal.
     Journal,
-    /// Taken over from another process, or from an earlier incarnation.
+    /// Taken over from another process, or from before a restart.
     Adopted,
     /// No such session, or the token does not match.
     Unknown,
@@ -74,7 +74,6 @@ struct CodeLabel {
 pub struct Metrics {
     /// Sessions held by this process, connected or awaiting resume.
     pub sessions: Gauge,
-    /// Gateway connections.
     pub connections: Gauge,
     /// Guilds held in memory.
     pub guilds: Gauge,
@@ -84,7 +83,6 @@ pub struct Metrics {
     pub dispatches: Counter,
     /// Sessions opened.
     pub identifies: Counter,
-    /// Bytes written to the journal.
     pub journal_bytes: Counter,
     /// Slow consumers disconnected because they fell behind the in-memory buffer.
     pub slow_consumers: Counter,

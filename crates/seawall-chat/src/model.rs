@@ -33,7 +33,6 @@ pub fn parse_timestamp(text: &str) -> Option<Wall> {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct User {
     pub id: Id,
-    /// Unique username.
     pub username: String,
     /// Always "0": names are unique without it.
     #[serde(default = "zero")]
@@ -131,10 +130,8 @@ pub struct Channel {
     /// Topic, up to 1,024 characters.
     #[serde(default)]
     pub topic: Option<String>,
-    /// Sort position.
     #[serde(default)]
     pub position: i64,
-    /// Parent category.
     #[serde(default)]
     pub parent_id: Option<Id>,
     /// Whether the channel is age-restricted.
@@ -148,7 +145,6 @@ pub struct Channel {
     /// The newest message; possibly deleted since.
     #[serde(default)]
     pub last_message_id: Option<Id>,
-    /// The users in a DM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<User>,
     /// Bits per second; [`Channel::BITRATE`] in a voice channel, absent elsewhere.
@@ -166,7 +162,6 @@ impl Channel {
     pub const DM: u8 = 1;
     /// A voice channel. It can be created and listed, but carries no audio.
     pub const VOICE: u8 = 2;
-    /// A category of channels.
     pub const CATEGORY: u8 = 4;
     /// The bitrate that every voice channel reports: Discord's default.
     pub const BITRATE: u32 = 64_000;

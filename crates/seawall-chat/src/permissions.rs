@@ -20,7 +20,6 @@ impl Permissions {
     pub const ADMINISTRATOR: Permissions = Permissions(1 << 3);
     /// Create, edit and delete channels.
     pub const MANAGE_CHANNELS: Permissions = Permissions(1 << 4);
-    /// Change the guild.
     pub const MANAGE_GUILD: Permissions = Permissions(1 << 5);
     /// Add a reaction with an emoji that the message does not have yet.
     pub const ADD_REACTIONS: Permissions = Permissions(1 << 6);
@@ -31,7 +30,6 @@ impl Permissions {
     pub const SEND_MESSAGES: Permissions = Permissions(1 << 11);
     /// Delete and pin other people's messages.
     pub const MANAGE_MESSAGES: Permissions = Permissions(1 << 13);
-    /// Send embeds.
     pub const EMBED_LINKS: Permissions = Permissions(1 << 14);
     pub const READ_HISTORY: Permissions = Permissions(1 << 16);
     pub const MENTION_EVERYONE: Permissions = Permissions(1 << 17);

@@ -3,7 +3,7 @@
 //! 1. The server: limits on connections and request heads, the ops endpoints (`/-/ready` is never shed), and
 //!    admission control, so that a shed request costs almost nothing. `priority` sets the shedding order.
 //! 2. [`UpgradeHandler`]: hands WebSocket upgrades to the gateway.
-//! 3. The router: the owner's routes for other processes, and the REST API, which rate-limits each token.
+//! 3. The router: the owner process's routes for other processes, and the REST API, which rate-limits each token.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -86,7 +86,6 @@ impl Exchange for UpgradeHandler {
     }
 }
 
-/// The router with its layers.
 pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr, host: &Host) -> Router {
     let (sessions, requests) = admin::SessionsHandle::new();
     host.tasks.critical("chat-operator", serve_admin_requests(service.hub.clone(), requests));

@@ -1,6 +1,7 @@
-//! The in-memory state of a guild, built by applying its events. Both the owner and the gateways hold it.
+//! The in-memory state of a guild, built by applying its events. Both the owner process and the gateways hold
+//! it.
 //!
-//! The owner validates commands against it and emits events; each gateway applies them with the same
+//! The owner process validates commands against it and emits events; each gateway applies them with the same
 //! [`GuildState::apply`]. Applying only sets or removes, never increments, so it is idempotent.
 
 use std::collections::{BTreeMap, HashMap};
@@ -120,7 +121,7 @@ impl GuildState {
         self.apply_timeout(user, now, self.granted_in(user, channel))
     }
 
-    /// Whether a timeout restricts a member at `now`. The owner and administrators are exempt.
+    /// Whether a timeout restricts a member at `now`. The guild's owner and administrators are exempt.
     #[must_use]
     pub fn is_timed_out(&self, user: Id, now: Wall) -> bool {
         let until = self.members.get(&user).and_then(|member| member.communication_disabled_until.as_ref());

@@ -27,7 +27,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The columns of the lease row that the decision uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row<'a> {
-    /// The holding process, by a name unique to each incarnation.
+    /// The holding process, by a name unique to each start of the system.
     pub holder: &'a str,
     /// The holder's listen address.
     pub address: &'a str,

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 pub use discovery::{Discovery, Freshness, Instance, Registration, Settings, Snapshot};
 
-/// The dependencies of one incarnation of a system.
+/// The dependencies of a system, created at each start.
 pub struct Deps<C> {
     /// Clock, sockets, metrics, tasks.
     pub host: Host,

@@ -6,9 +6,9 @@
 //! **Skipped instances are probed.** Once a breaker's open period ends it admits one probe; otherwise its
 //! instance could never return.
 //!
-//! **If every breaker is open, an instance is tried anyway.** When all instances fail at once, the cause is
-//! usually the caller's own network, and an attempt may still succeed. Such an attempt is flagged
-//! ([`Selection::is_last_resort`]) and should not be retried.
+//! **If every untried instance has an open breaker, one is tried anyway.** When all instances fail at once,
+//! the cause is usually the caller's own network, and an attempt may still succeed. Such an attempt is
+//! flagged ([`Selection::is_last_resort`]) and should not be retried.
 //!
 //! Among eligible instances the pool picks the less loaded of two random ones ([`p2c`]).
 
@@ -120,7 +120,7 @@ impl Selection {
         self.member.addr
     }
 
-    /// Whether every breaker is open. If so, make one call and do not retry.
+    /// Whether every instance not yet tried has an open breaker. If so, make one call and do not retry.
     #[must_use]
     pub fn is_last_resort(&self) -> bool {
         self.is_last_resort

@@ -14,7 +14,6 @@ use crate::entry::{Member, Members, NodeId};
 /// A configured seed address and the node found there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeedPeer {
-    /// The address as configured.
     pub address: String,
     /// The node at that address; `None` until it has responded.
     pub info: Option<PeerInfo>,

@@ -11,7 +11,6 @@ pub enum Message {
     /// Replicates entries; a heartbeat if it has none.
     AppendEntries(AppendEntries),
     AppendEntriesResponse(AppendEntriesResponse),
-    /// Requests a vote or a pre-vote.
     RequestVote(RequestVote),
     RequestVoteResponse(RequestVoteResponse),
     /// Leadership transfer: the receiver's log is up to date and it should start an election now.

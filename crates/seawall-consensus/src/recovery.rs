@@ -25,7 +25,6 @@ const REPLAY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Describes the data that a recovery starts from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryPoint {
-    /// Its last entry.
     pub last: LogId,
     /// The voters as of that entry.
     pub members: Members,

@@ -65,7 +65,6 @@ pub(crate) fn label(key: &str) -> &str {
     }
 }
 
-/// Owned cells of one row.
 pub(crate) fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
     cells.iter().map(|cell| (*cell).to_owned()).collect()
 }

@@ -21,7 +21,6 @@ const KEYS_MAX: u32 = 16_384;
 pub struct Config {
     #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
-    /// Listen address of the ranker.
     pub ranker_listen: SocketAddr,
     /// Number of database shards. Fixed when they are created.
     pub shards: u32,

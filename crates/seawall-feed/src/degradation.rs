@@ -98,7 +98,6 @@ pub struct Signals {
     pub ranker_p95: Option<f64>,
     /// State of the ranker's breaker: `closed`, `open` or `half-open`.
     pub ranker_breaker: Option<&'static str>,
-    /// Hit ratio of the feed cache.
     pub cache_hit_ratio: Option<f64>,
     /// Fraction of the graph's shards that are degraded.
     pub degraded_shards: Option<f64>,

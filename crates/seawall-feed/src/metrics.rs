@@ -10,7 +10,6 @@ use crate::cache::CacheStats;
 /// Where a home feed response came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FeedSource {
-    /// The feed was cached.
     Cached,
     /// The feed was built during the request.
     Built,

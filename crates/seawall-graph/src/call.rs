@@ -72,7 +72,6 @@ pub enum Write {
         data: Data,
         placement: Placement,
     },
-    /// Updates some fields of an object.
     ObjectUpdate {
         id: Id,
         set: Data,

@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of shards. Every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
-/// Minimum cache size: fits the longest cached list head with room to spare.
+/// Minimum cache size: fits the longest cached list head (its newest edges) with room to spare.
 const CACHE_MIN: u64 = 1 << 20;
-/// Upper bound of `body_max`.
 const BODY_BYTES_MAX: u64 = 64 << 20;
 /// Lower bound of `body_max`: a request with the longest text that a schema may allow needs this much.
 const BODY_BYTES_MIN: u64 = 4 << 10;
@@ -29,7 +28,6 @@ pub struct Config {
     pub schema: PathBuf,
     /// Number of databases that hold the 65,536 logical shards. Fixed at creation.
     pub shards: u32,
-    /// Size of the follower's cache.
     #[serde(with = "size")]
     pub follower_cache: u64,
     /// Size of the leader's cache. A quarter of the follower's by default: in one process it sees only the

@@ -164,7 +164,6 @@ impl Edges {
         Edges::from_sorted(self.iter().filter(|edge| edge.id2 != id2))
     }
 
-    /// The `max` newest edges.
     #[must_use]
     pub fn truncated(&self, max: usize) -> Edges {
         if self.len() <= max { self.clone() } else { Edges::from_sorted(self.iter().take(max)) }

@@ -48,13 +48,11 @@ impl Id {
         Id(u64::from(shard.0) << NUMBER_BITS | number)
     }
 
-    /// A random id in `shard`.
     #[must_use]
     pub fn random(shard: LogicalShard, rng: &mut Rng) -> Id {
         Id::new(shard, rng.next_u64())
     }
 
-    /// The logical shard that stores it.
     #[must_use]
     pub fn shard(self) -> LogicalShard {
         LogicalShard((self.0 >> NUMBER_BITS) as u16)
@@ -71,7 +69,6 @@ impl Id {
         self.0
     }
 
-    /// The id as an SQL column value.
     #[must_use]
     pub fn to_sql(self) -> i64 {
         self.0.cast_signed()

@@ -187,7 +187,6 @@ async fn open_leader(
     Ok(leader)
 }
 
-/// Reads the schema file, if one is configured.
 fn read_schema_file(path: &Path) -> Result<Option<Schema>, Fault> {
     if path.as_os_str().is_empty() {
         return Ok(None);

@@ -23,7 +23,7 @@ pub const RANGE_MAX: u32 = 6000;
 /// so one fill nearly always suffices.
 pub const HEAD_INITIAL: u32 = 128;
 
-/// Maximum cached edges per list. Of a longer list only the head is cached.
+/// Maximum cached edges per list. Of a longer list only the head (the newest edges) is cached.
 pub const HEAD_MAX: u32 = RANGE_MAX;
 
 /// Maximum keys in a ticket. Older keys are replaced by one position per shard.

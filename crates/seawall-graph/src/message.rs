@@ -40,7 +40,6 @@ impl ListHead {
     }
 }
 
-/// The value of a [`Key`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyState {
     Object(ObjectState),
@@ -48,7 +47,6 @@ pub enum KeyState {
 }
 
 impl KeyState {
-    /// The version of the object or list.
     #[must_use]
     pub fn version(&self) -> Version {
         match self {
@@ -142,7 +140,6 @@ impl Change {
 /// A change with its position in a shard's change stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRecord {
-    /// The shard that committed it.
     pub shard: u32,
     pub position: Position,
     pub change: Change,
@@ -152,7 +149,6 @@ pub struct ChangeRecord {
 /// own writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changeset {
-    /// The result for the client.
     pub result: WriteResult,
     /// The changes; empty if the write changed nothing.
     pub changes: Vec<ChangeRecord>,

@@ -11,20 +11,18 @@ use crate::cache::CacheUsage;
 use crate::call::GraphError;
 use crate::message::Changeset;
 
-/// Value of the `cache` label.
+/// Value of the `cache` label. Follower and leader are TAO's names for the two cache tiers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CacheTier {
-    /// The follower's cache, which every read tries first.
+    /// The first tier, which every read tries first.
     Follower,
-    /// The leader's cache, which sees the follower's misses.
+    /// The second tier, in the elected process, which sees the first tier's misses.
     Leader,
 }
 
-/// Outcome of a read from the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FillOutcome {
     Succeeded,
-    /// It failed or timed out.
     Failed,
     /// It was not sent: the breaker is open, or the queue is full.
     Rejected,
@@ -109,7 +107,7 @@ struct ShardLabel {
 
 type SecondsGauge = gauge::Gauge<f64, AtomicU64>;
 
-/// Metric handles, created once per incarnation.
+/// Metric handles, created at each start of the system.
 #[derive(Clone)]
 pub struct Metrics {
     fills: Family<OutcomeLabel, Counter>,
@@ -126,9 +124,9 @@ pub struct Metrics {
     pub stale_responses: Counter,
     /// Interrupted cross-shard writes that the repair scan completed.
     pub writes_repaired: Counter,
-    /// 1 if this process is the leader, else 0.
+    /// 1 if this process is elected to run the leader tier, else 0.
     pub is_leader: Gauge,
-    /// Leadership terms that this process has started.
+    /// Times that this process has been elected.
     pub terms: Counter,
     pub store_read_seconds: Histogram,
     pub store_write_seconds: Histogram,
@@ -163,7 +161,7 @@ impl Metrics {
                 .counter("writes_repaired", "Interrupted cross-shard writes completed by the repair scan"),
             is_leader: scope
                 .alias("is_leader", "leads")
-                .gauge("is_leader", "1 if this process is the leader, else 0"),
+                .gauge("is_leader", "1 if this process is elected to run the leader tier, else 0"),
             terms: scope
                 .alias("leader_terms", "reigns")
                 .counter("leader_terms", "Leadership terms started by this process"),
@@ -172,7 +170,6 @@ impl Metrics {
         }
     }
 
-    /// Counts a read from the store.
     pub fn count_fill(&self, outcome: FillOutcome) {
         self.fills.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
     }
@@ -198,7 +195,6 @@ impl Metrics {
         self.degradation_level.get_or_create(&ShardLabel { shard }).set(i64::from(level));
     }
 
-    /// Exports the follower's lag on a shard.
     pub fn set_lag(&self, shard: u32, changes: u64, time: Duration) {
         self.follower_lag
             .get_or_create(&ShardLabel { shard })

@@ -69,7 +69,6 @@ impl Service {
         self.deps.upstream.put_schema(new, deadline).await
     }
 
-    /// The next server-assigned association time.
     #[must_use]
     pub fn next_time(&self) -> Time {
         self.times.next(&*self.deps.clock)

@@ -26,7 +26,6 @@ use crate::call::{Key, Version};
 use crate::limits::{TICKET_KEYS_MAX, TICKET_TTL};
 use crate::message::Changeset;
 
-/// Maximum shard positions in a ticket.
 const SHARDS_MAX: usize = 16;
 /// First byte of the wire format.
 const FORMAT_VERSION: u8 = 1;
@@ -38,7 +37,6 @@ const KEY_ENTRY_LEN: usize = 15;
 const SHARD_ENTRY_LEN: usize = 9;
 /// The age that means "never".
 const NEVER: u8 = u8::MAX;
-/// Maximum length of a ticket's text.
 pub const TEXT_MAX: usize =
     (HEADER_LEN + TICKET_KEYS_MAX * KEY_ENTRY_LEN + SHARDS_MAX * SHARD_ENTRY_LEN).div_ceil(3) * 4;
 
@@ -74,7 +72,6 @@ struct ShardEntry {
 pub struct InvalidTicket;
 
 impl Ticket {
-    /// Records the changes of a write.
     pub fn record(&mut self, changeset: &Changeset, wall: Wall) {
         let now = seconds(wall);
         self.remove_expired(now);

@@ -16,7 +16,6 @@ pub enum LabError {
     /// A child process failed to start, become ready or exit.
     #[error(transparent)]
     Process(#[from] ProcessError),
-    /// A child process exited with an error.
     #[error("{name} failed ({status}):\n{output}")]
     ProcessFailed { name: String, status: ExitStatus, output: String },
     /// An I/O operation failed.

@@ -46,7 +46,6 @@ pub enum AllocateError<E> {
     Exhausted,
 }
 
-/// The allocator of one process.
 pub struct Allocator {
     codes: Codes,
     shards: u32,
@@ -231,7 +230,7 @@ mod tests {
             for incarnation in 0..20 {
                 let allocators = [new_allocator(shards), new_allocator(shards)];
                 for i in 0..50 {
-                    // With and without a target shard; each incarnation ends partway through its blocks.
+                    // With and without a target shard; each run ends partway through its blocks.
                     let target_shard = (i % 3 == 0).then_some((i + incarnation) % shards);
                     for allocator in &allocators {
                         let name = allocator.allocate(target_shard, |s| counters.lease(s)).await.unwrap();

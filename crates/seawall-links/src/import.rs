@@ -24,7 +24,6 @@ pub(crate) type ImportOutcome = Result<(Name, ImportStatus), LinkError>;
 
 /// A valid link that has no row yet.
 struct Pending {
-    /// Its index in the request.
     index: usize,
     link: StoredLink,
     /// The probe number of its derived code; `None` if the client chose the code.

@@ -57,7 +57,6 @@ impl EncodeLabelValue for CreateOutcome {
     }
 }
 
-/// Labels of the `redirects` counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RedirectLabels {
     pub outcome: RedirectOutcome,
@@ -79,7 +78,6 @@ pub struct Metrics {
     hit: Counter,
     redirects: Family<RedirectLabels, Counter>,
     creates: Family<CreateLabels, Counter>,
-    /// Blocks of ids leased.
     pub block_leases: Counter,
     /// Store read latency, in seconds.
     pub store_read_seconds: Histogram,

@@ -123,7 +123,6 @@ impl fmt::Display for Name {
     }
 }
 
-/// Whether `text` is a syntactically valid name.
 #[must_use]
 pub fn is_valid(text: &str) -> bool {
     (1..=LEN_MAX).contains(&text.len())

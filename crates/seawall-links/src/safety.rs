@@ -73,12 +73,10 @@ pub enum UrlError {
     /// A host reachable only from one machine or private network.
     #[error("the host is private to a machine or network; only public hosts can be shortened")]
     PrivateTarget,
-    /// One of this service's own domains.
     #[error("the URL is on this service's own domain, which could cause a redirect loop")]
     OwnDomain,
 }
 
-/// The URL rules of one installation.
 #[derive(Debug, Clone)]
 pub struct UrlRules {
     own_domains: HashSet<String>,

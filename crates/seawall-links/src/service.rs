@@ -25,7 +25,6 @@ const CODE_ATTEMPTS_MAX: u32 = 18;
 /// One in this many in-process cache hits is sampled for the hot links list.
 const HOT_SAMPLE_INTERVAL: u64 = 64;
 
-/// A request to shorten a URL.
 #[derive(Debug, Clone, Copy)]
 pub struct ShortenRequest<'a> {
     /// The URL as the client sent it.

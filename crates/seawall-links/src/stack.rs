@@ -31,7 +31,6 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     }
 }
 
-/// The router with its layers.
 pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host: &Host) -> Router {
     // Runs before the body is read, so a rate-limited client costs nothing more.
     let rate_limit = RateLimitLayer::new("creates", &config.create_rate, host);

@@ -104,7 +104,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const SLOW_READS: usize = 4;
 const SLOW_READ: Duration = Duration::from_millis(20);
 
-/// A link's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredLink {
     /// Its code or alias.

@@ -65,7 +65,7 @@ impl Registry {
             self.restore_step(&part).await?;
             chunks += 1;
         }
-        self.restore_step(&Command::Restore { id, parts: chunks }).await?;
+        self.restore_step(&Command::Restore { id, chunks }).await?;
         tracing::warn!(bytes = state.len(), "registry state restored from a backup");
         // The backup may come from a cluster with other node names. On failure, a later heartbeat registers
         // this server.

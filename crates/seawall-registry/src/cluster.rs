@@ -2,8 +2,8 @@
 //!
 //! Every node serves the whole API. A write goes through the Raft log from whichever node received it. A read
 //! first waits until this node has applied all acknowledged writes, unless the client accepts stale data.
-//! Only the leader tracks TTL deadlines, because 10,000 no-op heartbeats a second do not belong in the log.
-//! Heartbeats are therefore sent to the leader as a [`ForwardedRequest`].
+//! Only the leader tracks leases (TTL deadlines), because 10,000 no-op heartbeats a second do not belong in
+//! the log. Heartbeats are therefore sent to the leader as a [`ForwardedRequest`].
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -33,7 +33,7 @@ const SHORT_BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The leader's response to a forwarded request; only [`ForwardedRequest::Lock`] has a reply.
 type ForwardedResult = Result<Option<Reply>>;
 
-/// A request that only the leader can handle, mostly because it tracks the TTL deadlines.
+/// A request that only the leader can handle, mostly because it tracks the leases.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ForwardedRequest {
     /// A TTL check update.
@@ -50,12 +50,10 @@ pub(crate) enum ForwardedRequest {
     /// Transfers leadership to the given id, name or address, or else to the most up-to-date voter.
     #[serde(rename = "HandOver")]
     TransferLeadership(Option<String>),
-    /// Renews a session's TTL.
     RenewSession {
         id: String,
     },
     Heartbeat(ServerInfo),
-    /// A command that acquires locks.
     Lock(Box<Command>),
 }
 
@@ -125,7 +123,7 @@ impl Registry {
     }
 
     /// Returns whether this node is the leader. On the first call in a new term it resets every TTL, because
-    /// a follower receives no heartbeats and its deadlines are stale.
+    /// a follower receives no heartbeats and its leases are stale.
     pub(crate) fn sync_leadership(&self) -> bool {
         let Some(term) = self.log.node.leader_term() else { return false };
         let mut lease_term = self.lease_term.lock().unwrap_or_else(PoisonError::into_inner);

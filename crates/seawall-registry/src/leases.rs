@@ -1,4 +1,4 @@
-//! TTL deadlines of checks and sessions, and how long each check has been critical.
+//! Leases: the TTL deadlines of checks and sessions, and how long each check has been critical.
 //!
 //! Leases are in memory only. A heartbeat that changes nothing renews a lease without a log command; a status
 //! change needs one. Every lease gets a full TTL after a restart or a process pause, because heartbeats

@@ -18,7 +18,6 @@ pub enum ReadQuery {
     Services(NodeMeta),
     /// A service's instances as flat records.
     CatalogService(InstanceFilter),
-    /// A node with its services.
     CatalogNode(String),
     /// A service's instances with nodes and checks.
     HealthService(InstanceFilter),

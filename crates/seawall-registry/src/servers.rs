@@ -42,11 +42,9 @@ pub struct ServerInfo {
     pub node_name: String,
     /// `registry.cluster.name`, or its peer address.
     pub member_name: String,
-    /// Its Raft peer address.
     pub peer_address: String,
     /// `registry.advertise`.
     pub address: String,
-    /// Its HTTP port.
     pub port: u16,
     /// `registry.datacenter`.
     pub datacenter: String,
@@ -69,7 +67,6 @@ pub(crate) struct Liveness {
     missed: HashMap<String, u32>,
 }
 
-/// All servers in the catalog.
 pub(crate) fn server_records(machine: &Machine) -> Vec<ServerRecord> {
     let record = |name: &str| {
         let (node, service) = (machine.node(name)?, machine.service(name, OWN_SERVICE)?);
@@ -90,7 +87,6 @@ pub(crate) fn server_records(machine: &Machine) -> Vec<ServerRecord> {
     machine.nodes_with(OWN_SERVICE).filter_map(record).collect()
 }
 
-/// The node of the server with this Raft id.
 pub(crate) fn node_of<'a>(machine: &'a Machine, id: &str) -> Option<&'a str> {
     let id_on = |node: &str| machine.service(node, OWN_SERVICE)?.meta.get(ID);
     machine.nodes_with(OWN_SERVICE).find(|node| id_on(node).is_some_and(|own| own == id))

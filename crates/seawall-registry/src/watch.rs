@@ -67,7 +67,6 @@ impl WatchHub {
         Ok(Watcher { hub: self.clone(), topic, receiver, _permit: permit })
     }
 
-    /// Wakes the watchers of the topics changed by the command at `index`.
     pub fn wake(&self, changes: &BTreeSet<Topic>, index: u64) {
         if self.drops_wakeups && index.is_multiple_of(8) {
             return;

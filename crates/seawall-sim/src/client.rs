@@ -18,7 +18,6 @@ const KEYS: u64 = 5;
 /// How long a client waits before it tries another node.
 const REQUEST_TIMEOUT: u64 = 1500 * MS;
 
-/// All clients of one run.
 pub(crate) struct Clients {
     clients: Vec<Client>,
     watchers: Vec<WatchClient>,
@@ -45,9 +44,9 @@ struct Client {
 struct WatchClient {
     node: usize,
     sequence: u64,
-    /// The subscription and the node's incarnation; a restart drops subscriptions.
+    /// The subscription and the node's incarnation (which start of it this is); a restart drops
+    /// subscriptions.
     subscription: Option<(u64, Watcher)>,
-    /// The last index it saw.
     last_index: u64,
 }
 

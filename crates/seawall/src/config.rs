@@ -24,7 +24,6 @@ pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
 /// Loaded if it exists and `--config` is not given.
 const DEFAULT_FILE: &str = "seawall.toml";
 
-/// The complete configuration.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
@@ -56,7 +55,6 @@ pub(crate) struct Config {
     pub(crate) warnings: Vec<String>,
 }
 
-/// The `[up]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Up {
@@ -73,7 +71,6 @@ impl Default for Up {
     }
 }
 
-/// The `[log]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Log {
@@ -99,7 +96,6 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The `[exposure]` section.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ExposureSection {
@@ -109,7 +105,6 @@ pub(crate) struct ExposureSection {
     pub(crate) token_file: PathBuf,
 }
 
-/// The `[store]` section.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Store {

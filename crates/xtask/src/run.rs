@@ -44,7 +44,6 @@ pub(crate) fn reject_arguments(command: &str, args: &[String]) -> Result<(), Fai
         .map_or(Ok(()), |arg| Err(Failure::usage(format!("{command} takes no argument, not `{arg}`"))))
 }
 
-/// Parses the value of `option`.
 pub(crate) fn positive_number(option: &str, value: Option<&String>) -> Result<u64, Failure> {
     let number = value.and_then(|n| n.parse().ok()).filter(|n| *n > 0);
     number.ok_or_else(|| Failure::usage(format!("{option} requires a positive number")))

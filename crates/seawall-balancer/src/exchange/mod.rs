@@ -123,7 +123,6 @@ impl Balancer {
         self.table.load_full()
     }
 
-    /// Replaces the table for new requests.
     pub fn replace_table(&self, table: Table) {
         self.table.store(Arc::new(table));
     }
@@ -423,7 +422,6 @@ impl Balancer {
     }
 }
 
-/// Classifies a response as an outcome for the backend.
 fn classify_response(status: StatusCode, headers: &HeaderMap) -> Outcome {
     match status {
         StatusCode::SERVICE_UNAVAILABLE if headers.contains_key(RETRY_AFTER) => Outcome::Overloaded,

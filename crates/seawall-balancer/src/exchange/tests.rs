@@ -51,7 +51,6 @@ fn balancer(n: u16) -> (Balancer, Scope) {
 #[derive(Debug, Clone, Copy)]
 enum Scripted {
     Status(u16),
-    /// A status, with one header.
     WithHeader(u16, &'static str),
     Refused,
     ConnectTimeout,

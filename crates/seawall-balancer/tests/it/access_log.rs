@@ -31,7 +31,6 @@ fn wait_for_lines(file: &Path, count: usize) -> Vec<Value> {
     lines
 }
 
-/// The values of `keys` in a line.
 fn fields(line: &Value, keys: &[&str]) -> Value {
     Value::Array(keys.iter().map(|key| line[key].clone()).collect())
 }

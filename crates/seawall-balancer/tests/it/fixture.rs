@@ -31,7 +31,6 @@ pub(crate) struct Fixture {
     _dir: tempfile::TempDir,
 }
 
-/// A route from `host` to `backends`.
 pub(crate) fn route(host: &str, backends: &[&Backend]) -> Route {
     let backends = backends.iter().map(|b| b.addr).collect();
     Route { host: host.to_owned(), backends, ..Route::default() }

@@ -74,12 +74,9 @@ pub enum KickMode {
     Invalid,
 }
 
-/// A request from the admin API to the gateway.
 #[derive(Debug)]
 pub enum SessionRequest {
-    /// List the sessions.
     List(oneshot::Sender<Vec<SessionInfo>>),
-    /// Kick a session.
     Kick {
         session: String,
         /// How to end it.
@@ -95,7 +92,6 @@ pub enum SessionRequest {
 pub struct SessionsHandle(mpsc::Sender<SessionRequest>);
 
 impl SessionsHandle {
-    /// Creates the handle and the gateway's receiver.
     #[must_use]
     pub fn new() -> (SessionsHandle, mpsc::Receiver<SessionRequest>) {
         let (sender, receiver) = mpsc::channel(SESSION_REQUESTS_MAX);

@@ -44,13 +44,12 @@ pub(super) fn direct_json(channel: &Channel, me: Id) -> Value {
     })
 }
 
-/// Responds with [`direct_json`] of the channel in the owner's response.
+/// Responds with [`direct_json`] of the channel in the owner process's response.
 pub(super) fn direct_reply(ctx: &RequestContext, response: CommandResponse) -> HandlerResult {
     let channel: Channel = parse_response(&response)?;
     Ok(Reply::Json(direct_json(&channel, ctx.me.id)))
 }
 
-/// Deserializes the body of the owner's response.
 pub(super) fn parse_response<T: serde::de::DeserializeOwned>(
     response: &CommandResponse,
 ) -> Result<T, ApiError> {
@@ -87,8 +86,9 @@ async fn modify(mut ctx: RequestContext) -> HandlerResult {
     let channel = ctx.id("channel_id")?;
     let mut form = ctx.form().await?;
     let change = parse_fields(&mut form);
-    // Only the guild's route syncs. Accepting it here would leave a channel public that the caller thinks is private.
-    // discord.js sends it here together with the category's overwrites, which has the intended effect.
+    // `lock_permissions` (copy the category's overwrites) works only on the guild's route. Ignoring it here
+    // would leave a channel public that the caller thinks is private. It is accepted along with explicit
+    // overwrites: discord.js sends the category's, which has the intended effect.
     if change.permission_overwrites.is_none() && !matches!(change.parent_id, Patch::Clear) {
         form.unsupported(&["lock_permissions"]);
     }

@@ -43,7 +43,7 @@ pub(super) enum Reply {
     Json(Value),
     /// 201 with a JSON body.
     Created(Box<RawValue>),
-    /// 200 with JSON that is already serialized, such as the owner's response.
+    /// 200 with JSON that is already serialized, such as the owner process's response.
     Raw(Box<RawValue>),
     /// 204.
     Empty,
@@ -93,8 +93,11 @@ impl GuildAccess {
 
 /// A channel that the caller can view.
 pub(super) enum ChannelAccess {
-    /// A guild channel, with the caller's permissions in it.
-    Guild { guild: GuildAccess, channel: Channel, permissions: Permissions },
+    Guild {
+        guild: GuildAccess,
+        channel: Channel,
+        permissions: Permissions,
+    },
     /// A DM channel that the caller is a recipient of.
     Direct(Channel),
 }
@@ -130,7 +133,6 @@ impl UnreadBody {
     }
 }
 
-/// An authenticated request.
 pub(super) struct RequestContext {
     pub(super) api: Arc<Api>,
     pub(super) me: User,
@@ -311,7 +313,7 @@ impl RequestContext {
         }
     }
 
-    /// Submits a command to the owner on behalf of the caller.
+    /// Submits a command to the owner process on behalf of the caller.
     pub(super) async fn submit(&self, command: Command) -> Result<CommandResponse, ApiError> {
         self.submit_keyed(command, self.api.keys.next()).await
     }

@@ -72,8 +72,8 @@ async fn get(ctx: RequestContext) -> HandlerResult {
     Reply::json(&member.ok_or(ApiError::UnknownMember)?)
 }
 
-/// On Discord, bots add users through OAuth2. Here users join by invite, so the owner rejects every caller
-/// but the operator.
+/// On Discord, bots add users through OAuth2. Here users join by invite, so the owner process rejects every
+/// caller but the operator.
 async fn add_member(ctx: RequestContext) -> HandlerResult {
     let user = ctx.id("user_id")?;
     let guild = ctx.id("guild_id")?;

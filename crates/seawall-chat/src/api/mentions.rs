@@ -7,7 +7,8 @@ use crate::form::Form;
 /// Maximum ids in `users` or `roles`.
 const IDS_MAX: usize = 100;
 
-/// The validated field; `None` if absent. The owner applies it, because it knows the members and roles.
+/// The validated field; `None` if absent. The owner process applies it, because it knows the members and
+/// roles.
 pub(super) fn parse_allowed(form: &mut Form) -> Option<Value> {
     form.object("allowed_mentions", &mut |form| {
         let parse = form.list("parse", 3).unwrap_or_default();

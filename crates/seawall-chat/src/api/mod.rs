@@ -2,9 +2,9 @@
 //! `/api/admin`.
 //!
 //! Every request takes the same path (`Api::handle`): authentication, rate limits, the handler, then the rate
-//! limit headers. Handlers validate their input and may read. Writes are submitted to the owner, which
-//! authorizes and applies them. Reads are authorized here, against the same guild state that the gateway
-//! uses.
+//! limit headers. Handlers validate their input and may read. Writes are submitted to the owner process,
+//! which authorizes and applies them. Reads are authorized here, against the same guild state that the
+//! gateway uses.
 //!
 //! | module | endpoints |
 //! |---|---|
@@ -66,7 +66,7 @@ use crate::storage::Storage;
 pub struct ApiParts {
     /// Serves reads.
     pub storage: Arc<Storage>,
-    /// Submits writes to the owner.
+    /// Submits writes to the owner process.
     pub owner: Client,
     /// Guild state, shared with the gateway.
     pub replica: Arc<Replica>,

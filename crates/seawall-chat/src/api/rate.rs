@@ -39,7 +39,6 @@ pub struct Rates {
     pub typing: Policy,
     /// All other writes.
     pub changes: Policy,
-    /// All reads.
     pub reads: Policy,
     /// Unauthenticated requests, per client address. Each may cost a token lookup.
     pub unauthenticated: Policy,
@@ -134,7 +133,6 @@ impl Limiter {
     }
 }
 
-/// The rate limiters of this process.
 pub(super) struct RateLimiters {
     global: Limiter,
     messages: Limiter,

@@ -24,7 +24,6 @@ use crate::id::Id;
 pub struct SessionCursor {
     pub session: SessionId,
     pub user: Id,
-    /// The gateway intents from IDENTIFY.
     pub intents: u64,
     /// The subset of guilds that the session receives.
     pub client_shard: ClientShard,

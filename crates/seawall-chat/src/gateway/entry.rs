@@ -152,7 +152,6 @@ impl<'de> Deserialize<'de> for SessionId {
     }
 }
 
-/// Converts an event to a dispatch entry.
 pub(super) fn dispatch(event: Event, origin: Option<(u32, Position)>) -> EntryBody {
     let Event { t, to, author, mentions, d } = event;
     let d = Bytes::from(String::from(Box::<str>::from(d)));

@@ -154,7 +154,6 @@ impl TestClient {
     }
 }
 
-/// Opens a session with IDENTIFY.
 pub(super) async fn identify(hub: &TestHub, conn: &Arc<Connection>, user: &TestUser) -> Arc<Session> {
     let request = Identify {
         token: user.token.clone(),
@@ -187,7 +186,6 @@ pub(super) fn append(hub: &TestHub, bodies: Vec<EntryBody>) {
     assert!(hub.log.append(&mut hub.log.lock(), bodies).is_ok());
 }
 
-/// A progress entry for one shard.
 pub(super) fn progress(at: u64) -> EntryBody {
     EntryBody::Progress { positions: [Position(at)].into() }
 }

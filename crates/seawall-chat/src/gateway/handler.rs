@@ -40,7 +40,6 @@ const PRESENCES_WINDOW: Duration = Duration::from_secs(20);
 /// How long the peer has to complete the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The query parameters of a gateway connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectParams {
     /// The requested compression, or `None` if the version, encoding or compression is unsupported.

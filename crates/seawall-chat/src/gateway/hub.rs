@@ -56,7 +56,7 @@ pub struct HubParts {
     pub url: String,
     pub data_dir: PathBuf,
     pub storage: Arc<Storage>,
-    /// The client of the owner, which executes commands and publishes events.
+    /// The client of the owner process, which executes commands and publishes events.
     pub owner: Client,
     /// The change stream position to start from, per shard.
     pub positions: Box<[Position]>,

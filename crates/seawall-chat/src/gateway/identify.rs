@@ -130,7 +130,6 @@ impl IdentifyHandler {
         Ok(HandshakeOutcome::Established(session))
     }
 
-    /// Creates the session and registers it.
     fn create_session(
         &self,
         conn: &Arc<Connection>,

@@ -48,7 +48,6 @@ impl SessionIndex {
         self.hidden.get(&guild).is_some_and(|hidden| !hidden.is_empty())
     }
 
-    /// Subscribes a session to a guild's events.
     pub(super) fn subscribe(&mut self, guild: Id, session: &Arc<Session>) {
         let sessions = self.by_guild.entry(guild).or_default();
         if !sessions.iter().any(|existing| Arc::ptr_eq(existing, session)) {

@@ -19,7 +19,7 @@
 //! | `handler`, `sequencer`, `housekeeping`, `drain` | a connection, the event feed, timeouts, shutdown |
 //! | `identify`, `resume` (with `adopt`), `members` | a client's requests |
 //! | `sessions`, `view_loader`, `flush` | attach and end sessions, load their guilds, send their dispatches |
-//! | `log`, `reporter` | order and journal the entries; report presences to the owner |
+//! | `log`, `reporter` | order and journal the entries; report presences to the owner process |
 //! | `index`, `dirty`, `presence`, `replica`, `shedder`, `env` | state without tasks |
 
 pub mod acks;

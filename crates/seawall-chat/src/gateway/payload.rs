@@ -41,7 +41,6 @@ pub(super) enum CloseReason {
     /// A second IDENTIFY or RESUME.
     AlreadyAuthenticated,
     RateLimited,
-    /// An invalid `shard` in IDENTIFY.
     InvalidShard,
     /// An unsupported version or encoding.
     InvalidVersion,
@@ -150,7 +149,6 @@ pub(super) struct MembersRequest {
     pub(super) nonce: Option<String>,
 }
 
-/// Selects the members to return.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum MemberFilter {
     /// A name prefix and a limit. No limit means all members.

@@ -1,4 +1,4 @@
-//! Caches the merged per-user presences that the owner publishes.
+//! Caches the merged per-user presences that the owner process publishes.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,9 +14,9 @@ use crate::model::Member;
 use crate::owner::limits::GATEWAY_TIMEOUT;
 use crate::state::GuildState;
 
-/// How long a new owner has to republish a presence before the user counts as offline. The owner relearns
-/// presences from the gateways, and dead gateways never report, so this is [`GATEWAY_TIMEOUT`] plus time for
-/// the reports.
+/// How long a new owner process has to republish a presence before the user counts as offline. The owner
+/// process relearns presences from the gateways, and dead gateways never report, so this is
+/// [`GATEWAY_TIMEOUT`] plus time for the reports.
 const CONFIRM_TIMEOUT: Duration = GATEWAY_TIMEOUT.saturating_mul(3);
 
 #[derive(Default)]
@@ -36,14 +36,14 @@ impl Presences {
         self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Handles an owner change: cached presences stay valid until the new owner replaces them or the deadline
-    /// passes.
+    /// Handles an owner change: cached presences stay valid until the new owner process replaces them or the
+    /// deadline passes.
     pub(super) fn mark_unconfirmed(&self, now: Mono) {
         let all: HashSet<Id> = self.online().keys().copied().collect();
         *self.unconfirmed() = (!all.is_empty()).then_some((now + CONFIRM_TIMEOUT, all));
     }
 
-    /// After the deadline, removes and returns the users that the owner has not confirmed.
+    /// After the deadline, removes and returns the users that the owner process has not confirmed.
     pub(super) fn expire_unconfirmed(&self, now: Mono) -> Vec<Id> {
         let mut unconfirmed = self.unconfirmed();
         let expired = unconfirmed.take_if(|(deadline, _)| now >= *deadline);
@@ -53,7 +53,7 @@ impl Presences {
         expired
     }
 
-    /// Stores a presence that the owner published.
+    /// Stores a presence that the owner process published.
     pub(super) fn update(&self, presence: &Presence) {
         // Hold this lock throughout, so that the update cannot race with expiry.
         let mut unconfirmed = self.unconfirmed();
@@ -103,7 +103,6 @@ fn payload(presence: &Presence) -> Value {
     json!({ "user": { "id": user }, "status": status, "activities": activities, "client_status": client })
 }
 
-/// A PRESENCE_UPDATE for one guild.
 pub(super) fn presence_update(guild: Id, presence: &Presence) -> EntryBody {
     let mut d = payload(presence);
     d["guild_id"] = json!(guild);

@@ -19,7 +19,6 @@ const INLINE_MEMBERS_MAX: usize = 75_000;
 /// The version reported in READY, regardless of the one requested: the payloads are identical.
 const VERSION: u32 = 10;
 
-/// READY's payload.
 pub(super) fn ready(
     user: &User,
     session: &Session,

@@ -22,7 +22,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum events buffered during a load. On overflow the load restarts.
 const BUFFERED_EVENTS_MAX: usize = 10_000;
 
-/// A guild's state, shared with its readers.
 pub type SharedGuild = Arc<RwLock<GuildState>>;
 
 /// The guilds cached in this process.
@@ -111,7 +110,6 @@ impl Replica {
         }
     }
 
-    /// Returns a guild's state if it is cached.
     #[must_use]
     pub fn cached(&self, id: Id) -> Option<SharedGuild> {
         match self.lock().get(&id) {

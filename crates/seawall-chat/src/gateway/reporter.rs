@@ -1,4 +1,4 @@
-//! Reports each session's presence to the owner.
+//! Reports each session's presence to the owner process.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

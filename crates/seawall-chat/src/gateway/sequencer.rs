@@ -1,4 +1,4 @@
-//! The sequencer: the single task that turns the owner's event feed into log entries.
+//! The sequencer: the single task that turns the owner process's event feed into log entries.
 //!
 //! It takes all available feed items, applies them to the cached guilds, builds entries for the local
 //! sessions and appends them as one batch. Then it flushes the dirty sessions. Events of guilds without local
@@ -201,7 +201,7 @@ impl Sequencer {
                 FeedItem::Owner { epoch } => {
                     tracing::info!(epoch, "subscribed to the owner's event feed");
                     self.presences.mark_unconfirmed(now);
-                    // A new owner starts without presences.
+                    // A new owner process starts without presences.
                     log_state.index.sessions.values().for_each(|session| self.reporter.queue_report(session));
                 }
             }
@@ -281,7 +281,6 @@ impl Sequencer {
         }
     }
 
-    /// Announces a new member's presence to the guild.
     fn announce_presence(&self, guild: Id, user: Id, bodies: &mut Vec<EntryBody>) {
         let presence = self.presences.get_online(user);
         if let Some(presence) = presence
@@ -342,7 +341,6 @@ async fn sleep_or_pending(delay: Option<Duration>) {
     }
 }
 
-/// Returns the next feed item if one is ready.
 async fn try_next(feed: &mut Subscription) -> Option<FeedItem> {
     let mut next = std::pin::pin!(feed.next());
     std::future::poll_fn(|cx| match next.as_mut().poll(cx) {

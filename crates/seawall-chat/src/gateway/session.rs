@@ -44,9 +44,8 @@ pub(super) struct SessionState {
     pub(super) conn: Option<Arc<Connection>>,
     /// The time of the last heartbeat, connect or disconnect.
     pub(super) last_seen: Mono,
-    /// The presence that the client has set.
     pub(super) presence: ClientPresence,
-    /// The presence is queued to be reported to the owner.
+    /// The presence is queued to be reported to the owner process.
     pub(super) is_report_queued: bool,
     /// The presence changed too often and will be reported after a delay.
     pub(super) is_presence_delayed: bool,
@@ -123,7 +122,6 @@ impl Session {
         true
     }
 
-    /// The session's checkpoint for the journal.
     pub(super) fn checkpoint(&self) -> Checkpoint {
         self.checkpoint_of(&self.lock())
     }

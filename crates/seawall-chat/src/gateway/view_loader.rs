@@ -46,7 +46,7 @@ impl ViewLoader {
         }
         for shard in shards {
             let newest = self.env.storage.position(shard).await?;
-            // Ignore a timeout: without an owner no events arrive, and the loaded state is the best
+            // Ignore a timeout: without an owner process no events arrive, and the loaded state is the best
             // available.
             self.replica.wait_applied(shard, newest).await;
         }

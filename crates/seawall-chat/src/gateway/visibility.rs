@@ -169,7 +169,6 @@ mod tests {
         EntryBody::View { user: ME, guild: GUILD, hidden: Some(ids.into()) }
     }
 
-    /// Applies an event and returns the view changes.
     fn apply(state: &mut GuildState, members: &mut HiddenChannels, event: &Event) -> ViewChanges {
         state.apply(event).unwrap();
         changes(event, state, GUILD, members)

@@ -70,7 +70,6 @@ const KINDS: [EventKind; 31] = [
     EventKind::RateLimited,
 ];
 
-/// An event kind's index in [`KINDS`].
 const fn code(t: EventKind) -> u8 {
     match t {
         EventKind::GuildCreate => 0,

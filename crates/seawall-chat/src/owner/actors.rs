@@ -85,7 +85,6 @@ impl Envelope {
     }
 }
 
-/// The mailboxes of all actors in an ownership term.
 #[derive(Default)]
 pub(super) struct Actors(Mutex<HashMap<ActorKey, mpsc::Sender<Envelope>>>);
 

@@ -23,7 +23,6 @@ use crate::storage::{self, ops};
 /// Size limit of the slow-mode table; at the limit, expired entries are evicted.
 const SLOW_MODE_ENTRIES_MAX: usize = 65_536;
 
-/// A request to create a message.
 pub(super) struct MessageDraft {
     pub(super) envelope: Envelope,
     pub(super) channel: Id,
@@ -251,7 +250,6 @@ impl GuildActor {
 
 /// What an earlier attempt with the same key created.
 enum EarlierMessage {
-    /// This same message.
     Same(CommandResponse),
     /// A message whose nonce has expired. Holds the next key to try.
     Expired([u8; 16]),

@@ -18,7 +18,6 @@ use super::limits::{CHANGES_MAX, FEED_POLL_INTERVAL, RETRY_DELAY};
 use super::term::OwnershipTerm;
 use crate::storage::{Change, ChangeStreamError};
 
-/// The subscriber has dropped its receiver.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SubscriberGone;
 
@@ -192,7 +191,6 @@ impl<'a> EventFeed<'a> {
     }
 }
 
-/// Waits until any receiver has changed.
 pub(crate) async fn any(changed: &mut [watch::Receiver<Position>]) {
     let mut waits = changed.iter_mut().map(|receiver| Box::pin(receiver.changed())).collect::<Vec<_>>();
     let all = poll_fn(|cx| {

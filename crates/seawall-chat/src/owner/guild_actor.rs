@@ -25,7 +25,6 @@ use crate::model::Channel;
 use crate::state::GuildState;
 use crate::storage::{self, ChannelLocation};
 
-/// An actor's in-memory state.
 pub(super) enum ActorState {
     Guild(Box<GuildState>),
     /// A DM, with both users as recipients.
@@ -95,7 +94,7 @@ impl GuildActor {
     ) -> Result<Option<GuildActor>, AttemptError> {
         let target = term.target(actor_key);
         if !is_first {
-            // Barrier: writes from the actor's previous incarnation commit before this read, or never.
+            // Barrier: writes from before the actor's restart commit before this read, or never.
             let deadline = term.clock.now() + WRITE_TIMEOUT;
             term.write_resolved(writes::barrier(&target), deadline).await?;
         }

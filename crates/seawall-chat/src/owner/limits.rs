@@ -49,9 +49,7 @@ pub const ACTOR_LOSSES_MAX: u32 = 3;
 pub const CONFLICTS_MAX: u32 = 10;
 /// Initial delay before a retry.
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Upper bound on a request's timeout.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Timeout of one write.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a nonce deduplicates messages. Discord says "the past few minutes".

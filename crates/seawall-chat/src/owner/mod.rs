@@ -66,17 +66,18 @@ pub enum FeedItem {
     /// The feed of an owner begins. A new owner knows no presences, so each gateway reports those of its
     /// sessions again.
     Owner {
-        /// The epoch of the ownership term.
         epoch: u64,
     },
-    /// A committed event.
-    Durable { shard: u32, at: Position, event: Event },
+    Durable {
+        shard: u32,
+        at: Position,
+        event: Event,
+    },
     /// Another gateway has taken over a session.
     #[serde(rename = "moved")]
     SessionMoved {
         shard: u32,
         at: Position,
-        /// The session and its new gateway.
         #[serde(rename = "moved")]
         session_move: SessionMove,
     },
@@ -91,7 +92,10 @@ pub enum FeedItem {
     },
     /// A commit without an event, or with one that this build does not know. It only advances the position.
     #[serde(rename = "passed")]
-    Progress { shard: u32, at: Position },
+    Progress {
+        shard: u32,
+        at: Position,
+    },
     /// The requested changes are past retention and were deleted. The subscriber must discard its state for
     /// this shard; the feed continues after `resume_at`.
     #[serde(rename = "missed")]
@@ -103,7 +107,6 @@ pub enum FeedItem {
     },
     /// An event that is not stored (typing).
     Ephemeral(Event),
-    /// A user's current presence.
     Presence(Presence),
 }
 
@@ -362,7 +365,6 @@ fn retry_delay(attempts: u32, remaining: Duration, rng: &mut Rng) -> Option<Dura
     }
 }
 
-/// One subscriber's end of the event feed.
 pub struct Subscription(mpsc::Receiver<FeedItem>);
 
 impl Subscription {

@@ -16,7 +16,6 @@ use super::limits::{GATEWAY_TIMEOUT, OFFLINE_USERS_MAX, PRESENCE_INTERVAL, SESSI
 use crate::event::Presence;
 use crate::id::Id;
 
-/// All presences of one ownership term.
 #[derive(Debug, Default)]
 pub struct Presences {
     users: HashMap<Id, UserPresence>,
@@ -32,7 +31,6 @@ pub struct Presences {
 #[derive(Debug, Default)]
 struct UserPresence {
     sessions: Vec<Session>,
-    /// The last published presence and its version.
     published: PresenceState,
     version: u64,
     published_at: Option<Mono>,
@@ -122,14 +120,12 @@ impl Presences {
         self.dirty.insert(user);
     }
 
-    /// A gateway subscribed.
     pub fn gateway_subscribed(&mut self, gateway: &str) {
         let entry = self.gateways.entry(gateway.to_owned()).or_default();
         entry.subscriptions += 1;
         entry.unsubscribed_at = None;
     }
 
-    /// A subscription of a gateway ended.
     pub fn gateway_unsubscribed(&mut self, gateway: &str, now: Mono) {
         if let Some(entry) = self.gateways.get_mut(gateway) {
             entry.subscriptions = entry.subscriptions.saturating_sub(1);

@@ -55,7 +55,6 @@ pub(super) struct OwnershipTerm {
     pub(super) tasks: Tasks,
     pub(super) limits: Limits,
     pub(super) metrics: Metrics,
-    /// Whether the `panic` failpoint is enabled.
     pub(super) panic_failpoint: bool,
     /// The bearer key that remote callers must present.
     pub(super) key: String,
@@ -138,7 +137,6 @@ impl OwnershipTerm {
         drop(lost.wait_for(|lost| *lost).await);
     }
 
-    /// Registers a remote subscriber.
     pub(super) fn track_remote_subscriber(self: &Arc<OwnershipTerm>) -> RemoteSubscriberGuard {
         self.remote_subscribers.fetch_add(1, Ordering::Relaxed);
         RemoteSubscriberGuard(self.clone())
@@ -194,7 +192,6 @@ impl OwnershipTerm {
         OwnerEpoch { scope: SCOPE.to_owned(), epoch: self.epochs.get(shard).copied().unwrap_or_default() }
     }
 
-    /// Where an actor's rows are written.
     pub(super) fn target(&self, actor_key: ActorKey) -> WriteTarget {
         let (location, hk, subject_id) = match actor_key {
             ActorKey::Guild(guild) => (ChannelLocation::Guild(guild), hk_guild(guild), guild),
@@ -310,7 +307,6 @@ impl OwnershipTerm {
         }
     }
 
-    /// The actor responsible for a command.
     async fn route(&self, request: &CommandRequest) -> Result<ActorKey, ApiError> {
         Ok(match &request.command {
             Command::CreateUser { .. } => ActorKey::UserCreation,

@@ -48,7 +48,6 @@ pub(super) fn batch(
     }
 }
 
-/// Encodes events for the change stream.
 pub(super) fn change_events(events: &[Event], subject_id: Id) -> Vec<seawall_store::Event> {
     events.iter().map(|event| storage::event(event, subject_id)).collect()
 }
@@ -66,13 +65,11 @@ pub(super) fn barrier(target: &WriteTarget) -> Batch {
     Batch { hk: target.hk, key: None, owned: fence, ops: Vec::new(), tell: Vec::new() }
 }
 
-/// The response that [`save_response`] stored with a batch.
 pub(super) fn saved_response(rows: &[Rows]) -> Option<Box<RawValue>> {
     let text = rows.last()?.first()?.text(0).ok()?;
     RawValue::from_string(text.to_owned()).ok()
 }
 
-/// The write that inserts a lookup row, with its `hk`.
 pub(super) fn put_lookup(lookup: &LookupRow) -> (i64, Op) {
     match lookup {
         LookupRow::Channel(channel, guild) => {

@@ -38,12 +38,10 @@ pub(crate) fn components(form: &mut Form) -> Option<Vec<Value>> {
     check_size(form, "components", list)
 }
 
-/// The valid parts of stored embeds.
 pub(crate) fn stored_embeds(list: Vec<Value>) -> Vec<Value> {
     sanitize("embeds", list, embeds::parse)
 }
 
-/// The valid parts of stored components.
 pub(crate) fn stored_components(list: Vec<Value>) -> Vec<Value> {
     sanitize("components", list, components::parse)
 }
@@ -65,7 +63,6 @@ fn check_size(form: &mut Form, key: &str, list: Vec<Value>) -> Option<Vec<Value>
     None
 }
 
-/// An object of the fields that have a value.
 fn object(fields: Vec<(&str, Option<Value>)>) -> Value {
     Value::Object(fields.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
 }

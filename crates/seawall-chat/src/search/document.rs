@@ -70,7 +70,6 @@ impl Fields {
         document
     }
 
-    /// The term that matches `id` in `field`.
     pub(super) fn id_term(field: Field, id: Id) -> Term {
         Term::from_field_u64(field, id.0)
     }
@@ -94,15 +93,12 @@ fn has_filters(message: &Message) -> Vec<Has> {
     filters.into_iter().filter_map(|(filter, matches)| matches.then_some(filter)).collect()
 }
 
-/// An idempotent change to the index.
 #[derive(Debug)]
 pub(super) enum IndexChange {
     /// A message of the given guild was created or edited.
     Put(Id, Box<Message>),
     DeleteMessages(Vec<Id>),
-    /// Deletes all messages of a channel.
     DeleteChannel(Id),
-    /// Deletes all messages of a guild.
     DeleteGuild(Id),
 }
 

@@ -60,7 +60,6 @@ pub(super) enum IndexError {
 /// What to do with an existing index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OpenMode {
-    /// Reuse it if it is intact.
     Reuse,
     /// Delete it.
     Rebuild,
@@ -224,46 +223,46 @@ impl Index {
         if is_wordless || query.channels.is_empty() {
             return None;
         }
-        clauses.must(ids(fields.guild, &[query.guild]));
-        clauses.must(ids(fields.channel, &query.channels));
+        clauses.filter(ids(fields.guild, &[query.guild]));
+        clauses.filter(ids(fields.channel, &query.channels));
         if !query.authors.is_empty() {
-            clauses.must(ids(fields.author, &query.authors));
+            clauses.filter(ids(fields.author, &query.authors));
         }
         if !query.mentions.is_empty() {
-            clauses.must(ids(fields.mentions, &query.mentions));
+            clauses.filter(ids(fields.mentions, &query.mentions));
         }
         if !query.author_types.is_empty() {
-            clauses.must(values(fields.author_type, query.author_types.iter().map(|t| *t as u64).collect()));
+            clauses
+                .filter(values(fields.author_type, query.author_types.iter().map(|t| *t as u64).collect()));
         }
         if !query.author_types_not.is_empty() {
             let types = query.author_types_not.iter().map(|t| *t as u64).collect();
             clauses.must_not(values(fields.author_type, types));
         }
         for has in &query.has {
-            clauses.must(values(fields.has, vec![*has as u64]));
+            clauses.filter(values(fields.has, vec![*has as u64]));
         }
         if !query.has_not.is_empty() {
             clauses.must_not(values(fields.has, query.has_not.iter().map(|h| *h as u64).collect()));
         }
         if let Some(pinned) = query.pinned {
-            clauses.must(TermSetQuery::new([Term::from_field_bool(fields.pinned, pinned)]));
+            clauses.filter(TermSetQuery::new([Term::from_field_bool(fields.pinned, pinned)]));
         }
         if query.min_id.is_some() || query.max_id.is_some() {
             let bound = |id: Option<Id>| {
                 id.map_or(Bound::Unbounded, |id| Bound::Excluded(Fields::id_term(fields.id, id)))
             };
-            clauses.must(RangeQuery::new(bound(query.min_id), bound(query.max_id)));
+            clauses.filter(RangeQuery::new(bound(query.min_id), bound(query.max_id)));
         }
         Some(BooleanQuery::new(clauses.0))
     }
 }
 
-/// The clauses of a conjunction.
 struct Clauses(Vec<(Occur, Box<dyn tantivy::query::Query>)>);
 
 impl Clauses {
     /// Adds a filter that does not affect the relevance score.
-    fn must(&mut self, query: impl tantivy::query::Query) {
+    fn filter(&mut self, query: impl tantivy::query::Query) {
         self.0.push((Occur::Must, Box::new(ConstScoreQuery::new(Box::new(query), 0.0))));
     }
 

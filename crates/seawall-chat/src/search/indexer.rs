@@ -1,4 +1,5 @@
-//! The indexer: while this process is the owner, it applies every shard's change stream to the search index.
+//! The indexer: while this process owns the guilds, it applies every shard's change stream to the search
+//! index.
 //!
 //! ```text
 //!           became owner               intact                    caught up
@@ -35,7 +36,6 @@ use crate::storage::{Change, ChangeStreamError, ChannelLocation, Storage, Storag
 /// Name of the cursor that makes the store retain changes for the index.
 const CURSOR: &str = "chat-search";
 
-/// Why indexing stopped.
 #[derive(Debug, thiserror::Error)]
 enum StopReason {
     #[error("another process owns the guilds")]

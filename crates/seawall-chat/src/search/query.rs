@@ -45,7 +45,6 @@ impl Has {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuthorType {
-    /// A human user.
     User,
     Bot,
     /// A webhook. Matches nothing, since webhooks are not supported.
@@ -81,7 +80,6 @@ pub struct Query {
     pub content: String,
     /// The author is one of these users.
     pub authors: Vec<Id>,
-    /// The author has one of these types.
     pub author_types: Vec<AuthorType>,
     /// The author has none of these types.
     pub author_types_not: Vec<AuthorType>,

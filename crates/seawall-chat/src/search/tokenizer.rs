@@ -11,7 +11,6 @@ use tantivy::tokenizer::{AsciiFoldingFilter, TextAnalyzer, Token, TokenStream, T
 
 use super::limits::WORD_MAX;
 
-/// The analyzer for indexing.
 pub(super) fn document_analyzer() -> TextAnalyzer {
     TextAnalyzer::builder(MessageTokenizer { is_query: false }).filter(AsciiFoldingFilter).build()
 }
@@ -32,7 +31,6 @@ struct MessageTokenizer {
     is_query: bool,
 }
 
-/// How a character is tokenized.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CharClass {
     /// Part of a word.

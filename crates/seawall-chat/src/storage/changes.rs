@@ -8,24 +8,18 @@ use super::{ChangeStreamError, Committed, READ_TIMEOUT, Storage, StorageError, W
 use crate::event::Event;
 use crate::id::Id;
 
-/// The topic of events.
 pub const TOPIC: &str = "chat";
-/// The topic of session takeovers.
 const SESSION_TOPIC: &str = "session";
-/// The topic of token resets.
 const TOKEN_TOPIC: &str = "token";
 
 /// The cheapest read: it matches no rows, but every result carries the shard's position.
 const POSITION_PROBE: Sql =
     Sql { name: "the newest position", text: "SELECT hk FROM chat_owner WHERE hk = $1 AND hk <> $1" };
 
-/// A gateway took over a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionMove {
     pub session: String,
-    /// The session's new gateway.
     pub gateway: String,
-    /// The session's new generation.
     pub generation: u64,
 }
 
@@ -40,7 +34,6 @@ pub struct TokenReset {
 /// An entry of a shard's change stream.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// An event to dispatch to sessions.
     Event(Event),
     /// A session moved; its previous gateway drops it.
     SessionMoved(SessionMove),
@@ -87,7 +80,6 @@ pub fn parse_event(event: &seawall_store::Event) -> Result<Option<Change>, Stora
 }
 
 impl Storage {
-    /// The newest committed position of a shard.
     pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.shards.get(shard);
         Ok(read_shard(shard, &POSITION_PROBE, vec![shard.hk_min().into()]).await?.at)

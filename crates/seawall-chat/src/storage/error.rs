@@ -48,7 +48,6 @@ pub enum ChangeStreamError {
 /// A batch that is on disk.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Committed {
-    /// Its commit position.
     pub at: Position,
     /// What each statement returned.
     pub rows: Vec<Rows>,

@@ -116,7 +116,6 @@ impl Storage {
         found.rows.first().map_or(Ok(None), |row| opt_text(row, 0))
     }
 
-    /// Whether a user is banned.
     pub async fn is_banned(&self, guild: Id, user: Id) -> Result<bool, StorageError> {
         Ok(!self.read(&BAN, hk_guild(guild), vec![guild.into(), user.into()]).await?.rows.is_empty())
     }

@@ -1,4 +1,4 @@
-//! The owner's lease: one row on the first shard, updated by compare-and-swap.
+//! The owner process's lease: one row on the first shard, updated by compare-and-swap.
 
 use seawall_cluster::election::Lease;
 use seawall_policy::Wall;
@@ -25,7 +25,6 @@ const RELEASE: Sql =
     Sql { name: "release the lease", text: "DELETE FROM chat_owner WHERE hk = $1 AND holder = $2" };
 
 impl Storage {
-    /// The current lease.
     pub async fn lease(&self) -> Result<Option<Lease>, StorageError> {
         let first = self.shards.get(0);
         let found = read_shard(first, &FIND, vec![first.hk_min().into()]).await?;

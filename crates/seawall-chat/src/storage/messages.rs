@@ -13,7 +13,7 @@ use crate::rich;
 
 /// Maximum messages per page, regardless of the requested limit.
 pub const PAGE_MAX: u32 = 100;
-/// Maximum pins listed; the owner allows no more in a channel.
+/// Maximum pins listed; the owner process allows no more in a channel.
 const PINS_MAX: i64 = 50;
 
 /// Columns per message in the view `chat_said`. After `hk` and `channel_id` it has them twice: for the
@@ -72,9 +72,7 @@ const REACTORS: Sql = Sql {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Page {
     Newest,
-    /// The messages just before this id.
     Before(Id),
-    /// The messages just after this id.
     After(Id),
     /// Half before this id; the rest from this id on.
     Around(Id),
@@ -119,7 +117,6 @@ impl Storage {
         Ok(messages)
     }
 
-    /// One message.
     pub async fn message(
         &self,
         location: ChannelLocation,

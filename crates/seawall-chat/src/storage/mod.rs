@@ -1,9 +1,9 @@
 //! Storage of guilds, messages and sessions. The only module that knows tables and SQL.
 //!
-//! Reads are methods of [`Storage`]. Writes are data: [`ops`] builds statements, the owner puts them in a
-//! batch with an idempotency key, its epoch and the events, and [`Storage::write`] sends the batch to its
-//! shard. This module writes on its own only what needs no owner: session records, the owner's lease, and the
-//! deletion of unreachable rows.
+//! Reads are methods of [`Storage`]. Writes are data: [`ops`] builds statements, the owner process puts them
+//! in a batch with an idempotency key, its epoch and the events, and [`Storage::write`] sends the batch to
+//! its shard. This module writes on its own only what needs no owner process: session records, the owner
+//! process's lease, and the deletion of unreachable rows.
 
 mod changes;
 mod directs;
@@ -78,7 +78,6 @@ impl Storage {
         Ok(Arc::new(Storage::new(set, host.clock.clone())))
     }
 
-    /// Wraps an open shard set.
     #[must_use]
     pub fn new(shards: ShardSet, clock: Arc<dyn Clock>) -> Storage {
         Storage { shards, clock, locations: Cache::new(LOCATION_CACHE_CAPACITY) }
@@ -89,13 +88,11 @@ impl Storage {
         self.shards.len()
     }
 
-    /// The shard for `hk`, a shard-key hash.
     #[must_use]
     pub fn shard_of(&self, hk: i64) -> u32 {
         self.shards.index_of(hk)
     }
 
-    /// The shard of a guild and of all that belongs to it.
     #[must_use]
     pub fn shard_of_guild(&self, guild: Id) -> u32 {
         self.shard_of(hk_guild(guild))

@@ -77,7 +77,6 @@ pub fn hk_session(id: &str) -> i64 {
     hash_text(b"session", id)
 }
 
-/// Case-folds a username for the uniqueness check.
 #[must_use]
 pub fn fold_case(username: &str) -> String {
     username.to_lowercase()

@@ -7,17 +7,14 @@ use serde::de::DeserializeOwned;
 use super::error::StorageError;
 use crate::id::Id;
 
-/// An id in a column.
 pub(super) fn id(row: &Row, column: usize) -> Result<Id, StorageError> {
     Ok(Id(row.int(column)?.cast_unsigned()))
 }
 
-/// An id in a column that may be NULL.
 pub(super) fn opt_id(row: &Row, column: usize) -> Result<Option<Id>, StorageError> {
     Ok(row.opt_int(column)?.map(|id| Id(id.cast_unsigned())))
 }
 
-/// Text in a column that may be NULL.
 pub(super) fn opt_text(row: &Row, column: usize) -> Result<Option<String>, StorageError> {
     Ok(row.opt_text(column)?.map(str::to_owned))
 }
@@ -29,7 +26,6 @@ pub(super) fn narrow_int<T: TryFrom<i64>>(row: &Row, column: usize) -> Result<T,
         .map_err(|_| StorageError::Failed(format!("column {column} holds {number}, out of range")))
 }
 
-/// JSON in a column.
 pub(super) fn json<T: DeserializeOwned>(row: &Row, column: usize) -> Result<T, StorageError> {
     let malformed = |e| StorageError::Failed(format!("column {column} holds malformed JSON: {e}"));
     serde_json::from_str(row.text(column)?).map_err(malformed)

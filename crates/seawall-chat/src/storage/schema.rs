@@ -13,7 +13,6 @@ use seawall_store::Migration;
 /// The shard set's name: files are `chat-0.db` and so on.
 pub const SET: &str = "chat";
 
-/// The migrations, in order.
 pub const SCHEMA: &[Migration] = &[
     Migration {
         version: 1,

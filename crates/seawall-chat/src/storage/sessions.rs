@@ -72,7 +72,6 @@ impl Storage {
         self.write_resolved(batch(hk, None, vec![expect_one(&PUT, args)])).await.map(|_| ())
     }
 
-    /// A session's record.
     pub async fn session(&self, session: &str) -> Result<Option<SessionRecord>, StorageError> {
         let found = self.read(&FIND, hk_session(session), vec![session.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
@@ -128,7 +127,6 @@ impl Storage {
         }
     }
 
-    /// Deletes a session's record.
     pub async fn session_delete(&self, session: &str) -> Result<(), StorageError> {
         let hk = hk_session(session);
         self.write_resolved(batch(hk, None, vec![expect_any(&DELETE, vec![hk.into(), session.into()])]))

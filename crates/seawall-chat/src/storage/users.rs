@@ -57,7 +57,6 @@ pub fn token_hash(token: &str) -> [u8; 32] {
 }
 
 impl Storage {
-    /// A user.
     pub async fn user(&self, id: Id) -> Result<Option<User>, StorageError> {
         self.read(&USER, hk_user(id), vec![id.into()]).await?.rows.first().map(parse_user).transpose()
     }

@@ -212,7 +212,6 @@ fn random_seed() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-/// A user with a token.
 #[derive(Debug, Clone)]
 pub(crate) struct TestUser {
     pub(crate) id: String,
@@ -259,7 +258,6 @@ impl Decompressor {
     }
 }
 
-/// A gateway client.
 pub(crate) struct Client {
     socket: WebSocketStream<TcpStream>,
     decompressor: Decompressor,

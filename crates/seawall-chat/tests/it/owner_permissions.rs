@@ -23,15 +23,12 @@ struct Fixture {
     channel: Id,
     /// Visible only to administrators.
     hidden: Id,
-    /// The lowest role.
     role: Id,
-    /// The administrators' role.
     admins: Id,
     /// The member that commands target; never a caller.
     victim: Id,
     /// Two messages by the victim.
     messages: [Id; 2],
-    /// A banned user.
     banned: Id,
     invite: String,
 }

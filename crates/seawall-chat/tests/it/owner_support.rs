@@ -103,12 +103,10 @@ impl Process {
         Process { client, storage, host, clock: test_clock, runtime: Some(runtime), _data: None }
     }
 
-    /// Submits a command as the operator.
     pub(crate) async fn as_operator(&self, command: Command) -> Result<CommandResponse, ApiError> {
         self.client.submit(command_request(None, command)).await
     }
 
-    /// Submits a command as a user.
     pub(crate) async fn as_user(&self, requester: Id, command: Command) -> Result<CommandResponse, ApiError> {
         self.client.submit(command_request(Some(requester), command)).await
     }
@@ -166,7 +164,6 @@ fn next_unique() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// A unique idempotency key.
 pub(crate) fn unique_key() -> [u8; 16] {
     let mut key = [0; 16];
     key[..8].copy_from_slice(&next_unique().to_be_bytes());

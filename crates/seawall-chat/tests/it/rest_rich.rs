@@ -19,7 +19,6 @@ fn display(content: &str) -> Value {
     json!({ "type": 10, "content": content })
 }
 
-/// `base` with the fields of `more`.
 fn with(mut base: Value, more: Value) -> Value {
     base.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     base

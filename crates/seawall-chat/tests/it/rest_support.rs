@@ -21,7 +21,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-/// The operator token of [`chat_with_operator_token`].
 pub(crate) const OPERATOR_TOKEN: &str = "s3cret";
 
 /// A running chat server.
@@ -186,7 +185,6 @@ impl Chat {
         self.admin("GET", path, Value::Null).await
     }
 
-    /// Creates a bot user.
     pub(crate) async fn user(&self, name: &str) -> Account {
         self.account(name, true).await
     }

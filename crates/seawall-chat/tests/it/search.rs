@@ -17,7 +17,6 @@ use tempfile::tempdir;
 
 use crate::owner_support::{Process, body, id};
 
-/// A chat process with search.
 pub(crate) struct SearchProcess {
     pub(crate) search: Search,
     pub(crate) process: Process,

@@ -36,7 +36,6 @@ struct QuerySpec {
     is_oldest_first: bool,
 }
 
-/// A message in the model.
 #[derive(Debug, Clone)]
 struct ModelMessage {
     channel: usize,

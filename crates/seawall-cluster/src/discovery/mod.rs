@@ -158,7 +158,7 @@ pub enum Freshness {
     Expired,
 }
 
-/// The discovery client of one incarnation of a system. Cheap to clone.
+/// The discovery client of a system, created at each start. Cheap to clone.
 #[derive(Clone)]
 pub struct Discovery(Arc<Inner>);
 

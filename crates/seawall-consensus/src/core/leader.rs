@@ -12,7 +12,6 @@ use super::progress::Progress;
 use super::read_index::ReadIndexQueue;
 use super::{Core, Role};
 
-/// Volatile state of a leader.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LeaderState {
     pub(super) reads: ReadIndexQueue,

@@ -33,7 +33,6 @@ impl MembershipHistory {
         &self.0[after.saturating_sub(1)].1
     }
 
-    /// The index of the latest membership change.
     fn last_change_index(&self) -> u64 {
         self.0[self.0.len() - 1].0
     }

@@ -80,7 +80,6 @@ pub struct HardState {
 pub struct InitialState {
     /// Its term and vote.
     pub hard_state: HardState,
-    /// The terms of its log.
     pub terms: LogTerms,
     /// Memberships by the index of the entry that introduced them. The first is the snapshot's.
     pub members: Vec<(u64, Members)>,
@@ -131,7 +130,6 @@ pub struct Core {
     /// The last contact with the leader, direct or through a relaying node.
     leader_contact: Option<Mono>,
     election_deadline: Mono,
-    /// Learners that replicate from this node.
     learners: BTreeMap<NodeId, Progress>,
     output: Output,
 }
@@ -277,7 +275,6 @@ impl Core {
         self.members.at(index)
     }
 
-    /// The terms of this node's log.
     #[must_use]
     pub fn terms(&self) -> &LogTerms {
         &self.terms

@@ -14,7 +14,6 @@ const IN_FLIGHT_MAX: usize = 32;
 pub struct Progress {
     /// The highest index that the node has acknowledged as durable.
     pub match_index: u64,
-    /// The next index to send.
     pub next_index: u64,
     /// When the node was last known to be alive.
     pub last_seen: Mono,

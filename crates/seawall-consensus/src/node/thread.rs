@@ -33,13 +33,11 @@ pub(super) struct Handles {
     /// Publishes this node's handshake information.
     pub(super) hello_tx: watch::Sender<Hello>,
     pub(super) gauges: Arc<Gauges>,
-    /// Calls for the application.
     pub(super) calls: tokio::sync::mpsc::Sender<IncomingCall>,
     /// Sends the application's reply back to the thread.
     pub(super) reply_to: Arc<dyn Fn(Caller, Bytes) + Send + Sync>,
 }
 
-/// The state owned by the Raft thread.
 pub(super) struct RaftThread<M: StateMachine> {
     replica: Replica<M, Directory>,
     config: NodeConfig,
@@ -90,7 +88,7 @@ impl<M: StateMachine> RaftThread<M> {
             status,
             clock: host.clock.clone(),
             waiting: HashMap::new(),
-            // Start at a random id, so responses meant for an earlier incarnation match no request.
+            // Start at a random id, so responses to requests from before a restart match no request.
             last_request_id: RandomState::new().hash_one("tickets") >> 2,
             peer_info: BTreeMap::new(),
             next_membership_check: Mono::default(),

@@ -136,7 +136,6 @@ impl Channel {
         Channel { stream, cipher, ciphertext: BytesMut::new(), plaintext: BytesMut::new() }
     }
 
-    /// Writes complete frames.
     pub(super) async fn write(&mut self, frames: &[u8]) -> Result<(), ConnectionError> {
         let Some(cipher) = &mut self.cipher else { return Ok(self.stream.write_all(frames).await?) };
         let mut encrypted =

@@ -387,7 +387,6 @@ fn set_socket_options(stream: &TcpStream) {
     drop(socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT)));
 }
 
-/// The send queues of the connected peers.
 #[derive(Default)]
 pub struct SendQueues(BTreeMap<NodeId, mpsc::Sender<Bytes>>);
 

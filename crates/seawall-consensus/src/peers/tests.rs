@@ -14,7 +14,6 @@ use super::*;
 use crate::Transport;
 use crate::message::{Message, Request};
 
-/// Records every event.
 #[derive(Default)]
 struct EventLog {
     events: Mutex<Vec<PeerEvent>>,

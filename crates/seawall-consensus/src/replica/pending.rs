@@ -24,7 +24,6 @@ pub enum Outcome<R> {
     Applied(R),
     /// The local state machine now reflects everything that was committed before the read.
     ReadReady,
-    /// The leader's reply to a call.
     CallReply(Bytes),
     /// The membership change was committed.
     MembershipChanged,
@@ -68,7 +67,6 @@ struct ReadBatch {
 /// The first request id used for read batches. Callers' ids are lower.
 const READ_BATCH_ID_BASE: u64 = 1 << 63;
 
-/// All pending requests of one node.
 #[derive(Debug)]
 pub(super) struct PendingRequests<R> {
     /// By request id, which is also the order of their deadlines.
@@ -92,7 +90,7 @@ pub(super) struct PendingRequests<R> {
 }
 
 impl<R> PendingRequests<R> {
-    /// `seed` differs at each start, so a response meant for an earlier incarnation matches no read batch.
+    /// `seed` differs at each start, so a response to requests from before a restart matches no read batch.
     pub(super) fn new(seed: u64) -> PendingRequests<R> {
         PendingRequests {
             requests: BTreeMap::new(),

@@ -89,7 +89,6 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         }
     }
 
-    /// Handles the response from `from` to one of this node's requests.
     pub(super) fn on_response(&mut self, now: Mono, from: NodeId, request_id: u64, response: Response) {
         let retry_at = now + self.settings.timing.heartbeat;
         self.pending.on_response(retry_at, from, request_id, response, self.applied.index);

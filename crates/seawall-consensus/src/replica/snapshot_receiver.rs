@@ -12,7 +12,6 @@ use super::{Replica, StateMachine};
 /// Maximum snapshot size: 100,000 service instances at 10 KiB each, ten times their usual size.
 pub const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
-/// A partly received snapshot.
 pub(super) struct IncomingSnapshot {
     from: NodeId,
     last_included: LogId,

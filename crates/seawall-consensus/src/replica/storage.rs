@@ -22,7 +22,6 @@ use crate::core::HardState;
 use crate::core::terms::LogTerms;
 use crate::entry::{Entry, LogId, Members, NodeId};
 
-/// The on-disk format version.
 const FORMAT_VERSION: u32 = 1;
 /// Maximum bytes of entries per append call. One iteration rarely has more.
 const WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;

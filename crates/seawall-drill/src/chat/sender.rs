@@ -11,7 +11,6 @@ use serde_json::{Value as Json, json};
 use super::ChatMessage;
 use crate::Client;
 
-/// Timeout per request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Attempts per message: enough for an outage of more than a minute.

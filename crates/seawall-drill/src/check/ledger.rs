@@ -43,7 +43,6 @@ struct Write {
     unknown: bool,
 }
 
-/// A write that the server acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AcknowledgedWrite {
     pub key: String,

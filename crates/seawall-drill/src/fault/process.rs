@@ -53,7 +53,6 @@ pub enum ProcessError {
         #[source]
         source: io::Error,
     },
-    /// The process exited unexpectedly.
     #[error("{name} exited ({status}); end of its stderr:\n{tail}")]
     Exited {
         name: String,

@@ -60,7 +60,6 @@ struct Item {
     data: Option<Bytes>,
 }
 
-/// One direction of a connection.
 struct Direction {
     stream: Stream,
     effects: watch::Receiver<Effects>,

@@ -18,7 +18,6 @@ pub enum Stream {
 pub enum Toxic {
     /// Delays data by `delay`, plus or minus a random `jitter` per read. Order is preserved.
     Latency {
-        /// The mean delay.
         delay: Duration,
         /// Maximum deviation in either direction.
         jitter: Duration,

@@ -22,7 +22,6 @@ pub type Edge = (u64, &'static str, u64);
 /// An association list: id1 and type.
 pub type List = (u64, &'static str);
 
-/// The inverse of an edge.
 #[must_use]
 pub fn inverse((id1, atype, id2): Edge) -> Edge {
     let other = match atype {
@@ -47,7 +46,6 @@ pub struct Object {
 /// The expected state of the graph.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
-    /// Objects by id.
     pub objects: BTreeMap<u64, Object>,
     /// Both directions of every association, with its time.
     pub edges: BTreeMap<Edge, u64>,

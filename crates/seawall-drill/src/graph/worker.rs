@@ -33,7 +33,6 @@ const LIST_MAX: usize = 1_000;
 /// State shared between the workers and the scenario.
 #[derive(Debug, Default)]
 pub struct Shared {
-    /// Set to stop the workers.
     pub stop: AtomicBool,
     pub read_violations: AtomicU64,
 }
@@ -70,7 +69,6 @@ pub struct Worker {
     client: GraphClient,
     number: usize,
     retries_writes: bool,
-    /// The object shared by all workers.
     shared_object: u64,
     rng: Rng,
     clock: Arc<dyn Clock>,

@@ -12,7 +12,6 @@ use seawall_policy::Clock;
 use super::{Call, CallFuture, Failure, Operation, Plan, Report, Schedule, Stop, Workload};
 use crate::client::Client;
 
-/// A workload that repeats one request.
 #[derive(Debug, Clone)]
 pub struct RepeatedRequest {
     pub target: SocketAddr,
@@ -30,7 +29,6 @@ pub enum RequestError {
     /// The host name did not resolve.
     #[error("cannot resolve {host}")]
     Resolve {
-        /// Host and port as given.
         host: String,
         #[source]
         source: Option<std::io::Error>,

@@ -5,11 +5,11 @@
 //! A closed-loop client waits for each response and so slows down with the server. If the server stalls for a
 //! second, it records *one* slow request where a thousand users would have waited, and its p99 looks fine
 //! (coordinated omission). Here a [`Schedule`] fixes every start time in advance, and latency is measured
-//! from that **intended** start, not from the actual send.
+//! from that **scheduled** start, not from the actual send.
 //!
 //! ## Limits
 //!
-//! Requests in flight are bounded. An arrival beyond the limit is counted as *unsent* in its intended second
+//! Requests in flight are bounded. An arrival beyond the limit is counted as *unsent* in its scheduled second
 //! and lowers the success ratio, because for that user the service was unavailable. The generator's own delay
 //! is reported as `lag`; when it is large, the latencies reflect this machine more than the server. (tokio's
 //! timer has a resolution of 1 ms, so a lag of up to 1 ms is normal.)
@@ -130,7 +130,6 @@ impl Stopper {
     }
 }
 
-/// The receiving end of a [`Stopper`].
 #[derive(Debug)]
 pub struct Stop(Option<watch::Receiver<bool>>);
 
@@ -157,7 +156,7 @@ impl Stop {
 struct CompletedCall {
     client: Client,
     operation: usize,
-    intended: Mono,
+    scheduled: Mono,
     outcome: Result<(), Failure>,
     ended: Mono,
 }
@@ -179,24 +178,24 @@ pub async fn run(plan: &Plan, workload: Arc<dyn Workload>, clock: Arc<dyn Clock>
             next = arrivals.next();
             let mut rng = Rng::new(arrival.seed);
             let operation = choose(&operations, &mut rng);
-            let intended = started + arrival.at;
+            let scheduled = started + arrival.at;
             let Some(mut client) = idle_clients.pop() else {
-                recorder.unsent(operation, intended);
+                recorder.unsent(operation, scheduled);
                 continue;
             };
-            recorder.sent(operation, now.since(intended));
+            recorder.sent(operation, now.since(scheduled));
             let (workload, clock) = (workload.clone(), clock.clone());
             in_flight.spawn(async move {
                 let call = Call { number: arrival.number, rng };
                 let outcome = workload.call(operation, call, &mut client).await;
-                CompletedCall { client, operation, intended, outcome, ended: clock.now() }
+                CompletedCall { client, operation, scheduled, outcome, ended: clock.now() }
             });
         }
         let wait = next.map(|arrival| (started + arrival.at).since(clock.now()));
         tokio::select! {
             Some(done) = in_flight.join_next() => match done {
                 Ok(done) => {
-                    recorder.done(done.operation, done.intended, done.ended, done.outcome);
+                    recorder.done(done.operation, done.scheduled, done.ended, done.outcome);
                     idle_clients.push(done.client);
                 }
                 Err(error) => {

@@ -76,7 +76,7 @@ impl Recorder {
         }
     }
 
-    /// Records a request sent `lag` after its intended start.
+    /// Records a request sent `lag` after its scheduled start.
     pub(super) fn sent(&mut self, operation: usize, lag: Duration) {
         self.planned += 1;
         self.sent += 1;
@@ -85,11 +85,11 @@ impl Recorder {
     }
 
     /// Records an arrival that exceeded the in-flight limit.
-    pub(super) fn unsent(&mut self, operation: usize, intended: Mono) {
+    pub(super) fn unsent(&mut self, operation: usize, scheduled: Mono) {
         self.planned += 1;
         self.unsent += 1;
         self.operations[operation].unsent += 1;
-        let at = intended.since(self.started);
+        let at = scheduled.since(self.started);
         self.bin(at).bad += 1;
         self.second(at).unsent += 1;
     }
@@ -98,12 +98,12 @@ impl Recorder {
     pub(super) fn done(
         &mut self,
         operation: usize,
-        intended: Mono,
+        scheduled: Mono,
         ended: Mono,
         outcome: Result<(), Failure>,
     ) {
-        let at = intended.since(self.started);
-        let latency = micros(ended.since(intended));
+        let at = scheduled.since(self.started);
+        let latency = micros(ended.since(scheduled));
         self.latency.saturating_record(latency);
         self.second(at).latency.saturating_record(latency);
         let stats = &mut self.operations[operation];
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_each_arrival_once_at_its_intended_second() {
+    fn counts_each_arrival_once_at_its_scheduled_second() {
         let mut recorder = Recorder::new(&[Operation { name: "get", weight: 1 }], Mono(0));
         let at = |ms| Mono(0) + Duration::from_millis(ms);
         recorder.sent(0, Duration::ZERO);

@@ -20,9 +20,9 @@ const SECONDS_SHOWN_MAX: usize = 30;
 pub struct Report {
     /// The schedule's seed. The same seed sends the same requests at the same times.
     pub seed: u64,
-    /// Seconds from the first intended start to the last response.
+    /// Seconds from the first scheduled start to the last response.
     pub lasted_s: f64,
-    /// Scheduled arrivals, sent or not.
+    /// Scheduled arrivals, sent or not (`planned` is the name in stored reports).
     pub planned: u64,
     pub sent: u64,
     pub ok: u64,
@@ -30,18 +30,18 @@ pub struct Report {
     pub unsent: u64,
     /// Failures by kind, all operations together.
     pub errors: BTreeMap<String, u64>,
-    /// Latency of all sent requests, including failed ones, from the intended start.
+    /// Latency of all sent requests, including failed ones, from the scheduled start.
     pub latency: Latency,
-    /// Delay between the intended start and the actual send.
+    /// Delay between the scheduled start and the actual send.
     pub lag: Latency,
     /// One entry for each operation.
     pub operations: Vec<OperationReport>,
-    /// One entry for each second, by intended start.
+    /// One entry for each second, by scheduled start.
     pub seconds: Vec<Second>,
     /// When the schedule started, on the run's clock.
     #[serde(skip)]
     pub started: Mono,
-    /// Success and failure every [`BIN`], by intended start.
+    /// Success and failure every [`BIN`], by scheduled start.
     #[serde(skip)]
     pub bins: Vec<Bin>,
 }
@@ -56,7 +56,7 @@ pub struct OperationReport {
     pub unsent: u64,
     /// Failures by kind.
     pub errors: BTreeMap<String, u64>,
-    /// Latency from the intended start.
+    /// Latency from the scheduled start.
     pub latency: Latency,
 }
 
@@ -151,7 +151,7 @@ impl Report {
         let mut text = aligned(&rows);
         let per_second = self.ok as f64 / self.lasted_s.max(f64::MIN_POSITIVE);
         text.push_str(&format!(
-            "\n  {} arrivals in {:.1} s, seed {}; {per_second:.1} ok/s; latency from the intended start; \
+            "\n  {} arrivals in {:.1} s, seed {}; {per_second:.1} ok/s; latency from the scheduled start; \
              generator lag p99 {:.2} ms\n",
             self.planned, self.lasted_s, self.seed, self.lag.p99_ms
         ));

@@ -39,7 +39,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The nodes' HTTP addresses.
     pub nodes: Vec<SocketAddr>,
     /// Number of clients, each with one call in flight.
     pub clients: usize,
@@ -70,7 +69,6 @@ pub struct Recording {
     /// Most calls in flight at once.
     pub in_flight_max: usize,
     pub errors: BTreeMap<String, u64>,
-    /// One report per watcher.
     pub watchers: Vec<WatchReport>,
 }
 

@@ -25,7 +25,6 @@ const EXAMPLES_MAX: usize = 3;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WatchReport {
-    /// Changes observed.
     pub changes: u64,
     /// Responses with a lower index than the previous one.
     pub index_regressions: u64,

@@ -34,7 +34,6 @@ pub(crate) struct Writer {
     task: JoinSet<Vec<Mono>>,
 }
 
-/// The acknowledged writes.
 #[derive(Debug, Default)]
 pub(crate) struct WriteLog {
     prefix: String,

@@ -94,7 +94,6 @@ const POSTS: usize = 250;
 const REGULARS: usize = 16;
 /// All readers. A full feed takes 16 KiB, so a quarter of them fit in the cache.
 const READERS: usize = 256;
-/// Concurrent sign-ups.
 const SIGN_UP_CONCURRENCY: usize = 16;
 /// Reads per second under light and heavy load.
 const LIGHT_RATE: f64 = 5.0;
@@ -160,10 +159,8 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     Ok(run.evaluate())
 }
 
-/// A running read load.
 type ReadLoad = (Stopper, JoinSet<load::Report>);
 
-/// The state of one run.
 struct Run {
     feed: SocketAddr,
     /// Tokens of all readers, regulars first.
@@ -254,7 +251,6 @@ impl Run {
         times == 0
     }
 
-    /// Starts a read load from the first `count` readers.
     fn start_reads(&self, ctx: &RunContext, count: usize, per_second: f64) -> Result<ReadLoad, DrillError> {
         let schedule = Schedule::constant(per_second, LOAD_MAX, ctx.seed ^ count as u64)
             .map_err(|error| DrillError::Usage(error.to_string()))?;
@@ -394,7 +390,6 @@ struct LevelChange {
     at: Mono,
     level: u8,
     is_start: bool,
-    /// The reason that the feed reports.
     reason: String,
 }
 

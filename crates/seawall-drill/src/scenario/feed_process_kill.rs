@@ -68,7 +68,6 @@ const READERS: usize = 8;
 const POSTS_MAX: u32 = 240;
 /// Delay from recovery to the next kill, in milliseconds.
 const KILL_DELAY_MS: (u64, u64) = (200, 1_200);
-/// Timeout per request.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a request is retried. A graph that has lost an acknowledged write never accepts the keys of later
@@ -303,7 +302,6 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     Ok(repeat)
 }
 
-/// The authors that a reader follows.
 fn followed(reader: usize) -> [usize; 2] {
     [reader % AUTHORS, (reader + 3) % AUTHORS]
 }

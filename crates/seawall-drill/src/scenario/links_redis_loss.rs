@@ -75,7 +75,6 @@ struct Phases {
     /// Time for the caches to fill; not evaluated.
     warm_up: u64,
     baseline: u64,
-    /// After the flush.
     flushed: u64,
     /// After the loss.
     lost: u64,

@@ -44,7 +44,6 @@ const CREATE_CONCURRENCY: usize = 8;
 /// overload.
 const REJECTED_PAUSE_MS: (u64, u64) = (50, 150);
 
-/// Creates one page of links.
 pub(super) async fn create_page(balancer: SocketAddr, seed: u64) -> Result<(), DrillError> {
     let mut tasks = JoinSet::new();
     for task in 0..CREATE_CONCURRENCY {

@@ -92,7 +92,6 @@ pub struct NegativeControl {
 /// The defect that a negative control introduces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Control {
-    /// Disables a mechanism.
     Without(Mechanism),
     /// Injects a bug through the named failpoint (`seawall up --failpoint NAME`).
     Failpoint(&'static str),
@@ -186,7 +185,6 @@ impl fmt::Display for Control {
 
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Path of the `seawall` binary.
     pub binary: PathBuf,
     /// Seed for arrivals, victims and fault timing.
     pub seed: u64,

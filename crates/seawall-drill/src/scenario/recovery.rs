@@ -32,7 +32,7 @@ pub fn success_ratio(bins: &[Bin], from: Duration, to: Duration) -> Option<f64> 
 
 /// Finds the first `window` after the fault with a success ratio of at least `steady` − [`TOLERANCE`].
 ///
-/// Requests count at their *intended start*, so an outage ends with the first successful arrivals, not when
+/// Requests count at their *scheduled start*, so an outage ends with the first successful arrivals, not when
 /// the last waiting request times out.
 #[must_use]
 pub fn recovery(bins: &[Bin], fault: Duration, window: Duration, steady: Option<f64>) -> Recovery {

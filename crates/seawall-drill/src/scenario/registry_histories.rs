@@ -98,7 +98,6 @@ const FAULTS_DEFAULT: u32 = 12;
 const FAULT_DELAY_MS: (u64, u64) = (300, 1_200);
 /// Duration of a fault in milliseconds: usually longer than the client timeout, so that outcomes are unknown.
 const FAULT_DURATION_MS: (u64, u64) = (500, 2_000);
-/// Timeout per request.
 const TIMEOUT: Duration = Duration::from_millis(800);
 const CLIENTS: usize = 12;
 /// With fewer concurrent calls, a run is unlikely to expose anything.

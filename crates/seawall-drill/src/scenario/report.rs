@@ -70,7 +70,6 @@ impl Repeat {
 }
 
 impl Report {
-    /// Evaluates the repeats of a scenario.
     #[must_use]
     pub fn new(scenario: &Scenario, options: &Options, repeats: Vec<Repeat>) -> Report {
         let measures = judge(scenario.targets, &repeats);

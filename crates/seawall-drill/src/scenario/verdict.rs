@@ -147,7 +147,6 @@ impl Verdict {
     }
 }
 
-/// Compares what the repeats measured with the targets.
 #[must_use]
 pub fn judge(targets: &[Target], repeats: &[Repeat]) -> Vec<Measure> {
     targets.iter().map(|target| measure(target, repeats)).collect()

@@ -39,7 +39,6 @@ const LAG_MAX_MS: i64 = 30_000;
 /// Timeout for reading notifications.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client's position in its event stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct StreamPosition {
     /// Posts after this time are new, in Unix seconds.
@@ -61,7 +60,6 @@ impl fmt::Display for StreamPosition {
     }
 }
 
-/// State of one event stream.
 struct EventStream {
     api: Arc<Api>,
     user: Id,
@@ -71,7 +69,6 @@ struct EventStream {
     scan_from: i64,
     /// Ids in that window that were already sent or predate the stream.
     seen: VecDeque<i64>,
-    /// The last count of new posts sent.
     sent_post_count: u32,
     is_first: bool,
     /// The client reconnected with a position. Otherwise existing notifications are skipped.

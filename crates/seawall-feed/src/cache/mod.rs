@@ -47,7 +47,6 @@ pub struct Options {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CacheStats {
-    /// Feeds in memory.
     pub feeds: u64,
     /// Memory used, in bytes.
     pub bytes: u64,
@@ -80,7 +79,6 @@ impl Weighter<Id, WeightedFeed> for FeedWeighter {
     }
 }
 
-/// One node of the feed cache.
 pub struct CacheNode {
     feeds: Cache<Id, WeightedFeed, FeedWeighter>,
     options: Options,
@@ -220,7 +218,6 @@ impl CacheNode {
         }
     }
 
-    /// Removes an author from a reader's feed immediately.
     pub fn remove_author(&self, reader: Id, author: Id) {
         if let Some(cached) = self.feeds.peek(&reader) {
             lock(&cached.feed).remove_author(author);
@@ -292,7 +289,6 @@ impl FeedCache {
         })
     }
 
-    /// Returns the node that owns a reader's feed.
     #[must_use]
     pub fn node_for(&self, reader: Id) -> &CacheNode {
         &self.nodes[self.node_index(reader)]

@@ -1,8 +1,8 @@
 //! Tracks the graph's change events, to validate cached reads.
 //!
 //! `GRAPH.CHANGES` goes first in a pipeline, so every later reply is at least as new as the [`ReadVersion`]
-//! it returns. Versions include the graph's incarnation, so those from different instances, or from before a
-//! restart, are never compared.
+//! it returns. Versions include the graph's incarnation (an id for each start), so those from different
+//! instances, or from before a restart, are never compared.
 
 use std::collections::HashMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
@@ -27,7 +27,6 @@ pub const SHARES: &str = "shares";
 /// The part of an object that a change affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ChangeTarget {
-    /// The object itself.
     Object,
     /// One of [`COUNTED_LISTS`], [`READER_LISTS`] or [`SHARES`]. Changes to other lists are ignored.
     List(&'static str),

@@ -49,7 +49,6 @@ pub struct Edge {
     pub at: Timestamp,
 }
 
-/// One association with its fields.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EdgeWithFields<T> {
     pub edge: Edge,

@@ -78,7 +78,6 @@ struct Inner {
     has_instances: watch::Sender<bool>,
 }
 
-/// The connections to one instance.
 #[derive(Default)]
 struct Connections {
     reads: [LazyConnection; READ_CONNECTIONS],
@@ -101,7 +100,6 @@ enum RequestClass {
     Write,
 }
 
-/// A failed attempt.
 struct AttemptError {
     outcome: Outcome,
     /// The command may have been applied.
@@ -374,7 +372,6 @@ pub fn next_reply<'a>(replies: &mut Replies<'a>) -> Result<Value<'a>, FeedError>
     }
 }
 
-/// The error for a reply of an unexpected type.
 fn unexpected_reply() -> FeedError {
     FeedError::Internal("unexpected reply type from the graph".to_owned())
 }

@@ -36,7 +36,6 @@ impl RequestKey {
         self.0.to_be_bytes()
     }
 
-    /// The key of one step.
     fn step(self, name: &str) -> String {
         format!("feed:{:032x}:{name}", self.0)
     }

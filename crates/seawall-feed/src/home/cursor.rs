@@ -46,7 +46,6 @@ impl Cursor {
         self
     }
 
-    /// Encodes the cursor for clients.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut bytes = vec![FORMAT];

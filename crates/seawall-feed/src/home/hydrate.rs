@@ -445,7 +445,6 @@ impl PendingPage<'_> {
     }
 }
 
-/// The change targets that a hydrated post depends on.
 fn post_targets(entry: &Entry) -> impl Iterator<Item = (Id, ChangeTarget)> + use<> {
     let objects = [Some(entry.post), Some(entry.author), entry.shared_by].into_iter().flatten();
     let post = entry.post;
@@ -461,7 +460,6 @@ fn reader_targets(reader: Id) -> [(Id, ChangeTarget); 3] {
     READER_LISTS.map(|list| (reader, ChangeTarget::List(list)))
 }
 
-/// Decodes a reader's state from the replies for [`READER_LISTS`].
 fn decode_reader_state(page: &[Entry], replies: &mut Replies<'_>) -> Result<ReaderState, FeedError> {
     let reaction = |reaction: &mut Reaction, name: &[u8], value: Value<'_>| {
         if name == b"reaction" {

@@ -46,7 +46,6 @@ use crate::time::unix_seconds;
 const OVERFETCH: usize = 5;
 /// Maximum lookups to fill one page.
 const LOOKUPS_MAX: usize = 4;
-/// Timeout of a background rebuild.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Memory for the last page served to each reader, counting shared items once per reader.
 const LAST_PAGES_BYTES: u64 = 64 << 20;
@@ -363,7 +362,6 @@ impl HomeFeeds {
         self.deps.cache.node_for(reader).invalidate(reader);
     }
 
-    /// Removes an author from a reader's feed immediately.
     pub fn remove_author(&self, reader: Id, author: Id) {
         lock(&self.builds).remove(&reader);
         self.last_pages.remove(&reader);

@@ -35,7 +35,6 @@ const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-
 /// Why a page cannot be shown.
 #[derive(Debug)]
 pub(super) enum PageError {
-    /// Redirects to the login page.
     LoginRequired,
     /// Shows an error page.
     Problem(Problem),
@@ -185,7 +184,6 @@ impl PageContext {
     }
 }
 
-/// A submitted form.
 pub(super) struct Form {
     pub(super) ctx: PageContext,
     fields: Vec<(String, String)>,

@@ -69,7 +69,6 @@ pub(super) async fn show(Path(user_ref): Path<String>, ctx: PageContext) -> Resu
     })
 }
 
-/// Lists a user's followers or followed users.
 pub(super) async fn list_follows(
     State(api): State<Arc<Api>>,
     Path((user_ref, list)): Path<(String, String)>,

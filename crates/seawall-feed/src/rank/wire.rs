@@ -270,7 +270,6 @@ mod tests {
         }
     }
 
-    /// An encoded request with one candidate.
     fn single_candidate_request() -> Vec<u8> {
         RankRequest { now: 5, candidates: vec![CandidateSignals::default()], explain: None }.encode()
     }

@@ -42,7 +42,6 @@ const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A feed warming job is dropped if it has not started within this time after login.
 const WARM_DEADLINE: Duration = Duration::from_secs(1);
 pub const PAGE_SIZE_MAX: usize = 100;
-/// Default page size.
 pub const PAGE_SIZE: usize = 20;
 
 pub struct ServiceDeps {
@@ -108,7 +107,6 @@ impl Service {
         user.ok_or(FeedError::Unauthenticated)
     }
 
-    /// Returns a page of a reader's home feed.
     pub async fn home(&self, reader: Id, query: FeedQuery, deadline: Deadline) -> FeedPage {
         self.deps.home_feeds.page(reader, query, deadline).await
     }
@@ -147,7 +145,6 @@ impl Service {
             .map_err(|exhausted| FeedError::RateLimited { retry_after: exhausted.retry_at.since(now) })
     }
 
-    /// Returns the client's idempotency key, or a random one for this request.
     fn idempotency_key(&self, user: Option<Id>, kind: &str, client_key: Option<&[u8]>) -> RequestKey {
         client_key.map_or_else(|| self.random_key(), |key| RequestKey::from_client(user, kind, key))
     }
@@ -257,7 +254,6 @@ pub struct ListCursor {
 }
 
 impl ListCursor {
-    /// The first page.
     pub const FIRST: ListCursor = ListCursor { at: Timestamp::MAX, skip: 0 };
 
     /// Encodes the cursor for clients.

@@ -131,7 +131,6 @@ impl Service {
         Ok(self.deps.storage.account(handle).await?.ok_or(FeedError::UserNotFound)?.id)
     }
 
-    /// Returns a profile as `caller` sees it.
     pub async fn profile(&self, id: Id, caller: Option<Id>, deadline: Deadline) -> Result<User, FeedError> {
         let other = caller.filter(|caller| *caller != id);
         let mut pipeline = Pipeline::new();

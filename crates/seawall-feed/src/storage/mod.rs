@@ -37,7 +37,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Suggested retry delay while the store is read-only.
 const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Why a storage operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
     /// The store is overloaded or timed out. Nothing was written.

@@ -83,7 +83,6 @@ pub enum Job {
     },
 }
 
-/// A job read from the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuedJob {
     pub id: i64,
@@ -179,7 +178,6 @@ impl Storage {
         self.write(batch(hk, None, ops), self.background_deadline()).await.map(|_| ())
     }
 
-    /// Counts the jobs queued on a shard.
     pub async fn queue_len(&self, shard: u32) -> Result<u64, StorageError> {
         let shard = self.shards.get(shard);
         let rows = read_shard(shard, &COUNT, vec![shard.hk_min().into()]).await?;

@@ -5,7 +5,6 @@ use seawall_store::Migration;
 /// Name of the shard set. Its files are `feed-0.db` and so on.
 pub const SET: &str = "feed";
 
-/// Schema migrations, in order.
 pub const SCHEMA: &[Migration] = &[Migration {
     version: 1,
     sql: "

@@ -18,7 +18,6 @@ enum Behaviour {
     Favourites,
     /// Always the last user that contacted them.
     Reply,
-    /// A random neighbour.
     Random,
 }
 

@@ -14,8 +14,8 @@ pub(crate) enum IdFormat {
     /// Integers, except where the HTTP API always has strings.
     #[default]
     Integer,
-    /// Decimal strings. So is every `int` field: the schema does not say which ones hold ids, and choosing by value
-    /// would change a field's type for the one id in a thousand that is below 2^53.
+    /// Ids and all `int` fields are decimal strings. The schema does not say which fields hold ids, and
+    /// choosing by value would change a field's type for the one id in a thousand that is below 2^53.
     String,
 }
 

@@ -175,7 +175,6 @@ impl Entry {
         ObjectState { version: self.version(), object }
     }
 
-    /// An object's type and fields, if it exists.
     #[inline]
     pub(super) fn fields(&self) -> Option<(ObjectType, &[u8])> {
         self.count().checked_sub(1).map(|otype| (ObjectType(otype as u16), &self.bytes[..]))

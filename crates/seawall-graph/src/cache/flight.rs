@@ -245,7 +245,6 @@ impl Drop for Waiter<'_> {
 }
 
 impl Requirement {
-    /// The requirement that satisfies both.
     fn union(self, other: Requirement) -> Requirement {
         Requirement {
             edges: self.edges.max(other.edges),

@@ -34,8 +34,8 @@ use segment::Segment;
 
 /// Maximum number of segments: 64 locks are rarely contended on 2 to 64 cores.
 const SEGMENTS_MAX: u64 = 64;
-/// Minimum budget per segment, if there are several. An entry may take an eighth of it, and a head of 6,000
-/// edges with 24 bytes each should fit.
+/// Minimum budget per segment, if there are several. An entry may take an eighth of it, and a list head (its
+/// newest edges) of 6,000 edges with 24 bytes each should fit.
 const SEGMENT_MIN: u64 = 2 << 20;
 
 /// Largest object that is read in place under the lock; copying this much takes 0.1 µs. For a larger one the
@@ -60,7 +60,6 @@ pub enum ApplyOutcome {
     NotCached,
     /// The entry already reflected the change.
     AlreadyApplied,
-    /// The entry was updated in place.
     Updated,
     /// The entry was removed.
     Invalidated {
@@ -87,7 +86,6 @@ pub struct CacheUsage {
     pub hits: u64,
     /// Lookups that needed a fill.
     pub misses: u64,
-    /// Entries evicted to make room.
     pub evicted: u64,
 }
 

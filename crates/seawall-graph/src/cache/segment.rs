@@ -1,4 +1,5 @@
-//! One segment of the cache. Its lock makes each version check and replacement atomic.
+//! One segment of the cache. Its lock makes each version check and replacement atomic. A list's *head* is its
+//! cached prefix of newest edges.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +28,7 @@ const STEP_DIVISOR: u64 = 64;
 /// The table is compacted once empty slots take 1/N of the budget, as when a few large items replace many
 /// small ones.
 const EMPTY_DIVISOR: u64 = 4;
-/// Compaction leaves 1/N spare slots, so an item is moved nine times while the cache fills.
+/// Compaction leaves 1/N spare slots, so growing the table moves each item about N + 1 times in total.
 const SPARE_DIVISOR: usize = 8;
 /// Minimum spare slots after compaction.
 const SPARE_MIN: usize = 16;
@@ -37,7 +38,6 @@ type Table = Items<PackedKey, Entry, EntryWeighter, BuildIdentityHasher, Default
 /// One segment's entries and its fills in flight.
 pub(super) struct Segment {
     items: Table,
-    /// The slot capacity of `items`.
     slots: usize,
     pub(super) flights: HashMap<PackedKey, Flight, BuildIdentityHasher>,
     budget: u64,

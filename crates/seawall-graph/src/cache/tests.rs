@@ -31,7 +31,7 @@ fn edge_ref(time: u32, id2: u64, data: &[u8]) -> EdgeRef<'_> {
     EdgeRef { id2: id(id2), time: Time::from_seconds(time), data }
 }
 
-/// A head of (time, `id2`) edges, newest first.
+/// A list's cached prefix (head) of (time, `id2`) edges, newest first.
 fn head(version: u64, count: u64, edges: &[(u32, u64)]) -> ListHead {
     let edges = edges.iter().map(|(time, id2)| edge_ref(*time, *id2, b""));
     ListHead { version: Version(version), count, edges: Edges::from_sorted(edges) }
@@ -465,11 +465,9 @@ enum Op {
         key: usize,
         edges: u32,
     },
-    /// A fill in flight completes.
     CompleteFill {
         index: usize,
     },
-    /// A fetch is cancelled.
     Cancel {
         index: usize,
     },

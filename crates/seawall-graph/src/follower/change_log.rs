@@ -11,19 +11,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::call::Key;
 use crate::limits::CHANGE_LOG_MAX;
 
-/// A position in one follower's change log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeCursor {
-    /// Identifies the follower and its incarnation. Fits a non-negative `i64`.
+    /// Identifies the follower and this start of it. Fits a non-negative `i64`.
     pub incarnation: u64,
     /// The number of changes before this position.
     pub sequence: u64,
 }
 
-/// The changes after a cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecentChanges {
-    /// The cursor for the next poll.
     pub cursor: ChangeCursor,
     /// The changed keys, oldest first, with repeats. `None` if the log does not cover the cursor, so anything
     /// may have changed.

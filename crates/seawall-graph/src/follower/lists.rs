@@ -1,4 +1,5 @@
-//! Association list queries: served from the cached head if it covers them, and otherwise from the store.
+//! Association list queries: served from the cached head (the newest edges) if it covers them, and otherwise
+//! from the store.
 
 use super::{EdgeSlice, Follower, ReadOptions, ReadResult, fill_missing, fresh};
 use crate::call::{AssocType, GraphError, Key, Time};
@@ -254,7 +255,6 @@ impl EdgeSlice {
     }
 }
 
-/// Sorts and deduplicates.
 fn sorted(ids: &[Id]) -> Vec<Id> {
     let mut ids = ids.to_vec();
     ids.sort_unstable();

@@ -42,7 +42,6 @@ const CONCURRENT_FILLS_MAX: usize = 32;
 /// With the `drop-invalidation` failpoint, one key in this many never receives changes.
 const DROPS_ONE_IN: u64 = 4;
 
-/// The consistency options and deadline of a read.
 #[derive(Clone, Copy)]
 pub struct ReadOptions<'a> {
     /// The client's earlier writes, which the read must reflect.
@@ -195,7 +194,6 @@ impl Follower {
         Ok(changeset)
     }
 
-    /// The version of a key in this follower's cache.
     #[must_use]
     pub fn cached_version(&self, key: Key) -> Option<Version> {
         self.cache.version(key)
@@ -313,7 +311,7 @@ impl Follower {
         Ok(response)
     }
 
-    /// Reads a list's head with at least `edges` edges.
+    /// Reads a list's head: at least its `edges` newest edges.
     async fn head(
         &self,
         id1: Id,

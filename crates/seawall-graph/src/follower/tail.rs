@@ -18,16 +18,13 @@ use crate::call::GraphError;
 use crate::limits::CHANGE_BATCH_MAX;
 use crate::storage::ChangeBatch;
 
-/// The name of the follower's cursor in the store.
 const CURSOR: &str = "follower-local";
 /// Poll interval, in case a wake-up is lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay after a failed poll.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Minimum time between cursor saves.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of tailing one shard.
 struct Tail {
     shard: u32,
     /// The position applied so far; `None` before the first poll.

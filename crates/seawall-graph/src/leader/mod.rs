@@ -55,10 +55,8 @@ use crate::metrics::Metrics;
 use crate::schema::{Schema, TypesInUse};
 use crate::storage::{ChangeBatch, Storage, StorageError};
 
-/// Retry delay after a failed read.
 const READ_RETRY_MS: u64 = 1000;
 
-/// The response to a [`FillRequest`].
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct FillResponse {
     pub state: KeyState,
@@ -126,7 +124,6 @@ impl Term {
         self.lost.send_replace(true);
     }
 
-    /// Resolves when leadership is lost.
     async fn lost(&self) {
         drop(self.lost.subscribe().wait_for(|lost| *lost).await);
     }
@@ -472,7 +469,6 @@ impl Upstream {
         self.0.storage.shards()
     }
 
-    /// The shard that stores an id.
     #[must_use]
     pub fn shard_of(&self, id: Id) -> u32 {
         self.0.storage.shard_of(id)
@@ -484,7 +480,6 @@ impl Upstream {
         self.0.degradation.state()
     }
 
-    /// Every shard's status, for the operator.
     #[must_use]
     pub fn shard_statuses(&self) -> Vec<ShardStatus> {
         self.0.shard_statuses()

@@ -116,7 +116,6 @@ impl Leader {
         result
     }
 
-    /// Cancels `work` at the deadline.
     async fn with_deadline<T>(
         &self,
         deadline: Deadline,

@@ -44,7 +44,6 @@ pub(crate) enum SchemaError {
     Losses(String),
 }
 
-/// The stored schema and its revision, if any.
 pub(crate) async fn stored(storage: &Storage) -> Result<Option<(u64, Schema)>, SchemaError> {
     let Some((revision, text)) = storage.schema().await.map_err(SchemaError::Store)? else { return Ok(None) };
     let schema = Schema::parse(&text).map_err(|errors| SchemaError::Stored(errors.join("; ")))?;

@@ -27,7 +27,6 @@ pub(super) const CROSS_SHARD_MAX: usize = 4096;
 /// Retry delay after a shard rejects a write.
 const WRITE_RETRY_MS: u64 = 1000;
 
-/// A partial update of an object.
 struct Update {
     id: Id,
     set: Data,

@@ -179,7 +179,6 @@ impl Storage {
         }
     }
 
-    /// The pair's recorded intent, if any.
     async fn pending(&self, pair: IdPair) -> Result<Option<Intent>, StorageError> {
         let shard = self.shard_for(pair.low);
         let args = vec![pair.low.hk().into(), pair.low.into(), pair.high.into()];

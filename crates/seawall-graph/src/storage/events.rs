@@ -21,7 +21,6 @@ use crate::call::{AssocType, Data, Time, Version};
 use crate::id::Id;
 use crate::message::Change;
 
-/// The topic of all graph events.
 const TOPIC: &str = "graph";
 
 const OBJECT: u8 = 0;
@@ -47,7 +46,6 @@ pub(super) fn put(edge: EdgeKey, time: Time, data: &Data, op: usize) -> Event {
     new_event(key(edge), body, op)
 }
 
-/// An association was deleted.
 pub(super) fn delete(edge: EdgeKey, op: usize) -> Event {
     new_event(key(edge), vec![DELETE], op)
 }

@@ -79,7 +79,6 @@ impl Storage {
         }
     }
 
-    /// The current lease, if any.
     pub async fn lease(&self) -> Result<Option<Lease>, StorageError> {
         let first = self.set.get(0);
         let found = self.read(first, &LEASE, vec![first.hk_min().into()]).await?;

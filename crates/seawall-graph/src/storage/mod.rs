@@ -61,7 +61,6 @@ pub enum PlannedWrite {
     /// Replaces an object's data, if it still has this type and version.
     ObjectReplace {
         id: Id,
-        /// The expected type.
         otype: ObjectType,
         /// All encoded fields.
         data: Data,
@@ -127,14 +126,11 @@ pub struct IdPair {
 /// The durable record of a cross-shard write that has started but may not have finished.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Intent {
-    /// The shard that stores the intent.
     pub shard: u32,
-    /// The write to complete.
     pub planned: PlannedWrite,
     /// The intent's unique id. The steps' idempotency keys derive from it, so each step happens once,
     /// whichever task runs it.
     pub uid: [u8; 16],
-    /// When the write started.
     pub started_at: Wall,
     fingerprint: u64,
     /// For a type change: the time and data of the existing association.
@@ -211,7 +207,6 @@ impl Storage {
         self.set.len()
     }
 
-    /// The shard that stores an id.
     #[must_use]
     pub fn shard_of(&self, id: Id) -> u32 {
         self.set.index_of(id.hk())

@@ -52,7 +52,6 @@ pub(super) const EDGE_GUARD: Sql = Sql {
            WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4 AND time = $5 AND micros = $6 AND data = $7",
 };
 
-/// The primary key of an association.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct EdgeKey {
     pub(super) id1: Id,

@@ -59,7 +59,6 @@ pub(super) const POSITION: Sql =
     Sql { name: "the newest position", text: "SELECT hk FROM graph_leader WHERE hk = $1 AND hk <> $1" };
 
 impl Storage {
-    /// Reads an object, and the position of the snapshot.
     pub async fn object(&self, id: Id) -> Result<(ObjectState, Position), StorageError> {
         let found = self.read(self.shard_for(id), &OBJECT, vec![id.hk().into(), id.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok((ObjectState::default(), found.at)) };
@@ -115,7 +114,6 @@ impl Storage {
         Ok(Edges::from_sorted(found.iter().map(edge_ref)))
     }
 
-    /// The latest position of a shard.
     pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.set.get(shard);
         Ok(self.read(shard, &POSITION, vec![shard.hk_min().into()]).await?.at)

@@ -69,7 +69,6 @@ pub(super) fn time(row: &Row, column: usize) -> Result<Time, StorageError> {
     int(row, column).map(Time::from_micros)
 }
 
-/// The values of the columns `time` and `micros`.
 pub(super) fn time_columns(time: Time) -> [Value; 2] {
     [time.seconds(), time.subsec_micros()].map(|part| Value::Int(part.into()))
 }

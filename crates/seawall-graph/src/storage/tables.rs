@@ -11,7 +11,6 @@ pub const SET: &str = "graph";
 /// The ownership scope that the leader claims on each shard.
 pub const OWNER_SCOPE: &str = "graph";
 
-/// The migrations, in order.
 pub const SCHEMA: &[Migration] = &[
     Migration {
         version: 1,

@@ -37,7 +37,6 @@ impl Fixture {
         Fixture { storage, epochs, set, _dir: dir }
     }
 
-    /// The n-th id on a shard.
     fn id(&self, shard: u32, n: u64) -> Id {
         let is_on_shard = |id: &Id| self.storage.shard_of(*id) == shard;
         (0..u16::MAX).map(|s| Id::new(LogicalShard(s), n)).find(is_on_shard).unwrap()

@@ -19,7 +19,6 @@ use crate::support::{
 
 const FILLS: &str = r#"seawall_graph_fills_total{outcome="answered"}"#;
 
-/// A user's fields as text.
 fn fields(data: &Data) -> Vec<String> {
     let schema = Schema::built_in();
     let kind = schema.object_kind(USER).unwrap();

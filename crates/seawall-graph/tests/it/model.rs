@@ -24,7 +24,6 @@ use seawall_store::{Files, Options, Server};
 use crate::follower::TestFollower;
 use crate::support::{TIMEOUT, config, eventually, files, host};
 
-/// The storage engine under test.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Engine<'a> {
     Sqlite,
@@ -187,7 +186,6 @@ impl Model {
         }
     }
 
-    /// Appends an object's next state.
     pub(crate) fn set(&mut self, id: Id, state: Option<(ObjectType, Data)>) -> Version {
         let states = self.objects.entry(id).or_insert_with(|| vec![None]);
         states.push(state);

@@ -59,7 +59,6 @@ impl StorageFixture {
         StorageFixture { storage, epochs, clock, shards, dir }
     }
 
-    /// The n-th id on a shard.
     pub(crate) fn id(&self, shard: u32, n: u64) -> Id {
         let is_on_shard = |id: &Id| self.storage.shard_of(*id) == shard;
         (0..u16::MAX).map(|s| Id::new(LogicalShard(s), n)).find(is_on_shard).unwrap()

@@ -83,14 +83,12 @@ pub(crate) async fn sabotage(shard: &Shard, sql: &'static Sql) {
     assert!(matches!(written, WriteOutcome::Committed { .. }), "{written:?}");
 }
 
-/// The value of a metric line.
 pub(crate) fn metric(host: &Host, line: &str) -> u64 {
     let text = host.metrics.encode();
     let found = text.lines().find_map(|l| l.strip_prefix(line)?.strip_prefix(' ')?.parse().ok());
     found.unwrap_or(0)
 }
 
-/// Encodes a user's fields.
 pub(crate) fn user(fields: &[(&str, &str)]) -> Data {
     let schema = Schema::built_in();
     let values: Vec<_> = fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
@@ -116,12 +114,10 @@ pub(crate) fn assert_invalid<T>(result: Result<T, GraphError>, part: &str) {
     assert!(matches!(&error, Some(GraphError::Invalid(message)) if message.contains(part)), "{error:?}");
 }
 
-/// The n-th idempotency key and fingerprint.
 pub(crate) fn key(n: u8) -> Idempotency {
     Idempotency { key: [n; 16], fingerprint: u64::from(n) }
 }
 
-/// A leader without a follower.
 pub(crate) struct TestLeader {
     pub(crate) upstream: Upstream,
     pub(crate) host: Host,
@@ -148,7 +144,6 @@ impl TestLeader {
         Deadline::after(self.host.clock.now(), TIMEOUT)
     }
 
-    /// The n-th id on a shard.
     pub(crate) fn id(&self, shard: u32, n: u64) -> Id {
         let is_on_shard = |id: &Id| self.upstream.shard_of(*id) == shard;
         (0..u16::MAX).map(|s| Id::new(LogicalShard(s), n)).find(is_on_shard).unwrap()

@@ -30,7 +30,6 @@ const WARM_UP_SECONDS: u32 = 1;
 /// One side of a comparison: the server under load and its supporting processes.
 #[derive(Debug)]
 pub struct Side {
-    /// The name in the report.
     pub name: &'static str,
     /// The address that receives the load.
     pub address: SocketAddr,

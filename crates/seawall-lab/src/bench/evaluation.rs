@@ -76,7 +76,6 @@ impl Verdict {
     }
 }
 
-/// Why a benchmark is inconclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InconclusiveReason {
     /// The rounds disagree by more than [`SPREAD_MAX`].
@@ -85,7 +84,8 @@ pub enum InconclusiveReason {
     TooFewRounds,
     /// In some round, a side used less than [`CPU_MIN`] or completed no operations.
     TooLittleCpu,
-    /// Some round had too few valid bursts.
+    /// Some round of the policy benchmark had too few valid bursts (timed batches of calls that interference
+    /// did not disturb).
     TooFewBursts,
 }
 
@@ -172,8 +172,8 @@ pub(super) fn evaluate_by_median(
 
 fn ratio(target: &Target, RoundPair { ours, baseline }: RoundPair) -> f64 {
     match target.measure {
-        Measure::OperationsPerCpuSecond => ours.per_cpu_second() / baseline.per_cpu_second(),
-        Measure::PerCpuSecond => ours.per_cpu_second(),
+        Measure::RelativePerCpuSecond => ours.per_cpu_second() / baseline.per_cpu_second(),
+        Measure::AbsolutePerCpuSecond => ours.per_cpu_second(),
         // For all per-operation measures, lower is better.
         _ => ours.micros_per_operation() / baseline.micros_per_operation(),
     }
@@ -212,35 +212,35 @@ mod tests {
     #[test]
     fn verdicts() {
         use InconclusiveReason::{Spread, TooFewRounds, TooLittleCpu};
-        use Measure::{CpuPerOperation, OperationsPerCpuSecond};
+        use Measure::{CpuPerOperation, RelativePerCpuSecond};
         use Verdict::{Inconclusive, Met, Missed};
         // (measure, limit, our operations relative to the baseline's in each round, verdict)
         let table: &[(Measure, f64, &[f64], Verdict)] = &[
-            (OperationsPerCpuSecond, 0.85, &[0.90, 0.90, 0.90], Met),
-            (OperationsPerCpuSecond, 0.85, &[0.85, 0.85, 0.85], Met),
-            (OperationsPerCpuSecond, 0.85, &[0.84, 0.84, 0.84], Missed),
+            (RelativePerCpuSecond, 0.85, &[0.90, 0.90, 0.90], Met),
+            (RelativePerCpuSecond, 0.85, &[0.85, 0.85, 0.85], Met),
+            (RelativePerCpuSecond, 0.85, &[0.84, 0.84, 0.84], Missed),
             // One round below the target is not a miss; the median decides.
-            (OperationsPerCpuSecond, 0.85, &[0.83, 0.86, 0.87], Met),
-            (OperationsPerCpuSecond, 0.85, &[0.83, 0.84, 0.87], Missed),
+            (RelativePerCpuSecond, 0.85, &[0.83, 0.86, 0.87], Met),
+            (RelativePerCpuSecond, 0.85, &[0.83, 0.84, 0.87], Missed),
             // Even count: the mean of the middle two.
-            (OperationsPerCpuSecond, 0.85, &[0.84, 0.84, 0.87, 0.87], Met),
+            (RelativePerCpuSecond, 0.85, &[0.84, 0.84, 0.87, 0.87], Met),
             // Twice the baseline's operations means half its CPU per operation.
             (CpuPerOperation, 1.00, &[2.0, 2.0, 2.0], Met),
             (CpuPerOperation, 1.00, &[1.0, 1.0, 1.0], Met),
             (CpuPerOperation, 1.00, &[0.99, 0.99, 0.99], Missed),
             (CpuPerOperation, 1.00, &[0.50, 0.50, 0.50], Missed),
             // A spread above 10 % is inconclusive, however good or bad the ratios are.
-            (OperationsPerCpuSecond, 0.85, &[0.90, 0.95, 1.00], Inconclusive(Spread)),
-            (OperationsPerCpuSecond, 0.85, &[0.20, 0.21, 0.25], Inconclusive(Spread)),
-            (OperationsPerCpuSecond, 0.85, &[0.91, 0.95, 1.00], Met),
+            (RelativePerCpuSecond, 0.85, &[0.90, 0.95, 1.00], Inconclusive(Spread)),
+            (RelativePerCpuSecond, 0.85, &[0.20, 0.21, 0.25], Inconclusive(Spread)),
+            (RelativePerCpuSecond, 0.85, &[0.91, 0.95, 1.00], Met),
             // Unless there are enough rounds and they are unanimous.
-            (OperationsPerCpuSecond, 0.85, &[0.86, 1.90, 1.20, 0.90, 3.00, 1.00], Met),
-            (OperationsPerCpuSecond, 0.85, &[0.84, 0.20, 0.40, 0.60, 0.80, 0.10], Missed),
-            (OperationsPerCpuSecond, 0.85, &[0.84, 1.90, 1.20, 0.90, 3.00, 1.00], Inconclusive(Spread)),
-            (OperationsPerCpuSecond, 0.85, &[0.86, 1.90, 1.20, 0.90, 3.00], Inconclusive(Spread)),
-            (OperationsPerCpuSecond, 0.85, &[2.0, 2.0], Inconclusive(TooFewRounds)),
-            (OperationsPerCpuSecond, 0.85, &[], Inconclusive(TooFewRounds)),
-            (OperationsPerCpuSecond, 0.85, &[0.9, 0.0, 0.9], Inconclusive(TooLittleCpu)),
+            (RelativePerCpuSecond, 0.85, &[0.86, 1.90, 1.20, 0.90, 3.00, 1.00], Met),
+            (RelativePerCpuSecond, 0.85, &[0.84, 0.20, 0.40, 0.60, 0.80, 0.10], Missed),
+            (RelativePerCpuSecond, 0.85, &[0.84, 1.90, 1.20, 0.90, 3.00, 1.00], Inconclusive(Spread)),
+            (RelativePerCpuSecond, 0.85, &[0.86, 1.90, 1.20, 0.90, 3.00], Inconclusive(Spread)),
+            (RelativePerCpuSecond, 0.85, &[2.0, 2.0], Inconclusive(TooFewRounds)),
+            (RelativePerCpuSecond, 0.85, &[], Inconclusive(TooFewRounds)),
+            (RelativePerCpuSecond, 0.85, &[0.9, 0.0, 0.9], Inconclusive(TooLittleCpu)),
         ];
         for (measure, limit, shares, verdict) in table {
             let rounds: Vec<_> = shares.iter().map(|share| pair(*share)).collect();

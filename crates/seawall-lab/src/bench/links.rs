@@ -15,7 +15,6 @@ use seawall_testkit::servers::seawall::{Seawall, System};
 
 /// Links in a full run: far more than fit in a CPU cache, but few enough to create in seconds.
 const LINKS: usize = 20_000;
-/// Links in a smoke run.
 const LINKS_SMOKE: usize = 500;
 /// Links each side must resolve correctly before measuring.
 const SAMPLES: usize = 20;

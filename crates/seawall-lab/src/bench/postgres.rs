@@ -21,7 +21,6 @@ pub(super) enum Param<'a> {
     BigIntArray(&'a [u64]),
 }
 
-/// One client's connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     transport: Transport,

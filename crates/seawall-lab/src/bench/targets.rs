@@ -19,11 +19,9 @@ pub struct Targets {
     pub chat: ChatTargets,
     /// Objects and associations.
     pub graph: GraphTargets,
-    /// Home feeds.
     pub feed: FeedTargets,
     /// Replicated key-value operations.
     pub registry: RegistryTargets,
-    /// The storage layer.
     pub store: StoreTargets,
 }
 
@@ -47,7 +45,6 @@ pub struct RegistryTargets {
     pub puts: Target,
     /// Durable puts, 256 clients.
     pub puts_256_clients: Target,
-    /// Linearizable reads.
     pub reads: Target,
     /// Reads served from any node's local state.
     pub stale_reads: Target,
@@ -144,7 +141,6 @@ pub struct PolicyTargets {
     pub baselines: Target,
 }
 
-/// An enforced benchmark target.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(try_from = "RawTarget")]
 pub struct Target {
@@ -162,10 +158,12 @@ pub struct Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Measure {
-    /// Higher is better.
-    OperationsPerCpuSecond,
+    /// Our operations per CPU-second over the baseline's; higher is better.
+    #[serde(rename = "operations-per-cpu-second")]
+    RelativePerCpuSecond,
     /// Absolute operations per CPU-second; higher is better.
-    PerCpuSecond,
+    #[serde(rename = "per-cpu-second")]
+    AbsolutePerCpuSecond,
     /// Lower is better.
     CpuPerOperation,
     /// Time per operation divided by that of one relaxed `fetch_add`; lower is better.
@@ -189,14 +187,14 @@ impl Measure {
     }
 
     fn higher_is_better(self) -> bool {
-        use Measure::{OperationsPerCpuSecond, OperationsPerSecond, PerCpuSecond, PerSync};
-        matches!(self, OperationsPerCpuSecond | PerCpuSecond | OperationsPerSecond | PerSync)
+        use Measure::{AbsolutePerCpuSecond, OperationsPerSecond, PerSync, RelativePerCpuSecond};
+        matches!(self, RelativePerCpuSecond | AbsolutePerCpuSecond | OperationsPerSecond | PerSync)
     }
 
     /// The measure's name in reports.
     pub fn label(self) -> &'static str {
         match self {
-            Measure::OperationsPerCpuSecond | Measure::PerCpuSecond => "operations per CPU-second",
+            Measure::RelativePerCpuSecond | Measure::AbsolutePerCpuSecond => "operations per CPU-second",
             Measure::CpuPerOperation => "CPU per operation",
             Measure::RelativeToFetchAdd => "one relaxed fetch_add",
             Measure::TwoThreadSlowdown => "its single-threaded time",
@@ -271,26 +269,26 @@ mod tests {
         for (target, measure, threshold) in [
             (group_commit, Measure::PerSync, 16.0),
             (synced, Measure::OperationsPerSecond, 0.5),
-            (postgres, Measure::OperationsPerCpuSecond, 1.0),
-            (puts, Measure::OperationsPerCpuSecond, 1.5),
-            (puts_256_clients, Measure::OperationsPerCpuSecond, 2.0),
-            (reads, Measure::OperationsPerCpuSecond, 1.0),
-            (stale_reads, Measure::OperationsPerCpuSecond, 5.0),
-            (get, Measure::OperationsPerCpuSecond, 1.0),
-            (range, Measure::OperationsPerCpuSecond, 1.0),
-            (range_data, Measure::OperationsPerCpuSecond, 3.0),
-            (multi_get, Measure::OperationsPerCpuSecond, 1.0),
-            (add, Measure::OperationsPerCpuSecond, 1.0),
-            (feed.hit, Measure::PerCpuSecond, 10_000.0),
-            (feed.miss, Measure::PerCpuSecond, 1_000.0),
+            (postgres, Measure::RelativePerCpuSecond, 1.0),
+            (puts, Measure::RelativePerCpuSecond, 1.5),
+            (puts_256_clients, Measure::RelativePerCpuSecond, 2.0),
+            (reads, Measure::RelativePerCpuSecond, 1.0),
+            (stale_reads, Measure::RelativePerCpuSecond, 5.0),
+            (get, Measure::RelativePerCpuSecond, 1.0),
+            (range, Measure::RelativePerCpuSecond, 1.0),
+            (range_data, Measure::RelativePerCpuSecond, 3.0),
+            (multi_get, Measure::RelativePerCpuSecond, 1.0),
+            (add, Measure::RelativePerCpuSecond, 1.0),
+            (feed.hit, Measure::AbsolutePerCpuSecond, 10_000.0),
+            (feed.miss, Measure::AbsolutePerCpuSecond, 1_000.0),
         ] {
             assert!(target.measure == measure && target.limit >= threshold, "{target:?}");
         }
         assert_eq!(stale.at_most, 0);
         let ChatTargets { fan_out, idle_kib } = chat;
-        assert!(fan_out.measure == Measure::OperationsPerCpuSecond && fan_out.goal >= 1.3, "{fan_out:?}");
+        assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.goal >= 1.3, "{fan_out:?}");
         assert!(idle_kib.goal <= 1.5, "{idle_kib:?}");
-        assert!(links.measure == Measure::OperationsPerCpuSecond && links.limit >= 0.85, "{links:?}");
+        assert!(links.measure == Measure::RelativePerCpuSecond && links.limit >= 0.85, "{links:?}");
         assert!(balancer.measure == Measure::CpuPerOperation && balancer.limit <= 1.00, "{balancer:?}");
         assert!(balancer.goal.is_some_and(|goal| goal <= 0.87), "{balancer:?}");
         let PolicyTargets {

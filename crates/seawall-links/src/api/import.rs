@@ -32,7 +32,6 @@ pub struct ImportRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImportLink {
-    /// The target URL.
     pub url: String,
     /// Its code; derived from the URL when left out.
     pub code: Option<String>,
@@ -73,7 +72,6 @@ pub enum ImportStatus {
 /// Why a link was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportError {
-    /// One of the codes in [`problems`].
     pub code: String,
     pub message: String,
 }

@@ -32,7 +32,6 @@ use crate::storage::StoredLink;
 
 pub(crate) use problems::problem;
 
-/// Default page size.
 pub const LIMIT_DEFAULT: usize = 100;
 /// Maximum page size. 1,000 links with maximum-length URLs are 8 MB, below the store's result size limit.
 pub const LIMIT_MAX: usize = 1000;
@@ -53,9 +52,7 @@ pub struct CreateLink {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Its code or alias.
     pub code: String,
-    /// The full short URL.
     pub short_url: String,
     /// The normalized target URL: `HTTP://Example.org` is stored as `http://example.org/`.
     pub url: String,
@@ -83,7 +80,6 @@ pub struct HotLinks {
 /// One frequently visited link.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HotLink {
-    /// Its code or alias.
     pub code: String,
     /// Its share of the visits served from the in-process cache, from 0 to 1.
     pub share: f64,

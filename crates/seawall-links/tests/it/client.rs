@@ -17,7 +17,6 @@ pub(crate) async fn shorten(addr: SocketAddr, body: &str) -> Response {
     call(addr, "POST", "/api/v1/links", "", body).await
 }
 
-/// Shortens `url` and returns its code.
 pub(crate) async fn create_code(addr: SocketAddr, url: &str) -> String {
     let response = shorten(addr, &format!(r#"{{"url":"{url}"}}"#)).await;
     assert_eq!(response.status, 201, "{response:?}");

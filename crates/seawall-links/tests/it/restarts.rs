@@ -20,7 +20,7 @@ async fn links_survive_restarts_and_codes_stay_unique() {
     let data = tempdir().unwrap();
     let mut links = Vec::new();
     for incarnation in 0..3 {
-        // With blocks of ten, every incarnation ends partway through one.
+        // With blocks of ten, every run ends partway through one.
         let p = start_with(Config { block_size: 10, ..config() }, data.path()).await;
         for i in 0..13 {
             let url = format!("https://example.org/{incarnation}/{i}");

@@ -6,16 +6,16 @@ use super::policy::Policy;
 use super::stats::{self, WindowStats};
 use crate::{Mono, Outcome};
 
-/// Neither latency nor overload removes more than half of the limit in one window.
+/// The reductions for latency and for overload each at most halve the limit per window; they can compound.
 const SHRINK_MAX: f64 = 0.5;
 
 /// A window lasts at least this many baseline latencies. Otherwise most of its samples would have started
 /// under the previous limit.
-const CALLS_PER_WINDOW: f64 = 4.0;
+const WINDOW_BASELINES_MIN: f64 = 4.0;
 
-/// Threshold for latency at half the limit, as a fraction of the worst latency before. That fraction is 1/2
-/// if the callee is still saturated, 10/11 if the limit was right (tolerance 1.1), and 1 if there was no
-/// queue. Below the threshold, queueing explains the earlier latency.
+/// Tells queueing from a slower callee. After the limit is halved, latency falls to 1/2 of its earlier worst
+/// if the callee is still saturated, to 10/11 if the limit was right (tolerance 1.1), and not at all if there
+/// was no queue. A ratio below this threshold means that queueing caused the earlier latency.
 const QUEUEING_THRESHOLD: f64 = 2.0 / 3.0;
 
 /// One completed call.
@@ -119,7 +119,7 @@ impl Core {
         let lowered = self.probing || self.limit <= self.highest_limit / 2.0;
         let is_baseline = if latency < baseline {
             // Queueing only adds latency, so a lower value is plausible. Outside a probe require a clear
-            // drop, because every other window is slightly faster by chance.
+            // drop, because about half of all windows are slightly faster by chance.
             lowered || latency * self.policy.tolerance < baseline
         } else {
             lowered && latency > QUEUEING_THRESHOLD * self.worst_latency
@@ -149,7 +149,7 @@ impl Core {
     /// Starts the next window, as a probe if one is due.
     fn start_window(&mut self, now: Mono) {
         self.probing = !self.probing && now >= self.probe_at;
-        let min_secs = self.baseline.map_or(0.0, |us| us * CALLS_PER_WINDOW / 1e6);
+        let min_secs = self.baseline.map_or(0.0, |us| us * WINDOW_BASELINES_MIN / 1e6);
         self.window_end = now + self.policy.window.max(Duration::from_secs_f64(min_secs));
     }
 }

@@ -152,8 +152,8 @@ impl Set {
     }
 
     /// All policies called `name`. A bare name may match several kinds; `breaker.NAME` and
-    /// `policy.breaker.NAME` match at most one. A policy in the file hides the presets of every kind whose
-    /// current name is the same bare name.
+    /// `policy.breaker.NAME` match at most one. If the file defines the bare name, presets of that name are
+    /// left out, whatever their kind, unless the name is only their old alias.
     #[must_use]
     pub fn find(&self, name: &str) -> Vec<Entry> {
         let name = name.strip_prefix("policy.").unwrap_or(name);
@@ -185,8 +185,8 @@ impl Set {
         self.entries().filter(|entry| entry.kind_name() == kind).map(|entry| entry.name).collect()
     }
 
-    /// Describes every policy called `name`, or returns `None` if there is none. With several matches, each
-    /// description starts with the full name.
+    /// Describes every policy called `name`, or returns `None` if there is none. If several kinds match, each
+    /// policy's sentences are preceded by its name, qualified with its kind.
     #[must_use]
     pub fn explain(&self, name: &str) -> Option<Vec<String>> {
         let found = self.find(name);

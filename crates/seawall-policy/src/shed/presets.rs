@@ -16,7 +16,10 @@ pub fn preset(name: &str) -> Option<Policy> {
 
 impl Policy {
     /// Below 70 % load, admits everything. Below 85 %, drops half of P4. Below 95 %, drops P3 and P4 and
-    /// delays P2 by 250 ms. Above that, drops P2 to P4 and 90 % of P1.
+    /// delays P2 by 250 ms. Above that, drops P2 to P4 and 90 % of P1. P0 is never shed.
+    ///
+    /// Load is the highest of requests in flight over their limit, queueing time over 20 ms, and CPU
+    /// utilization. [`Choose::Sample`] drops evenly spaced requests, whoever sent them.
     #[must_use]
     pub fn priority_default() -> Policy {
         let below = |below, drop, delay| Step { below: Some(below), drop, delay };

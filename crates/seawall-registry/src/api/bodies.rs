@@ -32,7 +32,6 @@ const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 /// Fields of active checks, which the registry would have to run itself.
 const ACTIVE_CHECK_FIELDS: [&str; 8] =
     ["http", "tcp", "udp", "grpc", "h2ping", "aliasnode", "aliasservice", "osservice"];
-/// Fields of script checks.
 const SCRIPT_CHECK_FIELDS: [&str; 5] = ["args", "scriptargs", "script", "shell", "dockercontainerid"];
 
 /// Options that only affect active checks. Consul accepts them on a TTL check too.

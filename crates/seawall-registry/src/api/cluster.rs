@@ -60,7 +60,6 @@ pub(super) fn members(registry: &Registry) -> Vec<Value> {
     voters.chain(learners).collect()
 }
 
-/// This server as a member.
 pub(super) fn member(registry: &Registry) -> Value {
     let (me, records) = (&registry.me, registry.server_records());
     let record = records.iter().find(|record| record.server.id == me.id);

@@ -3,7 +3,7 @@
 //! One stock client sends `{"Name":…,"TaggedAddresses":…}`, another `{"name":…,"tagged_addresses":…}`. Names
 //! are compared in lower case without underscores; the *keys* of maps (`Meta`) are user data and stay
 //! unchanged. `null` means absent. Each getter removes its field, and [`Fields::finish`] rejects unknown
-//! ones. Every error is a 400 that names the field.
+//! non-empty ones. Every error is a 400; one about a field names it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -72,7 +72,8 @@ impl Fields {
         self.0.values().all(|(_, value)| is_zero(value))
     }
 
-    /// Rejects any unread field, unless it is empty (Go clients send every field) or listed in `ignored`.
+    /// Rejects any unread field, unless it is empty (Go clients send every field), listed in `ignored`,
+    /// request metadata (token, indexes), or the default namespace or partition.
     pub fn finish(&self, ignored: &[&str]) -> Result<()> {
         let is_accepted = |name: &str, value: &Value| match name {
             "token" | "writerequest" | "createindex" | "modifyindex" => true,
@@ -87,7 +88,7 @@ impl Fields {
         }
     }
 
-    /// Whether a field is present and not empty.
+    /// Whether a field is present and not `""`, `[]` or `false`. `0` and `{}` count as present.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         let is_set = |(_, value): &(String, Value)| match value {
@@ -152,7 +153,6 @@ impl Fields {
         map.map(Option::unwrap_or_default)
     }
 
-    /// An object, if present.
     pub fn object(&mut self, name: &str) -> Result<Option<Fields>> {
         self.take(name, "an object", |value| match value {
             Value::Object(map) => Ok(Fields::from_map(map)),

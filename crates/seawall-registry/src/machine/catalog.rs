@@ -69,7 +69,7 @@ impl Machine {
 
     /// The nodes with an instance whose id and name are both `service`.
     pub fn nodes_with(&self, service: &str) -> impl Iterator<Item = &str> {
-        let members = self.names.get(service).into_iter().flat_map(|entry| entry.members.iter());
+        let members = self.services_by_name.get(service).into_iter().flat_map(|entry| entry.members.iter());
         members.filter(move |(_, id)| id == service).map(|(node, _)| node.as_str())
     }
 
@@ -100,16 +100,15 @@ impl Machine {
 
     /// The service names with their tags.
     pub fn names(&self) -> impl Iterator<Item = (&String, impl Iterator<Item = &String>)> {
-        self.names.iter().map(|(name, entry)| (name, entry.tags.keys()))
+        self.services_by_name.iter().map(|(name, entry)| (name, entry.tags.keys()))
     }
 
     /// The instances of a service, matching its name case-insensitively; ordered by name, node and id.
     pub fn instances_of(&self, name: &str) -> impl Iterator<Item = InstanceView> {
-        let members = self.names.ignoring_case(name).flat_map(|entry| entry.members.iter());
+        let members = self.services_by_name.ignoring_case(name).flat_map(|entry| entry.members.iter());
         members.filter_map(|(node, id)| self.instance(node, id))
     }
 
-    /// One instance with its node and checks.
     #[must_use]
     pub fn instance(&self, node: &str, id: &str) -> Option<InstanceView> {
         let entry = self.nodes.get(node)?;
@@ -393,10 +392,10 @@ impl Machine {
     }
 
     fn attach(&mut self, index: u64, node: &str, service: &Service, effects: &mut Effects) {
-        self.name_tombstones.remove(&service.name);
-        let exists = self.names.get(&service.name).is_some();
+        self.service_tombstones.remove(&service.name);
+        let exists = self.services_by_name.get(&service.name).is_some();
         let empty = || ServiceEntry { index, members: Set::default(), tags: BTreeMap::new() };
-        let entry = self.names.get_or_insert_with(&service.name, empty);
+        let entry = self.services_by_name.get_or_insert_with(&service.name, empty);
         entry.members.insert((node.to_owned(), service.id.clone()));
         let mut changed = !exists;
         for tag in &service.tags {
@@ -408,12 +407,12 @@ impl Machine {
     }
 
     fn detach(&mut self, index: u64, node: &str, service: &Service, effects: &mut Effects) {
-        let Some(entry) = self.names.get_mut(&service.name) else { return };
+        let Some(entry) = self.services_by_name.get_mut(&service.name) else { return };
         entry.members.remove(&(node.to_owned(), service.id.clone()));
         let mut changed = untag(&mut entry.tags, &service.tags);
         if entry.members.is_empty() {
-            self.names.remove(&service.name);
-            self.name_tombstones.insert(&service.name, index);
+            self.services_by_name.remove(&service.name);
+            self.service_tombstones.insert(&service.name, index);
             changed = true;
         }
         self.touch_name(index, &service.name, changed, effects);
@@ -423,7 +422,7 @@ impl Machine {
     /// counting as changes.
     fn retag(&mut self, index: u64, node: &str, old: &Service, new: &Service, effects: &mut Effects) {
         self.attach(index, node, new, effects);
-        if let Some(entry) = self.names.get_mut(&new.name) {
+        if let Some(entry) = self.services_by_name.get_mut(&new.name) {
             let changed = untag(&mut entry.tags, &old.tags);
             self.touch_name(index, &new.name, changed, effects);
         }
@@ -451,7 +450,7 @@ impl Machine {
     }
 
     fn touch_name(&mut self, index: u64, name: &str, list_changed: bool, effects: &mut Effects) {
-        if let Some(entry) = self.names.get_mut(name) {
+        if let Some(entry) = self.services_by_name.get_mut(name) {
             entry.index = index;
         }
         effects.touch(Topic::Service(name.to_owned()));

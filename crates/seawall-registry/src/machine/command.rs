@@ -103,7 +103,8 @@ pub enum Command {
     Restore {
         /// Identifies the restore.
         id: String,
-        parts: u64,
+        #[serde(rename = "parts")]
+        chunks: u64,
     },
 }
 

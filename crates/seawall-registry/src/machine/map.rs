@@ -18,7 +18,6 @@ const CHUNK: usize = 64;
 #[serde(transparent, bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 pub(super) struct Map<V: Clone>(SharedMap<String, V, CHUNK>);
 
-/// An ordered set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound(serialize = "K: Serialize", deserialize = "K: Deserialize<'de>"))]
 pub(super) struct Set<K: Ord + Clone>(SharedSet<K, CHUNK>);

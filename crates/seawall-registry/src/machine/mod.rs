@@ -15,7 +15,8 @@
 //! ## Heartbeats
 //!
 //! They are not commands. 100,000 instances reporting every ten seconds would be 10,000 no-op commands a
-//! second. Deadlines are kept in memory outside the machine, and only a check's change becomes a command.
+//! second. Leases (TTL deadlines) are kept in memory outside the machine, and only a check's change becomes a
+//! command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,14 +60,15 @@ pub struct Machine {
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "incoming")]
     pending_restore: Option<PendingRestore>,
     nodes: Map<NodeEntry>,
-    names: Map<ServiceEntry>,
+    #[serde(rename = "names")]
+    services_by_name: Map<ServiceEntry>,
     kv: Kv,
     #[serde(default)]
     sessions: Sessions,
     #[serde(rename = "nodes_gone")]
     node_tombstones: Tombstones,
     #[serde(rename = "names_gone")]
-    name_tombstones: Tombstones,
+    service_tombstones: Tombstones,
     /// Last change of any node.
     nodes_index: u64,
     /// Last change of the set of service names and their tags.
@@ -83,7 +85,6 @@ pub struct Machine {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Topic {
     Nodes,
-    /// One node with everything on it.
     Node(String),
     /// Service names with their tags.
     Services,
@@ -93,7 +94,6 @@ pub enum Topic {
     Service(String),
     Checks,
     Key(String),
-    /// All keys with a prefix.
     Prefix(String),
     Sessions,
     SessionsOn(String),
@@ -150,11 +150,11 @@ impl Machine {
             index_offset: 0,
             pending_restore: None,
             nodes: Map::default(),
-            names: Map::default(),
+            services_by_name: Map::default(),
             kv: Kv::new(),
             sessions: Sessions::default(),
             node_tombstones: Tombstones::new(),
-            name_tombstones: Tombstones::new(),
+            service_tombstones: Tombstones::new(),
             nodes_index: INDEX_EMPTY,
             services_index: INDEX_EMPTY,
             instances_index: INDEX_EMPTY,
@@ -217,7 +217,7 @@ impl Machine {
             Command::RestorePart { id, sequence, bytes } => {
                 self.add_restore_chunk(index, id, *sequence, bytes)
             }
-            Command::Restore { id, parts } => self.finish_restore(index, id, *parts, effects),
+            Command::Restore { id, chunks } => self.finish_restore(index, id, *chunks, effects),
         }
     }
 
@@ -237,9 +237,10 @@ impl Machine {
                 .index_ignoring_case(name, self.nodes.ignoring_case(name).map(|entry| entry.index)),
             Topic::Services => self.services_index,
             Topic::Instances => self.instances_index,
-            Topic::Service(name) => self
-                .name_tombstones
-                .index_ignoring_case(name, self.names.ignoring_case(name).map(|entry| entry.index)),
+            Topic::Service(name) => self.service_tombstones.index_ignoring_case(
+                name,
+                self.services_by_name.ignoring_case(name).map(|entry| entry.index),
+            ),
             Topic::Checks => self.checks_index,
             Topic::Key(key) => self.kv.index(key),
             Topic::Prefix(prefix) => self.kv.index_under(prefix),

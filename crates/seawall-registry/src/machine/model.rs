@@ -185,7 +185,6 @@ pub struct Entry {
 pub enum Behavior {
     /// The locks are released and the keys stay.
     Release,
-    /// The keys are deleted.
     Delete,
 }
 

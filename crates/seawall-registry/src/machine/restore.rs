@@ -24,7 +24,8 @@ const IDLE_COMMANDS_MAX: u64 = 1_000_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PendingRestore {
     id: String,
-    parts: Vec<Shared<Chunk>>,
+    #[serde(rename = "parts")]
+    chunks: Vec<Shared<Chunk>>,
     /// The index of the latest chunk.
     #[serde(rename = "heard")]
     last_index: u64,
@@ -38,11 +39,11 @@ impl Machine {
     pub(super) fn add_restore_chunk(&mut self, index: u64, id: &str, sequence: u64, bytes: &[u8]) -> Reply {
         if sequence == 0 {
             self.pending_restore =
-                Some(PendingRestore { id: id.to_owned(), parts: Vec::new(), last_index: index });
+                Some(PendingRestore { id: id.to_owned(), chunks: Vec::new(), last_index: index });
         }
         match &mut self.pending_restore {
-            Some(pending) if pending.id == id && pending.parts.len() as u64 == sequence => {
-                pending.parts.push(Shared::new(Chunk(bytes.to_vec())));
+            Some(pending) if pending.id == id && pending.chunks.len() as u64 == sequence => {
+                pending.chunks.push(Shared::new(Chunk(bytes.to_vec())));
                 pending.last_index = index;
                 Reply::Done
             }
@@ -55,13 +56,13 @@ impl Machine {
         &mut self,
         index: u64,
         id: &str,
-        parts: u64,
+        chunks: u64,
         effects: &mut Effects,
     ) -> Reply {
         let is_complete =
-            |pending: &mut PendingRestore| pending.id == id && pending.parts.len() as u64 == parts;
+            |pending: &mut PendingRestore| pending.id == id && pending.chunks.len() as u64 == chunks;
         let Some(pending) = self.pending_restore.take_if(is_complete) else { return Reply::Conflict };
-        let bytes: Vec<u8> = pending.parts.iter().flat_map(|part| part.0.iter().copied()).collect();
+        let bytes: Vec<u8> = pending.chunks.iter().flat_map(|chunk| chunk.0.iter().copied()).collect();
         let mut machine: Machine = match decode(&bytes) {
             Ok(machine) => machine,
             Err(reason) => return Reply::Unreadable(reason),
@@ -109,8 +110,8 @@ mod tests {
         Command::RestorePart { id: id.into(), sequence, bytes: bytes.to_vec() }
     }
 
-    fn finish(id: &str, parts: u64) -> Command {
-        Command::Restore { id: id.into(), parts }
+    fn finish(id: &str, chunks: u64) -> Command {
+        Command::Restore { id: id.into(), chunks }
     }
 
     #[test]

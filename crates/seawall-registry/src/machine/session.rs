@@ -34,7 +34,6 @@ pub(super) struct Sessions {
     pub(super) index: u64,
 }
 
-/// The sessions on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct NodeSessions {
     index: u64,
@@ -155,7 +154,6 @@ impl Machine {
         Reply::Done
     }
 
-    /// Invalidates a session, if it exists.
     pub(super) fn invalidate_session(&mut self, index: u64, id: &str, effects: &mut Effects) {
         let Some(session) = self.sessions.remove(index, id) else { return };
         let spec = &session.spec;
@@ -179,7 +177,6 @@ impl Machine {
         }
     }
 
-    /// Invalidates all sessions on a deregistered node.
     pub(super) fn invalidate_node_sessions(&mut self, index: u64, node: &str, effects: &mut Effects) {
         let ids = self.sessions.by_node.get(node).map(|on_node| on_node.ids.clone());
         for id in ids.unwrap_or_default().iter() {

@@ -285,7 +285,6 @@ impl Registry {
         by_id.into_values().cloned().collect()
     }
 
-    /// One service with its checks.
     #[must_use]
     pub fn agent_service(&self, id: &str) -> Option<InstanceView> {
         let machine = self.state.machine();

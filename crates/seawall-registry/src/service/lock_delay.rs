@@ -21,7 +21,6 @@ const ATTEMPTS_MAX: usize = 3;
 /// One mutex per group of keys.
 pub(super) type Stripes = [Mutex<()>; STRIPES];
 
-/// A lock that a command acquires.
 pub(super) struct Acquisition<'a> {
     /// Its position in a transaction.
     operation: u32,

@@ -108,7 +108,6 @@ async fn write_loop(addr: std::net::SocketAddr, n: u64, times: u64) {
     }
 }
 
-/// The legacy SQL schema.
 const LEGACY_SCHEMA: &[Migration] = &[Migration {
     version: 1,
     sql: "CREATE TABLE registry_log (

@@ -107,7 +107,6 @@ impl TestRegistry {
         self.put_ok("/v1/agent/service/register", service).await;
     }
 
-    /// Creates a session and returns its id.
     pub(crate) async fn session(&self, body: &str) -> String {
         let response = self.put("/v1/session/create", body).await;
         assert_eq!(response.status, 200, "{}", response.text());

@@ -28,7 +28,7 @@ struct Labels {
     outcome: CallOutcome,
 }
 
-/// Metric handles, created once per incarnation.
+/// Metric handles, created at each start of the system.
 #[derive(Clone)]
 pub(super) struct Metrics {
     pub(super) entries: Gauge,

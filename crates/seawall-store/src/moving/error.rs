@@ -15,7 +15,7 @@ pub enum MoveError {
     /// Nothing to move.
     #[error("{} has no shards to move; use the directory that `seawall up` was given with --data", path.display())]
     Nothing {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
     },
     /// The other location cannot be used.
@@ -32,13 +32,13 @@ pub enum MoveError {
     /// A step failed on the server.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// A step failed on the file.
+    /// A step failed on the SQLite file.
     #[error("SQLite error; {}", crate::sql::sqlite::advice(.0))]
     File(#[from] rusqlite::Error),
     /// A value is not of a portable type.
     #[error("{} has a value that cannot be read: {what}", path.display())]
     Unreadable {
-        /// The file.
+        /// The SQLite file.
         path: PathBuf,
         /// The reason.
         what: String,
@@ -52,7 +52,7 @@ pub enum MoveError {
     /// The shard is moving, or has moved, to a different location.
     #[error("{shard} is moving to {to}, or has moved there; continue that move, or cancel it with --cancel")]
     Elsewhere {
-        /// The file.
+        /// The SQLite file.
         shard: String,
         /// The other location.
         to: String,
@@ -63,12 +63,12 @@ pub enum MoveError {
         /// The shard.
         shard: String,
     },
-    /// Only some shards of a set have moved.
+    /// Only some shards of a shard set have moved.
     #[error("{moved} has already moved, but {left} has not; continue the move, or undo it with --rollback")]
     HalfWay {
         /// A shard that has moved.
         moved: String,
-        /// A shard of the same set that has not.
+        /// A shard of the same shard set that has not.
         left: String,
     },
     /// A step that follows the switchover was requested before it.
@@ -83,7 +83,7 @@ pub enum MoveError {
         /// The shard.
         shard: String,
     },
-    /// A process connects to the database directly, and could not follow the shard back to its file.
+    /// A process connects to the database directly, and could not follow the shard back to its SQLite file.
     #[error(
         "{shard} is used by a process whose store.url names the database; start it without store.url first"
     )]
@@ -91,7 +91,7 @@ pub enum MoveError {
         /// The shard.
         shard: String,
     },
-    /// The database lacks commits that the file has.
+    /// The database lacks commits that the SQLite file has.
     #[error("{shard} is older in the database than in its file, which is kept; was a backup restored there?")]
     Older {
         /// The shard.

@@ -43,9 +43,9 @@ impl SqliteSource {
         })
     }
 
-    /// Opens the file for one move exclusively. The server's lock is not enough: a stalled move loses it, and
-    /// could wake up and overwrite the next move's rows with old ones. Locks a separate file, because closing
-    /// a descriptor of the database would release SQLite's locks.
+    /// Opens the SQLite file for one move exclusively. The server's lock is not enough: a stalled move loses
+    /// it, and could wake up and overwrite the next move's rows with old ones. Locks a separate file, because
+    /// closing a descriptor of the database would release SQLite's locks.
     pub(super) fn open_exclusive(path: &Path, seed: u64) -> Result<SqliteSource, MoveError> {
         let lock_path = path.with_extension("move-lock");
         let lock_file = fs::File::create(&lock_path)

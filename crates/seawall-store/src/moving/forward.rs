@@ -1,8 +1,8 @@
-//! The forwarding address that a moved shard leaves in its file.
+//! The forwarding address that a moved shard leaves in its SQLite file.
 //!
-//! The address is written in the transaction that renames the shard's tables. Any process that uses the file
-//! then gets an error, finds the address, and continues at the new location. Reads therefore need no check
-//! beforehand, and can never be served from the old rows.
+//! The address is written in the transaction that renames the shard's tables. Any process that uses the
+//! SQLite file then gets an error, finds the address, and continues at the new location. Reads therefore need
+//! no check beforehand, and can never be served from the old rows.
 //!
 //! ## One active location at a time
 //!
@@ -13,7 +13,7 @@
 //!
 //! Switchovers are numbered. The target gets the number with the last changes, the source gets it when it is
 //! deactivated, and the second step requires both to match. Neither a process that missed two switchovers nor
-//! an old copy of a file can therefore activate stale rows.
+//! an old copy of a SQLite file can therefore activate stale rows.
 
 use std::fs;
 use std::path::Path;
@@ -40,7 +40,7 @@ pub(crate) const SWITCH: &str = "switch";
 /// Name prefix of deactivated tables.
 pub(super) const INACTIVE_PREFIX: &str = "moved_";
 
-/// The location that a file's shard has moved to, or `None` if it is still in the file.
+/// The location that a SQLite file's shard has moved to, or `None` if it is still in the SQLite file.
 pub(crate) fn moved_to(connection: &Connection) -> Result<Option<SchemaLocation>, PrepareError> {
     // Runs before every group commit, so check one key first and read the rest only after a move.
     let has_moved = connection.prepare_cached("SELECT 1 FROM sw_meta WHERE name = $1")?.exists([URL])?;
@@ -57,8 +57,8 @@ pub(crate) fn from_meta(meta: &ShardMeta) -> Result<Option<SchemaLocation>, Open
     }
 }
 
-/// Finishes an interrupted switchover between a file and `location`, if there is one. Returns true if the
-/// shard is at `location`.
+/// Finishes an interrupted switchover between a SQLite file and `location`, if there is one. Returns true if
+/// the shard is at `location`.
 pub(crate) fn finish_switchover(
     path: &Path,
     location: &SchemaLocation,
@@ -74,8 +74,8 @@ pub(crate) fn finish_switchover(
     }
 }
 
-/// Whether a connection that was forwarded to `location` should return to the file. `is_inactive` means that
-/// the server reported no such shard.
+/// Whether a connection that was forwarded to `location` should return to the SQLite file. `is_inactive`
+/// means that the server reported no such shard.
 pub(crate) fn should_return_to_file(core: &Core, location: &SchemaLocation, is_inactive: bool) -> bool {
     let Some(path) = &core.file else { return false };
     let check = || match from_meta(&read_file_meta(path)?)? {
@@ -95,7 +95,7 @@ fn read_file_meta(path: &Path) -> Result<ShardMeta, OpenError> {
     retry_while_locked(path, 0, || Ok(read_meta(&sqlite::connect(path, false)?)?))
 }
 
-/// Deactivates a file's tables by renaming them.
+/// Deactivates a SQLite file's tables by renaming them.
 pub(super) fn deactivate(connection: &Connection, tables: &[Table]) -> rusqlite::Result<()> {
     let mut names = tables.iter().map(|table| table.name.as_str()).chain(["sw_shard"]);
     names.try_for_each(|name| {
@@ -108,8 +108,8 @@ pub(super) fn active_name(table: &Table) -> &str {
     table.name.strip_prefix(INACTIVE_PREFIX).unwrap_or(&table.name)
 }
 
-/// Reactivates a file's tables after the server gave up the shard in switchover `switch`. Does nothing if
-/// another process already did.
+/// Reactivates a SQLite file's tables after the server gave up the shard in switchover `switch`. Does nothing
+/// if another process already did.
 pub(super) fn reactivate(path: &Path, switch: i64) -> Result<(), OpenError> {
     retry_while_locked(path, 0, || {
         let connection = sqlite::connect(path, false)?;

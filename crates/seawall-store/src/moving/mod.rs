@@ -12,7 +12,8 @@
 //! transaction deactivates the shard and records its new address. Readers and writers follow that address
 //! (`forward`).
 //!
-//! From then on the server captures changes and the file keeps its rows, so a rollback has little to copy.
+//! From then on the server captures changes and the SQLite file keeps its rows, so a rollback has little to
+//! copy.
 //!
 //! ## Failures
 //!
@@ -54,8 +55,8 @@ use crate::sql::schema::ShardMeta;
 pub use error::MoveError;
 pub use verify::{TableChecksum, VerifyReport, verify};
 
-/// A move of all shards of the given sets in a data directory. All methods block, and must not be called from
-/// async code.
+/// A move of all shards of the given shard sets in a data directory. All methods block, and must not be
+/// called from async code.
 pub struct Move {
     /// The data directory.
     pub from: PathBuf,
@@ -63,11 +64,11 @@ pub struct Move {
     pub to: String,
     /// The database's password file, at a path that every process using the shards can read.
     pub password_file: Option<PathBuf>,
-    /// The sets and their migrations. Sets that are not in the directory are skipped.
+    /// The shard sets and their migrations. Sets that are not in the data directory are skipped.
     pub sets: Vec<(&'static str, &'static [Migration])>,
     /// The clock for deadlines and pauses.
     pub clock: Arc<dyn Clock>,
-    /// Seed for jitter, and for the ids of sets that have none.
+    /// Seed for jitter, and for the ids of shard sets that have none.
     pub seed: u64,
     /// Failpoints for drills; none by default.
     pub plants: MoveFailpoints,
@@ -102,7 +103,7 @@ pub enum Phase {
     Comparing,
     /// Only recent changes remain, and writers are about to be blocked for them.
     Switching,
-    /// The shard has moved, and changes are streamed back to its file.
+    /// The shard has moved, and changes are streamed back to its SQLite file.
     Streaming,
 }
 
@@ -160,8 +161,8 @@ impl Move {
         shards.iter().map(move_one).collect()
     }
 
-    /// Streams changes from the server back to the files for `time`, so that a rollback has little left to
-    /// do.
+    /// Streams changes from the server back to the SQLite files for `time`, so that a rollback has little
+    /// left to do.
     ///
     /// All shards must have moved.
     pub fn soak(
@@ -185,10 +186,10 @@ impl Move {
         Ok(())
     }
 
-    /// Moves shards back into their files, including everything written since the move. The server keeps its
-    /// rows until [`Move::cancel`] or the next move.
+    /// Moves shards back into their SQLite files, including everything written since the move. The server
+    /// keeps its rows until [`Move::cancel`] or the next move.
     ///
-    /// Shards that moved back before the error stay in their files.
+    /// Shards that moved back before the error stay in their SQLite files.
     pub fn roll_back(
         &self,
         mut on_progress: impl FnMut(&Progress<'_>) -> ControlFlow<()>,
@@ -209,8 +210,8 @@ impl Move {
         shards.iter().map(move_back).collect()
     }
 
-    /// Makes the move final: the server stops capturing changes, and the files keep only the forwarding
-    /// address.
+    /// Makes the move final: the server stops capturing changes, and the SQLite files keep only the
+    /// forwarding address.
     ///
     /// All shards must have moved.
     pub fn complete(&self) -> Result<(), MoveError> {
@@ -220,7 +221,7 @@ impl Move {
     }
 
     /// Cancels the move of shards that have not switched yet, and deletes their copies. Fails if other shards
-    /// of the same set have moved, because the set would be split between two locations.
+    /// of the same shard set have moved, because the shard set would be split between two locations.
     pub fn cancel(&self) -> Result<(), MoveError> {
         let shards = self.shards()?;
         for shard in shards.iter().filter(|shard| !shard.has_moved) {
@@ -240,7 +241,7 @@ impl Move {
                 copies.push((shard, file));
             }
         }
-        // Drop the copies last, so that a permanently lost database does not stop a file from moving
+        // Drop the copies last, so that a permanently lost database does not stop a SQLite file from moving
         // elsewhere.
         copies
             .iter()

@@ -16,13 +16,13 @@ use crate::sql::dialect;
 use crate::sql::schema::{TABLES, set_meta};
 use crate::value::{Row, Rows, Value};
 
-/// Metadata key, set once the file's rows have been deleted.
+/// Metadata key, set once the SQLite file's rows have been deleted.
 pub(super) const COMPLETED: &str = "move_completed";
 
 pub(super) struct SqliteTarget(pub(super) SqliteSource);
 
 impl SqliteTarget {
-    /// The file's tables, under their active names.
+    /// The SQLite file's tables, under their active names.
     pub(super) fn tables(&self) -> Vec<Table> {
         let active = |table: &Table| Table { name: forward::active_name(table).to_owned(), ..table.clone() };
         self.0.tables.iter().map(active).collect()

@@ -29,7 +29,7 @@ pub(super) struct MovingShard<'m> {
 }
 
 impl Move {
-    /// Lists the directory's shards, with the state recorded in their files.
+    /// Lists the data directory's shards, with the state recorded in their SQLite files.
     pub(super) fn shards(&self) -> Result<Vec<MovingShard<'_>>, MoveError> {
         let server = forward::server(&self.to, self.password_file.as_deref());
         let server = server.map_err(|reason| MoveError::Place { to: redact(&self.to), why: reason })?;
@@ -87,7 +87,7 @@ impl MovingShard<'_> {
         MoveReport { shard: self.name.clone(), rows: 0, pause: Duration::ZERO }
     }
 
-    /// Prepares the transfer from the file to the server.
+    /// Prepares the transfer from the SQLite file to the server.
     pub(super) fn transfer(&self) -> Result<Transfer<'_, SqliteSource, PostgresTarget>, MoveError> {
         // Connect first, so that a wrong address leaves no trace.
         let (connection, mut file) = self.lock_both()?;
@@ -100,13 +100,13 @@ impl MovingShard<'_> {
         let migrations = self.migrations_up_to(schema);
         let target = PostgresTarget::open(connection, &self.identity, self.id, migrations, &file.tables);
         if matches!(target, Err(OpenError::Occupied { .. })) {
-            // This target is unusable, so leave the file free to move elsewhere.
+            // This target is unusable, so leave the SQLite file free to move elsewhere.
             file.stop_capture()?;
         }
         Transfer::new(self, file, target?, schema)
     }
 
-    /// Prepares the transfer from the server back to the file.
+    /// Prepares the transfer from the server back to the SQLite file.
     pub(super) fn rollback_transfer(&self) -> Result<Transfer<'_, PostgresSource, SqliteTarget>, MoveError> {
         let (mut source, mut target) = self.open_rollback_sides()?;
         let meta = source.meta()?;
@@ -131,7 +131,8 @@ impl MovingShard<'_> {
         SqliteTarget(self.lock_file()?).shrink()
     }
 
-    /// Opens both sides of a moved shard, and checks that the server's copy is not older than the file's.
+    /// Opens both sides of a moved shard, and checks that the server's copy is not older than the SQLite
+    /// file's.
     fn open_rollback_sides(&self) -> Result<(PostgresSource, SqliteTarget), MoveError> {
         let (connection, file) = self.lock_both()?;
         let target = SqliteTarget(file);

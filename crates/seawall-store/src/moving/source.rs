@@ -57,7 +57,7 @@ impl SwitchoverState {
     }
 }
 
-/// A file or schema whose changes are captured.
+/// A SQLite file or schema whose changes are captured.
 pub(crate) trait Source {
     fn tables(&self) -> &[Table];
 

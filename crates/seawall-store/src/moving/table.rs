@@ -16,8 +16,8 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// All tables of a file except those that a move handles separately: `sw_meta`, `sw_shard` and the change
-    /// logs. The inner error names a table without a primary key.
+    /// All tables of a SQLite file except those that a move handles separately: `sw_meta`, `sw_shard` and the
+    /// change logs. The inner error names a table without a primary key.
     pub(crate) fn all(connection: &Connection) -> rusqlite::Result<Result<Vec<Table>, String>> {
         const ALL: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'
              AND name NOT IN ('sw_meta', 'sw_shard', 'moved_sw_shard') AND name NOT LIKE 'sw\\_touched\\_%' ESCAPE '\\' ORDER BY name";

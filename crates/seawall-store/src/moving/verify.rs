@@ -46,8 +46,8 @@ pub struct VerifyReport {
     pub wrong: Vec<String>,
 }
 
-/// Reads all shards of the given sets in a data directory (`sqlite://DIR`) or a database (`postgres://…`),
-/// each in one snapshot. Blocks; must not be called from async code.
+/// Reads all shards of the given shard sets in a data directory (`sqlite://DIR`) or a database
+/// (`postgres://…`), each in one snapshot. Blocks; must not be called from async code.
 ///
 /// # Errors
 /// If the location cannot be read at all.
@@ -76,7 +76,7 @@ pub fn verify(
                         shards => shard_count = shard_count.max(shards?),
                     }
                 }
-                // A database may hold a subset of the shards, but a directory must hold all.
+                // A database may hold a subset of the shards, but a data directory must hold all.
                 let missing = (0..shard_count).filter(|index| !path(*index).exists());
                 report.wrong.extend(missing.map(|index| format!("{} is missing", shard(index))));
             }
@@ -99,7 +99,7 @@ pub fn verify(
     if is_empty { Err(MoveError::Nothing { path: location.into() }) } else { Ok(report) }
 }
 
-/// Verifies one file, and returns the set's shard count as recorded in it.
+/// Verifies one file, and returns the shard set's shard count as recorded in it.
 fn verify_file(report: &mut VerifyReport, shard: &str, path: &Path) -> Result<i64, MoveError> {
     let source = SqliteSource::open(path, 0)?;
     report.wrong.extend(source.integrity_errors()?.into_iter().map(|line| format!("{shard}: {line}")));

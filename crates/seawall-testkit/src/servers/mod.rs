@@ -41,7 +41,6 @@ pub struct Server {
     stop: StopMode,
 }
 
-/// How a server is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopMode {
     /// Kill it; it leaves only its directory behind.
@@ -72,7 +71,6 @@ fn stop(process: &mut Process) {
 }
 
 impl Server {
-    /// The address for clients.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -140,7 +138,6 @@ async fn wait_until<F: Future<Output = bool>>(
     tokio::time::timeout(READY_TIMEOUT, polling).await.map_err(|_| ServerError::timed_out(operation))?
 }
 
-/// Creates a temporary directory for one server.
 fn temp_dir() -> Result<TempDir, ServerError> {
     tempfile::Builder::new()
         .prefix("seawall-test-")

@@ -10,7 +10,6 @@ use crate::ServerError;
 /// A third-party program and the Debian package that contains it.
 #[derive(Debug, Clone, Copy)]
 pub struct Program {
-    /// Its file name.
     pub name: &'static str,
     pub package: &'static str,
 }
@@ -51,7 +50,6 @@ impl Program {
         self.find_among(dirs)
     }
 
-    /// Finds the program in the first of `dirs` that has it.
     pub fn find_among(self, dirs: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf, ServerError> {
         dirs.into_iter()
             .map(|dir| dir.join(self.name))

@@ -24,7 +24,6 @@ use crate::ServerError;
 /// Only catches a hang: importing 20,000 links takes seconds.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A system of the binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum System {
     Registry,
@@ -50,23 +49,18 @@ impl System {
     }
 }
 
-/// A balancer route.
 #[derive(Debug, Clone)]
 pub struct Route {
-    /// The `Host` of requests.
     pub host: String,
-    /// The backends that serve them.
     pub backends: Vec<SocketAddr>,
 }
 
 /// What to start.
 #[derive(Debug, Clone, Default)]
 pub struct Setup {
-    /// The built binary.
     pub binary: PathBuf,
     /// Systems to run in one process, at least one; clients are sent to the first.
     pub systems: Vec<System>,
-    /// The balancer's routes.
     pub routes: Vec<Route>,
     /// Further settings, passed as `--set KEY=VALUE`.
     pub settings: Vec<(&'static str, &'static str)>,

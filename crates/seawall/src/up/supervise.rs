@@ -41,7 +41,6 @@ pub(super) enum Event {
     Started(System, Vec<Endpoint>),
     /// The first start failed, or another process has taken over. The system is not restarted.
     StartFailed(System, String),
-    /// The system stopped on request.
     Stopped(System),
     /// The system's runtime did not shut down in time.
     Stuck(System),

@@ -41,7 +41,6 @@ impl ChatServer {
         json_lines_of(&self.run(token, &[&["--json"], args].concat()))
     }
 
-    /// Creates a user and returns the token.
     pub(crate) fn user(&self, name: &str) -> String {
         string(&self.json(None, &["user", "create", name])[0]["token"])
     }

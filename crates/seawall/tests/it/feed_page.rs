@@ -52,7 +52,6 @@ impl FormClient {
         response.header("location").unwrap().to_owned()
     }
 
-    /// The id of the first post on a page.
     fn first_post(&self, path: &str) -> String {
         let page = self.get(path, &[]).into_text();
         let id = page.split("class=\"post\" id=\"p").nth(1).and_then(|rest| rest.split('"').next());

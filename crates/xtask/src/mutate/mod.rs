@@ -37,7 +37,6 @@ struct Site<'a> {
     number: Number,
 }
 
-/// The result of mutating one number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum MutantResult {
     /// A test failed.

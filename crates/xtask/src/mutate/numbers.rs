@@ -22,7 +22,6 @@ pub(super) struct Number {
 }
 
 impl Number {
-    /// `text` with `new` in place of this number.
     pub(super) fn replaced(&self, text: &str, new: &str) -> String {
         let before = text.chars().take(self.range.start);
         before.chain(new.chars()).chain(text.chars().skip(self.range.end)).collect()

@@ -205,7 +205,6 @@ pub(crate) fn names(tree: &Tree) -> Vec<Problem> {
     problems
 }
 
-/// A problem in the manifest of `krate`.
 fn problem(krate: &str, message: String) -> Problem {
     Problem::in_file(&format!("crates/{krate}/Cargo.toml"), message)
 }

@@ -268,7 +268,6 @@ impl Entries {
     }
 }
 
-/// Reads one segment file.
 #[derive(Debug)]
 struct SegmentReader {
     file: PathBuf,

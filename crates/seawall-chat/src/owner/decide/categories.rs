@@ -61,7 +61,6 @@ pub(super) fn set_parent(
     Ok(())
 }
 
-/// The parent that a channel has after a request.
 pub(super) fn parent_after(channel: &Channel, parent: &Patch<Id>) -> Option<Id> {
     match parent {
         Patch::Keep => channel.parent_id,

@@ -100,7 +100,6 @@ pub fn update(state: &GuildState, cx: &mut Context<'_>, changes: GuildChanges) -
     Ok(Plan::new(vec![RowChange::Guild(next.guild)], vec![dispatch], &payload))
 }
 
-/// Applies a patch to a nullable field.
 pub(super) fn patch<T>(field: &mut Option<T>, patch: Patch<T>) {
     match patch {
         Patch::Keep => {}

@@ -16,7 +16,6 @@ use crate::model::{Ban, Member, User, iso};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 
-/// The member object of member events.
 #[must_use]
 pub fn member_json(guild: Id, member: &Member) -> Value {
     extended(member, json!({ "guild_id": guild, "avatar": null, "banner": null }))

@@ -61,19 +61,16 @@ impl AllowedMentions {
         }
     }
 
-    /// Whether a user may be mentioned.
     #[must_use]
     pub fn user(&self, id: Id) -> bool {
         self.allows_all("users") || self.users.contains(&id)
     }
 
-    /// Whether a role may be mentioned.
     #[must_use]
     pub fn role(&self, id: Id) -> bool {
         self.allows_all("roles") || self.roles.contains(&id)
     }
 
-    /// Whether `@everyone` and `@here` are allowed.
     #[must_use]
     pub fn everyone(&self) -> bool {
         self.allows_all("everyone")

@@ -19,7 +19,6 @@ use crate::permissions::Permissions;
 use crate::rich;
 use crate::state::GuildState;
 
-/// A reference to the channel that a message is in.
 #[derive(Clone, Copy)]
 pub enum ChannelRef<'a> {
     Guild(&'a GuildState, Id),
@@ -115,7 +114,6 @@ impl<'a> ChannelRef<'a> {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ReplyTarget {
     NotAReply,
-    /// The referenced message.
     Found(Box<Message>),
     /// The referenced message does not exist.
     Missing,
@@ -207,7 +205,6 @@ pub fn create(
     Ok(Plan { reply, ..Plan::new(vec![RowChange::Message(Box::new(message))], vec![dispatch], &()) })
 }
 
-/// Fills in a message's mention fields.
 fn resolve_mentions(
     channel_ref: ChannelRef<'_>,
     permissions: Permissions,
@@ -238,7 +235,6 @@ fn resolve_mentions(
     };
 }
 
-/// The event for a new or edited message.
 fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -> Event {
     let kind = match channel_ref {
         ChannelRef::Guild(state, channel) => state.channels.get(&channel).map_or(Channel::TEXT, |c| c.kind),

@@ -37,9 +37,7 @@ use crate::state::GuildState;
 /// A row change. All rows of a plan are in one shard and commit together.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RowChange {
-    /// A new guild's settings.
     GuildCreated(Guild),
-    /// A guild's changed settings.
     Guild(Guild),
     /// Deletes a guild and everything in it.
     GuildDeleted(Id),
@@ -101,7 +99,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan without lookup rows.
     #[must_use]
     pub fn new(rows: Vec<RowChange>, events: Vec<Event>, reply: &impl Serialize) -> Plan {
         Plan { rows, events, reply: raw(reply), lookups: Vec::new(), stale_lookups: Vec::new() }
@@ -120,7 +117,6 @@ pub struct Context<'a> {
     pub requester: Option<Id>,
     pub now: Wall,
     pub limits: &'a Limits,
-    /// Generates a new id.
     pub ids: &'a mut dyn FnMut() -> Id,
 }
 
@@ -220,7 +216,6 @@ pub fn event(t: EventKind, to: Audience, author: Option<Id>, d: &impl Serialize)
     Event { t, to, author, mentions: Vec::new(), d: raw(d) }
 }
 
-/// Serializes a value to raw JSON.
 #[must_use]
 pub fn raw(value: &impl Serialize) -> Box<RawValue> {
     // Cannot fail: our types hold only strings, numbers and maps with string keys.
@@ -237,7 +232,6 @@ pub fn extended(value: &impl Serialize, extra: Value) -> Value {
     object
 }
 
-/// The error for a resource limit.
 #[must_use]
 pub fn too_many(resource: &str, max: usize) -> ApiError {
     ApiError::TooMany { what: resource.to_owned(), max: max as u64 }

@@ -92,7 +92,6 @@ pub fn arrange(state: &GuildState, cx: &mut Context<'_>, positions: Vec<(Id, i64
     Ok(plan)
 }
 
-/// The rules of the role hierarchy for a change from `before` to `after`.
 fn check_change(state: &GuildState, cx: &Context<'_>, before: &Role, after: &Role) -> Result<(), ApiError> {
     let is_moved = after.position != before.position;
     if before.id != state.guild.id {
@@ -123,7 +122,6 @@ pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id) -> PlanResult {
     Ok(Plan::new(vec![RowChange::RoleDeleted(guild, id)], vec![dispatch], &()))
 }
 
-/// Checks that a role ranks below the requester's highest role.
 pub fn check_below(state: &GuildState, requester: Option<Id>, role: &Role) -> Result<(), ApiError> {
     let is_below = requester.is_none_or(|requester| role_rank(role) < state.rank(requester));
     if is_below { Ok(()) } else { Err(ApiError::MissingPermissions) }

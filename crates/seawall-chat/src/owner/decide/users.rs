@@ -32,7 +32,6 @@ pub fn create(id: Id, username: String, global_name: Option<String>, bot: bool) 
     }
 }
 
-/// The error for a username that is already taken.
 #[must_use]
 pub fn username_taken() -> ApiError {
     ApiError::field("username", "USERNAME_ALREADY_TAKEN", "This username is already taken.")

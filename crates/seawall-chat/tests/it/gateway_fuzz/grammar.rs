@@ -229,7 +229,6 @@ fn json() -> impl Strategy<Value = String> {
     })
 }
 
-/// A grammar-based payload.
 fn generated() -> impl Strategy<Value = Payload> {
     let op = prop_oneof![
         12 => select(OPCODE_FIELDS).prop_map(|(op, fields)| (op.to_string(), Some(op), fields)),
@@ -387,7 +386,6 @@ pub(super) fn generated_conversations() -> impl Strategy<Value = Vec<ClientMessa
     conversation(generated)
 }
 
-/// Conversations of mutated payloads.
 pub(super) fn mutated_conversations() -> impl Strategy<Value = Vec<ClientMessage>> {
     conversation(mutated)
 }

@@ -15,7 +15,6 @@ const RELATED_MAX: usize = 12;
 /// States shown per violation.
 const STATES_MAX: usize = 6;
 
-/// The result of checking a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckResult {
     pub keys: usize,

@@ -13,14 +13,12 @@ use std::fmt;
 
 use super::{Call, Model};
 
-/// The model of one key.
 #[derive(Debug, Clone, Default)]
 pub struct Key {
     /// Every value that was read, with the index of its write if that is certain.
     observed: HashMap<u64, Option<u64>>,
 }
 
-/// An operation on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// `GET ?consistent`
@@ -46,7 +44,6 @@ pub enum Operation {
     EndSession { session: u64 },
 }
 
-/// The response to an [`Operation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum KeyResponse {
     /// `true`

@@ -99,7 +99,6 @@ pub enum Outcome<A> {
     Unknown,
 }
 
-/// One call by one client.
 #[derive(Debug, Clone)]
 pub struct Call<M: Model> {
     /// The client's id, for display only.

@@ -58,7 +58,6 @@ impl CachedLinks {
         self.links.address
     }
 
-    /// Empties Redis with FLUSHALL.
     pub(in crate::scenario) async fn flush_redis(&self) -> Result<(), DrillError> {
         let flushing = async {
             let mut stream = TcpStream::connect(self.redis_addr).await?;

@@ -31,7 +31,6 @@ const BACKUPS: &str = "backups";
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A fault on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::scenario) enum Fault {
     /// kill -9; healed by a restart on the same data.
@@ -44,7 +43,6 @@ pub(in crate::scenario) enum Fault {
     ClientPartition,
     /// Cuts the connections that other nodes open to it, while its own still reach them.
     InboundPartition,
-    /// Its disk is full.
     DiskFull,
     /// Its disk accepts writes, but every fsync fails.
     FsyncFailure,
@@ -71,7 +69,6 @@ pub(in crate::scenario) struct RegistryCluster {
 struct Node {
     member: Member,
     data: PathBuf,
-    /// The proxy for client connections.
     clients: Proxy,
     /// The proxy for inbound connections from other nodes.
     peers: Proxy,
@@ -198,7 +195,6 @@ impl RegistryCluster {
         None
     }
 
-    /// Waits up to `timeout` for a leader.
     pub(in crate::scenario) async fn wait_for_leader(&self, timeout: Duration) {
         let waiting = async {
             while self.leader().await.is_none() {

@@ -45,7 +45,6 @@ pub(super) struct History {
 struct UserHistory {
     /// Sorted by id, so that a log always yields the same queries.
     contacts: BTreeMap<u64, Contact>,
-    /// All interactions sent.
     sent: DecayedCounts,
     /// Number of distinct users that have interacted with this one.
     sender_count: u32,
@@ -62,7 +61,6 @@ impl History {
         History { users: HashMap::new(), rng: Rng::new(SEED) }
     }
 
-    /// Returns the indices of the interactions that yield a query.
     pub(super) fn query_indices(log: &[Interaction]) -> Vec<usize> {
         let mut history = History::new();
         let mut indices = Vec::new();
@@ -91,7 +89,6 @@ impl History {
         (contacts.len() >= CANDIDATES_MIN && contacts.contains_key(&next.to)).then_some(contacts)
     }
 
-    /// Builds the query for an interaction, if it yields one.
     fn build_query(&mut self, next: &Interaction) -> Option<Query> {
         let mut sample: Vec<u64> = self.contacts(next)?.keys().copied().filter(|id| *id != next.to).collect();
         let others = sample.len().min(CANDIDATES_MAX - 1);

@@ -95,7 +95,6 @@ pub(super) async fn import(
     Ok(Json(summary))
 }
 
-/// The outcome of an accepted line.
 enum LineOutcome {
     Created,
     Present,

@@ -42,7 +42,6 @@ use crate::call::GraphError;
 /// `Retry-After` of a standby process: the duration of a lease.
 const STANDBY_RETRY: Duration = Duration::from_secs(3);
 
-/// Converts an error to its HTTP response.
 pub(super) fn problem(error: GraphError) -> Problem {
     let message = error.to_string();
     match error {

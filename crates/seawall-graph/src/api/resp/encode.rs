@@ -38,7 +38,6 @@ pub(super) fn count(count: u64, reply: &mut Reply<'_>) {
     reply.int(i64::try_from(count).unwrap_or(i64::MAX));
 }
 
-/// An object as a map.
 pub(super) fn object(state: &ObjectState, format: Format<'_>, reply: &mut Reply<'_>) {
     let object = state.object.as_ref().map(|(otype, data)| (*otype, &data.bytes()[..]));
     fields(state.version, object, format, reply);

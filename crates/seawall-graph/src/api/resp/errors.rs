@@ -12,7 +12,6 @@ pub(super) const SYNTAX: &str = "ERR syntax error";
 /// An argument is not an integer, or is out of range.
 pub(super) const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
 
-/// Writes `error` as a RESP error.
 pub(super) fn reply_error(error: &GraphError, reply: &mut Reply<'_>) {
     let prefix = match error {
         GraphError::Invalid(_) | GraphError::Internal(_) => "ERR",

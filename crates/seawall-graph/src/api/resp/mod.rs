@@ -38,7 +38,6 @@ use self::read::ReadCommand;
 pub use self::table::{SPECS, Verb};
 use self::write::WriteCommand;
 
-/// Implements the graph's RESP commands.
 pub struct GraphCommands {
     service: Arc<Service>,
 }
@@ -61,7 +60,6 @@ pub fn server(service: Arc<Service>, admission: Arc<Admission>, config: &Config)
 pub struct Session {
     /// What the connection wrote, so that it reads its own writes.
     ticket: Ticket,
-    /// Derived from the library's name.
     library_ids: IdFormat,
     /// Set by `GRAPH.IDS`. It takes precedence, because some libraries announce themselves after their first
     /// commands.
@@ -97,7 +95,6 @@ pub struct BatchContext {
 pub enum Deferred {
     /// A read that missed or bypasses the cache.
     Read(ReadCommand, Deadline),
-    /// A write, with the schema it was parsed with.
     Write(WriteCommand, Arc<Schema>, Deadline),
 }
 

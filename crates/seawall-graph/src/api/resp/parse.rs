@@ -84,7 +84,6 @@ impl<'c> Args<'c> {
         self.peek().is_some_and(|word| matches!(word.first(), Some(b'0'..=b'9' | b'-')))
     }
 
-    /// An integer from `min` to `max`.
     pub(super) fn number(&mut self, min: i64, max: i64) -> Result<i64, ParseError> {
         let number = parse_int(self.required()?).filter(|number| (min..=max).contains(number));
         number.ok_or_else(|| NOT_A_NUMBER.to_owned())
@@ -94,7 +93,7 @@ impl<'c> Args<'c> {
         self.number(0, i64::from(u32::MAX)).map(|number| number as u32)
     }
 
-    /// A `GRAPH.CHANGES` cursor: the follower's incarnation and a sequence number.
+    /// A `GRAPH.CHANGES` cursor: the follower's incarnation (an id for each start) and a sequence number.
     pub(super) fn cursor(&mut self) -> Result<ChangeCursor, ParseError> {
         let mut number = || self.number(0, i64::MAX).map(|number| number as u64);
         Ok(ChangeCursor { incarnation: number()?, sequence: number()? })
@@ -123,7 +122,6 @@ impl<'c> Args<'c> {
         self.number(0, Time::MAX.as_micros().cast_signed()).map(i64::unsigned_abs)
     }
 
-    /// An association type, by name.
     pub(super) fn assoc<'s>(&mut self, schema: &'s Schema) -> Result<&'s AssocKind, ParseError> {
         let name = self.required()?;
         let known = std::str::from_utf8(name).ok().and_then(|name| schema.assoc(name));

@@ -19,20 +19,22 @@ use crate::ticket::Ticket;
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteCommand {
     op: WriteOp,
-    /// The client's idempotency key.
     key: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 enum WriteOp {
-    /// Fully encoded.
     Encoded(Write),
     /// An update, whose fields cannot be encoded until the object's type is known.
-    Update { id: Id, set: Vec<(Vec<u8>, Vec<u8>)>, unset: Vec<Vec<u8>>, if_version: Option<Version> },
+    Update {
+        id: Id,
+        set: Vec<(Vec<u8>, Vec<u8>)>,
+        unset: Vec<Vec<u8>>,
+        if_version: Option<Version>,
+    },
 }
 
 impl WriteCommand {
-    /// Parses any write command.
     pub(super) fn parse(
         verb: Verb,
         command: &Command<'_>,

@@ -13,7 +13,6 @@ const INTENTS: u32 = 1 | 1 << 9 | 1 << 15;
 /// Largest frame accepted during the handshake.
 const FRAME_MAX: usize = 16 << 20;
 
-/// How a subscriber subscribes.
 #[derive(Debug, Clone)]
 pub(super) enum SubscribeProtocol {
     /// HELLO, IDENTIFY, READY, then GUILD_CREATE for the only guild. Tokens are used round-robin.
@@ -24,7 +23,6 @@ pub(super) enum SubscribeProtocol {
     Path { address: SocketAddr, path: &'static str },
 }
 
-/// A subscriber that has completed its handshake.
 #[derive(Debug)]
 pub(super) struct Subscribed {
     pub stream: TcpStream,
@@ -35,7 +33,6 @@ pub(super) struct Subscribed {
 }
 
 impl SubscribeProtocol {
-    /// Connects subscriber `i`.
     pub(super) fn subscribe(&self, i: usize) -> Result<Subscribed, LabError> {
         let (address, path) = match self {
             SubscribeProtocol::Session { address, .. } => (*address, "/?v=10&encoding=json"),

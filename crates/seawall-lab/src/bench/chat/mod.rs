@@ -1,5 +1,5 @@
-//! Chat benchmark: fan-out of one message to 1,000 authenticated sessions with the journal on, against
-//! nats-server and nchan.
+//! Chat benchmark: fan-out of one message to 1,000 authenticated sessions with the gateway's on-disk journal
+//! (for resuming sessions) on, against nats-server and nchan.
 //!
 //! ```text
 //! side.rs        starts each measured server and creates its users
@@ -8,7 +8,7 @@
 //! scanner.rs     counts received messages from frame headers alone
 //! clients.rs     drives all connections on one thread
 //! rounds.rs      runs a round at saturation or at a fixed rate
-//! ring.rs        the bare ring: the cost of a delivery without sessions, journal or store
+//! ring.rs        the "bare ring": a reference server that only copies frames from a ring buffer to sockets
 //! report.rs      prints the results
 //! ```
 //!
@@ -52,7 +52,6 @@ use side::{Side, SideKind};
 
 /// Subscribers in a full run.
 const SUBSCRIBERS: usize = 1_000;
-/// Subscribers in a smoke run.
 const SUBSCRIBERS_SMOKE: usize = 20;
 /// Idle subscribers for the memory measurement, in a full run and in a smoke run.
 const IDLE: usize = 8_000;
@@ -64,9 +63,8 @@ const RATES: &[u32] = &[50, 200, 800];
 const RATES_SMOKE: &[u32] = &[50];
 /// Messages sent to measure the size of one on the wire.
 const PROBES: u32 = 50;
-/// Timeout for each probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Assumed message size on the wire when our side is replaced by a baseline.
+/// Assumed message size on the wire when a baseline runs in place of Seawall.
 const WIRE_BYTES: u64 = 800;
 /// File descriptors kept for uses other than subscribers.
 const RESERVED_FDS: u64 = 1_000;
@@ -215,8 +213,8 @@ fn calibrate_padding(
             while pool.stats.fully_delivered < sent || !pool.publisher.is_idle() {
                 if pool.now() > deadline {
                     let actual = format!("{} deliveries of {sent} messages", pool.stats.deliveries);
-                    let subject = "a probe message, which every subscriber must receive";
-                    return Err(LabError::parse(subject, format!("{}: {actual}", side.name)));
+                    let detail = format!("a probe message timed out after {PROBE_TIMEOUT:?}: {actual}");
+                    return Err(LabError::requests_failed(side.name, 1, detail));
                 }
                 pool.poll(Duration::from_millis(20))?;
             }

@@ -35,7 +35,6 @@ pub(super) fn servers(sides: &[Side], print: Print<'_>) {
     print(&format!("  processes: {}", list.join(", ")));
 }
 
-/// Prints all results and returns the verdict.
 pub(super) fn all(targets: &ChatTargets, results: &Results, options: &Options, print: Print<'_>) -> Verdict {
     saturation(results, print);
     send_cost(results, print);

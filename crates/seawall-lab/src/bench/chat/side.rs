@@ -47,7 +47,6 @@ pub(super) enum SideKind {
     Ring,
 }
 
-/// One running side.
 #[derive(Debug)]
 pub(super) struct Side {
     pub name: &'static str,

@@ -43,7 +43,6 @@ use seawall::{Feed, Order};
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::{Server, postgres as database};
 
-/// Posts per page.
 const PAGE_SIZE: usize = 20;
 /// Concurrent clients, each with one request in flight.
 const CLIENTS: usize = 64;

@@ -35,7 +35,6 @@ const HOME: (&str, &str) = (
      ORDER BY p.created DESC",
 );
 
-/// Creates the tables and loads the dataset.
 pub(super) async fn load(address: SocketAddr, dataset: &Dataset) -> Result<(), LabError> {
     let mut database = Connection::connect_unprepared(address).await?;
     database.simple_query(TABLES).await?;

@@ -47,7 +47,6 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(1_200);
 const NUMBER_BITS: u32 = 47;
 const SHARD_STEP: u64 = 311;
 
-/// The running feed.
 #[derive(Debug)]
 pub(super) struct Feed {
     pub server: Server,
@@ -257,7 +256,6 @@ impl Feed {
         if has_order { Ok(()) } else { Err(wrong_response(SIDE, "a page", response, order)) }
     }
 
-    /// Creates a post as the reader at index `reader`.
     pub(super) async fn post(&self, transport: &mut Transport, reader: usize) -> Result<(), LabError> {
         let (request_line, body) = ("POST /api/v1/posts", json!({ "text": TEXT }).to_string());
         for _ in 0..ATTEMPTS_MAX {

@@ -83,7 +83,6 @@ impl CacheAside {
         Ok(values)
     }
 
-    /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
         Ok(self.read(&key.read_op()).await?.first().and_then(|text| stamp(text)))
     }

@@ -24,7 +24,6 @@ pub(super) const LIST_LEN: u64 = 50;
 /// The workload that an object belongs to, which determines its shard.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum IdSpace {
-    /// The microbenchmarks, with a shard.
     Microbench(u8),
     LinkBench,
     /// A TAOBench workload and a shard.
@@ -43,7 +42,6 @@ impl IdSpace {
     }
 }
 
-/// An object of the initial data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SeedObject {
     pub id: u64,
@@ -92,7 +90,6 @@ impl IdAllocator {
     }
 }
 
-/// A mix of operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mix {
     TaoAsRun,
@@ -160,7 +157,6 @@ impl Dataset {
     }
 }
 
-/// The id of the microbenchmark object at `index`.
 pub(super) fn microbench_object(index: u64) -> u64 {
     IdSpace::Microbench((index % 16) as u8).id(index)
 }

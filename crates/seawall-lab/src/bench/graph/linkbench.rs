@@ -129,7 +129,6 @@ impl LinkBench {
         }
     }
 
-    /// Picks a node by popularity.
     fn pick_node(&self, shape: f64, rng: &mut Rng) -> u64 {
         node_id(scatter(zipf(self.nodes, shape, rng), self.nodes))
     }

@@ -89,7 +89,6 @@ fields.value = { number = 1, type = "text", max = 256 }
 "#;
 
 impl AssocType {
-    /// The name in the schema.
     pub(super) fn name(self) -> &'static str {
         match self {
             AssocType::Unique => "uniq",
@@ -134,7 +133,6 @@ impl Edge {
     }
 }
 
-/// Data to be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Data {
     pub stamp: u32,
@@ -172,23 +170,52 @@ pub(super) enum Op {
     /// Reads an object.
     Get(u64),
     /// Reads objects and single edges together.
-    MultiGet { objects: Vec<u64>, edges: Vec<Edge> },
+    MultiGet {
+        objects: Vec<u64>,
+        edges: Vec<Edge>,
+    },
     /// Reads single edges of one list.
-    GetEdges { id1: u64, kind: AssocType, id2s: Vec<u64> },
+    GetEdges {
+        id1: u64,
+        kind: AssocType,
+        id2s: Vec<u64>,
+    },
     /// Reads a list's newest edges with their data, optionally only those up to time `high`.
-    Range { id1: u64, kind: AssocType, limit: u32, high: Option<u32> },
+    Range {
+        id1: u64,
+        kind: AssocType,
+        limit: u32,
+        high: Option<u32>,
+    },
     /// Reads a list's length.
-    Count { id1: u64, kind: AssocType },
+    Count {
+        id1: u64,
+        kind: AssocType,
+    },
     /// Creates an object.
-    Add { id: u64, data: Data },
-    /// Updates an object.
-    Update { id: u64, data: Data },
-    /// Deletes an object.
-    Delete { id: u64, stamp: u32 },
+    Add {
+        id: u64,
+        data: Data,
+    },
+    Update {
+        id: u64,
+        data: Data,
+    },
+    Delete {
+        id: u64,
+        stamp: u32,
+    },
     /// Creates or overwrites an edge, with its inverse and both counts.
-    PutEdge { edge: Edge, time: u32, data: Data },
+    PutEdge {
+        edge: Edge,
+        time: u32,
+        data: Data,
+    },
     /// Deletes an edge and its inverse.
-    DeleteEdge { edge: Edge, stamp: u32 },
+    DeleteEdge {
+        edge: Edge,
+        stamp: u32,
+    },
     /// Several writes sent together.
     WriteBatch(Vec<Op>),
 }

@@ -73,7 +73,6 @@ const STATEMENTS: &[(&str, &str)] = &[
     ),
 ];
 
-/// One client's connection.
 #[derive(Debug)]
 pub(super) struct Postgres(Connection);
 
@@ -82,7 +81,6 @@ impl Postgres {
         Connection::connect(address, STATEMENTS).await.map(Postgres)
     }
 
-    /// Creates the tables and loads the dataset.
     pub(super) async fn load(address: SocketAddr, seed_data: &SeedData) -> Result<(), LabError> {
         let mut postgres = Connection::connect_unprepared(address).await?;
         postgres.simple_query(TABLES).await?;
@@ -126,7 +124,6 @@ impl Postgres {
         self.0.round_trip().await
     }
 
-    /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
         Ok(self.execute(&key.read_op()).await?.first().and_then(|row| stamp(&row.last)))
     }

@@ -23,7 +23,6 @@ use crate::LabError;
 /// Limit on the total size of one request's replies. The largest are 3.4 kB.
 const RESPONSES_BYTES_MAX: usize = 16 << 10;
 
-/// The replies expected for a request.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ExpectedReplies {
     pub responses: usize,
@@ -42,7 +41,6 @@ struct Reader {
     partial: Vec<u8>,
     /// When the current operation started, in nanoseconds.
     sent_at: u64,
-    /// Completed operations.
     completed: u64,
 }
 

@@ -102,7 +102,6 @@ impl Redis {
         self.await_replies(1).await
     }
 
-    /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
         let key = match key {
             Key::Object(id) => object_key(id),

@@ -104,7 +104,6 @@ pub(super) fn memory(
     Ok(())
 }
 
-/// Prints the results of one mix.
 pub(super) fn mix(results: &MixResults, sides: &[Side], print: Print<'_>) {
     let MixResults { mix, sides: outcomes, checks } = results;
     print(&format!("{}{:>10}{:>8}{:>16}", header_row(mix.name()), "hit rate", "retries", "stale at +1 s"));

@@ -49,7 +49,6 @@ impl RoundContext<'_> {
     }
 }
 
-/// Runs one round of a microbenchmark.
 pub(super) async fn run_microbench(
     side: &mut Side,
     microbench: Microbench,

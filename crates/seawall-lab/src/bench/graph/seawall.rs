@@ -16,7 +16,6 @@ const SIDE: &str = "seawall graph";
 /// Pipeline depth while loading.
 const LOAD_DEPTH: usize = 64;
 
-/// One client's connection.
 #[derive(Debug)]
 pub(super) struct GraphClient {
     transport: Transport,
@@ -75,7 +74,6 @@ impl GraphClient {
         Ok(())
     }
 
-    /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
         encode_read(&mut self.transport.out, &key.read_op());
         self.transport.send().await?;

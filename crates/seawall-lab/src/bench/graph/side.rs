@@ -39,7 +39,6 @@ impl SideKind {
     }
 }
 
-/// Cache size limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CacheSizes {
     /// Our two caches, in `--set` syntax.
@@ -49,7 +48,6 @@ pub(super) struct CacheSizes {
     pub bytes: u64,
 }
 
-/// A side's memory limits.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Limits<'a> {
     pub cache: Option<CacheSizes>,
@@ -57,7 +55,6 @@ pub(super) struct Limits<'a> {
     pub cgroup: Option<&'a Path>,
 }
 
-/// One client of a side.
 #[derive(Debug)]
 pub(super) enum Client {
     Ours(GraphClient),
@@ -77,7 +74,6 @@ impl Client {
         }
     }
 
-    /// Reads the current stamp of `key`.
     pub(super) async fn read_stamp(&mut self, key: Key) -> Result<Option<u32>, LabError> {
         match self {
             Client::Ours(client) => client.read_stamp(key).await,

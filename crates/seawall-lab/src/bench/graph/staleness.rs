@@ -21,7 +21,6 @@ struct Write {
     acknowledged: u64,
 }
 
-/// A scheduled staleness check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Check {
     pub due: u64,
@@ -72,12 +71,10 @@ impl StalenessTracker {
         }
     }
 
-    /// The next check, if one is due.
     pub(super) fn pop_due(&mut self, now: u64) -> Option<Check> {
         if self.pending.front()?.due > now { None } else { self.pending.pop_front() }
     }
 
-    /// When the next one is due.
     pub(super) fn next_due(&self) -> Option<u64> {
         self.pending.front().map(|check| check.due)
     }

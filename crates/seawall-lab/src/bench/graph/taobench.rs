@@ -19,7 +19,6 @@ use super::distributions::{Cdf, Weights};
 use super::op::{AssocType, Data, Edge, Op};
 
 const VALUE_LEN: u32 = 150;
-/// Virtual shards.
 const SHARDS: usize = 50;
 /// The most edges a range returns. Nearly all lists have one edge.
 const RANGE_LIMIT: u32 = 100;

@@ -1,4 +1,4 @@
-//! A barrier that starts each burst on two threads at the same instant.
+//! A barrier that starts each burst (a timed batch of calls) on two threads at the same instant.
 //!
 //! All waits spin, because waking a thread takes as long as a burst.
 

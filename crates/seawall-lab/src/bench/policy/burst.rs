@@ -36,7 +36,6 @@ const BURSTS_MIN: usize = 40;
 
 /// An operation whose calls are timed.
 pub(super) struct Subject {
-    /// The name in the report.
     pub name: &'static str,
     /// Whether two threads may call it at once.
     pub shared: bool,

@@ -59,7 +59,6 @@ pub(super) struct Row<'a> {
     pub baselines: Vec<SubjectId>,
 }
 
-/// What a [`Check`] compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CheckKind {
     /// A mechanism against the floor.

@@ -31,7 +31,6 @@ pub(super) const PERMITS: usize = 1_024;
 const MILLION: u32 = 1_000_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The measured variants of one mechanism.
 pub(super) struct Variants {
     /// With `now` passed in.
     pub with_now: Subject,
@@ -84,7 +83,6 @@ fn coarse() -> impl ClockFn {
     move || clock.coarse()
 }
 
-/// A clock that a mechanism reads.
 trait ClockFn: Fn() -> Mono + Send + Sync + 'static {}
 impl<F: Fn() -> Mono + Send + Sync + 'static> ClockFn for F {}
 

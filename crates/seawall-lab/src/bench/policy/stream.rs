@@ -19,7 +19,6 @@ const SEED: u64 = 2_026;
 /// The stream's clock starts well after zero, like a real one.
 const START_TIME: Duration = Duration::from_secs(1_000);
 
-/// One simulated call.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Call {
     /// Time since the start of the lap.

@@ -34,7 +34,6 @@ use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, System};
 use seawall_testkit::servers::{self, Server};
 
-/// Nodes per side.
 const NODES: usize = 3;
 /// The most concurrent clients, also used while loading keys.
 const CLIENTS_MAX: usize = 256;

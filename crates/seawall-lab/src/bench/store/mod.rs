@@ -65,7 +65,6 @@ impl RunSize {
     }
 }
 
-/// The result for one target.
 struct CheckResult {
     name: &'static str,
     verdict: Verdict,

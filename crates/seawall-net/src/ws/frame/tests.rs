@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const EMPTY: Limits = Limits { partial_len: None, message_max: u32::MAX };
+const NO_PARTIAL_MESSAGE: Limits = Limits { partial_len: None, message_max: u32::MAX };
 
 /// The header of an unfragmented binary client frame.
 fn client_header(len: usize) -> Vec<u8> {
@@ -33,7 +33,9 @@ fn lengths_use_the_shortest_encoding() {
 fn headers_round_trip() {
     for len in [0, 125, 126, 127, 65_535, 65_536, 1 << 24] {
         let head = client_header(len);
-        let Ok(ParsedHeader::Complete(parsed)) = parse_header(&head, EMPTY) else { panic!("{len}") };
+        let Ok(ParsedHeader::Complete(parsed)) = parse_header(&head, NO_PARTIAL_MESSAGE) else {
+            panic!("{len}")
+        };
         assert_eq!((parsed.opcode, parsed.is_final, parsed.key), (Some(Opcode::Binary), true, [1, 2, 3, 4]));
         assert_eq!((parsed.header_len, parsed.frame_len), (head.len(), head.len() + len));
     }
@@ -44,7 +46,7 @@ fn partial_header_never_requests_too_many_bytes() {
     for len in [0, 200, 70_000] {
         let head = client_header(len);
         for n in 0..head.len() {
-            let Ok(ParsedHeader::Incomplete(needed)) = parse_header(&head[..n], EMPTY) else {
+            let Ok(ParsedHeader::Incomplete(needed)) = parse_header(&head[..n], NO_PARTIAL_MESSAGE) else {
                 panic!("{n} of {len}")
             };
             assert!(needed > n && needed <= head.len(), "{n} of {len}: {needed}");

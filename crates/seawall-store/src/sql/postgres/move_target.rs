@@ -28,7 +28,7 @@ use crate::sql::schema::Identity;
 use crate::types::Sql;
 use crate::value::{Row, Rows, Value};
 
-/// The name of `sw_meta` until the copy is complete.
+/// The name of the metadata table (`sw_meta`) until the copy is complete.
 pub(super) const ARRIVING: &str = "sw_arriving";
 const READ_ARRIVING_META: Sql =
     Sql { name: "read a copy's metadata", text: "SELECT name, value FROM sw_arriving" };
@@ -64,7 +64,7 @@ impl PostgresTarget {
             if !found.is_empty() {
                 return Err(OpenError::Occupied { place: location.to_string() });
             }
-            // All shards of a directory move to one database.
+            // All shards of a SQLite store move to one database.
             shard.create(identity, id, true)?;
             migrations.iter().try_for_each(|migration| shard.migrate(migration))?;
             // A migration may have inserted rows, which the source has too.
@@ -157,8 +157,8 @@ impl Target for PostgresTarget {
         match &result {
             Ok(None) if state.is_some() => {
                 self.connection.commit()?;
-                // Run the activation up to its commit while the source can still stay active: a backup may
-                // block it for hours.
+                // A backup may block the activation for hours, so run all but its commit now, while the
+                // source can still stay active.
                 let lock = schema_lock_sql(&self.connection.location);
                 self.connection.execute(&format!("BEGIN; {}; {lock}; {ACTIVATE}", lock_timeout_sql()))?;
             }
@@ -211,7 +211,7 @@ fn changed_keys_table(table: &Table) -> String {
     format!("sw_changed_{}", table.name)
 }
 
-/// Opens a shard of the set `id` that a file has forwarded here.
+/// Opens a shard of the shard set `id` that a SQLite shard has forwarded here.
 pub(crate) fn open_moved(
     location: &SchemaLocation,
     clock: &Arc<dyn Clock>,
@@ -223,8 +223,8 @@ pub(crate) fn open_moved(
     open_shard(location, clock, identity, &mut map, migrations)
 }
 
-/// Finds the shard of the set `id` that a file sent here in switchover `switch`, and activates it if
-/// necessary. If it has moved back since, returns the number of that switchover.
+/// Finds the shard of the shard set `id` that its SQLite source sent here in switchover `switch`, and
+/// activates it if necessary. If it has moved back since, returns the number of that switchover.
 pub(crate) fn finish_switchover(
     location: &SchemaLocation,
     clock: &Arc<dyn Clock>,
@@ -268,15 +268,15 @@ fn activate(shard: &mut SchemaSession<'_>, id: i64, switch: i64) -> Result<Optio
         return shard.execute(ACTIVATE).map(|()| None);
     }
     match meta.0.get(forward::URL) {
-        // Write it again, so that the commit waits for the standby. A standby promoted without it would be a
-        // second active copy.
+        // Rewrite the forwarding address, so that the commit waits for the standby. A standby promoted
+        // without that address would be a second active copy.
         Some(to) => shard.set_meta(forward::URL, to).map(|()| Some(meta.number(forward::SWITCH))),
         None if has("sw_shard") => Ok(None),
         None => Err(missing()),
     }
 }
 
-/// Drops a copy of the set `id` that is incomplete or was rolled back, and nothing else.
+/// Drops a copy of the shard set `id` that is incomplete or was rolled back, and nothing else.
 pub(crate) fn drop_copy(location: &SchemaLocation, clock: &Arc<dyn Clock>, id: i64) -> Result<(), OpenError> {
     transaction(&mut connect(location, clock)?, location, |shard| {
         let found = shard.tables()?.unwrap_or_default();

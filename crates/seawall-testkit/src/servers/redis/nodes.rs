@@ -57,7 +57,6 @@ impl Node {
         Ok(node)
     }
 
-    /// The address for clients.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address

@@ -88,7 +88,6 @@ pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failu
     Ok(())
 }
 
-/// Resolves a username or id to an id.
 async fn resolve_user(chat: &ChatClient, user: &str) -> Result<String, Failure> {
     if user.len() >= ID_DIGITS_MIN && user.bytes().all(|b| b.is_ascii_digit()) {
         return Ok(user.to_owned());

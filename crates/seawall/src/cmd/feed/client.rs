@@ -29,7 +29,6 @@ pub(super) enum Auth {
 pub(super) struct FeedClient {
     /// The client without a token.
     pub(super) api: ApiClient,
-    /// The token from `--token` or `--token-file`.
     flag_token: Option<HeaderValue>,
 }
 
