@@ -71,8 +71,8 @@ impl Cache {
         A: Future<Output = Result<FillResponse, GraphError>>,
     {
         let hashed = HashedKey::from(key);
-        for attempt in 0..JOINS_MAX {
-            let wakeup = match self.step(&hashed, key, need, now, attempt == 0) {
+        for joins in 0..JOINS_MAX {
+            let wakeup = match self.step(&hashed, key, need, now, joins == 0) {
                 Step::Hit(state) => return Ok(FillResponse { state, is_stale: false }),
                 Step::Fill => Wakeup::TakeOver,
                 Step::Wait(wakeup) => Waiter { cache: self, hashed, wakeup }.wait().await,
