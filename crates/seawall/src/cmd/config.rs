@@ -34,13 +34,13 @@ pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failur
         config::renamed::add_old_names(&mut shown);
         println!("{shown}");
     } else {
-        print!("{}", table_text(&config)?);
+        print!("{}", table(&config)?);
     }
     Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let name = config::renamed::current_key(key);
+    let name = config::renamed::current_key(key).replace(".degradation.rung", ".degradation.level");
     let current = table(&source.load()?)?;
     let default = table(&Config::default())?;
     let (Some(value), Some(default)) = (look_up(&current, &name), look_up(&default, &name)) else {
@@ -55,14 +55,12 @@ pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-fn table_text(config: &Config) -> Result<String, Failure> {
-    toml::to_string(config).map_err(|e| Failure::Internal(format!("cannot serialize the configuration: {e}")))
-}
-
 fn table(config: &Config) -> Result<Table, Failure> {
-    table_text(config)?
-        .parse()
-        .map_err(|e| Failure::Internal(format!("cannot parse the serialized configuration: {e}")))
+    let table = Table::try_from(config);
+    let mut table =
+        table.map_err(|e| Failure::Internal(format!("cannot serialize the configuration: {e}")))?;
+    config::renamed::rename_levels(&mut table);
+    Ok(table)
 }
 
 fn look_up<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {

@@ -39,11 +39,28 @@ pub(super) fn upgrade(file: &mut Table) -> Vec<String> {
     problems
 }
 
+/// Renames `rung`, under which the policy library serializes a degradation policy's levels, to `level`.
+pub(crate) fn rename_levels(config: &mut Table) {
+    for system in ["chat", "graph", "feed"] {
+        if let Some(Value::Table(policy)) =
+            config.get_mut(system).and_then(|section| section.get_mut("degradation"))
+            && let Some(levels) = policy.remove("rung")
+        {
+            policy.insert("level".to_owned(), levels);
+        }
+    }
+}
+
 /// Repeats each renamed key under its old name, for programs that read `config show --json`.
 pub(crate) fn add_old_names(config: &mut serde_json::Value) {
     for (section, old, new) in RENAMED {
         let table = section.split('.').fold(&mut *config, |value, name| &mut value[name]);
         table[old] = table[new].clone();
+        if let Some(policy) = table[new].as_object_mut()
+            && let Some(levels) = policy.remove("rung")
+        {
+            policy.insert("level".to_owned(), levels);
+        }
     }
 }
 

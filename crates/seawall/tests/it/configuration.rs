@@ -36,6 +36,7 @@ fn config_check_prints_json() {
 fn config_show_output_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let shown = stdout_of(&seawall(&["config", "show", "--set", "links.shards=4"]));
+    assert!(shown.contains("[[chat.degradation.level]]") && !shown.contains("rung"), "{shown}");
     let file = dir.path().join("shown.toml");
     fs::write(&file, &shown).unwrap();
     assert_eq!(stdout_of(&seawall(&["config", "show", "--config", file.to_str().unwrap()])), shown);
