@@ -122,7 +122,7 @@ fn level_toml(level: &Level) -> String {
         None => String::new(),
     };
     format!(
-        "\n[[feed.degradation.rung]]\nlevel = {}\nname = \"{}\"\n{}{}dwell = \"{}\"\ngrace = \"{}\"\nmanual = {}\neffects = {:?}\n",
+        "\n[[feed.degradation.level]]\nlevel = {}\nname = \"{}\"\n{}{}dwell = \"{}\"\ngrace = \"{}\"\nmanual = {}\neffects = {:?}\n",
         level.level,
         level.name,
         condition("enter", &level.enter),
