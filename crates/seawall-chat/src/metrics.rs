@@ -99,7 +99,7 @@ impl Metrics {
             sessions: scope.gauge("sessions", "Sessions held by this process, connected or awaiting resume"),
             connections: scope.gauge("connections", "Gateway connections"),
             guilds: scope.gauge("guilds", "Guilds held in memory"),
-            entries: scope.counter("entries", "Dispatches and view changes sequenced"),
+            entries: scope.counter("entries", "Events and visibility changes appended to the gateway log"),
             dispatches: scope.counter("dispatches", "Dispatches written to sessions"),
             identifies: scope.counter("identifies", "Sessions opened"),
             journal_bytes: scope.counter("journal_bytes", "Bytes written to the journal"),

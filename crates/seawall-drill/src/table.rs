@@ -40,6 +40,8 @@ pub(crate) fn label(key: &str) -> &str {
         "reads of the store at a time, after the loss" => "concurrent store reads, after the loss",
         "refused without Retry-After" => "rejected without Retry-After",
         "lists answered again" => "list recovery",
+        "age of the oldest lost (RPO)" => "age of the oldest lost write (RPO)",
+        "unknown at the end" => "writes with an unknown outcome",
         "back from an outage" => "outage recovery",
         "registry back" => "registry recovery",
         "events doubled" => "events duplicated",

@@ -11,7 +11,7 @@ pub enum FeedError {
     #[error("{0}")]
     Invalid(String),
     /// The request has no valid token.
-    #[error("a token is needed; sign up with `POST /api/v1/users` to get one")]
+    #[error("a valid token is needed; sign up with `POST /api/v1/users` to get one")]
     Unauthenticated,
     #[error("only its author may change this")]
     NotAuthor,

@@ -162,7 +162,9 @@ async fn pin(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Result<
         (Some(shard), Some(count)) if shard < count => shard,
         (Some(_), None) => return Err(Problem::bad_request("shard: this system has one level; omit it")),
         (_, Some(count)) => {
-            return Err(Problem::bad_request(format!("shard: use 0 to {}", count.saturating_sub(1))));
+            return Err(Problem::bad_request(format!(
+                "shard: required, and below the shard count of {count}"
+            )));
         }
     };
     let pinned = controller.pin_shard(index, level, endpoint.clock.now());

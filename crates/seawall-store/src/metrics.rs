@@ -95,7 +95,7 @@ impl Metrics {
         let help = "Time reader threads were busy";
         registry.register("seawall_store_readers_busy_seconds", help, self.readers_busy_seconds.clone());
         let histograms = [
-            ("group_batches", "Batches per group", &self.group_batches),
+            ("group_batches", "Write batches per group commit", &self.group_batches),
             (
                 "commit_seconds",
                 "Time from the start of a group's transaction until it is durable",

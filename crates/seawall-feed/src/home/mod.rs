@@ -443,7 +443,7 @@ fn describe_reason(reason: Reason, signals: &CandidateSignals) -> Option<String>
         Reason::TheyToYou => (signals.received.last > 0, "Its author has reacted to you."),
         Reason::Author => (signals.author_followers > 1, "Others follow its author, too."),
         Reason::Response if responses > 1 => {
-            return Some(format!("It got {responses} reactions, comments and shares."));
+            return Some(format!("It got {responses} reactions, comments and shares in total."));
         }
         Reason::Response => (responses == 1, "Somebody reacted to it."),
     };
@@ -461,7 +461,7 @@ mod tests {
         };
         assert_eq!(liked(0), None);
         assert_eq!(liked(1).as_deref(), Some("Somebody reacted to it."));
-        assert_eq!(liked(12).as_deref(), Some("It got 12 reactions, comments and shares."));
+        assert_eq!(liked(12).as_deref(), Some("It got 12 reactions, comments and shares in total."));
         let empty = CandidateSignals::default();
         for reason in [Reason::YouToThem, Reason::TheyToYou, Reason::Author] {
             assert_eq!(describe_reason(reason, &empty), None, "{reason:?}");

@@ -36,9 +36,7 @@ impl NewPost<'_> {
         if is_http && is_well_formed {
             return Ok(());
         }
-        Err(FeedError::Invalid(format!(
-            "url: use a URL that starts with https:// and has at most {URL_MAX} bytes"
-        )))
+        Err(FeedError::Invalid(format!("url: use an http:// or https:// URL of at most {URL_MAX} bytes")))
     }
 }
 

@@ -36,7 +36,7 @@ pub fn check_handle(handle: &str) -> Result<(), FeedError> {
     let is_well_formed = handle.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         && handle.starts_with(|c: char| c.is_ascii_lowercase());
     if !is_well_formed || !HANDLE_LEN.contains(&handle.len()) {
-        let message = "handle: use 2 to 30 of a-z, 0-9 and _, beginning with a letter";
+        let message = "handle: use 2 to 30 characters of a-z, 0-9 and _, beginning with a letter";
         return Err(FeedError::Invalid(message.to_owned()));
     }
     if RESERVED.contains(&handle) { Err(FeedError::HandleTaken(handle.to_owned())) } else { Ok(()) }

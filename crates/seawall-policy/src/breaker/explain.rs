@@ -115,7 +115,7 @@ fn explain_open(open: &Open) -> Vec<String> {
         format!("{prefix} the first time."),
         format!(
             "If it trips again before it has been closed for as long as it was open, the open period \
-                 grows {} times, up to {max}.",
+                 is multiplied by {}, up to {max}.",
             number(open.growth)
         ),
     ]
@@ -186,7 +186,7 @@ mod tests {
                 "It opens after 5 failures within 10 s: at 1,000 calls a second that is 0.05 % of them.",
                 "While it is open, every call is rejected immediately, for 30 s the first time.",
                 "If it trips again before it has been closed for as long as it was open, the open \
-                     period grows 2 times, up to 2 min.",
+                     period is multiplied by 2, up to 2 min.",
                 "It then becomes half-open: it admits probe calls, at most 3, and rejects the rest.",
                 "The first successful probe closes it.",
                 "Any failed probe opens it again.",

@@ -123,7 +123,7 @@ impl Core {
             exit: ConditionTracker::new(def.exit.as_ref(), &mut signals),
             triggered: false,
             changed_at: None,
-            trigger_reason: "enter condition not met so far".to_owned(),
+            trigger_reason: "enter condition not met".to_owned(),
             active: false,
             since: now,
             reason: "never entered".to_owned(),

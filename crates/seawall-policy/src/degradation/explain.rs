@@ -22,7 +22,7 @@ impl Policy {
                  operation, and if two active levels set the same feature, the higher one wins."
                 .to_owned(),
             "A signal without a value (too few samples) neither enters nor leaves a level.".to_owned(),
-            "An operator may pin any level on or off, or the whole policy at a level, which overrides \
+            "An operator may pin the policy at a level, which overrides \
                  these conditions and times."
                 .to_owned(),
         ]);
@@ -57,10 +57,9 @@ impl Level {
                 duration::format(self.grace)
             ));
         }
-        let modes: Vec<String> =
-            self.effects().map(|(feature, mode)| format!("{feature} is {mode}")).collect();
+        let modes: Vec<String> = self.effects().map(|(feature, mode)| format!("{feature}={mode}")).collect();
         if !modes.is_empty() {
-            sentences.push(format!("While it is active, {}.", join_list(&modes)));
+            sentences.push(format!("While it is active, it sets {}.", join_list(&modes)));
         }
         sentences
     }

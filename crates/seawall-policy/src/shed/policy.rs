@@ -225,7 +225,7 @@ impl Policy {
                 || "At any higher load".to_owned(),
                 |below| format!("Below a load of {} %", percent(below)),
             );
-            sentences.push(format!("{range} {}.", step.describe()));
+            sentences.push(format!("{range}, {}.", step.describe()));
         }
         sentences.push(match self.choose {
             Choose::Sample => {

@@ -197,7 +197,7 @@ fn policy_explains_itself() {
         BudgetPolicy::default().explain(),
         [
             "Retries and hedges (duplicates of slow calls) share one budget over a window of 10s.",
-            "In 10s they may be 20 % of the calls.",
+            "Within any 10s, they may add 20 % to the number of calls.",
             "Another 10 a second, 100 in 10s, are allowed regardless of call volume.",
             "Another 3 are allowed in any 10s, for callers with little traffic.",
             "The whole budget for 10s may be spent at once.",

@@ -256,7 +256,7 @@ fn policy_explains_itself() {
     let text = Policy::priority_default().explain().join("\n");
     let parts = [
         "20ms",
-        "Below a load of 70 % all requests are admitted.",
+        "Below a load of 70 %, all requests are admitted.",
         "50 % of P4 is rejected",
         "P2 is delayed by 250ms, P3 is rejected",
         "90 % of P1 is rejected",

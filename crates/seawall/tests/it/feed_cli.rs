@@ -82,7 +82,7 @@ fn errors_have_clear_messages_and_exit_codes() {
     let ada = Some(&*ada);
     for (token, args, code, expected) in [
         (None, &["home"][..], 2, "SEAWALL_FEED_TOKEN"),
-        (Some("forged"), &["home"], 1, "a token is needed"),
+        (Some("forged"), &["home"], 1, "a valid token is needed"),
         (Some(" "), &["home"], 1, "SEAWALL_FEED_TOKEN contains no valid token"),
         (ada, &["home", "--limit", "101"], 2, "1..=100"),
         (ada, &["home", "--token", "x", "--token-file", "y"], 2, "cannot be used with"),

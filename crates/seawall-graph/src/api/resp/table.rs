@@ -126,8 +126,8 @@ const UNSET: Argument = Argument {
 const PLACEMENT: Argument = Argument {
     is_optional: true,
     parts: &[
-        Argument { token: Some("NEAR"), ..Argument::new("near", Kind::Integer) },
-        Argument { token: Some("ID"), ..Argument::new("exactly", Kind::Integer) },
+        Argument { token: Some("NEAR"), ..Argument::new("near-id", Kind::Integer) },
+        Argument { token: Some("ID"), ..Argument::new("new-id", Kind::Integer) },
     ],
     ..Argument::new("home", Kind::OneOf)
 };

@@ -88,7 +88,7 @@ impl BudgetPolicy {
             format!(
                 "Retries and hedges (duplicates of slow calls) share one budget over a window of {window}."
             ),
-            format!("In {window} they may be {percent} % of the calls."),
+            format!("Within any {window}, they may add {percent} % to the number of calls."),
             format!(
                 "Another {per_second} a second, {reserve:.0} in {window}, are allowed regardless of \
                      call volume."

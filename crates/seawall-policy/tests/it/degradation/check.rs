@@ -219,7 +219,7 @@ fn explanation_uses_the_configured_values() {
         "It is left when p95(ranking) has been below 60ms for 30s, unless its enter condition still \
              holds.",
         "Once entered it stays for at least 30s, and once left it is not entered again for 30s.",
-        "While it is active, ranking is light, ranking-fallback is cached and candidates is half.",
+        "While it is active, it sets ranking=light, ranking-fallback=cached and candidates=half.",
         "It is not entered within 2m of start-up or of a planned disruption, such as a purge.",
         "p95(ranking) is the latency that 95 of 100 calls to ranking stay within.",
         "hit(feed-cache) is the hit ratio of feed-cache.",

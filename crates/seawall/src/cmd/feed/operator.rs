@@ -43,7 +43,7 @@ fn format_levels(report: &Report) -> String {
     let pinned = if report.pinned.is_some() { ", pinned" } else { "" };
     let mut text = format!("level {}{pinned}", report.level);
     for level in &report.levels {
-        let state = if level.active { "holds" } else { "-" };
+        let state = if level.active { "active" } else { "-" };
         let line =
             format!("\n{}  {:<22}  {state:<5}  {}", level.level, escape(&level.name), escape(&level.reason));
         text.push_str(line.trim_end());

@@ -58,8 +58,8 @@ enum Verb {
     Schema(schema::Verb),
     /// Import objects and associations from an export
     ///
-    /// Ids are preserved. Safe to repeat after an interruption: existing records are counted and left
-    /// unchanged.
+    /// Ids are preserved. Safe to repeat after an interruption: existing objects are left unchanged, and
+    /// existing associations are overwritten.
     #[command(
         after_help = "  seawall graph import graph.ndjson\n  zcat graph.ndjson.gz | seawall graph import -"
     )]

@@ -115,8 +115,10 @@ fn unknown_policy_message(name: &str, set: &Set, sections: &Table) -> String {
 fn list_text(all: &[PolicyView], warnings: &[String]) -> String {
     let mut text = String::new();
     for view in all {
-        let first = view.sentences.first().map_or("", String::as_str);
-        text += &format!("{:<44} {:<7} {first}\n", view.name, view.origin);
+        // The first sentence is the same for most breakers and shedders.
+        let index = usize::from(matches!(view.entry.kind(), "breaker" | "shed"));
+        let summary = view.sentences.get(index).map_or("", String::as_str);
+        text += &format!("{:<44} {:<7} {summary}\n", view.name, view.origin);
     }
     warnings.iter().for_each(|warning| text += &format!("{warning}\n"));
     text
