@@ -16,6 +16,7 @@
 //!
 //! There are no DNS lookups of targets, no per-link click counts and no locks between processes. The service
 //! registers with the registry but never queries it, so it works the same without one.
+//! `hk` is the shard-key hash.
 
 pub mod allocator;
 pub mod api;

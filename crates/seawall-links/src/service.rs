@@ -1,4 +1,5 @@
 //! Link operations (shorten, resolve, get, list, delete), independent of HTTP and SQL.
+//! `hk` is the shard-key hash.
 
 use std::sync::Arc;
 

@@ -3,10 +3,10 @@
 //! | check | rejects when | cost |
 //! |---|---|---|
 //! | deadline | the deadline has passed | a comparison |
-//! | shedder | load is too high for the request's priority | a load |
+//! | shedder | load is too high for the request's priority | an atomic read |
 //! | rate limit | the request rate is exceeded | a compare-and-swap |
 //! | bulkhead | all permits are in use | an add, and one on release |
-//! | breaker | the dependency is down | a load, and an add on completion |
+//! | breaker | the dependency is down | an atomic read, and an add on completion |
 //!
 //! ## Order
 //!
@@ -23,14 +23,14 @@
 //!
 //! Each admitted request writes two shared atomics in turn: the rate limiter's state and the in-flight count.
 //! The chain keeps them on one cache line, so the line moves between cores once per request, not twice (66 ns
-//! per request instead of 106 with two threads, including the rate limiter's spin backoff). All other writes
-//! are per-thread.
+//! per request instead of 106 with two threads, including the rate limiter's spin backoff). The count of
+//! admitted requests is sharded to reduce contention.
 //!
 //! ## Delays
 //!
-//! A shedder step may delay a request (typing indicators, at 85 % load). The chain neither waits nor reserves
-//! anything: it returns [`Rejection::Later`]. A caller that can wait does so and retries once with
-//! [`AdmissionRequest::waited`] set. Otherwise it returns the time as `Retry-After`.
+//! The shedder may delay a request instead of rejecting it (typing indicators, at 85 % load). The chain
+//! neither waits nor reserves anything: it returns [`Rejection::Later`]. A caller that can wait does so and
+//! retries once with [`AdmissionRequest::waited`] set. Otherwise it returns the time as `Retry-After`.
 
 use std::ops::Deref;
 
@@ -75,7 +75,8 @@ pub enum ConcurrencyLimit {
 pub struct AdmissionRequest {
     /// Priority class.
     pub priority: Priority,
-    /// Hash of the caller's identity, if known. Cohort shedding treats a caller consistently for an hour.
+    /// Hash of the caller's identity, if known. Lets the shedder reject the same callers for an hour, instead
+    /// of a sample of all requests.
     pub who: Option<u64>,
     /// The request's deadline.
     pub deadline: Option<Deadline>,

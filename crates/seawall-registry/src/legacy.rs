@@ -2,7 +2,7 @@
 //!
 //! `registry_log` holds one row per command, numbered without gaps. `registry_snapshot` holds the whole state
 //! at one index, in chunks. The commands are the same as in the Raft log. The tables are never modified, and
-//! are ignored once a Raft log exists.
+//! are ignored once a Raft log exists. `hk` is the shard-key hash.
 
 use seawall_net::tasks::Tasks;
 use seawall_store::{Files, Freshness, Migration, Mismatch, OpenError, ReadError, Shard, Sql, Value, hk};

@@ -78,7 +78,7 @@ pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSumm
 /// quorum is permanently lost. The summary describes the cluster before the change.
 ///
 /// # Errors
-/// Among others, if a node is running on the directory or it is empty.
+/// A running node is using `data`, it holds no registry state, or it cannot be read or written.
 pub fn force_new_cluster(data: &Path, config: &Config) -> Result<BackupSummary, ReplicaError> {
     if !data.join(RAFT_DIR).exists() {
         return Err(ReplicaError::NoState);

@@ -1,5 +1,5 @@
 //! Test fixture: gateways with a controllable clock and no background tasks (no sequencer, flush or
-//! housekeeping).
+//! housekeeping). `hk` is the shard-key hash.
 
 use std::sync::Arc;
 

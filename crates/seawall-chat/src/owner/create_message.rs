@@ -1,4 +1,5 @@
-//! Message creation: validated immediately, written in order, and deduplicated across retries.
+//! Message creation: validated immediately, written in order, and deduplicated across retries. `self.term` is
+//! this process's term as the guilds' owner. `hk` is the shard-key hash.
 
 use std::time::Duration;
 
@@ -219,7 +220,7 @@ impl GuildActor {
         }))
     }
 
-    /// Checks whether an earlier attempt created a message that is now rejected.
+    /// After this attempt was rejected, checks whether an earlier attempt already created the message.
     async fn find_duplicate(&self, draft: &MessageDraft) -> Result<Option<CommandResponse>, AttemptError> {
         let mut key = draft.key;
         for _ in 0..NONCE_CHAIN_MAX {
@@ -260,7 +261,8 @@ fn is_older(id: Id, now: Wall, age: Duration) -> bool {
     now.0.saturating_sub(id.time().0) > age
 }
 
-/// Derives the next key in a nonce's chain from the message that used `key`.
+/// Derives a new idempotency key from `key` and the message that used it. The store keeps keys longer than
+/// `NONCE_TTL`, so each reuse of an expired nonce needs a new key; these keys form the nonce's chain.
 fn next_key(key: [u8; 16], message: Id) -> [u8; 16] {
     storage::nonce_key(message, message, &format!("{:032x}", u128::from_be_bytes(key)))
 }

@@ -2,7 +2,7 @@
 //!
 //! It holds the whole guild in memory and validates commands against it. Messages are pipelined: the next is
 //! validated while earlier ones are being written. Every other request waits until nothing is in flight, and
-//! changes the in-memory state only after its commit.
+//! changes the in-memory state only after its commit. `hk` is the shard-key hash.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 //!
 //! These operations span shards, so each takes several batches. The first carries the idempotency key and
 //! fixes every id that the others use, so a retry continues where the previous attempt stopped.
+//! `hk` is the shard-key hash.
 
 use std::sync::Arc;
 

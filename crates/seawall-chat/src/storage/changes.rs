@@ -1,4 +1,4 @@
-//! The change stream: encodes the events of each commit and reads them back.
+//! The change stream: encodes the events of each commit and reads them back. `hk` is the shard-key hash.
 
 use seawall_store::{ChangesError, Position, Sql, WriteOutcome};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Reads of DM channels and channel locations.
+//! Reads of DM channels and channel locations. `hk` is the shard-key hash.
 
 use seawall_store::{Row, Sql};
 

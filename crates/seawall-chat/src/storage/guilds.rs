@@ -1,4 +1,4 @@
-//! Reads of guilds with their roles, channels, members and bans.
+//! Reads of guilds with their roles, channels, members and bans. `hk` is the shard-key hash.
 
 use std::collections::{BTreeMap, HashMap};
 

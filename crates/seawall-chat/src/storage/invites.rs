@@ -1,4 +1,4 @@
-//! Reads of invites.
+//! Reads of invites. `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
 use seawall_store::{Row, Sql};

@@ -1,4 +1,4 @@
-//! Reads of message history, with reactions and referenced messages.
+//! Reads of message history, with reactions and referenced messages. `hk` is the shard-key hash.
 
 use std::collections::HashMap;
 

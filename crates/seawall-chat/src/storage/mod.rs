@@ -3,7 +3,7 @@
 //! Reads are methods of [`Storage`]. Writes are data: [`ops`] builds statements, the owner process puts them
 //! in a batch with an idempotency key, its epoch and the events, and [`Storage::write`] sends the batch to
 //! its shard. This module writes on its own only what needs no owner process: session records, the owner
-//! process's lease, and the deletion of unreachable rows.
+//! process's lease, and the deletion of unreachable rows. `hk` is the shard-key hash.
 
 mod changes;
 mod directs;

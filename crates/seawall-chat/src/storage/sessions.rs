@@ -1,4 +1,5 @@
 //! Session records: which gateway process holds each session. Its dispatches are in that process's journal.
+//! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
 use seawall_store::Sql;

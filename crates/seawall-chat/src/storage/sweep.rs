@@ -1,5 +1,5 @@
 //! Incremental deletion of a deleted channel's messages. There may be millions, and a single batch would
-//! block the shard's writer throughout.
+//! block the shard's writer throughout. `hk` is the shard-key hash.
 
 use seawall_store::Sql;
 

@@ -1,4 +1,4 @@
-//! Reads of users, usernames and guild memberships; the token format.
+//! Reads of users, usernames and guild memberships; the token format. `hk` is the shard-key hash.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

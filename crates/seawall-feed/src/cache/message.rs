@@ -130,9 +130,9 @@ pub struct Push {
 /// Which readers a push delivers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Audience {
-    /// All active readers.
+    /// All active readers: those with a cached feed.
     All,
-    /// Only online readers. The rest follow later.
+    /// Only users that read their feed in the last 15 minutes. The rest get the post later.
     Online,
 }
 

@@ -1,4 +1,4 @@
-//! Stores handles and token hashes.
+//! Stores handles and token hashes. `hk` is the shard-key hash.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,4 +1,5 @@
 //! Stores the leader lease: one row on the first shard, updated by compare-and-swap.
+//! `hk` is the shard-key hash.
 
 use seawall_cluster::election::Lease;
 use seawall_policy::Wall;

@@ -1,4 +1,4 @@
-//! Stores ranking model versions and which one is active.
+//! Stores ranking model versions and which one is active. `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;

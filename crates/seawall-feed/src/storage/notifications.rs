@@ -1,4 +1,4 @@
-//! Stores notifications of follows, reactions, comments and shares.
+//! Stores notifications of follows, reactions, comments and shares. `hk` is the shard-key hash.
 
 use seawall_store::Sql;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,5 @@
 //! Durable job queue. A request's follow-up jobs are committed before its response is sent.
+//! `hk` is the shard-key hash.
 
 use seawall_policy::deadline::Deadline;
 use seawall_store::{IdempotencyKey, Sql};

@@ -62,7 +62,7 @@ impl Segment {
         }
     }
 
-    /// The entry, and whether it is fresh: unexpired and at least `min_version`.
+    /// The entry, and whether it is fresh: unexpired at `seconds` (now) and at least `min_version`.
     #[inline]
     pub(super) fn find(&self, key: &HashedKey, min_version: Version, seconds: u32) -> Option<(&Entry, bool)> {
         let entry = self.items.get(key)?;
@@ -267,7 +267,8 @@ fn apply_edge(
             } else {
                 let len_max =
                     if is_complete { HEAD_MAX as usize } else { head.edges.len().max(HEAD_INITIAL as usize) };
-                // A truncated head does not grow beyond the requested length, because each insert copies it.
+                // A truncated head keeps its length, or grows only to `HEAD_INITIAL`, because each insert
+                // copies it.
                 head.edges.with(edge).truncated(len_max)
             }
         }

@@ -1,9 +1,9 @@
 //! Schema compatibility: finds the stored data that a schema change would lose or misread.
 //!
-//! Stored data holds only numbers. A number must keep its meaning, a field must keep its type, and valid data
-//! must stay valid. Otherwise a client could read a URL as a name, or be unable to update an object without
-//! first fixing unrelated fields. Always allowed: new types, new optional fields, higher maximums, making a
-//! field optional, and `range_max`.
+//! Stored data identifies types and fields by number. A number must keep its meaning, a field must keep its
+//! type, and valid data must stay valid. Otherwise a client could read a URL as a name, or be unable to
+//! update an object without first fixing unrelated fields. Always allowed: new types, new optional fields,
+//! higher maximums, making a field optional, and `range_max`.
 //!
 //! A type or field is removed by *retiring* its number: its stored data is hidden, and the number is never
 //! reused. Retired numbers stay in the schema for ever, because nothing else records them.

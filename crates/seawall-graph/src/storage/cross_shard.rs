@@ -12,6 +12,7 @@
 //! first, so that writes from either end of a pair find the same intent.
 //!
 //! The leader runs one write per pair at a time, so any intent that a write finds is from an interrupted one.
+//! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;

@@ -1,5 +1,5 @@
 //! Leadership and schema metadata: the lease and the schema (one row each on shard 0, updated by
-//! compare-and-swap), epoch claims, and follower cursors.
+//! compare-and-swap), epoch claims, and follower cursors. `hk` is the shard-key hash.
 
 use seawall_cluster::election::Lease;
 use seawall_policy::Wall;

@@ -5,7 +5,7 @@
 //! lease, schema and cursors.
 //!
 //! Every write carries the leader's epoch for [`OWNER_SCOPE`], so the store fences it once another leader has
-//! claimed.
+//! claimed. `hk` is the shard-key hash.
 
 mod cross_shard;
 mod error;

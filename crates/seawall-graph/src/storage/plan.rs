@@ -3,7 +3,7 @@
 //!
 //! Each edge takes two statements: first the list row, whose count must be computed before the edge changes,
 //! then the edge row. The list statement returns (version, count, step), which is all that the client's
-//! result and the event need.
+//! result and the event need. `step` is the change in the count (1, 0 or -1). `hk` is the shard-key hash.
 
 use seawall_store::{Event, Op, Row, Sql, Value};
 

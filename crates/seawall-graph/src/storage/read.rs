@@ -1,4 +1,4 @@
-//! Store queries. Each is a single statement, so it sees a consistent snapshot.
+//! Store queries. Each is a single statement, so it sees a consistent snapshot. `hk` is the shard-key hash.
 
 use seawall_store::{ChangesError, Position, ReadError, Row, Rows, Sql, Value};
 use tokio::time::timeout;

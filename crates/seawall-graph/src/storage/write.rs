@@ -1,4 +1,4 @@
-//! Executes writes. A single-shard write is one batch.
+//! Executes writes. A single-shard write is one batch. `hk` is the shard-key hash.
 
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Epoch, Op, Position, Shard, Sql, Value};

@@ -84,8 +84,8 @@ impl Default for Limits {
 const INLINE_HEADERS_MAX: usize = 100;
 /// Maximum size of a request head; a larger one gets 431.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// After a stop is requested, the port keeps serving normally for this long, so that load balancers can
-/// notice.
+/// After a stop is requested, the port keeps serving normally for this long (at most a quarter of the grace
+/// period), so that load balancers can notice.
 const LAME_DUCK_MAX: Duration = Duration::from_secs(1);
 /// `TCP_USER_TIMEOUT`: disconnects a client that accepts no data for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);

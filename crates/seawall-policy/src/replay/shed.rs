@@ -3,6 +3,7 @@
 //! Of the three load signals, a trace provides only requests in flight, relative to a capacity given by the
 //! caller. Queue delay and CPU usage are missing, so a real shedder would reject at least as many. A call's
 //! class comes from the `priority` column and defaults to P0, which is never shed.
+//! `hk` is the shard-key hash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Table metadata for moves, and key-ordered queries that work on both engines.
+//! Table metadata for moves, and key-ordered queries that work on both engines. `hk` is the shard-key hash.
 
 use std::collections::HashMap;
 

@@ -2,7 +2,7 @@
 //! per table.
 //!
 //! The checksum depends on neither the engine nor the row order, so two locations can be compared without a
-//! connection between them.
+//! connection between them. `hk` is the shard-key hash.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 //! A SAVEPOINT around each batch lets a failing one roll back alone. The idempotency key is checked first, so
 //! that a retry of a committed batch gets its result even if its owner has since been fenced. The owner's
 //! epoch, the statements and the events follow. The writer sends the replies, after COMMIT.
+//! `hk` is the shard-key hash.
 
 use std::borrow::Cow;
 

@@ -2,7 +2,7 @@
 //!
 //! A file carries SQLite's `application_id` (marking it as Seawall's), `user_version` (the format of the
 //! internal tables), and in `sw_meta` its set, shard index and schema version. All of these are checked
-//! before any change, so a foreign file stays untouched.
+//! before any change, so a foreign file stays untouched. `hk` is the shard-key hash.
 
 use std::collections::HashMap;
 use std::path::Path;

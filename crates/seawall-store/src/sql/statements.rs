@@ -1,4 +1,4 @@
-//! Statements on the store's internal tables, identical for both engines.
+//! Statements on the store's internal tables, identical for both engines. `hk` is the shard-key hash.
 
 use crate::types::Sql;
 

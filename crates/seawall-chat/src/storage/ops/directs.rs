@@ -1,4 +1,4 @@
-//! Statements for DMs and channel locations.
+//! Statements for DMs and channel locations. `hk` is the shard-key hash.
 
 use seawall_store::{Op, Sql};
 

@@ -1,4 +1,5 @@
 //! Statements for guilds and their roles, channels, members and bans. Shard key: the guild.
+//! `hk` is the shard-key hash.
 
 use seawall_store::{Op, Sql, Value};
 

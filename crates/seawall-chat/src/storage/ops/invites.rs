@@ -1,4 +1,4 @@
-//! Statements for invites and their lookup rows.
+//! Statements for invites and their lookup rows. `hk` is the shard-key hash.
 
 use std::time::Duration;
 

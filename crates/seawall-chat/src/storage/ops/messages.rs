@@ -1,4 +1,5 @@
 //! Statements for messages and reactions. Shard key: the channel's guild, or the DM.
+//! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
 use seawall_store::{Op, Sql, Value};

@@ -1,4 +1,4 @@
-//! Statements for users, usernames, tokens and guild lookup rows.
+//! Statements for users, usernames, tokens and guild lookup rows. `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
 use seawall_store::{Op, Sql};

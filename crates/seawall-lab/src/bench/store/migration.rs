@@ -1,5 +1,5 @@
 //! Migrates rows from SQLite to PostgreSQL under write load. No row may be lost, and writers may stall only
-//! briefly.
+//! briefly. `hk` is the shard-key hash.
 
 use std::ops::ControlFlow;
 use std::path::Path;

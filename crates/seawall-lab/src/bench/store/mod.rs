@@ -7,6 +7,8 @@
 //! cache.rs       an in-process cache hit, against a plain map
 //! migration.rs   migrates many rows while others are written
 //! ```
+//!
+//! `hk` is the shard-key hash.
 
 mod cache;
 mod migration;

@@ -1,5 +1,5 @@
 //! Inserts the same rows into PostgreSQL through the store and through pgbench, which has one connection per
-//! writer.
+//! writer. `hk` is the shard-key hash.
 
 use std::fs;
 use std::process::{Command, Stdio};

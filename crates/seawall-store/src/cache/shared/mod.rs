@@ -28,7 +28,7 @@
 //!
 //! No request waits for a connection, calls have a timeout and a concurrency limit, and five consecutive
 //! failures open the breaker for a minute. Requests then go to the source, up to three in four at once, and
-//! only its own concurrency limit protects it.
+//! only its own concurrency limit protects it. `hk` is the shard-key hash.
 
 mod config;
 mod link;

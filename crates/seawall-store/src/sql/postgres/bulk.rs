@@ -1,4 +1,5 @@
 //! A PostgreSQL connection for dynamic SQL and bulk transfers, used by moves and verification.
+//! `hk` is the shard-key hash.
 
 use std::pin::pin;
 use std::sync::Arc;

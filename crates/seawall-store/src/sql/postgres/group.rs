@@ -10,7 +10,7 @@
 //! transaction into a ROLLBACK, which drivers report as success.
 //!
 //! If one batch fails, the statements after it are wasted. The group is then rolled back to a savepoint and
-//! bisected until the failing batch is alone.
+//! bisected until the failing batch is alone. `hk` is the shard-key hash.
 
 use seawall_policy::{Mono, Wall};
 

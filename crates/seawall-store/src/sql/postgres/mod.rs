@@ -2,6 +2,7 @@
 //!
 //! A shard is a schema `<set>_<index>` in one database. `server` finds the primary, `session` is a connection
 //! with a deadline on every wait, `write` and `group` commit batches, and `read` serves reads.
+//! `hk` is the shard-key hash.
 
 mod bulk;
 mod group;

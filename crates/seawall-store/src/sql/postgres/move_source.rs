@@ -3,8 +3,8 @@
 //! Changes are captured by triggers, as in SQLite. Logical replication would need `wal_level = logical` and a
 //! replication role; its slots fill the disk when unread, and before version 17 do not survive a failover.
 //!
-//! All Seawall writers hold the `sw_shard` row until they commit, so change log numbers increase in commit
-//! order.
+//! `sw_shard` is a one-row table with the shard's epoch and position. All Seawall writers lock that row until
+//! they commit, so change log numbers increase in commit order.
 
 use std::cell::{RefCell, RefMut};
 use std::sync::Arc;
@@ -27,9 +27,9 @@ pub(super) const CAPTURE_STATE: &str = "sw_touched";
 /// Disables change capture for this connection.
 pub(super) const SKIP_CAPTURE: &str = "SET seawall.moving = on";
 
-/// Drops everything that [`capture_sql`] created, inside a transaction. A vacuum takes a second to yield, so
-/// wait for that while clients still run. Then lock `sw_shard`, which every client accesses first, so that
-/// none holds a lock needed here.
+/// Drops everything that [`capture_sql`] created, inside a transaction. First takes the locks that conflict
+/// with autovacuum, which takes a second to cancel; they do not block clients. Then locks `sw_shard`, which
+/// every client accesses first, so no client holds a lock on the other tables.
 pub(super) const DROP_CAPTURE: &str = "DO $$ DECLARE t text; BEGIN
     IF to_regclass('sw_touched') IS NULL THEN RETURN; END IF;
     FOR t IN SELECT name FROM sw_touched LOOP
@@ -175,7 +175,8 @@ impl Source for PostgresSource {
     }
 
     fn deactivate(&self, address: &[(&str, String)]) -> Result<(), MoveError> {
-        // A process may have connected directly during the copy.
+        // A process may have connected through `store.url`, not the SQLite file's forwarding address, during
+        // the copy.
         if self.connection().is_used_directly()? {
             return Err(MoveError::Named { shard: self.connection().location.schema.clone() });
         }

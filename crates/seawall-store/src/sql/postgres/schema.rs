@@ -1,7 +1,7 @@
 //! Creates and migrates a shard's tables on PostgreSQL.
 //!
 //! As with SQLite, everything is validated before any change, and each step is a transaction. Processes that
-//! start together are serialized by a transaction-scoped advisory lock.
+//! start together are serialized by a transaction-scoped advisory lock. `hk` is the shard-key hash.
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 //!
 //! Every transaction ends with COMMIT, even if it changed nothing. A conflict or a stored idempotency key may
 //! exist only on this server, committed while the standby was down by a COMMIT whose wait was cancelled. Our
-//! COMMIT waits until the standby has it and everything before it.
+//! COMMIT waits until the standby has it and everything before it. `hk` is the shard-key hash.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Detects a code that maps to two different URLs in one file, using nearly constant memory.
 //!
 //! Hashes are partitioned by code and spilled to disk. Each partition is then sorted separately.
+//! `hk` is the shard-key hash.
 
 use std::io::{self, BufWriter, Read, Seek, Write};
 

@@ -2,6 +2,7 @@
 //!
 //! A problem with the file's structure (columns, dates, a duplicate code) stops the import before anything is
 //! created. A rejected link (a private address, a code in use) is reported and does not affect the others.
+//! `hk` is the shard-key hash.
 
 mod columns;
 mod duplicates;
