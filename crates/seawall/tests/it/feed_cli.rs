@@ -89,7 +89,7 @@ fn errors_have_clear_messages_and_exit_codes() {
         (ada, &["follow", "nobody"], 1, "there is no such user"),
         (ada, &["follow", "me"], 1, "you cannot follow yourself"),
         (ada, &["post", " "], 1, "text: must not be empty"),
-        (ada, &["post", "x", "--url", "javascript:alert(1)"], 1, "url: use a URL"),
+        (ada, &["post", "x", "--url", "javascript:alert(1)"], 1, "url: use an http:// or https:// URL"),
         (Some(" "), &["user", "create", "ada", "Ada"], 1, "`ada` is taken"),
         (None, &["level", "--pin", "9"], 1, "level: "),
         (None, &["level", "--pin", "1", "--release"], 2, "cannot be used with"),
