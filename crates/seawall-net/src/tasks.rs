@@ -13,6 +13,7 @@
 //! run one system per process.
 
 use std::any::Any;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -74,10 +75,33 @@ impl Tasks {
         let tasks = self.clone();
         self.spawn(async move {
             if let Err(message) = CatchPanic(task).await {
-                tracing::error!(task = name, message, "critical task panicked; stopping the system");
-                tasks.finish(End::Panicked { task: name, message });
+                tasks.report_critical_panic(name, message);
             }
         });
+    }
+
+    /// Runs `body` on a new thread called `name`: its panic ends the system. The thread is detached, so `body`
+    /// must return by itself when the system stops.
+    ///
+    /// # Errors
+    /// The operating system could not create the thread.
+    pub fn critical_thread(
+        &self,
+        name: &'static str,
+        body: impl FnOnce() + Send + 'static,
+    ) -> io::Result<()> {
+        let tasks = self.clone();
+        let run = move || {
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
+                tasks.report_critical_panic(name, panic_text(&*panic));
+            }
+        };
+        std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
+    }
+
+    fn report_critical_panic(&self, name: &'static str, message: String) {
+        tracing::error!(task = name, message, "critical task panicked; stopping the system");
+        self.finish(End::Panicked { task: name, message });
     }
 
     /// Spawns a task that serves one peer: its panic closes that connection and is counted.
@@ -87,6 +111,14 @@ impl Tasks {
 
     fn spawn_connection(&self, name: &'static str, task: BoxedTask) {
         self.spawn(ConnectionGuard::new(&self.0).run(name, CatchPanic(task)));
+    }
+
+    /// Like [`Tasks::connection`], for a future that stays on the calling thread.
+    ///
+    /// # Panics
+    /// The calling thread is not running a `LocalRuntime` or a `LocalSet`.
+    pub fn local(&self, name: &'static str, task: impl Future<Output = ()> + 'static) {
+        drop(tokio::task::spawn_local(LocalTask { task, name, guard: ConnectionGuard::new(&self.0) }));
     }
 
     /// Like [`Tasks::connection`], but returns a future for the caller to poll.
@@ -208,6 +240,28 @@ impl Drop for ConnectionGuard {
     }
 }
 
+pin_project_lite::pin_project! {
+    /// One exists per idle connection, so size matters: an `async` wrapper would store `task` twice, and a box
+    /// would cost a second allocation.
+    struct LocalTask<F> {
+        #[pin]
+        task: F,
+        name: &'static str,
+        guard: ConnectionGuard,
+    }
+}
+
+impl<F: Future<Output = ()>> Future for LocalTask<F> {
+    type Output = ();
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let this = self.project();
+        catch_unwind(AssertUnwindSafe(|| this.task.poll(cx))).unwrap_or_else(|panic| {
+            this.guard.report_panic(this.name, &panic_text(&*panic));
+            Poll::Ready(())
+        })
+    }
+}
+
 struct CatchPanic<F: ?Sized>(Pin<Box<F>>);
 
 impl<F: Future<Output = ()> + ?Sized> Future for CatchPanic<F> {
@@ -263,6 +317,36 @@ mod tests {
         }
         assert_eq!(t.connection_panics(), 1);
         assert!(tokio::time::timeout(Duration::from_millis(20), t.ended()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn critical_thread_panic_ends_system_and_names_thread() {
+        let t = tasks();
+        t.critical_thread("worker", || panic!("in {}", std::thread::current().name().unwrap())).unwrap();
+        let End::Panicked { task, message } = t.ended().await else { panic!("expected End::Panicked") };
+        assert_eq!((task, message.as_str()), ("worker", "in worker"));
+    }
+
+    #[test]
+    fn local_tasks_are_counted_and_their_panics_contained() {
+        let runtime = tokio::runtime::LocalRuntime::new().unwrap();
+        let t = Tasks::new(runtime.handle().clone());
+        runtime.block_on(async {
+            let not_send = std::rc::Rc::new("bad peer");
+            t.local("peer", async move { panic!("{not_send}") });
+            t.local("idle", std::future::pending());
+            assert_eq!(t.connections(), 2);
+            while t.connections() > 1 {
+                tokio::task::yield_now().await;
+            }
+        });
+        drop(runtime);
+        assert_eq!((t.connections(), t.connection_panics()), (0, 1));
+    }
+
+    #[test]
+    fn local_task_adds_three_words_to_its_future() {
+        assert_eq!(size_of::<LocalTask<[u8; 1024]>>(), 1024 + 3 * size_of::<usize>());
     }
 
     #[tokio::test]
