@@ -13,7 +13,7 @@ use std::time::Duration;
 use seawall_policy::Clock;
 use tokio::sync::watch;
 
-use crate::listeners::{BindError, Listeners};
+use crate::listeners::{BindError, GroupError, Listeners};
 use crate::tasks::Tasks;
 use crate::telemetry::Scope;
 
@@ -193,6 +193,12 @@ impl std::error::Error for Fault {
 
 impl From<BindError> for Fault {
     fn from(error: BindError) -> Fault {
+        Fault::new(chain(&error))
+    }
+}
+
+impl From<GroupError> for Fault {
+    fn from(error: GroupError) -> Fault {
         Fault::new(chain(&error))
     }
 }

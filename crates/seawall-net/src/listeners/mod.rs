@@ -11,18 +11,28 @@
 //! Binding an address that other machines can reach requires `exposure.insecure = true`, because these ports
 //! are not encrypted. An API on such an address requires a token for every write. An API on a loopback
 //! address requires one from remote callers behind a proxy: see [`auth`].
+//!
+//! ## Waiting for a predecessor
+//!
+//! A process that starts right after SIGTERM was sent to its predecessor can find the ports still open. In
+//! the first 3 s after [`Listeners::new`], a bind to an address in use therefore blocks and retries for up to
+//! 1 s. Later binds, such as those for a configuration change, fail at once.
 
-use std::collections::HashMap;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener as StdListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+mod group;
+mod handover;
+mod socket;
+mod table;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 use tokio::net::TcpListener;
 
 use crate::auth;
-
-const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+pub use group::{Group, GroupError};
+use socket::Protocol;
+use table::{Request, Table};
 
 /// Bind and authentication settings for ports that other machines can reach.
 #[derive(Debug, Clone, Default)]
@@ -132,17 +142,14 @@ pub struct Listeners(Arc<Inner>);
 
 struct Inner {
     exposure: Exposure,
-    bound: Mutex<HashMap<Setting, (StdListener, Purpose)>>,
+    table: Table,
 }
-
-/// A configuration key and its value.
-type Setting = (&'static str, SocketAddr);
 
 impl Listeners {
     /// Creates an empty set of listeners with these settings.
     #[must_use]
     pub fn new(exposure: Exposure) -> Listeners {
-        Listeners(Arc::new(Inner { exposure, bound: Mutex::default() }))
+        Listeners(Arc::new(Inner { exposure, table: Table::new() }))
     }
 
     /// The bind and authentication settings.
@@ -153,78 +160,78 @@ impl Listeners {
 
     /// Binds the socket for the configuration key `key`, or reuses the one from an earlier incarnation.
     pub fn tcp(&self, key: &'static str, addr: SocketAddr, purpose: Purpose) -> Result<Bound, BindError> {
-        let writes = self.write_access(key, addr, purpose)?;
-        let io_error = |source| BindError::Refused { key, addr, source };
-        let mut bound = self.0.bound.lock().unwrap_or_else(PoisonError::into_inner);
-        let std = match bound.get(&(key, addr)) {
-            Some((existing, _)) => existing.try_clone().map_err(io_error)?,
-            None => {
-                let fresh = bind(addr).map_err(|source| match source.kind() {
-                    io::ErrorKind::AddrInUse => BindError::Taken { key, addr, holder: describe_holder(addr) },
-                    _ => io_error(source),
-                })?;
-                let handle = fresh.try_clone().map_err(io_error)?;
-                bound.insert((key, addr), (fresh, purpose));
-                handle
-            }
+        let refused = |source| BindError::Refused { key, addr, source };
+        let Exposure { insecure, tokens } = &self.0.exposure;
+        let writes = match needs_token(*insecure, !tokens.is_empty(), addr, purpose) {
+            Ok(false) => WriteAccess::Open,
+            Ok(true) => WriteAccess::Token(tokens.clone()),
+            Err(Violation::Unencrypted) => return Err(BindError::Exposed { key, addr }),
+            Err(Violation::NoTokens) => return Err(BindError::NoTokens { key, addr }),
         };
-        let addr = std.local_addr().map_err(io_error)?;
-        Ok(Bound { listener: TcpListener::from_std(std).map_err(io_error)?, addr, writes })
+        let request = Request { protocol: Protocol::Tcp, name: key, addr, purpose, group_size: None };
+        let mut claimed = self.0.table.claim(&request).map_err(|source| match source.kind() {
+            io::ErrorKind::AddrInUse => BindError::Taken { key, addr, holder: socket::describe_holder(addr) },
+            _ => refused(source),
+        })?;
+        let listener = TcpListener::from_std(claimed.sockets.swap_remove(0).into()).map_err(refused)?;
+        Ok(Bound { listener, addr: claimed.addr, writes })
+    }
+
+    /// Drops the process's copies of the TCP sockets bound to `bound_addr`. The port is free once the caller
+    /// has dropped its own.
+    pub fn release_tcp(&self, bound_addr: SocketAddr) {
+        self.0.table.release(Protocol::Tcp, bound_addr);
+    }
+
+    /// Like [`Listeners::release_tcp`], for UDP.
+    pub fn release_udp(&self, bound_addr: SocketAddr) {
+        self.0.table.release(Protocol::Udp, bound_addr);
     }
 
     /// Whether `addr` was bound with [`Purpose::Api`].
     pub(crate) fn is_api(&self, addr: SocketAddr) -> bool {
-        let bound = self.0.bound.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_at = |socket: &StdListener| socket.local_addr().is_ok_and(|local| local == addr);
-        bound.values().any(|(socket, purpose)| *purpose == Purpose::Api && is_at(socket))
-    }
-
-    fn write_access(
-        &self,
-        key: &'static str,
-        addr: SocketAddr,
-        purpose: Purpose,
-    ) -> Result<WriteAccess, BindError> {
-        let exposure = &self.0.exposure;
-        if addr.ip().is_loopback() || purpose == Purpose::Sealed {
-            return Ok(WriteAccess::Open);
-        }
-        if !exposure.insecure {
-            return Err(BindError::Exposed { key, addr });
-        }
-        match purpose {
-            Purpose::Proxy | Purpose::Sealed => Ok(WriteAccess::Open),
-            Purpose::Api if exposure.tokens.is_empty() => Err(BindError::NoTokens { key, addr }),
-            Purpose::Api => Ok(WriteAccess::Token(exposure.tokens.clone())),
-        }
+        self.0.table.purpose(Protocol::Tcp, addr) == Some(Purpose::Api)
     }
 }
 
-/// Connections that the kernel queues, for example while a system restarts.
-const BACKLOG: i32 = 1024;
-
-/// Binds without SO_REUSEPORT: a second process would otherwise silently take half the traffic.
-fn bind(addr: SocketAddr) -> io::Result<StdListener> {
-    use socket2::{Domain, Socket, Type};
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&addr.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
+/// Applies the rules for non-loopback addresses without binding. `name` is the configuration key.
+///
+/// # Errors
+/// The message with which a bind would be refused.
+pub fn check_exposure(
+    exposure_insecure: bool,
+    has_tokens: bool,
+    name: &str,
+    addr: SocketAddr,
+    purpose: Purpose,
+) -> Result<(), String> {
+    match needs_token(exposure_insecure, has_tokens, addr, purpose) {
+        Ok(_) => Ok(()),
+        Err(violation) => Err(GroupError::exposure(violation, name, addr).to_string()),
+    }
 }
 
-/// Probes whether the port is held by another Seawall process, the most common cause of a conflict.
-fn describe_holder(addr: SocketAddr) -> &'static str {
-    let probe = || -> io::Result<bool> {
-        let mut peer = TcpStream::connect_timeout(&addr, PROBE_TIMEOUT)?;
-        peer.set_read_timeout(Some(PROBE_TIMEOUT))?;
-        peer.write_all(b"GET /-/healthy HTTP/1.0\r\n\r\n")?;
-        let mut head = [0; 512];
-        let n = peer.read(&mut head)?;
-        Ok(String::from_utf8_lossy(&head[..n]).to_ascii_lowercase().contains("server: seawall"))
-    };
-    if probe().unwrap_or(false) { "another seawall" } else { "another process" }
+/// The exposure rule that forbids an address.
+enum Violation {
+    Unencrypted,
+    NoTokens,
+}
+
+/// Whether writes through `addr` require a token, if it may be bound at all.
+fn needs_token(
+    insecure: bool,
+    has_tokens: bool,
+    addr: SocketAddr,
+    purpose: Purpose,
+) -> Result<bool, Violation> {
+    match purpose {
+        _ if addr.ip().is_loopback() => Ok(false),
+        Purpose::Sealed => Ok(false),
+        _ if !insecure => Err(Violation::Unencrypted),
+        Purpose::Proxy => Ok(false),
+        Purpose::Api if has_tokens => Ok(true),
+        Purpose::Api => Err(Violation::NoTokens),
+    }
 }
 
 #[doc(hidden)]
@@ -250,7 +257,7 @@ mod tests {
 
     #[tokio::test]
     async fn port_in_use_error_suggests_a_fix() {
-        let holder = StdListener::bind(local(0)).unwrap();
+        let holder = std::net::TcpListener::bind(local(0)).unwrap();
         let addr = holder.local_addr().unwrap();
         let e = Listeners::new(Exposure::default()).tcp("links.listen", addr, Purpose::Api).err().unwrap();
         assert_eq!(
