@@ -6,6 +6,7 @@
 //! * [`clock`]: clocks that a test advances.
 //! * [`http`]: a byte-level HTTP/1.1 client, which can also send malformed requests.
 //! * [`host`], [`host_on`]: the environment that a system starts in.
+//! * [`tls`]: a certificate authority.
 //! * [`wait`]: polling with a timeout.
 
 pub mod clock;
@@ -13,6 +14,7 @@ mod error;
 mod fixtures;
 pub mod http;
 pub mod servers;
+pub mod tls;
 pub mod wait;
 
 pub use error::ServerError;
