@@ -30,4 +30,5 @@ pub mod routes;
 pub mod server;
 pub mod tasks;
 pub mod telemetry;
+pub mod tls;
 pub mod ws;

@@ -31,6 +31,7 @@ const BOTH: &[Stage] = &[Stage::Test, Stage::Bench];
 const PROGRAMS: &[RequiredProgram] = &[
     ("nginx", "nginx-light", BOTH, "a third-party HTTP origin, and the balancer's baseline"),
     ("curl", "curl", TEST, "a standard HTTP client for compatibility tests"),
+    ("openssl", "openssl", TEST, "an independent TLS client and key generator"),
     ("pip3", "python3-pip", TEST, "installs the Consul client libraries for compatibility tests"),
     ("node", "nodejs", TEST, "runs the JavaScript Redis clients that the graph is tested with"),
     ("npm", "npm", TEST, "installs those clients"),

@@ -10,6 +10,7 @@ mod host;
 mod listeners;
 mod resp;
 mod server;
+mod tls;
 mod upgrade;
 
 use std::net::SocketAddr;

@@ -1,0 +1,106 @@
+//! A certificate chain with its private key.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::sign::CertifiedKey;
+use seawall_policy::Wall;
+use x509_parser::extensions::GeneralName;
+
+use super::{PROVIDER, TlsError, pem};
+
+/// A certificate chain, leaf first, and the leaf's private key. Cheap to clone.
+#[derive(Clone)]
+pub struct Certificate {
+    pub(super) certified: Arc<CertifiedKey>,
+    names: Arc<[String]>,
+    not_before: Wall,
+    not_after: Wall,
+}
+
+impl Certificate {
+    /// Reads two PEM files, which may be the same file. The key is RSA, ECDSA or Ed25519.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid, or the key does not match. An expired certificate is not an error.
+    pub fn load(chain: &Path, key: &Path) -> Result<Certificate, TlsError> {
+        let (chain_origin, key_origin) = (chain.display().to_string(), key.display().to_string());
+        Certificate::parse(&pem::read(chain)?, &chain_origin, &pem::read(key)?, &key_origin)
+    }
+
+    /// Like [`Certificate::load`], from memory.
+    ///
+    /// # Errors
+    /// The PEM is invalid, or the key does not match.
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Certificate, TlsError> {
+        Certificate::parse(chain, "the certificate PEM", key, "the key PEM")
+    }
+
+    fn parse(
+        chain: &[u8],
+        chain_origin: &str,
+        key: &[u8],
+        key_origin: &str,
+    ) -> Result<Certificate, TlsError> {
+        let key =
+            PROVIDER.key_provider.load_private_key(pem::private_key(key, key_origin)?).map_err(|_| {
+                let problem =
+                    "unsupported private key; use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519";
+                TlsError::new(key_origin, problem)
+            })?;
+        let chain = pem::certificates(chain, chain_origin)?;
+        let invalid = |error: &dyn fmt::Display| {
+            TlsError::new(chain_origin, format!("the first certificate is invalid: {error}; reissue it"))
+        };
+        let (_, leaf) = x509_parser::parse_x509_certificate(&chain[0]).map_err(|e| invalid(&e))?;
+        // `CertifiedKey::keys_match` would reject the critical extension of an ACME challenge certificate.
+        if key.public_key().is_none_or(|public| public.as_ref() != leaf.public_key().raw) {
+            let problem = format!(
+                "the private key does not match the first certificate in {chain_origin}; \
+                 use that certificate's key, and put the leaf before the intermediates"
+            );
+            return Err(TlsError::new(key_origin, problem));
+        }
+        let alternatives = leaf.subject_alternative_name().map_err(|e| invalid(&e))?;
+        let names = alternatives
+            .iter()
+            .flat_map(|extension| &extension.value.general_names)
+            .filter_map(|name| match name {
+                GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+                _ => None,
+            })
+            .collect();
+        let validity = leaf.validity();
+        let [not_before, not_after] =
+            [validity.not_before, validity.not_after].map(|time| Wall(time.timestamp() * 1000));
+        Ok(Certificate { certified: Arc::new(CertifiedKey::new(chain, key)), names, not_before, not_after })
+    }
+
+    /// The leaf's DNS subject alternative names, in lower case.
+    #[must_use]
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// When the leaf becomes valid.
+    #[must_use]
+    pub fn not_before(&self) -> Wall {
+        self.not_before
+    }
+
+    /// When the leaf expires.
+    #[must_use]
+    pub fn not_after(&self) -> Wall {
+        self.not_after
+    }
+}
+
+impl fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificate")
+            .field("names", &self.names)
+            .field("not_after", &self.not_after)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,40 @@
+//! TLS 1.2 and 1.3 configuration for listeners and outbound connections, on rustls with the ring provider.
+//!
+//! A listener passes [`Certificates`] and [`TicketKeys`] to [`server_config`]; an outbound connection uses
+//! [`client_config`]. Functions that take a path block while they read it.
+
+mod certificate;
+mod client;
+mod error;
+mod pem;
+mod resolver;
+mod server;
+mod subject;
+mod tickets;
+
+use std::sync::{Arc, LazyLock};
+
+use rustls::CipherSuite;
+use rustls::crypto::CryptoProvider;
+
+pub use certificate::Certificate;
+pub use client::{ClientOptions, client_config};
+pub use error::TlsError;
+pub use resolver::{ACME_ALPN, Certificates};
+pub use server::{ClientAuth, ServerOptions, server_config};
+pub use subject::subject;
+pub use tickets::TicketKeys;
+
+/// ring's algorithms with AES-128-GCM first: it has fewer rounds than AES-256, and its key schedule uses
+/// SHA-256, which CPUs accelerate, instead of SHA-384.
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let preferred = [
+        CipherSuite::TLS13_AES_128_GCM_SHA256,
+        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+        CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+    ];
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds without further tools")]
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| !preferred.contains(&suite.suite()));
+    Arc::new(provider)
+});
