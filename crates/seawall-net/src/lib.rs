@@ -22,6 +22,7 @@ pub mod load;
 pub mod openapi;
 pub mod operator;
 pub mod ops;
+pub mod probe;
 pub mod problem;
 pub mod process;
 pub mod random;

@@ -8,6 +8,7 @@ mod forward;
 mod frames;
 mod host;
 mod listeners;
+mod probe;
 mod resp;
 mod server;
 mod tls;
