@@ -163,6 +163,12 @@ pub fn client(peer: IpAddr, headers: &HeaderMap) -> Option<u64> {
     } else {
         peer
     };
+    client_key(address)
+}
+
+/// The rate-limit key of a client's address: an IPv6 client counts by its /64. `None` for this machine.
+#[must_use]
+pub fn client_key(address: IpAddr) -> Option<u64> {
     match address.to_canonical() {
         address if address.is_loopback() => None,
         IpAddr::V4(v4) => Some(hash::of(&v4.octets())),

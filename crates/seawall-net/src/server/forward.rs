@@ -1,4 +1,5 @@
-//! Reverse proxying: forwards a request to a backend and relays the response.
+//! [`Next::Forward`](crate::exchange::Next::Forward): forwards a request to a backend and relays the response.
+//! It serves programs written against [`Exchange`]; the balancer has its own engine in `seawall-proxy`.
 //!
 //! The exchange chooses the backend and decides on retries; this module does the I/O. A small response is
 //! buffered completely before it is relayed, so that the request can still be retried if the backend dies in

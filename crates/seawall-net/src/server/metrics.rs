@@ -18,13 +18,16 @@ struct ClassLabel {
 }
 
 /// Metric handles, created once per port. The ports of one system share the same series.
-pub(super) struct RequestMetrics {
+#[derive(Clone)]
+pub struct RequestMetrics {
     classes: [Counter; 5],
     latency: Histogram,
 }
 
 impl RequestMetrics {
-    pub(super) fn new(scope: &Scope) -> RequestMetrics {
+    /// Registers the metrics.
+    #[must_use]
+    pub fn new(scope: &Scope) -> RequestMetrics {
         let requests = scope.counters::<ClassLabel>("http_requests", "HTTP requests, by status class");
         let classes = ["1xx", "2xx", "3xx", "4xx", "5xx"];
         RequestMetrics {
@@ -36,7 +39,8 @@ impl RequestMetrics {
         }
     }
 
-    pub(super) fn record(&self, status: StatusCode, elapsed: Option<Duration>) {
+    /// Counts a response, with the time until its head unless that says nothing about the server.
+    pub fn record(&self, status: StatusCode, elapsed: Option<Duration>) {
         // Only a backend could return a status outside these classes; count it as an error.
         let class = usize::from(status.as_u16() / 100).clamp(1, 5) - 1;
         self.classes[class].inc();

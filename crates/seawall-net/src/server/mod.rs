@@ -48,7 +48,8 @@ use crate::tasks::Tasks;
 pub use connected::Connected;
 use connected::Connections;
 use guard::WriteGuard;
-use metrics::{RequestMetrics, Untimed};
+pub use metrics::RequestMetrics;
+use metrics::Untimed;
 use parse_errors::ParseErrorStream;
 use upgrade::PendingUpgrade;
 

@@ -36,6 +36,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-cluster", Layer::Product(2)),
     ("seawall-consensus", Layer::Product(2)),
     ("seawall-drill", Layer::Product(2)),
+    ("seawall-proxy", Layer::Product(2)),
     ("seawall-store", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
     ("seawall-policy", Layer::Product(0)),

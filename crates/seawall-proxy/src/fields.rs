@@ -1,0 +1,231 @@
+//! Header and trailer fields, stored in their HTTP/1.1 wire form.
+//!
+//! A hash map would cost an allocation and a hash per field. A message has about a dozen fields, so a linear
+//! search is faster, and order and letter case reach the other side unchanged.
+
+use std::fmt;
+
+/// An ordered list of fields. Names compare case-insensitively.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Fields {
+    /// `Name: value\r\n` for each field.
+    lines: Vec<u8>,
+    entries: Vec<Entry>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Entry {
+    start: usize,
+    name_len: usize,
+    /// The offset after the line's CRLF.
+    end: usize,
+}
+
+impl Entry {
+    fn name(self, lines: &[u8]) -> &[u8] {
+        &lines[self.start..self.start + self.name_len]
+    }
+
+    fn value(self, lines: &[u8]) -> &[u8] {
+        &lines[self.start + self.name_len + 2..self.end - 2]
+    }
+
+    fn is(self, lines: &[u8], name: &str) -> bool {
+        self.name_len == name.len() && self.name(lines).eq_ignore_ascii_case(name.as_bytes())
+    }
+}
+
+impl Fields {
+    /// Reserves room for `count` fields of `bytes` in total, and for those that a proxy adds.
+    #[must_use]
+    pub fn with_capacity(count: usize, bytes: usize) -> Fields {
+        Fields { lines: Vec::with_capacity(bytes + 160), entries: Vec::with_capacity(count + 4) }
+    }
+
+    /// Appends a field. The caller must have validated it: see [`is_token`] and [`is_value`].
+    pub fn push(&mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        let (name, value) = (name.as_ref(), value.as_ref());
+        debug_assert!(is_token(name) && is_value(value), "{}: {}", name.escape_ascii(), value.escape_ascii());
+        let start = self.lines.len();
+        self.lines.extend_from_slice(name);
+        self.lines.extend_from_slice(b": ");
+        self.lines.extend_from_slice(value);
+        self.lines.extend_from_slice(b"\r\n");
+        self.entries.push(Entry { start, name_len: name.len(), end: self.lines.len() });
+    }
+
+    /// Replaces all fields of this name.
+    pub fn set(&mut self, name: &str, value: impl AsRef<[u8]>) {
+        self.remove(name);
+        self.push(name, value);
+    }
+
+    /// Removes all fields of this name.
+    pub fn remove(&mut self, name: &str) {
+        self.retain(|other| !other.eq_ignore_ascii_case(name.as_bytes()));
+    }
+
+    /// Keeps the fields whose name passes `keep`.
+    pub fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
+        let (lines, mut len) = (&mut self.lines, 0);
+        self.entries.retain_mut(|entry| {
+            if !keep(entry.name(lines)) {
+                return false;
+            }
+            if entry.start != len {
+                lines.copy_within(entry.start..entry.end, len);
+                (entry.start, entry.end) = (len, len + entry.end - entry.start);
+            }
+            len = entry.end;
+            true
+        });
+        lines.truncate(len);
+    }
+
+    /// The value of the first field of this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&[u8]> {
+        self.entries.iter().find(|entry| entry.is(&self.lines, name)).map(|entry| entry.value(&self.lines))
+    }
+
+    /// Like [`Fields::get`]; a value that is not UTF-8 reads as empty.
+    #[must_use]
+    pub fn get_str(&self, name: &str) -> Option<&str> {
+        self.get(name).map(|value| str::from_utf8(value).unwrap_or_default())
+    }
+
+    /// The values of all fields of this name.
+    pub fn get_all(&self, name: &str) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.entries
+            .iter()
+            .filter(move |entry| entry.is(&self.lines, name))
+            .map(|entry| entry.value(&self.lines))
+    }
+
+    /// The elements of a comma-separated list, across all fields of this name.
+    pub fn list(&self, name: &str) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.get_all(name).flat_map(elements)
+    }
+
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    /// All names and values, in order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
+        self.entries.iter().map(|entry| (entry.name(&self.lines), entry.value(&self.lines)))
+    }
+
+    /// The field lines, each ending in CRLF.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.lines
+    }
+}
+
+impl fmt::Debug for Fields {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"{}\"", self.lines.escape_ascii())
+    }
+}
+
+/// The non-empty elements of a comma-separated value (RFC 9110 §5.6.1).
+pub fn elements(value: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii).filter(|element| !element.is_empty())
+}
+
+pub(crate) fn is_token_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+}
+
+/// Whether `name` is a valid field name or method (RFC 9110 §5.6.2).
+#[must_use]
+pub fn is_token(name: &[u8]) -> bool {
+    !name.is_empty() && name.iter().copied().all(is_token_byte)
+}
+
+/// Whether `value` has no control characters other than tabs (RFC 9110 §5.5).
+#[must_use]
+pub fn is_value(value: &[u8]) -> bool {
+    value.iter().all(|byte| *byte == b'\t' || !byte.is_ascii_control())
+}
+
+/// The fields that the engine interprets and writes itself, so that they never appear in [`Fields`] as
+/// received.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Managed {
+    Host,
+    ContentLength,
+    TransferEncoding,
+    Connection,
+    Upgrade,
+    Te,
+    Expect,
+    /// Other hop-by-hop fields, which are dropped.
+    HopByHop,
+}
+
+impl Managed {
+    pub(crate) fn of(name: &[u8]) -> Option<Managed> {
+        let is = |expected: &str, kind| name.eq_ignore_ascii_case(expected.as_bytes()).then_some(kind);
+        match name.len() {
+            2 => is("te", Managed::Te),
+            4 => is("host", Managed::Host),
+            6 => is("expect", Managed::Expect),
+            7 => is("upgrade", Managed::Upgrade),
+            10 => is("connection", Managed::Connection).or_else(|| is("keep-alive", Managed::HopByHop)),
+            14 => is("content-length", Managed::ContentLength),
+            16 => is("proxy-connection", Managed::HopByHop),
+            17 => is("transfer-encoding", Managed::TransferEncoding),
+            _ => None,
+        }
+    }
+}
+
+/// Whether the engine writes or drops this field itself, so that a handler must not set it.
+#[must_use]
+pub fn is_managed(name: &str) -> bool {
+    Managed::of(name.as_bytes()).is_some()
+}
+
+/// Whether a field may be forwarded as a trailer. A recipient that merges trailers into the headers would
+/// otherwise let them override framing, authentication or the forwarded address (RFC 9110 §6.5.1).
+pub(crate) fn is_allowed_trailer(name: &[u8]) -> bool {
+    const NAMES: [&str; 7] = [
+        "authorization",
+        "content-encoding",
+        "content-range",
+        "content-type",
+        "cookie",
+        "forwarded",
+        "trailer",
+    ];
+    const PREFIXES: [&str; 3] = ["x-forwarded-", "x-real-ip", "x-seawall-"];
+    let starts_with =
+        |prefix: &&str| name.get(..prefix.len()).is_some_and(|s| s.eq_ignore_ascii_case(prefix.as_bytes()));
+    Managed::of(name).is_none()
+        && !NAMES.iter().any(|banned| name.eq_ignore_ascii_case(banned.as_bytes()))
+        && !PREFIXES.iter().any(starts_with)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edits_keep_order_and_case() {
+        let mut fields = Fields::default();
+        for (name, value) in [("A", "1"), ("x-List", "a, ,b"), ("B", ""), ("X-LIST", "c"), ("C", "3")] {
+            fields.push(name, value);
+        }
+        assert_eq!(fields.list("x-list").collect::<Vec<_>>(), [b"a", b"b", b"c"]);
+        fields.remove("X-list");
+        fields.set("a", "2");
+        assert_eq!(fields.as_bytes(), b"B: \r\nC: 3\r\na: 2\r\n");
+        assert_eq!(
+            (fields.get_str("c"), fields.get_str("b"), fields.get("x-list")),
+            (Some("3"), Some(""), None)
+        );
+    }
+}

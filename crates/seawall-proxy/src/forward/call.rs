@@ -1,0 +1,249 @@
+//! One attempt's I/O: getting a backend connection, sending the request, and reading the response head.
+
+use std::io;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use seawall_policy::Mono;
+
+use super::Downstream;
+use crate::body::{Frame, Pump, PumpError};
+use crate::fields::Fields;
+use crate::handler::{Failure, FailureKind, Limits, Target};
+use crate::message::{BodyLength, Request, Response};
+use crate::timer::NEVER;
+use crate::upstream::{CallContext, Connecting, Upstream};
+use crate::worker::Worker;
+
+/// Largest request body that is kept for retries.
+const REPLAY_MAX: usize = 64 * 1024;
+/// How long the start of a response is held back if the whole does not fit in the buffer.
+const HOLD_MAX: Duration = Duration::from_millis(200);
+
+/// A copy of the request body as far as it has been sent, so that another attempt can send it again. The
+/// first attempt does not wait for it.
+#[derive(Default)]
+pub(super) struct Upload {
+    data: Vec<u8>,
+    trailers: Option<Box<Fields>>,
+    pub(super) is_complete: bool,
+    is_lost: bool,
+}
+
+impl Upload {
+    pub(super) fn is_replayable(&self) -> bool {
+        !self.is_lost
+    }
+
+    /// Stops recording and frees the copy.
+    pub(super) fn discard(&mut self) {
+        (self.data, self.is_lost) = (Vec::new(), true);
+    }
+
+    fn record(&mut self, frame: &Frame<'_>) {
+        self.is_complete = frame.is_last;
+        if self.is_lost || self.data.len() + frame.data.len() > REPLAY_MAX {
+            return self.discard();
+        }
+        self.data.extend_from_slice(frame.data);
+        self.trailers.clone_from(&frame.trailers);
+    }
+}
+
+enum Link {
+    Connecting(Connecting),
+    /// Connected, with nothing sent.
+    Ready,
+    Sent,
+}
+
+/// What an attempt has produced.
+pub(super) enum Event {
+    Interim(Response),
+    Final(Response),
+    /// The response that [`Call::hold`] held back may go to the client.
+    Held(Response),
+    Failed(Failure),
+    /// The request body is at fault, not the backend.
+    BadBody(io::Error),
+}
+
+pub(super) struct Call<A> {
+    pub(super) attempt: A,
+    link: Link,
+    pub(super) upstream: Option<Box<dyn Upstream>>,
+    pub(super) pump: Pump,
+    /// The backend has stopped reading. Its response may still come.
+    pub(super) write_error: Option<io::Error>,
+    /// A response that waits for the start of its body, and until when.
+    held: Option<(Response, Mono)>,
+    /// The start of the attempt, or the last progress of the request body.
+    active_at: Mono,
+    has_reconnected: bool,
+}
+
+impl<A: AsRef<Target>> Call<A> {
+    pub(super) fn start(attempt: A, worker: &Worker, now: Mono) -> Call<A> {
+        let target = attempt.as_ref();
+        let upstream =
+            if target.delay.is_zero() { worker.pool.checkout(&target.endpoint, now) } else { None };
+        let link = match upstream {
+            Some(_) => Link::Ready,
+            None => Link::Connecting(worker.pool.connect(target, target.delay)),
+        };
+        let active_at = now + target.delay;
+        let (pump, write_error, held) = (Pump::default(), None, None);
+        Call { attempt, link, upstream, pump, write_error, held, active_at, has_reconnected: false }
+    }
+
+    /// Whether the attempt is waiting for the client, not for the backend.
+    pub(super) fn waits_for_client(&self) -> bool {
+        self.pump == Pump::WaitingForSource && self.write_error.is_none()
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.upstream.is_some()
+    }
+
+    /// When the try timeout passes.
+    pub(super) fn timeout_at(&self) -> Mono {
+        let timeout = self.attempt.as_ref().try_timeout.filter(|_| !self.waits_for_client());
+        timeout.map_or(NEVER, |timeout| self.active_at + timeout)
+    }
+
+    /// When a held response is released in any case.
+    pub(super) fn release_at(&self) -> Mono {
+        self.held.as_ref().map_or(NEVER, |(_, until)| *until)
+    }
+
+    /// Holds `response` back until its body, or a buffer's worth, has arrived.
+    pub(super) fn hold(&mut self, response: Response, length: u64, now: Mono) {
+        let until = if length <= crate::buffer::CAPACITY as u64 { NEVER } else { now + HOLD_MAX };
+        self.held = Some((response, until));
+    }
+
+    /// Advances the attempt.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "disjoint borrows of the exchange, which also runs other calls"
+    )]
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: &Worker,
+        request: &Request,
+        limits: &Limits,
+        upload: &mut Upload,
+        downstream: &mut dyn Downstream,
+        now: Mono,
+    ) -> Poll<Event> {
+        if let Link::Connecting(connecting) = &mut self.link {
+            match ready!(connecting.as_mut().poll(cx)) {
+                Ok(upstream) => (self.upstream, self.link) = (Some(upstream), Link::Ready),
+                Err(failure) => return Poll::Ready(Event::Failed(failure)),
+            }
+        }
+        if matches!(self.link, Link::Ready) {
+            self.link = Link::Sent;
+            let context =
+                CallContext { number: self.attempt.as_ref().number, deadline: limits.deadline, now };
+            self.write_error = self.send_start(cx, request, &context, upload).err();
+        }
+        if let Err(error) = self.poll_upload(cx, upload, downstream, now) {
+            return Poll::Ready(Event::BadBody(error));
+        }
+        let Some(upstream) = &mut self.upstream else { return Poll::Pending };
+        let error = match self.held.take() {
+            Some((response, until)) => match upstream.poll_buffered(cx) {
+                Poll::Pending if now < until => {
+                    self.held = Some((response, until));
+                    return Poll::Pending;
+                }
+                Poll::Ready(Err(error)) => error,
+                _ => return Poll::Ready(Event::Held(response)),
+            },
+            None => match upstream.poll_head(cx, request) {
+                Poll::Ready(Ok(head)) if is_interim(&head) => return Poll::Ready(Event::Interim(head)),
+                Poll::Ready(Ok(head)) => return Poll::Ready(Event::Final(head)),
+                Poll::Ready(Err(error)) => error,
+                Poll::Pending => return Poll::Pending,
+            },
+        };
+        let reached = upstream.was_reached(&error);
+        // The backend closed an idle connection just as it was reused, which is not a failure.
+        let is_stale = upstream.may_be_stale(&error) && !self.has_reconnected;
+        if is_stale && upload.is_replayable() && (limits.idempotent || !reached) {
+            self.link = Link::Connecting(worker.pool.connect(self.attempt.as_ref(), Duration::ZERO));
+            (self.upstream, self.pump, self.write_error) = (None, Pump::default(), None);
+            self.has_reconnected = true;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(Event::Failed(Failure::new(FailureKind::Broken, reached, error)))
+    }
+
+    /// Sends the head, and as much of the body as earlier attempts have consumed.
+    fn send_start(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: &Request,
+        context: &CallContext,
+        upload: &mut Upload,
+    ) -> io::Result<()> {
+        let Some(upstream) = &mut self.upstream else { return Ok(()) };
+        upload.is_complete |= request.body == BodyLength::None;
+        upstream.send_head(request, context)?;
+        if upload.is_complete {
+            self.pump = Pump::Flushing;
+        }
+        if request.body == BodyLength::None || (upload.data.is_empty() && !upload.is_complete) {
+            return Ok(());
+        }
+        let frame =
+            Frame { data: &upload.data, is_last: upload.is_complete, trailers: upload.trailers.clone() };
+        upstream.sink().send(cx, frame)
+    }
+
+    /// Copies what is available of the request body.
+    ///
+    /// # Errors
+    /// The client's body is malformed or incomplete.
+    pub(super) fn poll_upload(
+        &mut self,
+        cx: &mut Context<'_>,
+        upload: &mut Upload,
+        downstream: &mut dyn Downstream,
+        now: Mono,
+    ) -> io::Result<()> {
+        let Some(upstream) = &mut self.upstream else { return Ok(()) };
+        if self.pump == Pump::Done || self.write_error.is_some() {
+            return Ok(());
+        }
+        let mut on_frame = |frame: &Frame<'_>| {
+            upload.record(frame);
+            self.active_at = now;
+        };
+        match self.pump.poll(cx, downstream.source(), upstream.sink(), &mut on_frame) {
+            Poll::Ready(Err(PumpError::Read(error))) => return Err(error),
+            Poll::Ready(Err(PumpError::Write(error))) => self.write_error = Some(error),
+            Poll::Ready(Ok(())) | Poll::Pending => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn active_at(&self) -> Mono {
+        self.active_at
+    }
+
+    /// Returns the backend connection to the pool, if the exchange left it clean.
+    pub(super) fn finish(self, worker: &Worker, now: Mono) -> A {
+        if let Some(upstream) = self.upstream.filter(|_| self.pump == Pump::Done) {
+            upstream.recycle(&worker.pool, now);
+        }
+        self.attempt
+    }
+}
+
+fn is_interim(response: &Response) -> bool {
+    response.status.is_informational() && response.status != http::StatusCode::SWITCHING_PROTOCOLS
+}

@@ -1,0 +1,199 @@
+//! The interface between the engine and the code that decides. All callbacks run on a worker's event loop and
+//! must not block.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use seawall_policy::{Mono, retry};
+
+use crate::message::{Reply, Request, Response};
+use crate::upstream::endpoint::Endpoint;
+
+/// Routes requests. Each worker thread has its own instance.
+pub trait Handler: 'static {
+    type Session: Session;
+
+    /// Decides what to do with a request, and rewrites it for the backend. `delayed` is true when the request
+    /// returns after [`Decision::Delay`].
+    fn on_request(
+        &self,
+        request: &mut Request,
+        client: &Client,
+        delayed: bool,
+        now: Mono,
+    ) -> Decision<Self::Session>;
+
+    /// The engine refused a request that was malformed, too large or too slow.
+    fn on_invalid(&self, status: StatusCode);
+
+    /// Reports, once a second, how long ready tasks wait on this worker's event loop.
+    fn on_queue_wait(&self, wait: Duration);
+}
+
+/// What to do with a request.
+pub enum Decision<S: Session> {
+    /// Forward it, starting with this attempt.
+    Forward(S, S::Attempt),
+    Reply(Reply),
+    /// Ask again after this time.
+    Delay(Duration),
+}
+
+/// The decisions about one forwarded request. It ends with exactly one of [`Session::give_up`] and
+/// [`Session::on_end`].
+pub trait Session {
+    /// One try at one backend. An attempt that loses to a hedge is dropped without a callback.
+    type Attempt: AsRef<Target>;
+
+    fn limits(&self) -> Limits;
+
+    /// A final response head arrived. Returns a retry, or `None` to relay the response. `replayable` says
+    /// whether the engine can send the request again.
+    fn on_response(
+        &mut self,
+        attempt: &mut Self::Attempt,
+        response: &Response,
+        replayable: bool,
+        now: Mono,
+    ) -> Option<Self::Attempt>;
+
+    /// An attempt failed before the client received any of its response. Returns a retry, if any.
+    fn on_failure(
+        &mut self,
+        attempt: &mut Self::Attempt,
+        failure: &Failure,
+        replayable: bool,
+        now: Mono,
+    ) -> Option<Self::Attempt>;
+
+    /// When to call [`Session::hedge`] if no response has arrived.
+    fn hedge_at(&self) -> Option<Mono>;
+
+    /// Returns an attempt to run beside the current ones, and moves or clears [`Session::hedge_at`].
+    fn hedge(&mut self, replayable: bool, now: Mono) -> Option<Self::Attempt>;
+
+    /// This response goes to the client. The session may edit its fields.
+    fn on_relay(&mut self, attempt: &Self::Attempt, response: &mut Response, now: Mono);
+
+    /// A piece of the response body goes to the client.
+    fn on_data(&mut self, data: &[u8]);
+
+    /// The request has become a stream, whose duration says nothing about load: the client uploads slowly, or
+    /// the response of `relayed` is under way. Called at most once for each.
+    fn on_stream(&mut self, relayed: Option<&mut Self::Attempt>, now: Mono);
+
+    /// There is no response to relay. Returns what to send instead.
+    fn give_up(self, error: &Error, now: Mono) -> Reply;
+
+    /// The request ended. `relayed` is the attempt whose response the client received, if any.
+    fn on_end(self, relayed: Option<Self::Attempt>, end: End, now: Mono);
+}
+
+/// A client's connection.
+#[derive(Debug, Clone)]
+pub struct Client {
+    pub peer: SocketAddr,
+    /// The peer's IP address as text, formatted once per connection.
+    pub peer_ip: Box<str>,
+    /// The address that the client connected to.
+    pub local: SocketAddr,
+    /// The name of the listener.
+    pub listener: Arc<str>,
+    pub is_tls: bool,
+    /// The subject of the client's verified certificate.
+    pub subject: Option<Box<str>>,
+}
+
+impl Client {
+    /// A plain connection. IPv4-mapped addresses become IPv4.
+    #[must_use]
+    pub fn new(peer: SocketAddr, local: SocketAddr, listener: Arc<str>) -> Client {
+        let [peer, local] = [peer, local].map(|addr| SocketAddr::new(addr.ip().to_canonical(), addr.port()));
+        Client { peer, peer_ip: peer.ip().to_string().into(), local, listener, is_tls: false, subject: None }
+    }
+}
+
+/// The limits of one request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// The longest silence of the side that the engine is waiting for.
+    pub idle_timeout: Duration,
+    /// When the response must have started. For gRPC, when it must have ended, if the client asked for that.
+    pub deadline: Option<Mono>,
+    /// Whether the request may be sent again after it may have reached a backend.
+    pub idempotent: bool,
+    /// Whether to hold back the start of a response, so that the request can be retried if it is cut off.
+    pub hold_response: bool,
+}
+
+/// Where and when one attempt goes.
+#[derive(Debug, Clone)]
+pub struct Target {
+    pub endpoint: Arc<Endpoint>,
+    /// Backoff before the attempt starts.
+    pub delay: Duration,
+    pub connect_timeout: Duration,
+    /// The longest wait for the response, from the start of the attempt or the last piece of the request.
+    pub try_timeout: Option<Duration>,
+    /// Sent as `x-seawall-attempt`.
+    pub number: retry::Attempt,
+}
+
+/// Why an attempt failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    pub kind: FailureKind,
+    /// False if the backend cannot have acted on the request.
+    pub reached: bool,
+    /// For the log.
+    pub detail: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// The connection was refused, or its TLS handshake failed.
+    Connect,
+    /// This machine lacks a resource, such as a file descriptor or a port.
+    Local,
+    /// The connect timeout or the try timeout passed.
+    Timeout,
+    /// The idle timeout passed.
+    Silent,
+    /// The connection broke, or the response is malformed.
+    Broken,
+    /// A 502, 503 or 504 arrived while another attempt was still running.
+    Status,
+}
+
+impl Failure {
+    pub fn new(kind: FailureKind, reached: bool, detail: impl ToString) -> Failure {
+        Failure { kind, reached, detail: detail.to_string() }
+    }
+}
+
+/// Why there is no response to relay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Error {
+    /// The last attempt failed.
+    Upstream(Failure),
+    Deadline,
+    /// The request body is malformed or incomplete.
+    BadBody(String),
+    /// The client went silent in the middle of the request body.
+    BodyTimeout,
+}
+
+/// How a request ended, if it did not end with [`Session::give_up`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    /// The whole response was sent.
+    Complete,
+    /// The backend failed in the middle of the response body.
+    Broken,
+    /// The stream reached its idle timeout or deadline, which is not the backend's failure.
+    TimedOut,
+    /// The client disconnected.
+    Abandoned,
+}

@@ -1,0 +1,297 @@
+//! Parses request and response heads: httparse for the syntax, then a strict pass for framing and routing.
+//!
+//! Where RFC 9112 lets a recipient either repair or reject a request, this rejects it.
+
+use std::mem::MaybeUninit;
+
+use http::{Method, StatusCode, Version};
+use httparse::{Header, ParserConfig, Status};
+use seawall_net::problem::Problem;
+
+use crate::fields::{self, Fields, Managed};
+use crate::message::{
+    self, BodyLength, HEAD_BYTES_MAX, REQUEST_FIELDS_MAX, Request, Response, bad, parse_authority,
+    parse_length,
+};
+
+/// Maximum fields in a response head.
+const RESPONSE_FIELDS_MAX: usize = 256;
+
+/// A parsed head.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Head<T> {
+    pub message: T,
+    /// Bytes of input that the head took.
+    pub len: usize,
+    /// Whether the sender allows another message on this connection.
+    pub keep_alive: bool,
+    pub is_chunked: bool,
+}
+
+/// The fields of a head, sorted into those to forward and those to interpret.
+#[derive(Default)]
+struct Sorted<'a> {
+    fields: Fields,
+    host: Repeated<'a>,
+    length: Repeated<'a>,
+    lengths_differ: bool,
+    encoding: Repeated<'a>,
+    upgrade: Repeated<'a>,
+    expect: Repeated<'a>,
+    trailers: bool,
+    /// Options of the `Connection` field.
+    close: bool,
+    keep_alive: bool,
+    upgrading: bool,
+}
+
+/// The last value of a field, and how often it occurred.
+#[derive(Default)]
+struct Repeated<'a> {
+    value: Option<&'a [u8]>,
+    count: usize,
+}
+
+impl<'a> Repeated<'a> {
+    fn add(&mut self, value: &'a [u8]) {
+        *self = Repeated { value: Some(value), count: self.count + 1 };
+    }
+}
+
+impl<'a> Sorted<'a> {
+    fn new(headers: &[Header<'a>], bytes: usize) -> Sorted<'a> {
+        let mut sorted = Sorted { fields: Fields::with_capacity(headers.len(), bytes), ..Sorted::default() };
+        let mut hop_by_hop = Vec::new();
+        for &Header { name, value } in headers {
+            match Managed::of(name.as_bytes()) {
+                None => sorted.fields.push(name, value),
+                Some(Managed::Host) => sorted.host.add(value),
+                Some(Managed::ContentLength) => {
+                    sorted.lengths_differ |= sorted.length.value.is_some_and(|earlier| earlier != value);
+                    sorted.length.add(value);
+                }
+                Some(Managed::TransferEncoding) => sorted.encoding.add(value),
+                Some(Managed::Upgrade) => sorted.upgrade.add(value),
+                Some(Managed::Expect) => sorted.expect.add(value),
+                Some(Managed::Te) => sorted.trailers |= fields::elements(value).any(|te| is(te, "trailers")),
+                Some(Managed::HopByHop) => {}
+                Some(Managed::Connection) => {
+                    for option in fields::elements(value) {
+                        match option {
+                            _ if is(option, "keep-alive") => sorted.keep_alive = true,
+                            _ if is(option, "close") => sorted.close = true,
+                            _ if is(option, "upgrade") => sorted.upgrading = true,
+                            name => hop_by_hop.push(name),
+                        }
+                    }
+                }
+            }
+        }
+        if !hop_by_hop.is_empty() {
+            sorted.fields.retain(|name| !hop_by_hop.iter().any(|hop| hop.eq_ignore_ascii_case(name)));
+        }
+        sorted
+    }
+
+    fn is_persistent(&self, version: Version) -> bool {
+        !self.close && (version == Version::HTTP_11 || self.keep_alive)
+    }
+
+    fn is_chunked(&self) -> bool {
+        self.encoding.count == 1 && self.encoding.value.is_some_and(|value| is(value, "chunked"))
+    }
+}
+
+fn is(value: &[u8], expected: &str) -> bool {
+    value.eq_ignore_ascii_case(expected.as_bytes())
+}
+
+fn version(minor: Option<u8>) -> Version {
+    if minor == Some(0) { Version::HTTP_10 } else { Version::HTTP_11 }
+}
+
+/// Whether `input` has a line feed without a carriage return before it.
+pub(super) fn has_bare_lf(input: &[u8]) -> bool {
+    memchr::memchr_iter(b'\n', input).any(|at| at == 0 || input[at - 1] != b'\r')
+}
+
+/// Parses a request head from the start of `input`. Returns `None` if it is incomplete.
+///
+/// # Errors
+/// The response to send before closing the connection.
+pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
+    let mut headers = [const { MaybeUninit::uninit() }; REQUEST_FIELDS_MAX];
+    let mut parsed = httparse::Request::new(&mut []);
+    let len = match parsed.parse_with_uninit_headers(input, &mut headers) {
+        Ok(Status::Complete(len)) => len,
+        Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Ok(None),
+        Ok(Status::Partial) if parsed.method.is_some() && parsed.path.is_none() => {
+            return Err(message::target_too_long());
+        }
+        Ok(Status::Partial) | Err(httparse::Error::TooManyHeaders) => return Err(message::head_too_large()),
+        Err(httparse::Error::Version) if has_other_version(input) => {
+            let message = "use HTTP/1.0, HTTP/1.1, or HTTP/2 with its connection preface";
+            return Err(Problem::new(StatusCode::HTTP_VERSION_NOT_SUPPORTED, "bad_version", message));
+        }
+        Err(error) => return Err(Problem::bad_request(format!("the request head is malformed: {error}"))),
+    };
+    if has_bare_lf(&input[..len]) {
+        return Err(Problem::bad_request("the request head is malformed: lines must end in CRLF"));
+    }
+    let method = Method::from_bytes(parsed.method.unwrap_or_default().as_bytes())
+        .map_err(|_| Problem::bad_request("the request head is malformed: invalid method"))?;
+    let version = version(parsed.version);
+    let sorted = Sorted::new(parsed.headers, len);
+    let (authority, target) = split_target(&method, parsed.path.unwrap_or_default())?;
+    message::check_target(&method, &target)?;
+    let host = match (sorted.host.value, sorted.host.count) {
+        (Some(host), 1) => parse_authority(host)?,
+        (None, _) if version == Version::HTTP_10 => "",
+        (None, _) => return Err(bad("bad_host", "HTTP/1.1 requires a Host header")),
+        _ => return Err(bad("bad_host", "more than one Host header")),
+    };
+    let body = request_body(&sorted, version)?;
+    // HTTP/1.0 has neither expectations nor upgrades (RFC 9110 §10.1.1, §7.8).
+    let expect = sorted.expect.value.filter(|_| version == Version::HTTP_11);
+    expect.map(message::check_expect).transpose()?;
+    let has_body = !matches!(body, BodyLength::None | BodyLength::Known(0));
+    let may_upgrade = sorted.upgrading && version == Version::HTTP_11 && !has_body;
+    let (keep_alive, is_chunked) = (sorted.is_persistent(version), sorted.is_chunked());
+    let message = Request {
+        method,
+        target,
+        // An absolute target overrides the Host header (RFC 9112 §3.2.2).
+        authority: authority.unwrap_or(host).to_owned(),
+        version,
+        body,
+        upgrade: sorted.upgrade.value.filter(|_| may_upgrade).and_then(upgrade_protocols),
+        expects_continue: expect.is_some() && has_body,
+        accepts_trailers: sorted.trailers,
+        fields: sorted.fields,
+    };
+    Ok(Some(Head { message, len, keep_alive, is_chunked }))
+}
+
+/// Whether the request line ends in a well-formed version that httparse does not know.
+fn has_other_version(input: &[u8]) -> bool {
+    let line = input.split(|byte| *byte == b'\r').next().unwrap_or_default();
+    let version = line.splitn(3, |byte| *byte == b' ').nth(2).and_then(|rest| rest.strip_prefix(b"HTTP/"));
+    matches!(version, Some([b'0'..=b'9', b'.', b'0'..=b'9']))
+}
+
+/// Splits an absolute target into its authority and its origin form. Other targets have no authority.
+fn split_target<'a>(method: &Method, target: &'a str) -> Result<(Option<&'a str>, String), Problem> {
+    let absolute = if target.starts_with('/') { None } else { target.split_once("://") };
+    let Some((_, rest)) =
+        absolute.filter(|(scheme, _)| ["http", "https"].iter().any(|s| is(scheme.as_bytes(), s)))
+    else {
+        return Ok((None, target.to_owned()));
+    };
+    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let target = match path {
+        "" if method == Method::OPTIONS => "*".to_owned(),
+        _ if path.starts_with('/') => path.to_owned(),
+        _ => format!("/{path}"),
+    };
+    Ok((Some(parse_authority(authority.as_bytes())?), target))
+}
+
+/// RFC 9112 §6.1 and §6.3.
+fn request_body(sorted: &Sorted<'_>, version: Version) -> Result<BodyLength, Problem> {
+    let malformed = |message| Err(bad("bad_framing", message));
+    match (sorted.encoding.value, sorted.length.value) {
+        (None, None) => Ok(BodyLength::None),
+        (None, Some(length)) => match parse_length(length).filter(|_| sorted.length.count == 1) {
+            Some(length) => Ok(BodyLength::Known(length)),
+            None => malformed("Content-Length must be one number"),
+        },
+        (Some(_), Some(_)) => malformed("send either Content-Length or Transfer-Encoding, not both"),
+        (Some(_), None) if version == Version::HTTP_10 => malformed("HTTP/1.0 has no Transfer-Encoding"),
+        (Some(_), None) if sorted.is_chunked() => Ok(BodyLength::Unknown),
+        (Some(codings), None) => match fields::elements(codings).collect::<Vec<_>>()[..] {
+            [first, .., last] if is(last, "chunked") && !is(first, "chunked") => {
+                let message = "only the chunked transfer coding is supported";
+                Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "not_implemented", message))
+            }
+            _ => malformed("Transfer-Encoding must be `chunked`"),
+        },
+    }
+}
+
+/// The offered protocols, without HTTP/2 and TLS: in a tunnel, further requests would bypass the routes.
+fn upgrade_protocols(value: &[u8]) -> Option<String> {
+    let is_allowed = |protocol: &&str| {
+        let name = protocol.split('/').next().unwrap_or_default();
+        !["h2", "h2c", "http", "tls"].iter().any(|banned| name.eq_ignore_ascii_case(banned))
+            && protocol.split('/').all(|part| fields::is_token(part.as_bytes()))
+    };
+    let protocols: Vec<&str> = fields::elements(value)
+        .filter_map(|protocol| str::from_utf8(protocol).ok())
+        .filter(is_allowed)
+        .collect();
+    (!protocols.is_empty()).then(|| protocols.join(", "))
+}
+
+/// Parses the head of a response to `request`. Returns `None` if it is incomplete. A 101 keeps its `Upgrade`
+/// field.
+///
+/// # Errors
+/// What is wrong with the response.
+pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>>, &'static str> {
+    let mut headers = [const { MaybeUninit::uninit() }; RESPONSE_FIELDS_MAX];
+    let mut parsed = httparse::Response::new(&mut []);
+    let mut config = ParserConfig::default();
+    // A proxy must remove these spaces (RFC 9112 §5.1).
+    config.allow_spaces_after_header_name_in_responses(true);
+    let len = match config.parse_response_with_uninit_headers(&mut parsed, input, &mut headers) {
+        Ok(Status::Complete(len)) => len,
+        Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Ok(None),
+        Ok(Status::Partial) | Err(httparse::Error::TooManyHeaders) => {
+            return Err("the response head is too large");
+        }
+        Err(httparse::Error::Version) => return Err("the response is not HTTP/1.1"),
+        Err(_) => return Err("the response head is malformed"),
+    };
+    let status = StatusCode::from_u16(parsed.code.unwrap_or(0)).map_err(|_| "the status code is invalid")?;
+    let version = version(parsed.version);
+    let mut sorted = Sorted::new(parsed.headers, len);
+    let length = match sorted.length.value.filter(|_| sorted.encoding.value.is_none()) {
+        Some(value) => {
+            let length = parse_length(value).filter(|_| !sorted.lengths_differ);
+            Some(length.ok_or("the response has an invalid Content-Length")?)
+        }
+        None => None,
+    };
+    let has_body = request.method != Method::HEAD && !message::is_bodiless(status);
+    let body = match (length, sorted.encoding.value) {
+        _ if !has_body => BodyLength::None,
+        (Some(length), _) => BodyLength::Known(length),
+        (None, None) => BodyLength::Unknown,
+        (None, Some(_)) if sorted.is_chunked() && version == Version::HTTP_11 => BodyLength::Unknown,
+        (None, Some(_)) => return Err("the response has an unsupported Transfer-Encoding"),
+    };
+    if let Some(length) = length.filter(|_| !has_body && !matches!(status.as_u16(), 100..=199 | 204)) {
+        sorted.fields.push("content-length", itoa::Buffer::new().format(length));
+    }
+    if status == StatusCode::SWITCHING_PROTOCOLS {
+        let offered = request.upgrade.as_deref().unwrap_or_default().as_bytes();
+        let was_offered =
+            |protocol: &&[u8]| fields::elements(offered).any(|o| o.eq_ignore_ascii_case(protocol));
+        let protocol = sorted.upgrade.value.filter(was_offered);
+        sorted
+            .fields
+            .push("Upgrade", protocol.ok_or("the backend switched to a protocol that was not offered")?);
+    }
+    let is_chunked = has_body && sorted.is_chunked();
+    // With both framing fields, the chunks count, but the backend may not agree (RFC 9112 §6.3).
+    let is_ambiguous = sorted.encoding.value.is_some() && sorted.length.value.is_some();
+    let ends_with_close = body == BodyLength::Unknown && !is_chunked;
+    let keep_alive = sorted.is_persistent(version) && !is_ambiguous && !ends_with_close;
+    let reason = parsed.reason.filter(|reason| Some(*reason) != status.canonical_reason()).map(Into::into);
+    Ok(Some(Head {
+        message: Response { status, reason, fields: sorted.fields, body },
+        len,
+        keep_alive,
+        is_chunked,
+    }))
+}

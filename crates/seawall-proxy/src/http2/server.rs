@@ -1,0 +1,192 @@
+//! Serves a client's HTTP/2 connection, with one task per stream.
+//!
+//! ## Floods
+//!
+//! `h2` limits CONTINUATION frames by the header list size, and counts streams that are reset before they are
+//! accepted. A stream that is reset just after it was accepted escapes both that count and the concurrency
+//! limit, and has cost a backend a request (CVE-2023-44487), so those are counted here.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::server::{Connection, SendResponse};
+use h2::{Reason, RecvStream};
+use seawall_policy::Mono;
+
+use super::body::{Reader, Writer, into_io};
+use super::{STREAM_WINDOW, convert};
+use crate::body::{Sink, Source};
+use crate::forward::{self, Downstream};
+use crate::handler::{Client, End, Handler};
+use crate::listener::Port;
+use crate::message::{BodyLength, HEAD_BYTES_MAX, Request, Response};
+use crate::stream::Stream;
+use crate::timer::Timer;
+
+/// Concurrent streams per connection, as in nginx.
+const STREAMS_MAX: u32 = 128;
+/// Unread request bytes per connection.
+const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+/// Unsent response bytes per stream, beyond one frame.
+const SEND_BUFFER_MAX: usize = 64 * 1024;
+/// A connection is closed when it has cancelled this many streams early, and they are over half of its
+/// streams. A browser that leaves a page cancels at most [`STREAMS_MAX`].
+const EARLY_RESETS_MAX: u64 = 256;
+/// A stream that is cancelled within this time counts as cancelled early.
+const EARLY: Duration = Duration::from_secs(1);
+
+/// What a connection's streams share.
+struct Shared<H> {
+    port: Rc<Port<H>>,
+    client: Client,
+    active: Cell<u32>,
+    idle_since: Cell<Mono>,
+    accepted: Cell<u64>,
+    early_resets: Cell<u64>,
+}
+
+pub(crate) async fn serve<H: Handler>(stream: Stream, port: Rc<Port<H>>, client: Client) {
+    let handshake = h2::server::Builder::new()
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .max_header_list_size(HEAD_BYTES_MAX as u32)
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_send_buffer_size(SEND_BUFFER_MAX)
+        .handshake(stream);
+    let Ok(Ok(mut connection)) = tokio::time::timeout(port.head_timeout(), handshake).await else { return };
+    let idle_since = Cell::new(port.worker.clock.now());
+    let [accepted, early_resets] = Default::default();
+    let shared = Rc::new(Shared { port, client, active: Cell::new(0), idle_since, accepted, early_resets });
+    let (mut timer, mut is_closing) = (Timer::default(), false);
+    poll_fn(|cx| {
+        loop {
+            if poll_accept(cx, &mut connection, &shared).is_ready() {
+                return Poll::Ready(());
+            }
+            let now = shared.port.worker.clock.coarse();
+            let since = if shared.active.get() == 0 { shared.idle_since.get() } else { now };
+            let is_idle = timer.expired(cx, since + shared.port.idle_timeout(), now);
+            match is_closing {
+                // The client has neither closed nor read its last responses.
+                true if is_idle => return Poll::Ready(()),
+                false if is_idle || shared.port.is_draining() => {
+                    connection.graceful_shutdown();
+                    shared.idle_since.set(now);
+                    is_closing = true;
+                }
+                _ => return Poll::Pending,
+            }
+        }
+    })
+    .await;
+}
+
+/// Drives the connection and starts a task for each new stream. Ready when the connection has ended.
+fn poll_accept<H: Handler>(
+    cx: &mut Context<'_>,
+    connection: &mut Connection<Stream, Bytes>,
+    shared: &Rc<Shared<H>>,
+) -> Poll<()> {
+    while let Some(Ok((request, respond))) = std::task::ready!(connection.poll_accept(cx)) {
+        let (accepted, resets) = (shared.accepted.get(), shared.early_resets.get());
+        // The tasks of reset streams end only after this one yields, so `active` can exceed the stream limit.
+        if (resets > EARLY_RESETS_MAX && resets > accepted / 2) || shared.active.get() > 4 * STREAMS_MAX {
+            tracing::debug!(peer = %shared.client.peer, "closing an HTTP/2 connection that resets its streams");
+            connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+            continue;
+        }
+        shared.accepted.set(accepted + 1);
+        shared.active.set(shared.active.get() + 1);
+        let active = Active(shared.clone());
+        shared.port.worker.tasks.local("proxy-http2", Box::pin(serve_stream(request, respond, active)));
+    }
+    Poll::Ready(())
+}
+
+/// Counts a stream as active.
+struct Active<H>(Rc<Shared<H>>);
+
+impl<H> Drop for Active<H> {
+    fn drop(&mut self) {
+        self.0.active.set(self.0.active.get() - 1);
+        self.0.idle_since.set(self.0.port.worker.clock.coarse());
+    }
+}
+
+async fn serve_stream<H: Handler>(
+    request: http::Request<RecvStream>,
+    respond: SendResponse<Bytes>,
+    active: Active<H>,
+) {
+    let Shared { port, client, early_resets, .. } = &*active.0;
+    let started = port.worker.clock.coarse();
+    let (head, body) = request.into_parts();
+    let decoded = convert::decode_request(&head, body.is_end_stream());
+    let method = head.method;
+    drop((head.headers, head.uri));
+    let mut responder = Responder { respond, reader: Reader::new(body), writer: Writer::default() };
+    let mut timer = Timer::default();
+    let end = match decoded {
+        _ if poll_fn(|cx| Poll::Ready(responder.poll_closed(cx))).await.is_ready() => End::Abandoned,
+        Ok(mut request) => forward::serve(port, client, &mut request, &mut responder, &mut timer).await,
+        Err(problem) => {
+            port.handler.on_invalid(problem.status);
+            let request = Request { method, ..Request::default() };
+            Box::pin(forward::reply(&port.worker, &request, problem.into(), &mut responder, &mut timer)).await
+        }
+    };
+    match end {
+        End::Abandoned if port.worker.clock.coarse().since(started) < EARLY => {
+            early_resets.set(early_resets.get() + 1)
+        }
+        End::Broken | End::TimedOut if !responder.writer.has_ended => {
+            responder.respond.send_reset(Reason::INTERNAL_ERROR);
+        }
+        _ => {}
+    }
+}
+
+struct Responder {
+    respond: SendResponse<Bytes>,
+    reader: Reader,
+    writer: Writer,
+}
+
+impl Downstream for Responder {
+    fn source(&mut self) -> &mut dyn Source {
+        &mut self.reader
+    }
+
+    fn sink(&mut self) -> &mut dyn Sink {
+        &mut self.writer
+    }
+
+    fn send_interim(&mut self, response: &Response) -> io::Result<()> {
+        self.respond.send_informational(convert::encode_response(response)?).map_err(into_io)
+    }
+
+    fn send_head(&mut self, response: &Response, _: bool) -> io::Result<()> {
+        let is_end = response.body == BodyLength::None;
+        let stream =
+            self.respond.send_response(convert::encode_response(response)?, is_end).map_err(into_io)?;
+        self.writer = Writer::new(stream);
+        self.writer.has_ended = is_end;
+        Ok(())
+    }
+
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut self.writer.stream {
+            Some(stream) => stream.poll_reset(cx).map(drop),
+            None => self.respond.poll_reset(cx).map(drop),
+        }
+    }
+
+    /// Dropping the stream tells the client to stop sending.
+    fn discard_body(&mut self, _: &mut Context<'_>) {}
+}

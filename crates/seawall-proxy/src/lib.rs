@@ -1,0 +1,48 @@
+//! The proxy engine: moves requests and responses between clients and backends. It makes no routing
+//! decisions; a [`Handler`] does.
+//!
+//! ```text
+//! listener ─▶ http1::server ─┐            ┌─▶ upstream::http1
+//! (TLS)   └─▶ http2::server ─┴─▶ forward ─┴─▶ upstream::http2
+//!                                  ▲ ▼
+//!                           Handler, Session
+//! ```
+//!
+//! Start reading at [`handler`], then `forward`. *Downstream* is the client's side and *upstream* the
+//! backend's.
+//!
+//! ## Invariants
+//!
+//! - A connection stays on the worker thread that accepted it, with its backend connections, so the request
+//!   path takes no locks.
+//! - No message is forwarded as received. Heads and chunks are parsed and serialised again, with exactly one
+//!   framing header, so the engine and a backend cannot disagree on where a message ends.
+//! - A backend connection is reused only after a complete request and a complete response with nothing after
+//!   it.
+//! - Each direction buffers at most one read, so a slow receiver slows the sender. An idle connection holds no
+//!   buffer.
+//! - Timeouts measure silence. Only a deadline that the handler sets limits total time.
+
+mod body;
+mod buffer;
+mod engine;
+pub mod fields;
+mod forward;
+pub mod handler;
+pub mod http1;
+mod http2;
+mod listener;
+pub mod message;
+pub mod path;
+mod stream;
+mod timer;
+mod upstream;
+mod worker;
+
+pub use engine::{Engine, Listener};
+pub use fields::Fields;
+pub use handler::{Handler, Session};
+pub use listener::Frontend;
+pub use message::{BodyLength, Reply, Request, Response};
+pub use stream::Stream;
+pub use upstream::endpoint::{Address, Endpoint, Protocol, UpstreamTls};

@@ -1,0 +1,168 @@
+//! Where a backend is and how to connect to it.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{fmt, io};
+
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use seawall_net::probe;
+use seawall_policy::Mono;
+use seawall_policy::probe::CheckResult;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use crate::handler::{Failure, FailureKind};
+use crate::stream::Stream;
+
+/// Detects a backend's machine that has gone silent within 15 s, however long the idle timeout is.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(6))
+    .with_interval(Duration::from_secs(3))
+    .with_retries(3);
+/// The same for an HTTP/2 connection with data in flight. An HTTP/1.1 backend may stop reading for longer.
+const HTTP2_USER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long connections are not reused after a backend sent more than its response declared.
+const DISTRUST: Duration = Duration::from_secs(60);
+
+/// A backend's address.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Address {
+    Ip {
+        addr: SocketAddr,
+        /// The same host in the other IP version, tried if `addr` refuses. A server on `localhost` often
+        /// listens on only one of the two.
+        fallback: Option<SocketAddr>,
+    },
+    Unix(PathBuf),
+}
+
+impl From<SocketAddr> for Address {
+    fn from(addr: SocketAddr) -> Address {
+        Address::Ip { addr, fallback: None }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Ip { addr, .. } => addr.fmt(f),
+            Address::Unix(path) => write!(f, "unix:{}", path.display()),
+        }
+    }
+}
+
+/// The HTTP version spoken to a backend. Without TLS, HTTP/2 starts with prior knowledge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    Http1,
+    Http2,
+}
+
+#[derive(Debug, Clone)]
+pub struct UpstreamTls {
+    pub config: Arc<ClientConfig>,
+    pub server_name: ServerName<'static>,
+}
+
+/// A backend and its connection settings. Pooled connections belong to one instance, so keep it for as long as
+/// the settings are unchanged.
+#[derive(Debug)]
+pub struct Endpoint {
+    pub(super) id: u64,
+    pub address: Address,
+    /// The backend's own `host:port`, for a request that names none.
+    pub authority: String,
+    pub protocol: Protocol,
+    pub tls: Option<UpstreamTls>,
+    /// How long an idle HTTP/1.1 connection is reused. Zero disables reuse.
+    pub keepalive_timeout: Duration,
+    /// Monotonic nanoseconds.
+    distrusted_until: AtomicU64,
+}
+
+impl Endpoint {
+    #[must_use]
+    pub fn new(
+        address: Address,
+        authority: String,
+        protocol: Protocol,
+        tls: Option<UpstreamTls>,
+        keepalive_timeout: Duration,
+    ) -> Endpoint {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        Endpoint {
+            id,
+            address,
+            authority,
+            protocol,
+            tls,
+            keepalive_timeout,
+            distrusted_until: AtomicU64::new(0),
+        }
+    }
+
+    /// Opens a connection. `limit` applies to connecting and to the TLS handshake separately.
+    ///
+    /// # Errors
+    /// A failure that has not reached the backend.
+    pub async fn connect(&self, limit: Duration) -> Result<Stream, Failure> {
+        let timed_out = |what| Failure::new(FailureKind::Timeout, false, format!("{what} within {limit:?}"));
+        let stream = timeout(limit, self.open()).await.map_err(|_| timed_out("no connection"))?;
+        let stream = stream.map_err(|error| failure("cannot connect", &error))?;
+        let Some(tls) = &self.tls else { return Ok(stream) };
+        let handshake =
+            Box::pin(TlsConnector::from(tls.config.clone()).connect(tls.server_name.clone(), stream));
+        let stream = timeout(limit, handshake).await.map_err(|_| timed_out("no TLS handshake"))?;
+        let stream = stream.map_err(|error| failure("TLS handshake failed", &error))?;
+        if self.protocol == Protocol::Http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+            return Err(Failure::new(FailureKind::Connect, false, "the backend does not offer HTTP/2"));
+        }
+        Ok(Stream::Tls(Box::new(stream.into())))
+    }
+
+    async fn open(&self) -> io::Result<Stream> {
+        let (addr, fallback) = match &self.address {
+            Address::Unix(path) => return UnixStream::connect(path).await.map(Stream::Unix),
+            Address::Ip { addr, fallback } => (addr, fallback),
+        };
+        let stream = match (TcpStream::connect(addr).await, fallback) {
+            (Err(error), Some(fallback)) => TcpStream::connect(fallback).await.map_err(|_| error)?,
+            (result, _) => result?,
+        };
+        stream.set_nodelay(true)?;
+        SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+        if self.protocol == Protocol::Http2 {
+            SockRef::from(&stream).set_tcp_user_timeout(Some(HTTP2_USER_TIMEOUT))?;
+        }
+        Ok(Stream::Tcp(stream))
+    }
+
+    /// Stops reusing connections for a while. Surplus bytes that arrive late, after the next request was sent,
+    /// would be taken for another client's response.
+    pub(super) fn distrust(&self, now: Mono) {
+        if self.distrusted_until.swap((now + DISTRUST).0, Ordering::Relaxed) < now.0 {
+            let backend = &self.address;
+            tracing::warn!(%backend, "backend sent data outside a response, not reusing its connections for 60 s");
+        }
+    }
+
+    pub(super) fn allows_reuse(&self, idle_since: Mono, now: Mono) -> bool {
+        now < idle_since + self.keepalive_timeout && now.0 >= self.distrusted_until.load(Ordering::Relaxed)
+    }
+}
+
+fn failure(context: &str, error: &io::Error) -> Failure {
+    let probe::Failure { result, reason } = probe::Failure::from_io(context, error);
+    Failure::new(
+        if result == CheckResult::Unknown { FailureKind::Local } else { FailureKind::Connect },
+        false,
+        reason,
+    )
+}

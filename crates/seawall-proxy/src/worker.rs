@@ -1,0 +1,120 @@
+//! A worker thread: one event loop, and the state that its connections share.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use seawall_net::host::{End, Fault, Host};
+use seawall_net::tasks::Tasks;
+use seawall_policy::{Clock, Mono};
+use tokio::sync::{mpsc, watch};
+
+use crate::fields::Fields;
+use crate::handler::Handler;
+use crate::listener::{self, Frontend};
+use crate::upstream::Pool;
+
+/// How often idle backend connections are checked and the event loop's delay is sampled.
+const TICK: Duration = Duration::from_millis(250);
+const TICKS_PER_REPORT: usize = 4;
+/// Minimum time between a worker's warnings.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Client connections, over all workers.
+#[derive(Debug, Default)]
+pub(crate) struct Connections {
+    pub(crate) open: AtomicUsize,
+    pub(crate) max: AtomicUsize,
+}
+
+/// A socket for a worker to serve.
+pub(crate) struct Listen {
+    pub(crate) socket: std::net::TcpListener,
+    pub(crate) settings: watch::Receiver<Option<Arc<Frontend>>>,
+}
+
+pub(crate) struct Worker {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tasks: Tasks,
+    pub(crate) pool: Pool,
+    pub(crate) connections: Arc<Connections>,
+    /// The current `Date` value, and until when it holds.
+    date: RefCell<(String, Mono)>,
+    quiet_until: Cell<Mono>,
+}
+
+impl Worker {
+    pub(crate) fn has_room(&self) -> bool {
+        self.connections.open.load(Ordering::Relaxed) < self.connections.max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn may_warn(&self) -> bool {
+        let now = self.clock.now();
+        let may_warn = now >= self.quiet_until.get();
+        if may_warn {
+            self.quiet_until.set(now + WARN_INTERVAL);
+        }
+        may_warn
+    }
+
+    /// Adds `Date` (RFC 9110 §6.6.1) and `Server` to a response that lacks them.
+    pub(crate) fn add_default_fields(&self, fields: &mut Fields, now: Mono) {
+        if !fields.contains("date") {
+            let mut date = self.date.borrow_mut();
+            if now >= date.1 {
+                let wall = u64::try_from(self.clock.wall().0).unwrap_or(0);
+                let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(wall));
+                *date = (text, now + Duration::from_millis(1000 - wall % 1000));
+            }
+            fields.push("date", &date.0);
+        }
+        if !fields.contains("server") {
+            fields.push("server", "seawall");
+        }
+    }
+}
+
+/// Runs until `commands` closes. Connections that are still open then are dropped.
+pub(crate) async fn run<H: Handler>(
+    host: Host,
+    connections: Arc<Connections>,
+    handler: H,
+    mut commands: mpsc::Receiver<Listen>,
+) {
+    let Host { clock, tasks, .. } = host;
+    let (pool, date, quiet_until) = (Pool::new(tasks.clone()), RefCell::default(), Cell::default());
+    let worker = Rc::new(Worker { clock, tasks, pool, connections, date, quiet_until });
+    let handler = Rc::new(handler);
+    let listening = async {
+        while let Some(Listen { socket, settings }) = commands.recv().await {
+            let (tasks, accepting) =
+                (worker.tasks.clone(), listener::run(worker.clone(), handler.clone(), socket, settings));
+            worker.tasks.local("proxy-accept", async move {
+                if let Err(error) = accepting.await {
+                    tasks.finish(End::Failed(Fault::because("a listening socket failed", error)));
+                }
+            });
+        }
+    };
+    tokio::select! {
+        () = listening => {}
+        () = maintain(&worker, &*handler) => {}
+    }
+}
+
+/// Sweeps the pool, and reports the smallest timer delay of each second: a standing queue, not a burst.
+async fn maintain(worker: &Worker, handler: &impl Handler) {
+    loop {
+        let mut wait = Duration::MAX;
+        for _ in 0..TICKS_PER_REPORT {
+            let due = worker.clock.now() + TICK;
+            tokio::time::sleep(TICK).await;
+            let now = worker.clock.now();
+            wait = wait.min(now.since(due));
+            worker.pool.sweep(now);
+        }
+        handler.on_queue_wait(wait);
+    }
+}
