@@ -58,7 +58,7 @@ impl Tree {
             let kind = entry.file_type()?;
             if kind.is_dir() && !IGNORED_DIRS.contains(&name.as_str()) {
                 self.walk(&entry.path(), &format!("{path}/"))?;
-            } else if kind.is_file() {
+            } else if kind.is_file() && name != ".git" {
                 // Binary files are recorded with empty content.
                 let text = String::from_utf8(std::fs::read(entry.path())?).unwrap_or_default();
                 self.0.insert(path, text);
