@@ -3,11 +3,9 @@
 //! ## Why each route has a bulkhead
 //!
 //! Without one, a service that responds in 10 s instead of 10 ms takes all of the port's permits, and
-//! requests to healthy services are rejected. A request uses one backend connection at a time, whichever
-//! attempt it is on, so it holds one call permit and one connection permit.
+//! requests to healthy services are rejected. A request holds a call permit until it ends or becomes a stream,
+//! and a connection permit until it ends.
 
-use seawall_net::exchange::Head;
-use seawall_net::layer::rate::client;
 use seawall_policy::Mono;
 use seawall_policy::inflight::{self, Bulkhead, OwnedPermit};
 use seawall_policy::priority::Priority;
@@ -54,10 +52,11 @@ impl RouteAdmission {
         self.priority == route.priority && self.policies.0 == route.bulkhead && self.policies.1 == route.rate
     }
 
-    /// Admits a request. If the route has a bulkhead, returns the permits to hold until the request ends.
-    pub fn admit(&self, head: &Head<'_>, now: Mono) -> Result<Option<RoutePermits>, RouteRejection> {
+    /// Admits a request, and returns the bulkhead's permits. `client` gives the rate limit's key, or `None` for
+    /// an exempt client.
+    pub fn admit(&self, client: impl FnOnce() -> Option<u64>, now: Mono) -> Result<Option<RoutePermits>, RouteRejection> {
         if let Some(rate) = &self.rate
-            && let Some(client) = client(head.peer.ip(), head.headers)
+            && let Some(client) = client()
         {
             rate.check(client, now)
                 .map_err(|Exhausted { retry_at }| RouteRejection::RateLimited(retry_at))?;

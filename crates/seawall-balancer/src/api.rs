@@ -6,7 +6,6 @@
 //! | `GET /routes` | every route, in matching order within each host |
 //! | `GET /explain?host=H&path=P&method=M` | where such a request would be routed, and why |
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
@@ -15,8 +14,10 @@ use axum::routing::get;
 use axum::{Json, Router};
 use http::{Method, StatusCode};
 use seawall_net::problem::Problem;
+use seawall_proxy::Request;
 use serde::{Deserialize, Serialize};
 
+use crate::config::DEFAULT_LISTENER;
 use crate::service::Service;
 
 /// `GET /backends`.
@@ -29,7 +30,7 @@ pub struct Backends {
 /// A set of interchangeable backends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pool {
-    /// The service name, or the static addresses.
+    /// The pool's name, its service's, or its static addresses.
     pub name: String,
     /// Origin of the backend list: `registry` or `config`.
     pub source: String,
@@ -40,13 +41,25 @@ pub struct Pool {
     /// `normal`, `panic` (too few backends are healthy, so health is ignored), `unchecked` (no health check
     /// has completed yet) or `empty`.
     pub mode: String,
+    /// The current adaptive concurrency limit, if the pool has one.
+    pub concurrency_limit: Option<usize>,
     pub backends: Vec<Backend>,
 }
 
-/// One backend. Counters start when this process first sees it and cover all pools it belongs to.
+/// One backend. Counters start when this process first sees it. Outside named pools they cover all routes that
+/// use it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    pub address: SocketAddr,
+    /// `IP:PORT` or `unix:PATH`.
+    pub address: String,
+    pub zone: Option<String>,
+    /// As configured or registered, or as an operator has set it.
+    pub weight: u32,
+    /// After slow start and latency.
+    pub effective_weight: f64,
+    /// The typical time to its response head, if it has peers to be compared with.
+    pub latency_ms: Option<f64>,
+    pub drained: bool,
     /// Whether it may receive new requests.
     #[serde(rename = "asked")]
     pub eligible: bool,
@@ -69,7 +82,7 @@ pub struct Backend {
 /// `GET /routes`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Routes {
-    /// Exact hosts, then wildcards, then the catch-all; within a host, longest path prefix first.
+    /// Exact hosts, then wildcards, then the catch-all; within a host, in matching order.
     pub routes: Vec<Route>,
 }
 
@@ -79,7 +92,11 @@ pub struct Route {
     pub host: String,
     /// Empty matches all paths.
     pub path_prefix: String,
+    /// What else must match, such as `exact method=POST`.
+    pub conditions: String,
+    /// The pool; for a split `NAME=WEIGHT` for each pool; empty for a redirect.
     pub pool: String,
+    pub redirect: Option<String>,
 }
 
 /// `GET /explain`.
@@ -163,5 +180,6 @@ async fn explain(
     if !query.path.starts_with('/') {
         return Err(bad_query("path must start with /".to_owned()));
     }
-    Ok(Json(service.explain(&query.host, &query.path, &method)))
+    let request = Request { method, target: query.path, authority: query.host, ..Request::default() };
+    Ok(Json(service.explain(request, DEFAULT_LISTENER)))
 }

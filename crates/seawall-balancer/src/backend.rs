@@ -1,8 +1,8 @@
 //! Per-backend state: in-flight count, health, ejection and circuit breaker.
 //!
-//! A backend is identified by its address. Its state is shared by all pools that contain it and survives
-//! route changes: a new table points to the same value, so a reload loses neither breaker state nor in-flight
-//! counts.
+//! A backend is identified by its address and its named pool; routes that list it themselves share one state.
+//! That state survives configuration changes: a new table points to the same value, so a reload loses neither
+//! breaker state nor in-flight counts.
 //!
 //! ## Three failure signals
 //!
@@ -15,8 +15,7 @@
 //! An ejection lasts 1 s, doubles each time the next connection is refused too, and ends at the first passing
 //! health check. It covers the seconds that health checks need to detect the failure.
 
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,11 +23,16 @@ use arc_swap::ArcSwap;
 use seawall_policy::breaker::{self, Breaker, Permit, Transition};
 use seawall_policy::probe::{self, CheckResult, HealthChange};
 use seawall_policy::{Mono, Outcome};
+use seawall_proxy::Address;
+
+use crate::latency::Latency;
 
 /// Duration of the first ejection after a refused connection.
 pub const EJECTION_BASE: Duration = Duration::from_secs(1);
 /// Cap on the doubling; equal to the breaker's initial open period.
 pub const EJECTION_MAX: Duration = Duration::from_secs(30);
+
+const NO_OVERRIDE: u32 = u32::MAX;
 
 /// A backend's state according to its health checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,13 +58,21 @@ impl Health {
 
 /// One backend's state; see the module documentation.
 pub struct Backend {
-    addr: SocketAddr,
+    address: Address,
     in_flight: AtomicUsize,
     requests: AtomicU64,
     failures: AtomicU64,
     health: AtomicU8,
     /// Monotonic nanoseconds; in the past when not ejected.
     ejected_until: AtomicU64,
+    /// When it last came up, in monotonic nanoseconds.
+    up_since: AtomicU64,
+    /// When its next health check is due, likewise.
+    check_due: AtomicU64,
+    is_drained: AtomicBool,
+    /// The weight that an operator has set, or [`NO_OVERRIDE`].
+    weight_override: AtomicU32,
+    pub(crate) latency: Latency,
     breaker: ArcSwap<Breaker>,
     cold: Mutex<ColdState>,
 }
@@ -70,6 +82,8 @@ pub struct Backend {
 struct ColdState {
     /// `None` until the first check completes.
     checks: Option<probe::Core>,
+    /// The thresholds of `checks`: rise and fall.
+    thresholds: (u32, u32),
     /// The error of the last check, if it failed.
     last_error: Option<String>,
     /// Ejections since a request last succeeded or a check passed.
@@ -87,22 +101,64 @@ pub struct StateChanges {
 impl Backend {
     /// Creates an unchecked backend with a closed breaker.
     #[must_use]
-    pub fn new(addr: SocketAddr, policy: &Arc<breaker::Policy>) -> Backend {
+    pub fn new(address: Address, policy: &Arc<breaker::Policy>) -> Backend {
         Backend {
-            addr,
+            address,
             in_flight: AtomicUsize::new(0),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             health: AtomicU8::new(Health::Unchecked as u8),
             ejected_until: AtomicU64::new(0),
+            up_since: AtomicU64::new(0),
+            check_due: AtomicU64::new(0),
+            is_drained: AtomicBool::new(false),
+            weight_override: AtomicU32::new(NO_OVERRIDE),
+            latency: Latency::default(),
             breaker: ArcSwap::from_pointee(Breaker::new(policy.clone())),
             cold: Mutex::default(),
         }
     }
 
     #[must_use]
-    pub fn addr(&self) -> SocketAddr {
-        self.addr
+    pub fn address(&self) -> &Address {
+        &self.address
+    }
+
+    /// A drained backend finishes its requests and gets no new ones.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.is_drained.load(Ordering::Relaxed)
+    }
+
+    pub fn set_drained(&self, is_drained: bool) {
+        self.is_drained.store(is_drained, Ordering::Relaxed);
+    }
+
+    /// The weight that replaces the configured or registered one.
+    #[must_use]
+    pub fn weight_override(&self) -> Option<u32> {
+        Some(self.weight_override.load(Ordering::Relaxed)).filter(|weight| *weight != NO_OVERRIDE)
+    }
+
+    pub fn set_weight_override(&self, weight: Option<u32>) {
+        self.weight_override.store(weight.unwrap_or(NO_OVERRIDE), Ordering::Relaxed);
+    }
+
+    pub(crate) fn up_since(&self) -> Mono {
+        Mono(self.up_since.load(Ordering::Relaxed))
+    }
+
+    /// Restarts slow start.
+    pub(crate) fn set_up_since(&self, now: Mono) {
+        self.up_since.store(now.0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn check_due(&self) -> Mono {
+        Mono(self.check_due.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_check_due(&self, at: Mono) {
+        self.check_due.store(at.0, Ordering::Relaxed);
     }
 
     #[must_use]
@@ -184,6 +240,10 @@ impl Backend {
             // A local failure of the checker says nothing about the backend.
             CheckResult::Unknown => return None,
         }
+        let thresholds = (policy.rise, policy.fall);
+        if std::mem::replace(&mut cold.thresholds, thresholds) != thresholds {
+            cold.checks = cold.checks.as_ref().map(|core| probe::Core::new(policy, core.is_up()));
+        }
         let changed = match &mut cold.checks {
             Some(core) => core.step(observation),
             none => {
@@ -197,13 +257,6 @@ impl Backend {
         Some(changed)
     }
 
-    /// Applies new thresholds while keeping the current up/down state.
-    pub(crate) fn set_probe(&self, policy: &probe::Policy) {
-        if let Some(core) = &mut self.cold().checks {
-            *core = probe::Core::new(policy, core.is_up());
-        }
-    }
-
     /// Starts an attempt. `permit` is `None` when the breaker is bypassed; the outcome is then not reported
     /// to it.
     pub(crate) fn begin(
@@ -213,7 +266,7 @@ impl Backend {
     ) -> InFlightAttempt {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
-        InFlightAttempt { backend: self.clone(), permit, started: now }
+        InFlightAttempt { backend: self.clone(), permit, started: now, has_reported: false }
     }
 
     fn record_success(&self) {
@@ -247,19 +300,28 @@ pub(crate) struct InFlightAttempt {
     backend: Arc<Backend>,
     permit: Option<(Arc<Breaker>, Permit)>,
     started: Mono,
+    has_reported: bool,
 }
 
 impl InFlightAttempt {
-    pub(crate) fn addr(&self) -> SocketAddr {
-        self.backend.addr
-    }
-
     pub(crate) fn started(&self) -> Mono {
         self.started
     }
 
-    /// Records the outcome. `refused` means that no connection could be established.
+    #[cfg(test)]
     pub(crate) fn end(mut self, outcome: Outcome, refused: bool, now: Mono) -> StateChanges {
+        self.report(outcome, refused, now)
+    }
+
+    /// Records the outcome. `refused` means that no connection could be established. A stream reports twice:
+    /// when it starts, so that it does not hold a half-open breaker's slot, and again if it breaks.
+    pub(crate) fn report(&mut self, outcome: Outcome, refused: bool, now: Mono) -> StateChanges {
+        if std::mem::replace(&mut self.has_reported, true) {
+            if !outcome.is_failure() {
+                return StateChanges::default();
+            }
+            self.permit = self.backend.admit(now);
+        }
         let mut changes = StateChanges::default();
         if outcome.is_failure() {
             self.backend.failures.fetch_add(1, Ordering::Relaxed);
@@ -294,7 +356,7 @@ mod tests {
 
     fn backend() -> Arc<Backend> {
         let policy = Arc::new(breaker::Policy::failure_ratio());
-        Arc::new(Backend::new(SocketAddr::from(([127, 0, 0, 1], 1)), &policy))
+        Arc::new(Backend::new(Address::Unix("backend".into()), &policy))
     }
 
     fn fail() -> Result<(), (CheckResult, String)> {

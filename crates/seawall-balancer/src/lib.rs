@@ -1,15 +1,16 @@
-//! L7 load balancer: an HTTP reverse proxy with health checks, retries and fast failover.
+//! Load balancer: a reverse proxy with health checks, retries and fast failover.
 //!
-//! Start reading at [`exchange`], which makes every decision about a request without doing I/O. It finds the
-//! route in the [`table`], selects a backend with [`pick`], and records the outcome on that [`backend`].
-//! `health` runs the active health checks, [`access_log`] logs each finished request, [`start`] wires the
-//! parts together, and `service` backs the admin API, which has its own port.
+//! `seawall-proxy` moves the bytes; this crate decides. Start reading at [`exchange`], which makes every
+//! decision about a request without doing I/O. It finds the route in the [`table`], selects a member of the
+//! [`pool`] with [`pick`], and records the outcome on that [`backend`]. `updater` applies configurations,
+//! `health` runs the active health checks, [`access_log`] logs each finished request, [`start`] wires the parts
+//! together, and `service` backs the admin API, which has its own port.
 //!
 //! ## Invariants
 //!
-//! The data port serves no endpoints of its own, because a backend may use paths such as `/-/ready` too. A
+//! The traffic ports serve no endpoints of their own, because a backend may use paths such as `/-/ready` too. A
 //! request waits only for a backend: there are no remote lookups, long-held locks or queues. Changing the
-//! routes does not affect open connections.
+//! configuration does not affect open connections.
 
 pub mod access_log;
 pub mod admission;
@@ -17,95 +18,140 @@ pub mod api;
 pub mod backend;
 pub mod config;
 pub mod exchange;
+pub mod files;
+#[cfg(test)]
+mod fixture;
+mod frontends;
 mod health;
+mod latency;
 pub mod metrics;
 pub mod pick;
+pub mod pool;
+mod resolver;
 mod service;
 mod stack;
 pub mod table;
 mod updater;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::Router;
 use seawall_cluster::{Deps, Discovery};
 use seawall_net::admission::Admission;
+use seawall_net::clock::SystemClock;
 use seawall_net::exchange::RouterOnly;
-use seawall_net::host::{Drained, End, Endpoint, Fault, Running, Starting, State};
+use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
 use seawall_net::ops::Ops;
 use seawall_net::server::{Limits, Server};
+use seawall_policy::Rng;
+use seawall_proxy::Engine;
 use tokio::sync::{Notify, watch};
 
 pub use config::Config;
 
 use crate::access_log::AccessLog;
-use crate::exchange::Balancer;
+use crate::config::{DEFAULT_LISTENER, ListenerProtocol};
+use crate::exchange::{Balancer, Router};
+use crate::files::{Files, TlsState};
+use crate::frontends::Frontends;
 use crate::health::HealthChecker;
 use crate::metrics::Metrics;
 use crate::service::Service;
-use crate::updater::TableUpdater;
+use crate::table::TableBuilder;
+use crate::updater::Updater;
 
 /// Concurrency limit of the admin port, which serves only a few operators and tools.
 const ADMIN_IN_FLIGHT_MAX: usize = 64;
 
-/// Starts the balancer and returns once both ports accept connections.
+/// Starts the balancer and returns once all its ports accept connections.
 ///
 /// # Errors
-/// Fails if a port cannot be bound or the access log cannot be opened.
+/// Fails if a port cannot be bound or a file cannot be opened.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting {
-    Box::pin(start_system(config, deps))
+    Box::pin(start_system(Arc::new(config), deps))
 }
 
-async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
-    let host = deps.host;
-    let data = host.listeners.tcp("balancer.listen", config.listener.listen, Purpose::Proxy)?;
-    let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
-    let endpoints = endpoints(&config, data.addr, admin.addr);
-    // As in nginx, a client that half-closes counts as disconnected, so no backend keeps working for it.
-    let limits = Limits { half_close: false, ..config.listener.limits() };
-    let admission = config.listener.admission(&host);
+/// Loads the files that `config` names, and returns what is wrong with them.
+#[must_use]
+pub fn check_files(config: &Config) -> Vec<String> {
+    let tls = TlsState::new(Arc::new(SystemClock::new()));
+    Files::load(config, &tls, &Files::default()).err().unwrap_or_default()
+}
 
+async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running, Fault> {
+    let host = deps.host;
+    let admission = config.main.admission(&host);
     let metrics = Metrics::new(&host.metrics);
     let log = AccessLog::start(&config, &host, &metrics).await?;
+    // No listener is open until the updater has replaced this table.
+    let empty = Arc::new(Config { route: Vec::new(), ..Config::default() });
+    let table = TableBuilder::default().build(&empty, &Files::default(), host.clock.now());
+    let balancer = Arc::new(Balancer::new(table, admission.clone(), metrics, Some(log.clone())));
+
+    let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
     let table_changed = Arc::new(Notify::new());
     let discovery = Discovery::start(deps.discovery, &host);
-    let mut updater = TableUpdater::new(discovery, deps.config, Arc::new(config), &host);
-    let balancer = Balancer::new(updater.initial_table().await, metrics.clone(), host.seed);
-    let balancer = Arc::new(balancer.with_access_log(log.clone()));
-    let (state, state_rx) = watch::channel(State::Ready);
-    let health = HealthChecker::new(balancer.clone(), &host, metrics, table_changed.clone(), state);
-    host.tasks.critical("balancer-table", updater.run(balancer.clone(), table_changed));
-    host.tasks.critical("balancer-health", health.run());
+    let mut updater = Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone());
+    updater.apply(config.clone()).await.map_err(|errors| Fault::new(errors.join("; ")))?;
+    let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
+    let endpoints = endpoints(&config, &updater.frontends, admin.addr);
 
+    let (state, state_rx) = watch::channel(State::Ready);
+    host.tasks.critical("balancer-health", HealthChecker::new(balancer.clone(), &host, table_changed, state).run());
     load::watch(&admission, &host);
-    let service = Arc::new(Service::new(balancer.clone(), host.clock.clone()));
-    let data_server =
-        Server { exchange: balancer, general: Router::new(), admission, limits: limits.clone(), ops: None };
+    let service = Arc::new(Service::new(balancer, host.clock.clone()));
     let admin_server = Server {
         exchange: Arc::new(RouterOnly),
         general: stack::admin(service, host.clock.clone()),
         admission: Admission::new(ADMIN_IN_FLIGHT_MAX, &host.metrics),
-        limits,
+        limits: Limits::default(),
         ops: Some(Ops::new("balancer", state_rx.clone(), &host)),
     };
-    let tasks = host.tasks.clone();
-    let running = Running::new(endpoints, state_rx, &tasks);
-    host.tasks.clone().critical("balancer-http", async move {
-        // Drain both ports concurrently; shutdown completes when the slower one finishes.
-        let (data, admin) = tokio::join!(data_server.serve(data, &host), admin_server.serve(admin, &host));
+    let running = Running::new(endpoints, state_rx, &host.tasks);
+    host.tasks.clone().critical("balancer", async move {
+        let admin = async {
+            let addr = admin.addr;
+            // Without the usual lame-duck period: the traffic ports close at once, and a successor needs this too.
+            tokio::select! {
+                _ = admin_server.serve(admin, &host) => {}
+                _ = host.tasks.stopping() => {}
+            }
+            host.listeners.release_tcp(addr);
+        };
+        let (drained, ()): (Drained, ()) = tokio::join!(updater.run(deps.config), admin);
         log.close().await;
-        tasks.finish(End::Stopped(Drained { left: data.left + admin.left }));
+        host.tasks.finish(End::Stopped(drained));
     });
     Ok(running)
 }
 
-fn endpoints(config: &Config, data: std::net::SocketAddr, admin: std::net::SocketAddr) -> Vec<Endpoint> {
-    let host =
-        config.route.iter().map(|r| r.host.as_str()).find(|h| !h.starts_with('*')).unwrap_or("localhost");
-    vec![
-        Endpoint { what: "traffic", addr: data, try_it: format!("curl -i -H 'Host: {host}' http://{data}/") },
-        Endpoint { what: "admin", addr: admin, try_it: format!("curl http://{admin}/backends") },
-    ]
+async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> Result<Engine, Fault> {
+    let workers = match (config.workers, host.workers) {
+        (0, 1) => std::thread::available_parallelism().map_or(1, usize::from),
+        // `up.workers`, if it was raised from its default.
+        (0, workers) | (workers, _) => workers,
+    };
+    let seed = host.seed;
+    let router = move |index| Router::new(balancer.clone(), Rng::new(seed ^ index as u64).next_u64());
+    let engine = Engine::start(host, workers, frontends::connections_max(config), router).await;
+    engine.map_err(|error| Fault::because("cannot start the proxy threads", error))
+}
+
+/// The default listener, the admin port, and then the other listeners.
+fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr) -> Vec<Endpoint> {
+    let host = config.route.iter().map(|route| route.host.as_str()).find(|host| !host.starts_with('*'));
+    let endpoint = |(listener, addr): (&config::Listener, SocketAddr)| {
+        let port = addr.port();
+        let (what, try_it) = match (listener.protocol, host) {
+            (ListenerProtocol::Http, None) => ("http", format!("curl -i http://{addr}/")),
+            (ListenerProtocol::Http, Some(host)) => ("http", format!("curl -i -H 'Host: {host}' http://{addr}/")),
+            (ListenerProtocol::Https, host) => ("https", format!("curl -i https://{}:{port}/", host.unwrap_or("localhost"))),
+        };
+        Endpoint { what: if listener.name == DEFAULT_LISTENER { "traffic" } else { what }, addr, try_it }
+    };
+    let mut all: Vec<Endpoint> = frontends.addresses().map(endpoint).collect();
+    all.insert(1, Endpoint { what: "admin", addr: admin, try_it: format!("curl http://{admin}/backends") });
+    all
 }

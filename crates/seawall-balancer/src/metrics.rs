@@ -1,6 +1,7 @@
 //! The balancer's metrics. Label values come from the enums below, never from a route or a client.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
+use seawall_net::server::RequestMetrics;
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 use seawall_policy::Outcome;
 
@@ -15,12 +16,16 @@ pub enum RequestOutcome {
     Broken,
     /// 404: no route.
     NoRoute,
-    /// 405: TRACE.
+    /// 400, 405, 408 or 508: the request was not fit to forward.
     Refused,
+    /// A redirect or another response that the configuration asks for.
+    Responded,
     /// 429: the client exceeded the route's rate limit.
     RateLimited,
     /// 503: the route's bulkhead is full.
     RouteFull,
+    /// 503: the pool is at its adaptive concurrency limit.
+    PoolFull,
     /// 503: no eligible backend.
     NoBackends,
     /// 502: no backend was reachable, or the connection broke.
@@ -70,12 +75,19 @@ struct FailureLabels {
 /// Metric handles, created once per start.
 #[derive(Clone)]
 pub struct Metrics {
+    /// Responses by status class, and the time until their head.
+    pub http: RequestMetrics,
     passed: Counter,
     requests: Family<RequestLabels, Counter>,
     retries: Family<RetryLabels, Counter>,
     failures: Family<FailureLabels, Counter>,
     /// Retries skipped because the pool's retry budget was exhausted.
     pub budget_exhausted: Counter,
+    pub hedges: Counter,
+    /// Open client connections.
+    pub connections: Gauge,
+    /// When the first certificate expires, in Unix seconds; 0 without certificates.
+    pub certificate_expiry: Gauge,
     /// Ejections after a refused connection.
     pub ejections: Counter,
     pub breaker_trips: Counter,
@@ -94,6 +106,7 @@ impl Metrics {
             scope.counters("requests", "Requests, by outcome for the client");
         let passed = requests.get_or_create(&RequestLabels { outcome: RequestOutcome::Passed }).clone();
         Metrics {
+            http: RequestMetrics::new(scope),
             passed,
             requests,
             retries: scope.counters("retries", "Retries, by the failure that caused them"),
@@ -102,6 +115,9 @@ impl Metrics {
                 "retry_budget_exhausted",
                 "Retries skipped because the pool's retry budget was exhausted",
             ),
+            hedges: scope.counter("hedges", "Copies of slow requests sent to another backend"),
+            connections: scope.gauge("connections", "Open client connections"),
+            certificate_expiry: scope.gauge("certificate_expiry_timestamp_seconds", "When the first of the certificates expires; 0 if there are none"),
             ejections: scope.counter("ejections", "Temporary backend ejections after a refused connection"),
             breaker_trips: scope.counter("breaker_trips", "Times a backend's circuit breaker opened"),
             pools_in_panic: scope

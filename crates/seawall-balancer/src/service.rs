@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Method};
 use seawall_cluster::Freshness;
 use seawall_policy::{Clock, Mono};
+use seawall_proxy::Request;
 
 use crate::api::{Backend, Backends, ExcludedBackend, Explanation, Pool, Route, Routes};
-use crate::backend;
-use crate::exchange::{Balancer, is_idempotent};
+use crate::config::Algorithm;
+use crate::exchange::{Balancer, is_idempotent, normalize};
 use crate::pick::{Mode, PoolHealth, exclusion_reason};
-use crate::table::{self, Source, Table};
+use crate::pool::{self, Member, Settings, WEIGHT_UNIT};
+use crate::table::{RouteEntry, Table};
 
 /// Read-only queries on the balancer's state.
 pub(crate) struct Service {
@@ -25,63 +26,73 @@ impl Service {
     }
 
     pub(crate) fn backends(&self) -> Backends {
-        let table = self.balancer.table();
-        let now = self.clock.now();
-        let pools =
-            table.pool_health(now).map(|(pool, health)| self.pool(&table, pool, &health, now)).collect();
+        let (table, now) = (self.balancer.table(), self.clock.now());
+        let mut pools: Vec<Pool> = table.pools.iter().map(|pool| self.pool(pool, now)).collect();
+        for route in &table.routes {
+            route.pools.iter().for_each(|(index, _)| pools[*index].routes.push(route.to_string()));
+        }
         Backends { pools }
     }
 
     pub(crate) fn routes(&self) -> Routes {
-        Routes { routes: self.balancer.table().routes.iter().map(route_view).collect() }
-    }
-
-    /// Explains how a request's first attempt would be routed.
-    pub(crate) fn explain(&self, host: &str, path: &str, method: &Method) -> Explanation {
         let table = self.balancer.table();
-        let now = self.clock.now();
-        let request = format!("{method} {host}{path}");
-        if method == Method::TRACE {
-            return Explanation::rejected(format!("{request} returns 405: TRACE is not forwarded"));
-        }
-        let Some(entry) = table.route(host, path) else {
-            let route_count = table.routes.len();
-            return Explanation::rejected(format!(
-                "{request} returns 404 no_route: none of {route_count} routes matches"
-            ));
-        };
-        let pool = &entry.pool;
-        let health = PoolHealth::of(&pool.members, table.config.panic_threshold, now);
-        let mut candidates = Vec::new();
-        let mut others = Vec::new();
-        for (b, reason) in pool.members.iter().zip(exclusion_reasons(pool, &health, now)) {
-            let address = b.addr().to_string();
-            match reason {
-                None => candidates.push(address),
-                Some(reason) => others.push(ExcludedBackend { address, why_not: reason }),
-            }
-        }
-        let idempotent = is_idempotent(method, &HeaderMap::new());
-        let decision = format!(
-            "{request} matches route {}{} to pool {} ({}; {}): {}; {}",
-            entry.host,
-            entry.path_prefix,
-            pool.source,
-            freshness(pool.freshness),
-            describe_mode(&health),
-            describe_selection(&candidates),
-            describe_retries(&table, idempotent),
-        );
-        Explanation { decision, route: Some(route_view(entry)), candidates, others }
+        Routes { routes: table.routes.iter().map(|entry| route_view(&table, entry)).collect() }
     }
 
-    fn pool(&self, table: &Table, pool: &table::Pool, health: &PoolHealth, now: Mono) -> Pool {
-        let wall = self.clock.wall();
-        let backend = |(b, reason): (&Arc<backend::Backend>, Option<String>)| {
+    /// Explains how the first attempt of a request on `listener` would be routed.
+    pub(crate) fn explain(&self, mut request: Request, listener: &str) -> Explanation {
+        let (table, now) = (self.balancer.table(), self.clock.now());
+        let subject = format!("{} {}{}", request.method, request.authority, request.target);
+        if let Err(refusal) = normalize(&mut request) {
+            let error: serde_json::Value = serde_json::from_slice(&refusal.reply.body).unwrap_or_default();
+            let (status, message) = (refusal.reply.status.as_u16(), error["error"]["message"].as_str().unwrap_or_default());
+            return Explanation::rejected(format!("{subject} returns {status}: {message}"));
+        }
+        let Some(entry) = table.find(&request, listener).map(|index| &table.routes[index]) else {
+            let route_count = table.routes.len();
+            return Explanation::rejected(format!("{subject} returns 404 no_route: none of {route_count} routes matches"));
+        };
+        let (mut candidates, mut others, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
+        let total_weight: u32 = entry.pools.iter().map(|(_, weight)| weight).sum();
+        for (index, weight) in entry.pools.iter().filter(|(_, weight)| *weight > 0) {
+            let pool = &table.pools[*index];
+            let (health, first) = (pool.health(now), candidates.len());
+            for (member, reason) in pool.members.iter().zip(exclusion_reasons(pool, &health, now)) {
+                let address = member.backend.address().to_string();
+                match reason {
+                    None => candidates.push(address),
+                    Some(why_not) => others.push(ExcludedBackend { address, why_not }),
+                }
+            }
+            let share = if *weight < total_weight { format!(" for {weight} in {total_weight} requests") } else { String::new() };
+            destinations.push(format!(
+                "to pool {}{share} ({}; {}): {}; {}",
+                pool.id,
+                freshness(pool.freshness),
+                describe_mode(&health),
+                describe_selection(&pool.settings, &candidates[first..]),
+                describe_retries(&pool.settings, is_idempotent(&request)),
+            ));
+        }
+        let redirect = entry.config.redirect.as_ref();
+        destinations.extend(redirect.map(|redirect| format!("and returns {} to {}", redirect.status, redirect.to.as_str())));
+        let decision = format!("{subject} matches route {entry} {}", destinations.join("; and "));
+        Explanation { decision, route: Some(route_view(&table, entry)), candidates, others }
+    }
+
+    fn pool(&self, pool: &pool::Pool, now: Mono) -> Pool {
+        let (wall, health) = (self.clock.wall(), pool.health(now));
+        let backend = |(member, reason): (&Member, Option<String>)| {
+            let b = &member.backend;
             let until = b.ejected_until(now);
             let remaining_ms = until.map(|u| i64::try_from(u.since(now).as_millis()).unwrap_or(i64::MAX));
             Backend {
-                address: b.addr(),
+                address: b.address().to_string(),
+                zone: member.zone.clone(),
+                weight: member.base_weight(),
+                effective_weight: member.effective_weight(pool.settings.own.slow_start, now) as f64 / f64::from(WEIGHT_UNIT),
+                latency_ms: b.latency.typical().map(|latency| latency.as_micros() as f64 / 1e3),
+                drained: b.is_drained(),
                 eligible: reason.is_none(),
                 why_not: reason,
                 health: b.health().as_str().to_owned(),
@@ -93,29 +104,25 @@ impl Service {
                 failures: b.failures(),
             }
         };
-        let routes = table.routes.iter().filter(|r| r.pool.source == pool.source);
         Pool {
-            name: pool.source.to_string(),
-            source: match pool.source {
-                Source::Service(_) => "registry",
-                Source::Static(_) => "config",
-            }
-            .to_owned(),
+            name: pool.id.to_string(),
+            source: if pool.settings.own.service.is_some() { "registry" } else { "config" }.to_owned(),
             freshness: freshness(pool.freshness).to_owned(),
-            routes: routes.map(|r| format!("{}{}", r.host, r.path_prefix)).collect(),
+            routes: Vec::new(),
             mode: health.mode.as_str().to_owned(),
-            backends: pool.members.iter().zip(exclusion_reasons(pool, health, now)).map(backend).collect(),
+            concurrency_limit: pool.adaptive.as_ref().map(|adaptive| adaptive.limit().max()),
+            backends: pool.members.iter().zip(exclusion_reasons(pool, &health, now)).map(backend).collect(),
         }
     }
 }
 
 /// For each member, why it is not eligible for a first attempt; `None` if it is.
-fn exclusion_reasons(pool: &table::Pool, health: &PoolHealth, now: Mono) -> Vec<Option<String>> {
-    let mut reasons: Vec<_> = pool.members.iter().map(|b| exclusion_reason(b, health, now)).collect();
+fn exclusion_reasons(pool: &pool::Pool, health: &PoolHealth, now: Mono) -> Vec<Option<String>> {
+    let mut reasons: Vec<_> = pool.members.iter().map(|member| exclusion_reason(member, health, now)).collect();
     if reasons.iter().all(Option::is_some) {
         // If every breaker is open, healthy backends are eligible regardless.
-        for (b, reason) in pool.members.iter().zip(&mut reasons) {
-            if health.exclusion(b, now).is_none() {
+        for (member, reason) in pool.members.iter().zip(&mut reasons) {
+            if health.exclusion(&member.backend, now).is_none() && member.base_weight() > 0 {
                 *reason = None;
             }
         }
@@ -123,11 +130,17 @@ fn exclusion_reasons(pool: &table::Pool, health: &PoolHealth, now: Mono) -> Vec<
     reasons
 }
 
-fn route_view(entry: &table::RouteEntry) -> Route {
+fn route_view(table: &Table, entry: &RouteEntry) -> Route {
+    let pool = |(index, weight): &(usize, u32)| match entry.pools.len() {
+        1 => table.pools[*index].id.to_string(),
+        _ => format!("{}={weight}", table.pools[*index].id),
+    };
     Route {
         host: entry.host.to_string(),
-        path_prefix: entry.path_prefix.clone(),
-        pool: entry.pool.source.to_string(),
+        path_prefix: entry.config.path_pattern().to_owned(),
+        conditions: entry.config.conditions(),
+        pool: entry.pools.iter().map(pool).collect::<Vec<_>>().join(" "),
+        redirect: entry.config.redirect.as_ref().map(|redirect| redirect.to.as_str().to_owned()),
     }
 }
 
@@ -151,16 +164,23 @@ fn describe_mode(health: &PoolHealth) -> String {
     }
 }
 
-fn describe_selection(candidates: &[String]) -> String {
+fn describe_selection(settings: &Settings, candidates: &[String]) -> String {
+    let rule = match settings.own.algorithm {
+        Algorithm::P2c => "the less busy of two random backends",
+        Algorithm::RoundRobin => "the next backend in turn",
+        Algorithm::LeastConnections => "the least busy backend",
+        Algorithm::Hash | Algorithm::Maglev => "the backend for the request's hash key",
+    };
+    let sticky = settings.own.sticky_cookie.as_ref().map(|name| format!(", unless the cookie {name} names one"));
+    let zone = (!settings.zone.is_empty()).then(|| format!(", preferring zone {}", settings.zone));
     match candidates {
         [] => "no backend is eligible, the response is 503 no_backends".to_owned(),
         [only] => format!("{only} is selected"),
-        several => format!("the less busy of two random backends out of {} is selected", several.len()),
+        several => format!("{rule} out of {} is selected{}", several.len(), zone.into_iter().chain(sticky).collect::<String>()),
     }
 }
 
-fn describe_retries(table: &Table, idempotent: bool) -> String {
-    let config = &table.config;
+fn describe_retries(config: &Settings, idempotent: bool) -> String {
     let [other, connect, timeout] =
         [&config.retry, &config.retry_connect, &config.retry_timeout].map(|policy| policy.attempts.max(1));
     match (idempotent, connect, other.max(timeout)) {
@@ -181,38 +201,24 @@ fn describe_retries(table: &Table, idempotent: bool) -> String {
 #[cfg(test)]
 mod tests {
     use seawall_net::clock::SystemClock;
-    use seawall_net::telemetry::Scope;
-    use seawall_policy::{Outcome, probe};
+    use seawall_policy::Outcome;
 
     use super::*;
-    use crate::config::{self, Config};
-    use crate::metrics::Metrics;
-    use crate::table::TableBuilder;
+    use crate::fixture::{balancer, request};
 
     #[test]
     fn all_backends_shown_eligible_when_every_breaker_is_open() {
-        let route_to = |host: &str, ports: &[u16]| config::Route {
-            host: host.to_owned(),
-            backends: ports.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect(),
-            ..config::Route::default()
-        };
-        let config = Config { route: vec![route_to("one.test", &[1, 2])], ..Config::default() };
+        let (balancer, _) = balancer("[[route]]\nbackends = ['127.0.0.1:1', '127.0.0.1:2']");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let now = clock.now();
-        let table = TableBuilder::new().build(&Arc::new(config), now);
-        for b in &table.pools[0].members {
-            b.record_check(&probe::Policy::fast(), Ok(()));
+        for Member { backend, .. } in &balancer.table().pools[0].members {
             for _ in 0..20 {
-                b.begin(b.admit(now), now).end(Outcome::Failed, false, now);
+                backend.begin(backend.admit(now), now).end(Outcome::Failed, false, now);
             }
         }
-        let balancer = Arc::new(Balancer::new(table, Metrics::new(&Scope::new("balancer")), 7));
         let service = Service::new(balancer, clock);
         let backends = service.backends().pools.remove(0).backends;
-        assert!(
-            backends.iter().all(|b| b.breaker == "open" && b.eligible && b.why_not.is_none()),
-            "{backends:?}"
-        );
-        assert_eq!(service.explain("one.test", "/", &Method::GET).candidates.len(), 2);
+        assert!(backends.iter().all(|b| b.breaker == "open" && b.eligible && b.why_not.is_none()), "{backends:?}");
+        assert_eq!(service.explain(request("GET one.test/"), "default").candidates.len(), 2);
     }
 }

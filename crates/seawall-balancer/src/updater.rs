@@ -1,4 +1,8 @@
-//! Rebuilds the routing table whenever the configuration or a service's instance list changes.
+//! Applies configurations, and rebuilds the routing table whenever a service's instances, a host name's
+//! addresses or a certificate file change.
+//!
+//! A configuration is applied whole or not at all: everything that can fail (reading files, binding ports)
+//! happens before anything is swapped.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -8,84 +12,196 @@ use std::task::Poll;
 use std::time::Duration;
 
 use seawall_cluster::{Discovery, Freshness, Snapshot};
-use seawall_net::host::Host;
+use seawall_net::host::{Drained, Host};
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::config::Config;
 use crate::exchange::Balancer;
-use crate::table::{Table, TableBuilder};
+use crate::files::{Files, TlsState};
+use crate::frontends::Frontends;
+use crate::resolver::{Resolved, Resolver, system_lookup};
+use crate::table::TableBuilder;
 
 /// Minimum time between rebuilds: restarting a service with 1,000 instances produces 1,000 changes.
 const REBUILD_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// How long start-up waits for the first discovery results. A registry on the same network responds within
-/// milliseconds; without one, start-up continues.
-const INITIAL_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a configuration waits for the addresses of its new services and host names, so that its first
+/// requests do not meet an empty pool. A registry on the same network responds within milliseconds.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(250);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often files are checked for changes, and the connection gauge is updated.
+const TICK: Duration = Duration::from_secs(1);
+const DRAIN_POLL: Duration = Duration::from_millis(10);
 
-/// Watches the inputs of the routing table and rebuilds it.
-pub(crate) struct TableUpdater {
-    discovery: Discovery,
-    changes: watch::Receiver<Arc<Config>>,
-    config: Arc<Config>,
+pub(crate) struct Updater {
     host: Host,
+    balancer: Arc<Balancer>,
+    pub(crate) frontends: Frontends,
+    /// Notified when the table is replaced.
+    table_changed: Arc<Notify>,
+    config: Arc<Config>,
+    tls: TlsState,
+    files: Arc<Files>,
+    /// The problems of the last attempt to reload changed files, which are logged once.
+    file_errors: Vec<String>,
     builder: TableBuilder,
+    discovery: Discovery,
     services: BTreeMap<String, watch::Receiver<Snapshot>>,
+    resolver: Resolver,
 }
 
-impl TableUpdater {
+impl Updater {
     pub(crate) fn new(
-        discovery: Discovery,
-        changes: watch::Receiver<Arc<Config>>,
-        config: Arc<Config>,
         host: &Host,
-    ) -> TableUpdater {
-        let (host, builder) = (host.clone(), TableBuilder::new().with_seed(host.seed));
-        TableUpdater { discovery, changes, config, host, builder, services: BTreeMap::new() }
+        balancer: Arc<Balancer>,
+        frontends: Frontends,
+        discovery: Discovery,
+        table_changed: Arc<Notify>,
+    ) -> Updater {
+        Updater {
+            host: host.clone(),
+            config: balancer.table().config.clone(),
+            balancer,
+            frontends,
+            table_changed,
+            tls: TlsState::new(host.clock.clone()),
+            files: Arc::default(),
+            file_errors: Vec::new(),
+            builder: TableBuilder::new(host.seed),
+            discovery,
+            services: BTreeMap::new(),
+            resolver: Resolver::new(host.tasks.clone(), system_lookup),
+        }
     }
 
-    /// Builds the initial table. Waits briefly for discovery, so that clients queued on the socket during a
-    /// restart are not rejected just because a healthy service has not been resolved yet.
-    pub(crate) async fn initial_table(&mut self) -> Table {
-        drop(self.build_table());
-        let all_resolved = async {
-            while self.services.values().any(|s| s.borrow().freshness == Freshness::Unknown) {
-                any_changed(&mut self.services).await;
+    /// Makes `config`, which must have passed [`Config::check`], the current configuration.
+    ///
+    /// # Errors
+    /// The problems with its files or ports. Nothing has changed then.
+    pub(crate) async fn apply(&mut self, config: Arc<Config>) -> Result<(), Vec<String>> {
+        let (own_config, tls, previous) = (config.clone(), self.tls.clone(), self.files.clone());
+        let loading = self.host.tasks.blocking(move || Files::load(&own_config, &tls, &previous));
+        let files = loading.await.map_err(|panic| vec![panic.to_string()])??;
+        let bound = self.frontends.bind(&config).map_err(|error| vec![error])?;
+        (self.config, self.files) = (config, Arc::new(files));
+        self.discover().await;
+        self.install_certificates();
+        self.rebuild();
+        self.frontends.commit(&self.config, &self.files, bound).await;
+        Ok(())
+    }
+
+    fn install_certificates(&self) {
+        let certificates = self.files.certificates.clone();
+        let wall = self.host.clock.wall();
+        for certificate in certificates.iter().filter(|certificate| certificate.not_after() < wall) {
+            tracing::warn!(names = ?certificate.names(), expired = %certificate.not_after(), "certificate has expired");
+        }
+        let expiry = certificates.iter().map(|certificate| certificate.not_after().0 / 1000).min();
+        self.balancer.metrics.certificate_expiry.set(expiry.unwrap_or(0));
+        self.tls.certificates.replace(certificates);
+    }
+
+    /// Watches the services and host names of the configuration, and waits briefly for the new ones.
+    async fn discover(&mut self) {
+        let config = self.config.clone();
+        let mut unresolved = self.resolver.watch(&config.host_names(), config.resolve_interval);
+        let names = config.services();
+        self.services.retain(|name, _| names.contains(name.as_str()));
+        let mut new = Vec::new();
+        for name in names {
+            self.services.entry(name.to_owned()).or_insert_with(|| {
+                let watching = self.discovery.watch(name);
+                new.push(watching.clone());
+                watching
+            });
+        }
+        let all_discovered = async {
+            for service in &mut new {
+                drop(service.wait_for(|snapshot| snapshot.freshness != Freshness::Unknown).await);
             }
         };
-        drop(timeout(INITIAL_DISCOVERY_TIMEOUT, all_resolved).await);
-        self.build_table()
+        drop(timeout(DISCOVERY_TIMEOUT, all_discovered).await);
+        let all_resolved = async {
+            while !unresolved.is_empty()
+                && let Some(resolved) = self.resolver.next().await
+            {
+                unresolved.remove(&resolved.0);
+                self.record(resolved);
+            }
+        };
+        drop(timeout(RESOLVE_TIMEOUT, all_resolved).await);
     }
 
-    /// Builds a table from the current configuration and instance lists.
-    fn build_table(&mut self) -> Table {
-        let service_names: Vec<&String> =
-            self.config.route.iter().filter_map(|r| r.service.as_ref()).collect();
-        self.services.retain(|name, _| service_names.contains(&name));
-        for name in service_names {
-            let receiver = self.services.entry(name.clone()).or_insert_with(|| self.discovery.watch(name));
-            let snapshot = receiver.borrow_and_update();
-            self.builder.update_service(name, &snapshot);
+    /// Returns whether the name's addresses changed.
+    fn record(&mut self, (name, addresses): Resolved) -> bool {
+        addresses.is_some_and(|addresses| self.builder.update_host(&name, &addresses))
+    }
+
+    fn rebuild(&mut self) {
+        for (name, snapshots) in &mut self.services {
+            self.builder.update_service(name, &snapshots.borrow_and_update());
         }
-        self.builder.build(&self.config, self.host.clock.now())
+        self.balancer.replace_table(self.builder.build(&self.config, &self.files, self.host.clock.now()));
+        self.table_changed.notify_one();
     }
 
-    pub(crate) async fn run(mut self, balancer: Arc<Balancer>, table_changed: Arc<Notify>) {
+    /// Applies the current configuration again if one of its files has changed.
+    async fn reload_files(&mut self) {
+        let files = self.files.clone();
+        if !self.host.tasks.blocking(move || files.are_outdated()).await.unwrap_or(false) {
+            return;
+        }
+        let errors = self.apply(self.config.clone()).await.err().unwrap_or_default();
+        if errors.is_empty() {
+            tracing::info!("changed files reloaded");
+        } else if errors != self.file_errors {
+            tracing::error!(problems = errors.join("; "), "changed files rejected, keeping the loaded ones");
+        }
+        self.file_errors = errors;
+    }
+
+    /// Follows all changes until the system stops, then drains the listeners.
+    pub(crate) async fn run(mut self, mut changes: watch::Receiver<Arc<Config>>) -> Drained {
         let tasks = self.host.tasks.clone();
-        loop {
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let grace = loop {
             tokio::select! {
-                Ok(()) = self.changes.changed() => {
-                    self.config = self.changes.borrow_and_update().clone();
-                    tracing::info!(routes = self.config.route.len(), "routes replaced");
+                Ok(()) = changes.changed() => {
+                    let config = changes.borrow_and_update().clone();
+                    match self.apply(config).await {
+                        Ok(()) => tracing::info!(routes = self.config.route.len(), "routes replaced"),
+                        Err(errors) => {
+                            tracing::error!(problems = errors.join("; "), "configuration rejected, keeping the last valid one");
+                        }
+                    }
                 }
-                () = any_changed(&mut self.services) => {}
-                _ = tasks.stopping() => return,
+                () = any_changed(&mut self.services) => {
+                    self.rebuild();
+                    tasks.sleep(REBUILD_INTERVAL_MIN).await;
+                }
+                Some(resolved) = self.resolver.next() => {
+                    if self.record(resolved) {
+                        self.rebuild();
+                    }
+                }
+                _ = ticks.tick() => {
+                    self.balancer.metrics.connections.set(self.frontends.connections().try_into().unwrap_or(i64::MAX));
+                    self.reload_files().await;
+                }
+                grace = tasks.stopping() => break grace,
             }
-            balancer.replace_table(self.build_table());
-            table_changed.notify_one();
-            if !tasks.sleep(REBUILD_INTERVAL_MIN).await {
-                return;
+        };
+        // The ports are freed at once, so that a successor can start while streams finish.
+        self.frontends.close_all().await;
+        let drained = async {
+            while self.frontends.connections() > 0 {
+                tokio::time::sleep(DRAIN_POLL).await;
             }
-        }
+        };
+        drop(timeout(grace, drained).await);
+        Drained { left: self.frontends.connections() }
     }
 }
 

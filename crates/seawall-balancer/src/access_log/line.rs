@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use seawall_policy::{Outcome, Wall};
+use seawall_proxy::Address;
 use serde::Serialize;
 
 use super::{Completion, RequestInfo};
@@ -22,7 +23,7 @@ pub(super) struct Line {
     outcome: &'static str,
     latency: Duration,
     attempts: u32,
-    backend: Option<std::net::SocketAddr>,
+    backend: Option<Address>,
 }
 
 /// The JSON fields, in output order.
@@ -38,7 +39,7 @@ struct JsonFields<'a> {
     outcome: &'static str,
     latency_ms: f64,
     tries: u32,
-    backend: Option<std::net::SocketAddr>,
+    backend: Option<String>,
 }
 
 impl Line {
@@ -57,7 +58,7 @@ impl Line {
             outcome: completion.outcome.map_or(REFUSED, Outcome::as_str),
             latency: completion.latency,
             attempts: completion.attempts,
-            backend: backend.map(Backend::addr),
+            backend: backend.map(|backend| backend.address().clone()),
         }
     }
 
@@ -81,7 +82,7 @@ impl Line {
             // Microsecond precision: further digits are noise and bloat the line.
             latency_ms: self.latency.as_micros() as f64 / 1e3,
             tries: self.attempts,
-            backend: self.backend,
+            backend: self.backend.as_ref().map(Address::to_string),
         };
         serde_json::to_writer(&mut *out, &fields)?;
         out.push(b'\n');

@@ -32,10 +32,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use seawall_net::exchange::Head;
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
 use seawall_policy::{Clock, Outcome};
+use seawall_proxy::Request;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -83,8 +83,7 @@ pub(crate) struct RequestInfo {
 
 /// How a request ended.
 pub(crate) struct Completion {
-    /// The status sent to the client; `None` if it got no response, or one produced outside the balancer's
-    /// logic.
+    /// The status sent to the client; `None` if it got no response.
     pub(crate) status: Option<StatusCode>,
     /// Outcome of the last attempt; `None` if there was no attempt.
     pub(crate) outcome: Option<Outcome>,
@@ -118,7 +117,8 @@ impl AccessLog {
     /// Captures the fields to log; `None` if the log is disabled.
     pub(crate) fn capture(
         config: &Arc<Config>,
-        head: &Head<'_>,
+        request: &Request,
+        client: IpAddr,
         route: Option<&RouteEntry>,
     ) -> Option<Box<RequestInfo>> {
         if !config.access_log.is_on() {
@@ -126,11 +126,11 @@ impl AccessLog {
         }
         Some(Box::new(RequestInfo {
             config: config.clone(),
-            client: head.peer.ip(),
-            method: truncate(head.method.as_str(), METHOD_MAX),
-            host: truncate(head.host, HOST_MAX),
-            path: truncate(head.path, PATH_MAX),
-            route: route.map(|r| format!("{}{}", r.host, r.path_prefix)),
+            client,
+            method: truncate(request.method.as_str(), METHOD_MAX),
+            host: truncate(request.host(), HOST_MAX),
+            path: truncate(request.path(), PATH_MAX),
+            route: route.map(ToString::to_string),
         }))
     }
 

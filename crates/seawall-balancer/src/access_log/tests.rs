@@ -1,10 +1,7 @@
 //! Tests of the access log's queue and file, without real requests.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use http::{HeaderMap, Method};
-use seawall_policy::Mono;
 use serde_json::Value;
 
 use super::*;
@@ -19,14 +16,8 @@ fn config(path: PathBuf) -> Arc<Config> {
 }
 
 fn log_request(log: &AccessLog, config: &Arc<Config>, path: &str) {
-    let (method, headers) = (Method::GET, HeaderMap::new());
-    let peer = SocketAddr::from(([127, 0, 0, 1], 9));
-    let query = Some("token=secret");
-    let deadline = Mono::default();
-    let attempt = seawall_policy::retry::Attempt::FIRST;
-    let head =
-        Head { method: &method, path, query, host: "one.test", headers: &headers, peer, attempt, deadline };
-    let request = AccessLog::capture(config, &head, None).expect("logging is enabled");
+    let request = Request { target: format!("{path}?token=secret"), ..Request::default() };
+    let request = AccessLog::capture(config, &request, [127, 0, 0, 1].into(), None).expect("logging is enabled");
     let status = Some(StatusCode::OK);
     let latency = Duration::from_micros(12_345);
     log.record(*request, &Completion { status, outcome: Some(Outcome::Success), attempts: 1, latency }, None);

@@ -108,6 +108,16 @@ impl Endpoint {
         }
     }
 
+    /// Whether connections to `other` would be the same as connections to this.
+    #[must_use]
+    pub fn has_same_settings(&self, other: &Endpoint) -> bool {
+        let settings = |endpoint: &Endpoint| {
+            let tls = endpoint.tls.as_ref().map(|tls| (Arc::as_ptr(&tls.config), tls.server_name.clone()));
+            (endpoint.protocol, endpoint.keepalive_timeout, tls)
+        };
+        (&self.address, &self.authority, settings(self)) == (&other.address, &other.authority, settings(other))
+    }
+
     /// Opens a connection. `limit` applies to connecting and to the TLS handshake separately.
     ///
     /// # Errors

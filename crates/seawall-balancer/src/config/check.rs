@@ -1,0 +1,116 @@
+//! Validation of the section as a whole. Every error starts with its key and ends with a fix.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use seawall_net::listener_config::ListenerConfig;
+use seawall_policy::retry;
+
+use super::{Config, Timeout};
+
+/// Attempts per request, over all kinds of failure.
+const ATTEMPTS_MAX: u32 = 8;
+const WORKERS_MAX: usize = 256;
+const POOLS_MAX: usize = 10_000;
+/// The length of a DNS label, since the registry also serves services' names by DNS.
+const NAME_LEN_MAX: usize = 63;
+
+/// Collects the errors below one key.
+pub(super) struct Report<'a> {
+    prefix: String,
+    errors: &'a mut Vec<String>,
+}
+
+impl Report<'_> {
+    pub(super) fn within(&mut self, key: &str) -> Report<'_> {
+        Report { prefix: format!("{}.{key}", self.prefix), errors: self.errors }
+    }
+
+    /// Adds `KEY: advice`.
+    pub(super) fn error(&mut self, message: impl Display) {
+        self.errors.push(format!("{}.{message}", self.prefix));
+    }
+
+    pub(super) fn require(&mut self, is_valid: bool, message: impl Display) {
+        if !is_valid {
+            self.error(message);
+        }
+    }
+
+    /// Adds the problems of the policy at `key`.
+    pub(super) fn policy(&mut self, key: &str, problems: impl IntoIterator<Item = String>) {
+        problems.into_iter().for_each(|problem| self.error(format!("{key}.{problem}")));
+    }
+
+    pub(super) fn positive(&mut self, key: &str, timeout: Option<Timeout>) {
+        self.require(
+            timeout.is_none_or(|timeout| !timeout.0.is_zero()),
+            format_args!("{key}: use a positive duration, such as \"1s\"; with 0 it would pass at once"),
+        );
+    }
+
+    pub(super) fn check_name(&mut self, key: &str, name: &str) {
+        let is_valid = (1..=NAME_LEN_MAX).contains(&name.len())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        self.require(is_valid, format_args!("{key}: invalid name {name:?}; use at most 63 letters, digits, '-', '_' or '.'"));
+    }
+
+    /// Checks the retry policies that a section sets, and their sum with those it inherits from `config`.
+    pub(super) fn retries(&mut self, own: [Option<&retry::Policy>; 3], config: &Config) {
+        let inherited = [&config.retry, &config.retry_connect, &config.retry_timeout];
+        let total: u32 = own.iter().zip(inherited).map(|(own, inherited)| own.unwrap_or(inherited).amplification() - 1).sum();
+        self.require(
+            total < ATTEMPTS_MAX,
+            format_args!(
+                "retry.attempts: use at most 7 retries in total across retry, retry_connect and retry_timeout; got {total}"
+            ),
+        );
+        for (key, policy) in ["retry", "retry_connect", "retry_timeout"].into_iter().zip(own) {
+            self.policy(key, policy.into_iter().flat_map(retry::Policy::check));
+        }
+    }
+}
+
+impl Config {
+    /// Validates the section and returns every error. It reads no files; see [`crate::check_files`].
+    #[must_use]
+    pub fn check(&self) -> Vec<String> {
+        let deadline = if self.main.deadline.is_zero() { Duration::MAX } else { self.main.deadline };
+        let mut errors = ListenerConfig { deadline, ..self.main.clone() }.check("balancer");
+        let report = &mut Report { prefix: "balancer".to_owned(), errors: &mut errors };
+        report.require(
+            self.workers <= WORKERS_MAX,
+            format_args!("workers: use 1 to {WORKERS_MAX}, or 0 for one per core; got {}", self.workers),
+        );
+        for (key, timeout) in [
+            ("connect_timeout", self.connect_timeout),
+            ("idle_timeout", self.idle_timeout),
+            ("head_timeout", self.head_timeout),
+            ("client_keepalive", self.client_keepalive),
+            ("resolve_interval", self.resolve_interval),
+        ] {
+            report.positive(key, Some(Timeout(timeout)));
+        }
+        report.require(
+            self.try_timeout <= deadline,
+            "try_timeout: use at most balancer.deadline, or less to leave time for a retry",
+        );
+        report.require(
+            (0.0..=1.0).contains(&self.panic_threshold),
+            format_args!("panic_threshold: use 0 (never) to 1, such as 0.5; got {}", self.panic_threshold),
+        );
+        report.retries([&self.retry, &self.retry_connect, &self.retry_timeout].map(Some), self);
+        report.policy("retry_budget", self.retry_budget.check());
+        self.probe.check(report);
+        report.policy("breaker", self.breaker.check());
+        self.check_listeners(report);
+        let listening: Vec<_> = self.listeners().iter().map(|(_, listener)| listener.listen).collect();
+        report.require(self.pool.len() <= POOLS_MAX, format_args!("pool: use at most {POOLS_MAX}; there are {}", self.pool.len()));
+        for (name, pool) in &self.pool {
+            report.check_name("pool", name);
+            pool.check(self, &listening, &mut report.within(&format!("pool.{name}")));
+        }
+        self.check_routes(&listening, report);
+        errors
+    }
+}

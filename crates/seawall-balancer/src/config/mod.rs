@@ -1,0 +1,223 @@
+//! The `[balancer]` section of the configuration file.
+//!
+//! Everything can change at run time except `workers`, `admin.listen`, `in_flight_max` and `shed`.
+
+mod check;
+mod listener;
+mod network;
+mod pool;
+mod probe;
+mod route;
+mod template;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use seawall_net::listener_config::ListenerConfig;
+use seawall_policy::retry::Class;
+use seawall_policy::{breaker, duration, retry};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
+pub use self::network::Network;
+pub use self::pool::{Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, WEIGHT_MAX};
+pub use self::probe::{Probe, ProbeKind, ProbeOverrides};
+pub use self::route::{HeaderChanges, Redirect, Route, Split};
+pub use self::template::{Template, Variable};
+
+/// The `[balancer]` section.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    /// The default listener's address, and the limits on requests of all listeners. A zero `deadline` means
+    /// none.
+    #[serde(flatten, deserialize_with = "listener")]
+    pub main: ListenerConfig,
+    /// Proxy threads; 0 means one per core.
+    pub workers: usize,
+    /// Client connections; 0 means as many as the limit on open files allows.
+    pub connections_max: usize,
+    /// Timeout for connecting to a backend. The kernel retransmits a SYN after 1 s; within a data centre that
+    /// means the first was lost.
+    #[serde(with = "duration")]
+    pub connect_timeout: Duration,
+    /// Per-attempt timeout until the response head arrives, including connecting. Zero means none, because
+    /// only the operator knows how slow a healthy backend may be, and a timeout runs the request twice.
+    #[serde(with = "duration")]
+    pub try_timeout: Duration,
+    /// The longest silence during a request, stream or tunnel.
+    #[serde(with = "duration")]
+    pub idle_timeout: Duration,
+    /// Limit for a TLS handshake, and for a request head.
+    #[serde(with = "duration")]
+    pub head_timeout: Duration,
+    /// How long a client's connection stays open between requests. Above the 60 s of common cloud balancers.
+    #[serde(with = "duration")]
+    pub client_keepalive: Duration,
+    /// How long an idle backend connection is reused. Common servers close theirs after 1 to 5 s, and a POST
+    /// that meets the close cannot be retried.
+    #[serde(with = "duration")]
+    pub backend_keepalive: Duration,
+    /// How often backends' host names are resolved.
+    #[serde(with = "duration")]
+    pub resolve_interval: Duration,
+    /// If less than this fraction of a pool is usable, health is ignored and all backends get traffic; 0
+    /// disables this. The default is 0.5, as in Envoy: below that the remaining backends would be overloaded.
+    pub panic_threshold: f64,
+    /// Peers whose `X-Forwarded-*` headers are believed.
+    pub trusted_proxies: Vec<Network>,
+    /// This balancer's zone, whose backends it prefers. Empty means no preference.
+    pub zone: String,
+    /// The secret that TLS session tickets derive from. Empty means a random one for this process.
+    pub ticket_key_file: PathBuf,
+    /// The admin API's listener.
+    pub admin: Admin,
+    pub access_log: AccessLog,
+    /// Retries on another backend after a 502, 503 or 504, or a broken connection.
+    pub retry: retry::Policy,
+    /// Retries after a failure to connect.
+    pub retry_connect: retry::Policy,
+    /// Retries after `try_timeout`.
+    pub retry_timeout: retry::Policy,
+    /// Retry budget shared by all requests to one pool.
+    pub retry_budget: retry::BudgetPolicy,
+    /// Active health checks.
+    pub probe: Probe,
+    /// Per-backend circuit breaker. By default it opens for 30 s when 50 % of at least 20 requests in 10 s
+    /// fail, and closes when 3 of 5 probes succeed.
+    #[serde(deserialize_with = "deserialize_breaker")]
+    pub breaker: breaker::Policy,
+    /// Listeners beside the default one; see [`Config::listeners`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub listener: Vec<Listener>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificate: Vec<Certificate>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pool: BTreeMap<String, Pool>,
+    pub route: Vec<Route>,
+}
+
+/// A duration that overrides an inherited one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timeout(#[serde(with = "duration")] pub Duration);
+
+impl Timeout {
+    /// The override if there is one, otherwise `inherited`.
+    #[must_use]
+    pub fn or(own: Option<Timeout>, inherited: Duration) -> Duration {
+        own.map_or(inherited, |timeout| timeout.0)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Admin {
+    /// Listen address for the admin API, `/metrics` and the health endpoints.
+    pub listen: SocketAddr,
+}
+
+impl Default for Admin {
+    fn default() -> Admin {
+        Admin { listen: SocketAddr::from(([127, 0, 0, 1], 8081)) }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AccessLog {
+    /// A file to append to, or `-` for standard output; empty disables the log. Off by default because it
+    /// records client addresses and paths, which is the operator's decision.
+    pub path: PathBuf,
+}
+
+impl AccessLog {
+    /// Whether requests are logged.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        !self.path.as_os_str().is_empty()
+    }
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            main: ListenerConfig { in_flight_max: 2048, deadline: Duration::ZERO, ..ListenerConfig::loopback(8080) },
+            workers: 0,
+            connections_max: 0,
+            connect_timeout: Duration::from_secs(1),
+            try_timeout: Duration::ZERO,
+            idle_timeout: Duration::from_secs(60),
+            head_timeout: Duration::from_secs(30),
+            client_keepalive: Duration::from_secs(75),
+            backend_keepalive: Duration::from_millis(900),
+            resolve_interval: Duration::from_secs(5),
+            panic_threshold: 0.5,
+            trusted_proxies: Vec::new(),
+            zone: String::new(),
+            ticket_key_file: PathBuf::new(),
+            admin: Admin::default(),
+            access_log: AccessLog::default(),
+            retry: retry::Policy {
+                on: vec![Class::Failed, Class::Unreachable, Class::Overloaded],
+                // As long as `idle_timeout`, so that a long poll survives the death of its backend.
+                within: Duration::from_secs(60),
+                ..retry::Policy::server_error()
+            },
+            retry_connect: retry::Policy::connect_failure(),
+            retry_timeout: retry::Policy::timeout_once(),
+            retry_budget: retry::BudgetPolicy::default(),
+            probe: Probe::default(),
+            breaker: breaker::Policy::failure_ratio(),
+            listener: Vec::new(),
+            certificate: Vec::new(),
+            pool: BTreeMap::new(),
+            route: ["links", "feed", "chat"].map(Route::to_service).into(),
+        }
+    }
+}
+
+impl Config {
+    /// The registry services that routes and pools use.
+    #[must_use]
+    pub fn services(&self) -> BTreeSet<&str> {
+        let services = self.route.iter().map(|route| &route.service).chain(self.pool.values().map(|pool| &pool.service));
+        services.filter_map(Option::as_deref).collect()
+    }
+
+    /// The host names among the backends.
+    #[must_use]
+    pub fn host_names(&self) -> BTreeSet<&str> {
+        let lists = self.route.iter().map(|route| &route.backends).chain(self.pool.values().map(|pool| &pool.backends));
+        let name = |location| if let Location::Name(name, _) = location { Some(name) } else { None };
+        lists.flatten().filter_map(Backend::location).filter_map(name).collect()
+    }
+}
+
+fn listener<'de, D: Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
+    Config::default().main.overlay(input)
+}
+
+/// Merges the configured keys over the balancer's default breaker, which differs from the policy's own
+/// default.
+fn deserialize_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<breaker::Policy, D::Error> {
+    let mut merged = serde_json::to_value(breaker::Policy::failure_ratio()).map_err(D::Error::custom)?;
+    merge_json(&mut merged, Value::deserialize(deserializer)?);
+    serde_json::from_value(merged).map_err(D::Error::custom)
+}
+
+fn merge_json(base: &mut Value, overrides: Value) {
+    match (base, overrides) {
+        (Value::Object(base), Value::Object(overrides)) => {
+            for (key, value) in overrides {
+                merge_json(base.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (base, overrides) => *base = overrides,
+    }
+}

@@ -1,0 +1,330 @@
+//! `[balancer.pool.NAME]`: backends, and how to choose, reach and protect them.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use seawall_policy::placement::ring::Bound;
+use seawall_policy::retry::hedge;
+use seawall_policy::{adaptive, breaker, duration, retry};
+use seawall_proxy::fields;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::check::Report;
+use super::listener::overlap;
+use super::{Config, ProbeKind, ProbeOverrides, Timeout};
+use crate::table::is_host_name;
+
+/// Maximum backends in a static list. Larger pools belong in the registry.
+const BACKENDS_MAX: usize = 1_000;
+pub const WEIGHT_MAX: u32 = 1_000;
+/// Longest path of a Unix socket: `sun_path` less its terminator.
+const UNIX_PATH_MAX: usize = 107;
+
+/// A key that is not set takes its value from `[balancer]`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Pool {
+    /// A service in the registry, instead of `backends`.
+    pub service: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<Backend>,
+    pub algorithm: Algorithm,
+    /// What `hash` and `maglev` hash. The client's address unless set.
+    pub hash_on: Option<HashKey>,
+    /// With `hash`, a backend above this multiple of the mean load passes requests on; 0 disables that.
+    pub hash_bound: f64,
+    /// The name of a cookie that keeps a client on its backend.
+    pub sticky_cookie: Option<String>,
+    /// Time over which a backend that has come up rises to its full weight.
+    #[serde(with = "duration")]
+    pub slow_start: Duration,
+    /// Whether a backend that is much slower than the others loses weight.
+    pub latency_weighting: bool,
+    pub protocol: PoolProtocol,
+    pub tls: Option<PoolTls>,
+    pub connect_timeout: Option<Timeout>,
+    pub try_timeout: Option<Timeout>,
+    pub backend_keepalive: Option<Timeout>,
+    pub probe: ProbeOverrides,
+    #[serde(deserialize_with = "some_breaker")]
+    pub breaker: Option<breaker::Policy>,
+    pub retry: Option<retry::Policy>,
+    pub retry_connect: Option<retry::Policy>,
+    pub retry_timeout: Option<retry::Policy>,
+    pub retry_budget: Option<retry::BudgetPolicy>,
+    pub hedge: Option<hedge::Policy>,
+    pub adaptive: Option<adaptive::Policy>,
+}
+
+fn some_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<breaker::Policy>, D::Error> {
+    super::deserialize_breaker(deserializer).map(Some)
+}
+
+impl Default for Pool {
+    fn default() -> Pool {
+        Pool {
+            service: None,
+            backends: Vec::new(),
+            algorithm: Algorithm::default(),
+            hash_on: None,
+            hash_bound: 1.25,
+            sticky_cookie: None,
+            slow_start: Duration::ZERO,
+            latency_weighting: true,
+            protocol: PoolProtocol::default(),
+            tls: None,
+            connect_timeout: None,
+            try_timeout: None,
+            backend_keepalive: None,
+            probe: ProbeOverrides::default(),
+            breaker: None,
+            retry: None,
+            retry_connect: None,
+            retry_timeout: None,
+            retry_budget: None,
+            hedge: None,
+            adaptive: None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Algorithm {
+    /// The less busy of two random backends.
+    #[default]
+    P2c,
+    RoundRobin,
+    LeastConnections,
+    /// A consistent-hash ring with bounded load.
+    Hash,
+    Maglev,
+}
+
+impl Algorithm {
+    #[must_use]
+    pub fn is_hashed(self) -> bool {
+        matches!(self, Algorithm::Hash | Algorithm::Maglev)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PoolProtocol {
+    #[default]
+    Http1,
+    /// Required for gRPC.
+    Http2,
+}
+
+/// TLS to the backends.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PoolTls {
+    /// The authorities to trust. The system's unless set.
+    pub ca_file: Option<PathBuf>,
+    /// The name to send and verify. The backend's host unless set.
+    pub server_name: Option<String>,
+    /// A client certificate.
+    pub cert_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
+    pub insecure_skip_verify: bool,
+}
+
+/// The part of a request that decides its backend.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum HashKey {
+    Client,
+    Path,
+    Header(String),
+    Cookie(String),
+    Query(String),
+}
+
+impl TryFrom<String> for HashKey {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<HashKey, String> {
+        Ok(match text.split_once(':').filter(|(_, name)| fields::is_token(name.as_bytes())) {
+            None if text == "client" => HashKey::Client,
+            None if text == "path" => HashKey::Path,
+            Some(("header", name)) => HashKey::Header(name.to_owned()),
+            Some(("cookie", name)) => HashKey::Cookie(name.to_owned()),
+            Some(("query", name)) => HashKey::Query(name.to_owned()),
+            _ => return Err(format!("invalid key {text:?}; use client, path, header:NAME, cookie:NAME or query:NAME")),
+        })
+    }
+}
+
+impl From<HashKey> for String {
+    fn from(key: HashKey) -> String {
+        match key {
+            HashKey::Client => "client".to_owned(),
+            HashKey::Path => "path".to_owned(),
+            HashKey::Header(name) => format!("header:{name}"),
+            HashKey::Cookie(name) => format!("cookie:{name}"),
+            HashKey::Query(name) => format!("query:{name}"),
+        }
+    }
+}
+
+/// An entry of `backends`: an address, or a table with more.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "BackendForm", into = "BackendForm")]
+pub struct Backend {
+    /// `HOST:PORT` or `unix:PATH`.
+    pub address: String,
+    pub weight: u32,
+    pub zone: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+#[serde(expecting = "invalid backend; use \"HOST:PORT\" or { address = \"HOST:PORT\", weight = 2, zone = \"a\" }")]
+enum BackendForm {
+    Address(String),
+    Table { address: String, weight: Option<u32>, zone: Option<String> },
+}
+
+impl From<BackendForm> for Backend {
+    fn from(form: BackendForm) -> Backend {
+        match form {
+            BackendForm::Address(address) => Backend::at(address),
+            BackendForm::Table { address, weight, zone } => Backend { address, weight: weight.unwrap_or(1), zone },
+        }
+    }
+}
+
+impl From<Backend> for BackendForm {
+    fn from(backend: Backend) -> BackendForm {
+        match backend {
+            Backend { address, weight: 1, zone: None } => BackendForm::Address(address),
+            Backend { address, weight, zone } => BackendForm::Table { address, weight: Some(weight), zone },
+        }
+    }
+}
+
+/// A parsed backend address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Location<'a> {
+    Ip(SocketAddr),
+    Name(&'a str, u16),
+    Unix(&'a Path),
+}
+
+impl Backend {
+    /// A backend with weight 1 and no zone.
+    pub fn at(address: impl ToString) -> Backend {
+        Backend { address: address.to_string(), weight: 1, zone: None }
+    }
+
+    /// `None` if the address is not one that can be connected to.
+    #[must_use]
+    pub fn location(&self) -> Option<Location<'_>> {
+        if let Some(path) = self.address.strip_prefix("unix:") {
+            return (1..=UNIX_PATH_MAX).contains(&path.len()).then(|| Location::Unix(Path::new(path)));
+        }
+        if let Ok(addr) = self.address.parse::<SocketAddr>() {
+            return (addr.port() != 0 && !addr.ip().is_unspecified()).then_some(Location::Ip(addr));
+        }
+        let (host, port) = self.address.rsplit_once(':')?;
+        let name = host.strip_suffix('.').unwrap_or(host);
+        // A numeric last label is a mistyped IPv4 address.
+        let is_name = is_host_name(name) && name.rsplit('.').next()?.parse::<u32>().is_err();
+        Some(Location::Name(host, port.parse().ok().filter(|port| *port != 0 && is_name)?))
+    }
+}
+
+impl Pool {
+    pub(super) fn check(&self, config: &Config, listening: &[SocketAddr], report: &mut Report<'_>) {
+        check_source(self.service.as_deref(), &self.backends, listening, report);
+        report.require(
+            self.hash_on.is_none() || self.algorithm.is_hashed(),
+            "hash_on: also set algorithm = \"hash\" or \"maglev\"",
+        );
+        report.require(
+            self.hash_bound == 0.0 || Bound::new(self.hash_bound).is_ok(),
+            format_args!("hash_bound: use 1 to 10, or 0 for no bound; got {}", self.hash_bound),
+        );
+        if let Some(name) = self.sticky_cookie.as_ref().filter(|name| !fields::is_token(name.as_bytes())) {
+            report.error(format!("sticky_cookie: invalid cookie name {name:?}; use letters, digits, '-' and '_'"));
+        }
+        report.positive("connect_timeout", self.connect_timeout);
+        if let Some(tls) = &self.tls {
+            if let Some(name) = tls.server_name.as_deref().filter(|name| ServerName::try_from(*name).is_err()) {
+                report.error(format!("tls.server_name: invalid name {name:?}; use a host name without a port"));
+            }
+            report.require(tls.key_file.is_none() || tls.cert_file.is_some(), "tls.key_file: also set cert_file");
+            report.require(
+                !tls.insecure_skip_verify || tls.ca_file.is_none(),
+                "tls.insecure_skip_verify: it would ignore ca_file; remove one of them",
+            );
+        }
+        if self.probe != ProbeOverrides::default() {
+            let probe = config.probe.for_pool(&self.probe, None);
+            probe.check(report);
+            report.require(
+                probe.kind != ProbeKind::Grpc || self.protocol == PoolProtocol::Http2,
+                "probe.kind: \"grpc\" needs protocol = \"http2\" in this pool",
+            );
+        }
+        let own = [&self.retry, &self.retry_connect, &self.retry_timeout].map(Option::as_ref);
+        if own.iter().any(Option::is_some) {
+            report.retries(own, config);
+        }
+        report.policy("retry_budget", self.retry_budget.iter().flat_map(retry::BudgetPolicy::check));
+        report.policy("breaker", self.breaker.iter().flat_map(breaker::Policy::check));
+        report.policy("hedge", self.hedge.iter().flat_map(hedge::Policy::check));
+        report.policy("adaptive", self.adaptive.iter().flat_map(adaptive::Policy::check));
+    }
+}
+
+/// Checks the `service` and `backends` keys of a pool or a route.
+pub(super) fn check_source(service: Option<&str>, backends: &[Backend], listening: &[SocketAddr], report: &mut Report<'_>) {
+    match (service, backends) {
+        (Some(_), [_, ..]) => report.error("service: set either service or backends, not both"),
+        (None, []) => report.error("service: set either service (service = \"links\") or backends"),
+        (Some(service), []) => report.check_name("service", service),
+        (None, _) if backends.len() > BACKENDS_MAX => {
+            report.error("backends: use at most 1000; register larger pools in the registry and set service");
+        }
+        (None, _) => {
+            let mut seen = BTreeSet::new();
+            for backend in backends {
+                if seen.insert(&backend.address) {
+                    check_backend(backend, listening, report);
+                } else {
+                    report.error(format!("backends: {} is listed twice; remove the duplicate", backend.address));
+                }
+            }
+        }
+    }
+}
+
+fn check_backend(backend: &Backend, listening: &[SocketAddr], report: &mut Report<'_>) {
+    let Backend { address, weight, .. } = backend;
+    let addr = match backend.location() {
+        None => {
+            let advice = match address.split_once("://") {
+                Some(("https", _)) => "omit the scheme, and set tls in a pool",
+                Some(_) => "omit the scheme and the path",
+                None => "use \"HOST:PORT\" with a specific address and a non-zero port, or \"unix:PATH\"",
+            };
+            return report.error(format!("backends: cannot connect to {address:?}; {advice}"));
+        }
+        Some(Location::Ip(addr)) => Some(addr),
+        Some(Location::Name("localhost", port)) => Some(SocketAddr::from(([127, 0, 0, 1], port))),
+        Some(_) => None,
+    };
+    // Behind a wildcard listener, only loopback is known to be this machine.
+    let is_own = |addr: SocketAddr, own: SocketAddr| addr == own || (addr.ip().is_loopback() && overlap(addr, own));
+    report.require(
+        !addr.is_some_and(|addr| listening.iter().any(|own| is_own(addr, *own))),
+        format_args!("backends: {address} is this balancer's own port, so requests would loop; use the application's port"),
+    );
+    report.require(*weight <= WEIGHT_MAX, format_args!("backends: {address} has weight {weight}; use 0 to {WEIGHT_MAX}"));
+}

@@ -1,0 +1,128 @@
+//! `[balancer.probe]`, and a pool's overrides of it.
+
+use std::time::Duration;
+
+use seawall_policy::{duration, probe};
+use serde::{Deserialize, Serialize};
+
+use super::Timeout;
+use super::check::Report;
+
+/// The registry services that are Seawall's own HTTP systems.
+const OWN_SERVICES: [&str; 5] = ["links", "chat", "graph", "feed", "feed-ranker"];
+/// Their readiness endpoint, and the path of an `http` probe that sets none.
+const READY_PATH: &str = "/-/ready";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Probe {
+    pub kind: ProbeKind,
+    /// Path requested by `http` checks; status 200 to 399 passes.
+    pub path: String,
+    /// The `Host` of `http` and `grpc` checks. Empty means the backend's address.
+    pub host: String,
+    /// The service that `grpc` checks ask about. Empty means the whole server.
+    pub service: String,
+    /// Time between the starts of two checks, with ±10 % jitter.
+    #[serde(with = "duration")]
+    pub interval: Duration,
+    #[serde(with = "duration")]
+    pub timeout: Duration,
+    /// Consecutive passes that mark a backend up.
+    pub rise: u32,
+    /// Consecutive failures that mark a backend down.
+    pub fall: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProbeKind {
+    /// `http` if there is a path or the service is one of Seawall's, otherwise `tcp`.
+    Auto,
+    /// `GET path` must return 200 to 399.
+    Http,
+    /// The backend must accept a connection, and complete the TLS handshake if the pool uses TLS.
+    Tcp,
+    /// `grpc.health.v1.Health/Check` must return `SERVING`.
+    Grpc,
+    /// Every backend counts as up.
+    None,
+}
+
+/// The keys that a pool sets. The others come from `[balancer.probe]`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ProbeOverrides {
+    pub kind: Option<ProbeKind>,
+    pub path: Option<String>,
+    pub host: Option<String>,
+    pub service: Option<String>,
+    pub interval: Option<Timeout>,
+    pub timeout: Option<Timeout>,
+    pub rise: Option<u32>,
+    pub fall: Option<u32>,
+}
+
+impl Default for Probe {
+    /// The fast profile: detects a dead backend within 4 s (1 s × 3 + 1 s timeout) instead of the slow
+    /// profile's 17 s, at five times the check traffic.
+    fn default() -> Probe {
+        Probe::from_policy(probe::Policy::fast())
+    }
+}
+
+impl Probe {
+    /// The slow profile: 5 s interval, 3 failures, 2 s timeout.
+    #[must_use]
+    pub fn slow() -> Probe {
+        Probe::from_policy(probe::Policy::default())
+    }
+
+    fn from_policy(policy: probe::Policy) -> Probe {
+        let probe::Policy { interval, timeout, rise, fall } = policy;
+        let [path, host, service] = Default::default();
+        Probe { kind: ProbeKind::Auto, path, host, service, interval, timeout, rise, fall }
+    }
+
+    /// The timing and thresholds as a policy.
+    #[must_use]
+    pub fn policy(&self) -> probe::Policy {
+        let Probe { interval, timeout, rise, fall, .. } = *self;
+        probe::Policy { interval, timeout, rise, fall }
+    }
+
+    /// The probe of a pool with these overrides and this registry service. Its kind is never `auto`.
+    #[must_use]
+    pub fn for_pool(&self, own: &ProbeOverrides, registry_service: Option<&str>) -> Probe {
+        let text = |own: &Option<String>, inherited: &String| own.as_ref().unwrap_or(inherited).clone();
+        let path = text(&own.path, &self.path);
+        let is_own_service = registry_service.is_some_and(|service| OWN_SERVICES.contains(&service));
+        // A pool that sets only a path wants it requested, whatever the inherited kind.
+        let kind = match own.kind.unwrap_or(if own.path.is_some() { ProbeKind::Auto } else { self.kind }) {
+            ProbeKind::Auto if is_own_service || !path.is_empty() => ProbeKind::Http,
+            ProbeKind::Auto => ProbeKind::Tcp,
+            kind => kind,
+        };
+        Probe {
+            kind,
+            path: if path.is_empty() { READY_PATH.to_owned() } else { path },
+            host: text(&own.host, &self.host),
+            service: text(&own.service, &self.service),
+            interval: Timeout::or(own.interval, self.interval),
+            timeout: Timeout::or(own.timeout, self.timeout),
+            rise: own.rise.unwrap_or(self.rise),
+            fall: own.fall.unwrap_or(self.fall),
+        }
+    }
+
+    pub(super) fn check(&self, report: &mut Report<'_>) {
+        let Probe { path, host, .. } = self;
+        let is_graphic = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
+        report.require(
+            path.is_empty() || (path.starts_with('/') && is_graphic(path)),
+            format_args!("probe.path: invalid path {path:?}; start with / and use no spaces, such as \"/healthz\""),
+        );
+        report.require(is_graphic(host), format_args!("probe.host: invalid host {host:?}; use no spaces"));
+        report.policy("probe", self.policy().check());
+    }
+}

@@ -1,0 +1,107 @@
+//! Text with placeholders, for redirects and request headers.
+
+use seawall_proxy::fields;
+use serde::{Deserialize, Serialize};
+
+/// A value of the current request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Variable {
+    Scheme,
+    /// Without the port.
+    Host,
+    /// After `strip_prefix`.
+    Path,
+    /// With its `?`, or empty.
+    Query,
+    /// The client's address, behind trusted proxies.
+    ClientIp,
+}
+
+const VARIABLES: [(&str, Variable); 5] = [
+    ("scheme", Variable::Scheme),
+    ("host", Variable::Host),
+    ("path", Variable::Path),
+    ("query", Variable::Query),
+    ("client_ip", Variable::ClientIp),
+];
+
+/// A valid header value in which `{name}` stands for a [`Variable`]. Other braces, as in JSON, are text.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Template {
+    source: String,
+    /// Each variable with the text before it.
+    parts: Vec<(String, Variable)>,
+    tail: String,
+}
+
+impl Template {
+    /// The text, if it has no placeholders.
+    #[must_use]
+    pub fn literal(&self) -> Option<&str> {
+        self.parts.is_empty().then_some(&self.source)
+    }
+
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.source
+    }
+
+    /// Fills in the placeholders. `append` adds a variable's value to the string.
+    #[must_use]
+    pub fn render(&self, append: impl Fn(Variable, &mut String)) -> String {
+        let mut out = String::new();
+        for (text, variable) in &self.parts {
+            out.push_str(text);
+            append(*variable, &mut out);
+        }
+        out + &self.tail
+    }
+}
+
+impl TryFrom<String> for Template {
+    type Error = String;
+
+    fn try_from(source: String) -> Result<Template, String> {
+        if !fields::is_value(source.as_bytes()) || source.trim() != source {
+            return Err(format!("invalid value {source:?}; remove control characters and surrounding spaces"));
+        }
+        let mut pieces = source.split('{');
+        let (mut parts, mut tail) = (Vec::new(), pieces.next().unwrap_or_default().to_owned());
+        for piece in pieces {
+            let is_name = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
+            let Some((name, rest)) = piece.split_once('}').filter(|(name, _)| is_name(name)) else {
+                tail.extend(["{", piece]);
+                continue;
+            };
+            let Some((_, variable)) = VARIABLES.iter().find(|(known, _)| *known == name) else {
+                let known = VARIABLES.map(|(known, _)| format!("{{{known}}}")).join(", ");
+                return Err(format!("unknown placeholder {{{name}}} in {source:?}; use {known}"));
+            };
+            parts.push((std::mem::replace(&mut tail, rest.to_owned()), *variable));
+        }
+        Ok(Template { source, parts, tail })
+    }
+}
+
+impl From<Template> for String {
+    fn from(template: Template) -> String {
+        template.source
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_names_in_braces_are_placeholders() {
+        let render = |text: &str| {
+            Template::try_from(text.to_owned()).map(|t| t.render(|name, out| out.push_str(&format!("<{name:?}>"))))
+        };
+        assert_eq!(render("https://{host}{path}{query}#x").unwrap(), "https://<Host><Path><Query>#x");
+        assert_eq!(render(r#"{"a":{"b":"{client_ip}"}}{}{"#).unwrap(), r#"{"a":{"b":"<ClientIp>"}}{}{"#);
+        assert!(render("{uri}").unwrap_err().contains("unknown placeholder {uri}"));
+        assert!(render("a\r\nb: c").is_err());
+    }
+}

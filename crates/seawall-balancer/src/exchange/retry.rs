@@ -1,0 +1,166 @@
+//! Decides whether a failed attempt is retried, and where.
+//!
+//! A retry goes to a different backend, without backoff, since that backend has not failed. GET, HEAD,
+//! OPTIONS, PUT and DELETE are idempotent; POST and PATCH are if they carry an `Idempotency-Key`. A request
+//! that never reached a backend had no effect, so it is retried whatever its method. Once all eligible
+//! backends have been tried, such a request gets one last attempt at any backend, after a backoff if that
+//! backend was tried before.
+//!
+//! Each kind of failure has its own policy and counter. By default a connection failure is retried up to
+//! three times, a timeout once with 1.5 times the timeout, and a 502, 503 or 504 twice. All kinds share the
+//! pool's retry budget.
+//!
+//! A request that is itself a retry (`x-seawall-attempt` above 1) is not retried here, because the caller
+//! already retries.
+
+use std::time::Duration;
+
+use seawall_policy::retry::{self, Attempt, Next};
+use seawall_policy::{Mono, Outcome, Rng};
+
+use crate::metrics::{Metrics, RetryReason};
+use crate::pick::{Affinity, AttemptKind, Choice, pick};
+use crate::pool::Pool;
+
+/// The attempts of one request or connection.
+pub(crate) struct Attempts {
+    affinity: Affinity,
+    idempotent: bool,
+    /// The client's own attempt number.
+    client_attempt: Attempt,
+    started: Mono,
+    deadline: Option<Mono>,
+    rng: Rng,
+    /// Indices of the pool members tried, in order.
+    tried: Vec<usize>,
+    connect_failures: u32,
+    timeouts: u32,
+    other_failures: u32,
+    last_resort_used: bool,
+}
+
+impl Attempts {
+    pub(crate) fn new(
+        affinity: Affinity,
+        idempotent: bool,
+        client_attempt: Attempt,
+        started: Mono,
+        deadline: Option<Mono>,
+        rng: Rng,
+    ) -> Attempts {
+        let [connect_failures, timeouts, other_failures] = [0; 3];
+        let (tried, last_resort_used) = (Vec::new(), false);
+        Attempts {
+            affinity,
+            idempotent,
+            client_attempt,
+            started,
+            deadline,
+            rng,
+            tried,
+            connect_failures,
+            timeouts,
+            other_failures,
+            last_resort_used,
+        }
+    }
+
+    pub(crate) fn tried(&self) -> &[usize] {
+        &self.tried
+    }
+
+    /// The number of the latest attempt, continuing the client's count so that backends see its retry as one.
+    pub(crate) fn number(&self) -> Attempt {
+        self.tried.iter().skip(1).fold(self.client_attempt, |number, _| number.next())
+    }
+
+    /// `first` grown for each timeout so far.
+    pub(crate) fn try_timeout(&self, pool: &Pool, first: Duration) -> Duration {
+        pool.settings.retry_timeout.timeout(1 + self.timeouts, first)
+    }
+
+    /// Whether a response that is cut off could be fetched from another backend.
+    pub(crate) fn may_retry_response(&self, pool: &Pool) -> bool {
+        let policy = &pool.settings.retry;
+        (self.idempotent || !policy.idempotent_only)
+            && pool.members.len() > 1
+            && policy.attempts > 1
+            && policy.retries_below(self.client_attempt)
+    }
+
+    fn pick(&mut self, pool: &Pool, kind: AttemptKind, now: Mono) -> Option<Choice> {
+        pick(pool, self.affinity, &self.tried, kind, &mut self.rng, now)
+    }
+
+    pub(crate) fn first(&mut self, pool: &Pool, now: Mono) -> Option<Choice> {
+        let choice = self.pick(pool, AttemptKind::First, now)?;
+        pool.budget.deposit(now);
+        self.tried.push(choice.index);
+        Some(choice)
+    }
+
+    /// Another backend for a copy of the request, if the budget allows one.
+    pub(crate) fn hedge(&mut self, pool: &Pool, metrics: &Metrics, now: Mono) -> Option<Choice> {
+        let choice = self.pick(pool, AttemptKind::Retry, now)?;
+        self.pay(pool, choice, retry::COST, metrics, now).inspect(|_| drop(metrics.hedges.inc()))
+    }
+
+    /// The next backend and the backoff, if a retry is allowed and possible.
+    pub(crate) fn retry(
+        &mut self,
+        pool: &Pool,
+        outcome: Outcome,
+        reason: RetryReason,
+        metrics: &Metrics,
+        now: Mono,
+    ) -> Option<(Choice, Duration)> {
+        let settings = &pool.settings;
+        let (policy, outcome, failures) = match reason {
+            // Refused or timed out while connecting: either way nothing was sent.
+            RetryReason::Connect => (&settings.retry_connect, Outcome::Unreachable, &mut self.connect_failures),
+            RetryReason::Timeout => (&settings.retry_timeout, Outcome::Timeout, &mut self.timeouts),
+            RetryReason::Broken | RetryReason::Status => (&settings.retry, outcome, &mut self.other_failures),
+        };
+        *failures += 1;
+        let is_unsent = reason == RetryReason::Connect;
+        let (elapsed, remaining) = (now.since(self.started), self.deadline.map_or(Duration::MAX, |at| at.since(now)));
+        let next = policy.next(*failures, outcome, self.idempotent || is_unsent, elapsed, remaining, &mut self.rng);
+        let (min_backoff, cost) = go_ahead(next).filter(|_| policy.retries_below(self.client_attempt))?;
+        let mut choice = self.pick(pool, AttemptKind::Retry, now);
+        if choice.is_none() && is_unsent && !std::mem::replace(&mut self.last_resort_used, true) {
+            choice = self.pick(pool, AttemptKind::LastResort, now);
+        }
+        let choice = choice?;
+        // No backoff for a different backend; one that was already tried gets time to recover.
+        let mut backoff = Duration::ZERO;
+        if self.tried.contains(&choice.index) {
+            let next = settings.retry.next(self.tried.len() as u32, Outcome::Failed, true, elapsed, remaining, &mut self.rng);
+            let Some((after, _)) = go_ahead(next) else {
+                choice.release(now);
+                return None;
+            };
+            backoff = after.max(min_backoff);
+        }
+        let choice = self.pay(pool, choice, cost, metrics, now)?;
+        metrics.record_retry(reason);
+        Some((choice, backoff))
+    }
+
+    fn pay(&mut self, pool: &Pool, choice: Choice, cost: u32, metrics: &Metrics, now: Mono) -> Option<Choice> {
+        if !pool.budget.withdraw(now, cost) {
+            metrics.budget_exhausted.inc();
+            choice.release(now);
+            return None;
+        }
+        self.tried.push(choice.index);
+        Some(choice)
+    }
+}
+
+/// The backoff and the cost of a retry that the policy allows.
+fn go_ahead(next: Next) -> Option<(Duration, u32)> {
+    match next {
+        Next::Again { after, cost } | Next::Elsewhere { after, cost } => Some((after, cost)),
+        Next::Stop(_) => None,
+    }
+}

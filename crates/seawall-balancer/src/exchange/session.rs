@@ -1,0 +1,317 @@
+//! The state of a request while it is forwarded: its attempts, its permits, and how it ends.
+//!
+//! ## What counts as a backend failure
+//!
+//! Every 5xx, failed or broken connection, and timeout before the response. A 429 does not: it usually concerns
+//! one client and must not open the breaker for all others. Nor does a stream that goes silent.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use http::StatusCode;
+use seawall_net::admission::AdmissionPermit;
+use seawall_policy::breaker::State;
+use seawall_policy::inflight::OwnedPermit;
+use seawall_policy::{Mono, Outcome, Rng, retry};
+use seawall_proxy::handler::{Decision, End, Error, Failure, FailureKind, Limits, Target};
+use seawall_proxy::{Reply, Response, Session};
+
+use super::outcome::Refusal;
+use super::retry::Attempts;
+use super::{View, record_refusal, rewrite};
+use crate::access_log::{Completion, RequestInfo};
+use crate::admission::RoutePermits;
+use crate::backend::InFlightAttempt;
+use crate::config::Timeout;
+use crate::metrics::{RequestOutcome, RetryReason};
+use crate::pick::{Affinity, Choice};
+use crate::pool::Pool;
+use crate::table::RouteEntry;
+
+/// A response with this header is never retried.
+const NO_RETRY: &str = "x-seawall-no-retry";
+
+/// What routing decided.
+pub(super) struct Start {
+    pub(super) route_index: usize,
+    pub(super) pool_index: usize,
+    pub(super) affinity: Affinity,
+    pub(super) idempotent: bool,
+    pub(super) deadline: Option<Mono>,
+    /// The client's own attempt number.
+    pub(super) attempt: retry::Attempt,
+    pub(super) is_https: bool,
+    pub(super) at: Mono,
+}
+
+/// The permits of a request.
+pub(super) struct Admitted {
+    /// The balancer's and the route's permits for a request in flight, which a stream gives back.
+    in_flight: Option<(AdmissionPermit, Option<OwnedPermit>)>,
+    adaptive: Option<OwnedPermit>,
+    _connection: Option<OwnedPermit>,
+}
+
+impl Admitted {
+    /// Adds the pool's permit to those of the balancer and the route.
+    pub(super) fn new(global: AdmissionPermit, route: Option<RoutePermits>, pool: &Pool) -> Result<Admitted, Refusal> {
+        let adaptive = pool.adaptive.as_ref().map(|limit| limit.try_acquire_owned()).transpose();
+        let adaptive = adaptive.map_err(|_| Refusal::new(RequestOutcome::PoolFull))?;
+        let (call, connection) = route.unzip();
+        Ok(Admitted { in_flight: Some((global, call)), adaptive, _connection: connection })
+    }
+}
+
+pub struct RequestSession {
+    view: Rc<View>,
+    start: Start,
+    admitted: Admitted,
+    attempts: Attempts,
+    hedge_at: Option<Mono>,
+    /// The backend forbade retries; this holds even if its response is cut off.
+    no_retry: bool,
+    /// Outcome of the last finished attempt.
+    last_outcome: Outcome,
+    /// The status that the client received.
+    status: Option<StatusCode>,
+    /// `None` if the access log is disabled.
+    log_info: Option<Box<RequestInfo>>,
+}
+
+pub struct Attempt {
+    target: Target,
+    /// The index of the pool member.
+    member: usize,
+    in_flight: InFlightAttempt,
+    /// What the response head says about the backend.
+    outcome: Outcome,
+}
+
+impl AsRef<Target> for Attempt {
+    fn as_ref(&self) -> &Target {
+        &self.target
+    }
+}
+
+impl RequestSession {
+    /// Picks the first backend.
+    pub(super) fn begin(
+        view: Rc<View>,
+        start: Start,
+        admitted: Admitted,
+        rng: Rng,
+        log_info: Option<Box<RequestInfo>>,
+    ) -> Decision<RequestSession> {
+        let (pool, now) = (&view.table.pools[start.pool_index], start.at);
+        let mut attempts = Attempts::new(start.affinity, start.idempotent, start.attempt, now, start.deadline, rng);
+        let Some(choice) = attempts.first(pool, now) else {
+            if pool.may_warn(now) {
+                tracing::warn!(pool = %pool.id, status = 503, "request failed: the pool has no eligible backend");
+            }
+            let mut refusal = Refusal::new(RequestOutcome::NoBackends);
+            rewrite::response(&view.table.routes[start.route_index], &mut refusal.reply.fields);
+            return Decision::Reply(record_refusal(&view.balancer, refusal, log_info));
+        };
+        let (hedge_at, no_retry, last_outcome, status) = (None, false, Outcome::Abandoned, None);
+        let mut session = RequestSession { view, start, admitted, attempts, hedge_at, no_retry, last_outcome, status, log_info };
+        session.schedule_hedge(now);
+        let first = session.attempt(choice, Duration::ZERO, now);
+        Decision::Forward(session, first)
+    }
+
+    fn pool(&self) -> &Pool {
+        &self.view.table.pools[self.start.pool_index]
+    }
+
+    fn route(&self) -> &RouteEntry {
+        &self.view.table.routes[self.start.route_index]
+    }
+
+    fn attempt(&self, choice: Choice, delay: Duration, now: Mono) -> Attempt {
+        let pool = self.pool();
+        let member = &pool.members[choice.index];
+        let first_timeout = Timeout::or(self.route().config.try_timeout, pool.settings.try_timeout);
+        let target = Target {
+            endpoint: member.endpoint.clone(),
+            delay,
+            connect_timeout: pool.settings.connect_timeout,
+            try_timeout: (!first_timeout.is_zero()).then(|| self.attempts.try_timeout(pool, first_timeout)),
+            number: self.attempts.number(),
+        };
+        let in_flight = member.backend.begin(choice.permit, now + delay);
+        Attempt { target, member: choice.index, in_flight, outcome: Outcome::Abandoned }
+    }
+
+    fn retry(&mut self, outcome: Outcome, reason: RetryReason, now: Mono) -> Option<Attempt> {
+        let View { table, balancer, .. } = &*self.view;
+        let pool = &table.pools[self.start.pool_index];
+        let (choice, backoff) = self.attempts.retry(pool, outcome, reason, &balancer.metrics, now)?;
+        Some(self.attempt(choice, backoff, now))
+    }
+
+    fn schedule_hedge(&mut self, now: Mono) {
+        let sent = self.attempts.tried().len() as u32;
+        let hedge = self.pool().hedge.as_ref().filter(|_| !self.start.attempt.is_retry());
+        self.hedge_at = hedge.and_then(|hedge| hedge.wait(now, sent, self.start.idempotent)).map(|wait| now + wait);
+    }
+
+    /// Records an attempt's outcome, and logs and counts the resulting state changes.
+    fn report(&mut self, attempt: &mut Attempt, outcome: Outcome, refused: bool, now: Mono) {
+        self.last_outcome = outcome;
+        let (metrics, backend) = (&self.view.balancer.metrics, &attempt.target.endpoint.address);
+        metrics.record_attempt(outcome);
+        let changes = attempt.in_flight.report(outcome, refused, now);
+        if let Some(duration) = changes.ejected {
+            metrics.ejections.inc();
+            tracing::warn!(%backend, ?duration, "backend refused a connection, ejected");
+        }
+        if let Some(change) = changes.breaker {
+            if matches!(change.to, State::Open { .. }) {
+                metrics.breaker_trips.inc();
+            }
+            let (from, to) = (change.from.as_str(), change.to.as_str());
+            tracing::warn!(%backend, from, to, "breaker changed state");
+        }
+    }
+
+    /// Records the time until the client got a response head, from a backend or not.
+    fn record_response(&mut self, status: StatusCode, outcome: Outcome, now: Mono) {
+        let (adaptive_permit, latency) = (self.admitted.adaptive.take(), now.since(self.start.at));
+        (self.status, self.hedge_at) = (Some(status), None);
+        self.view.balancer.metrics.http.record(status, Some(latency));
+        let pool = self.pool();
+        if let Some(hedge) = &pool.hedge {
+            hedge.record(now, latency);
+        }
+        if let (Some(adaptive), Some(_permit)) = (&pool.adaptive, adaptive_permit) {
+            adaptive.report(self.start.at, outcome, now);
+        }
+    }
+
+    /// Counts and logs the request. `member` is the backend that answered, if any.
+    fn finish(mut self, result: RequestOutcome, member: Option<usize>, now: Mono) {
+        self.view.balancer.metrics.record_request(result);
+        if let (Some(log), Some(log_info)) = (&self.view.balancer.log, self.log_info.take()) {
+            let tried = self.attempts.tried();
+            let backend = member.or(tried.last().copied()).map(|index| &*self.pool().members[index].backend);
+            let (outcome, attempts, latency) = (Some(self.last_outcome), tried.len() as u32, now.since(self.start.at));
+            log.record(*log_info, &Completion { status: self.status, outcome, attempts, latency }, backend);
+        }
+    }
+
+    fn set_sticky_cookie(&self, member: usize, response: &mut Response) {
+        let pool = self.pool();
+        if let Some(name) = pool.settings.own.sticky_cookie.as_ref().filter(|_| self.start.affinity.sticky != Some(member)) {
+            let (id, secure) = (&pool.members[member].sticky_id, if self.start.is_https { "; Secure" } else { "" });
+            response.fields.push("set-cookie", format!("{name}={id}; Path=/; HttpOnly; SameSite=Lax{secure}"));
+        }
+    }
+}
+
+impl Session for RequestSession {
+    type Attempt = Attempt;
+
+    fn limits(&self) -> Limits {
+        Limits {
+            idle_timeout: Timeout::or(self.route().config.idle_timeout, self.view.table.config.idle_timeout),
+            deadline: self.start.deadline,
+            idempotent: self.start.idempotent,
+            hold_response: self.attempts.may_retry_response(self.pool()),
+        }
+    }
+
+    fn on_response(&mut self, attempt: &mut Attempt, response: &Response, replayable: bool, now: Mono) -> Option<Attempt> {
+        let latency = now.since(attempt.in_flight.started());
+        self.view.balancer.metrics.upstream_seconds.observe(latency.as_secs_f64());
+        attempt.outcome = match response.status {
+            StatusCode::SERVICE_UNAVAILABLE if response.fields.contains("retry-after") => Outcome::Overloaded,
+            status if status.is_server_error() => Outcome::Failed,
+            _ => Outcome::Success,
+        };
+        // Not failures, which are often fast and would make a failing backend the standard for the others.
+        if attempt.outcome == Outcome::Success && self.pool().members.len() > 1 {
+            self.pool().members[attempt.member].backend.latency.record(latency);
+        }
+        self.no_retry = response.fields.contains(NO_RETRY);
+        if !replayable || self.no_retry || !matches!(response.status.as_u16(), 502..=504) {
+            return None;
+        }
+        // Without a retry, the backend's own error is more useful to the client than a generated one.
+        let retry = self.retry(attempt.outcome, RetryReason::Status, now)?;
+        self.report(attempt, attempt.outcome, false, now);
+        Some(retry)
+    }
+
+    fn on_failure(&mut self, attempt: &mut Attempt, failure: &Failure, replayable: bool, now: Mono) -> Option<Attempt> {
+        let (outcome, reason) = match failure.kind {
+            FailureKind::Local => (Outcome::Abandoned, RetryReason::Connect),
+            FailureKind::Timeout | FailureKind::Silent => (Outcome::Timeout, RetryReason::Timeout),
+            FailureKind::Connect | FailureKind::Broken => (Outcome::Unreachable, RetryReason::Broken),
+            FailureKind::Status => (Outcome::Failed, RetryReason::Status),
+        };
+        tracing::debug!(backend = %attempt.target.endpoint.address, error = failure.detail, "attempt failed");
+        self.report(attempt, outcome, failure.kind == FailureKind::Connect, now);
+        // A backend that is silent for `idle_timeout` may well be working on the request.
+        if !replayable || self.no_retry || failure.kind == FailureKind::Silent {
+            return None;
+        }
+        self.retry(outcome, if failure.reached { reason } else { RetryReason::Connect }, now)
+    }
+
+    fn hedge_at(&self) -> Option<Mono> {
+        self.hedge_at
+    }
+
+    fn hedge(&mut self, replayable: bool, now: Mono) -> Option<Attempt> {
+        self.hedge_at = None;
+        let View { table, balancer, .. } = &*self.view;
+        let pool = &table.pools[self.start.pool_index];
+        let choice = replayable.then(|| self.attempts.hedge(pool, &balancer.metrics, now))??;
+        self.schedule_hedge(now);
+        Some(self.attempt(choice, Duration::ZERO, now))
+    }
+
+    fn on_relay(&mut self, attempt: &Attempt, response: &mut Response, now: Mono) {
+        self.record_response(response.status, attempt.outcome, now);
+        self.set_sticky_cookie(attempt.member, response);
+        rewrite::response(self.route(), &mut response.fields);
+    }
+
+    fn on_data(&mut self, _: &[u8]) {}
+
+    fn on_stream(&mut self, relayed: Option<&mut Attempt>, now: Mono) {
+        (self.admitted.in_flight, self.admitted.adaptive) = (None, None);
+        if let Some(attempt) = relayed.filter(|attempt| attempt.outcome == Outcome::Success) {
+            self.report(attempt, Outcome::Success, false, now);
+        }
+    }
+
+    fn give_up(mut self, error: &Error, now: Mono) -> Reply {
+        let Refusal { outcome, mut reply } = Refusal::after(error);
+        if reply.status.is_server_error() && self.pool().may_warn(now) {
+            let (pool, tried, status) = (self.pool(), self.attempts.tried(), reply.status.as_u16());
+            let backend = tried.last().map(|index| pool.members[*index].backend.address().to_string());
+            let error = if let Error::Upstream(failure) = error { &failure.detail } else { "the deadline passed" };
+            tracing::warn!(route = %self.route(), pool = %pool.id, backend, attempts = tried.len(), status, error, "request failed");
+        }
+        rewrite::response(self.route(), &mut reply.fields);
+        self.record_response(reply.status, self.last_outcome, now);
+        self.finish(outcome.unwrap_or(RequestOutcome::BadGateway), None, now);
+        reply
+    }
+
+    fn on_end(mut self, mut relayed: Option<Attempt>, end: End, now: Mono) {
+        let head_outcome = relayed.as_ref().map_or(Outcome::Abandoned, |attempt| attempt.outcome);
+        let (outcome, result) = match end {
+            End::Complete | End::TimedOut if head_outcome == Outcome::Success => (head_outcome, RequestOutcome::Passed),
+            End::Complete | End::TimedOut => (head_outcome, RequestOutcome::Failed),
+            End::Broken => (Outcome::Unreachable, RequestOutcome::Broken),
+            End::Abandoned => (Outcome::Abandoned, RequestOutcome::Abandoned),
+        };
+        self.last_outcome = outcome;
+        if let Some(attempt) = &mut relayed {
+            self.report(attempt, outcome, false, now);
+        }
+        self.finish(result, relayed.map(|attempt| attempt.member), now);
+    }
+}

@@ -1,0 +1,249 @@
+//! Backend selection: chooses the backend for the next attempt, without I/O.
+//!
+//! ## Steps
+//!
+//! 1. Decide whether the pool's health checks can be trusted ([`PoolHealth`]).
+//! 2. Keep the eligible backends: up, not ejected or drained, and not yet tried by this request.
+//! 3. Take the one that the sticky cookie names, if it is among them.
+//! 4. Keep those in this balancer's zone, unless it has lost more than half of its backends.
+//! 5. Let the pool's `algorithm` choose, and choose again if that backend's breaker refuses.
+//!
+//! ## Panic mode
+//!
+//! If less than `panic_threshold` of the backends with known health are usable, faulty checks are more likely
+//! than a mass failure, and the remaining backends could not carry the load anyway. The pool then fails open
+//! and all backends are eligible. This state, [`Mode::Panic`], shows in the log, in a metric and in the admin
+//! API.
+//!
+//! Ejections apply even in panic mode, because they come from a connection refused within the last seconds:
+//! sending there again would only cost a retry and end at the same remaining backends. If all backends are
+//! ejected, ejections are ignored.
+//!
+//! ## Unchecked backends
+//!
+//! A new backend gets no traffic until its first check passes, unless no backend's health is known: a
+//! balancer that has just started must not reject all requests for the duration of a check.
+
+mod algorithm;
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use seawall_policy::breaker::{Breaker, Permit, State};
+use seawall_policy::{Mono, Outcome, Rng};
+
+use self::algorithm::Candidate;
+pub(crate) use self::algorithm::{Selector, weighted};
+use crate::backend::{Backend, Health};
+use crate::pool::{Member, Pool};
+
+/// How a pool uses its backends' health.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Empty,
+    /// No check has completed yet; all backends are eligible.
+    Unchecked,
+    /// Backends that are up are eligible.
+    Normal,
+    /// Too few backends are up to trust the checks; all are eligible.
+    Panic,
+}
+
+impl Mode {
+    /// The name used in the admin API and in logs.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Mode::Empty => "empty",
+            Mode::Unchecked => "unchecked",
+            Mode::Normal => "normal",
+            Mode::Panic => "panic",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PoolHealth {
+    /// The mode derived from the counts.
+    pub mode: Mode,
+    /// Backends that are up and not ejected.
+    pub up: usize,
+    /// Backends that are not drained.
+    pub total: usize,
+    all_ejected: bool,
+}
+
+impl PoolHealth {
+    /// Counts the members by state and derives the mode.
+    #[must_use]
+    pub fn of(members: &[Member], panic_threshold: f64, now: Mono) -> PoolHealth {
+        let (mut total, mut up, mut unchecked, mut ejected) = (0, 0, 0, 0);
+        for backend in members.iter().map(|member| &member.backend).filter(|backend| !backend.is_drained()) {
+            total += 1;
+            match (backend.ejected_until(now), backend.health()) {
+                (Some(_), _) => ejected += 1,
+                (None, Health::Up) => up += 1,
+                (None, Health::Unchecked) => unchecked += 1,
+                (None, Health::Down) => {}
+            }
+        }
+        let known = total - unchecked;
+        let mode = match known {
+            _ if total == 0 => Mode::Empty,
+            0 => Mode::Unchecked,
+            _ if (up as f64) < panic_threshold * known as f64 => Mode::Panic,
+            _ => Mode::Normal,
+        };
+        PoolHealth { mode, up, total, all_ejected: ejected == total }
+    }
+
+    /// Why health or ejection excludes `backend`, if it does. Ignores the breaker.
+    #[must_use]
+    pub fn exclusion(&self, backend: &Backend, now: Mono) -> Option<Exclusion> {
+        let ejected = backend.ejected_until(now).map(|until| Exclusion::Ejected { until });
+        match self.mode {
+            _ if backend.is_drained() => Some(Exclusion::Drained),
+            Mode::Panic | Mode::Unchecked | Mode::Empty => ejected.filter(|_| !self.all_ejected),
+            Mode::Normal => match backend.health() {
+                _ if ejected.is_some() => ejected,
+                Health::Up => None,
+                Health::Unchecked if self.up == 0 => None,
+                Health::Unchecked => Some(Exclusion::Unchecked),
+                Health::Down => Some(Exclusion::Down),
+            },
+        }
+    }
+}
+
+/// Why a backend is not eligible.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exclusion {
+    Drained,
+    /// Its health checks fail.
+    Down,
+    /// It has not passed its first check, and other backends have.
+    Unchecked,
+    /// It recently refused a connection.
+    Ejected { until: Mono },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AttemptKind {
+    /// The first attempt. If every breaker is open, a backend is picked regardless (fail open).
+    First,
+    /// A retry: only untried backends that their breaker admits.
+    Retry,
+    /// Connecting failed for every eligible backend: pick any, preferably an untried one.
+    LastResort,
+}
+
+/// The selected backend and its breaker permit, or `None` if the breaker was bypassed.
+pub(crate) struct Choice {
+    pub(crate) index: usize,
+    pub(crate) permit: Option<(Arc<Breaker>, Permit)>,
+}
+
+impl Choice {
+    /// Discards the choice, releasing a half-open breaker's probe slot.
+    pub(crate) fn release(self, now: Mono) {
+        if let Some((breaker, permit)) = self.permit {
+            breaker.report(permit, Outcome::Abandoned, now);
+        }
+    }
+}
+
+/// What ties a request to a particular backend.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Affinity {
+    /// The index of the member that the sticky cookie names.
+    pub(crate) sticky: Option<usize>,
+    /// The hash of the pool's `hash_on`.
+    pub(crate) key: Option<u64>,
+}
+
+thread_local! {
+    /// Reused, so that a pick does not allocate.
+    static CANDIDATES: RefCell<Vec<Candidate>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Selects a backend. `tried` holds the indices that this request was already sent to.
+pub(crate) fn pick(
+    pool: &Pool,
+    affinity: Affinity,
+    tried: &[usize],
+    kind: AttemptKind,
+    rng: &mut Rng,
+    now: Mono,
+) -> Option<Choice> {
+    let (members, health) = (&pool.members, pool.health(now));
+    let untried = |i: usize| !tried.contains(&i);
+    let eligible = |i: usize| untried(i) && health.exclusion(&members[i].backend, now).is_none();
+    let admitted = |index: usize| members[index].backend.admit(now).map(|permit| Choice { index, permit: Some(permit) });
+    // Before weights are considered: a backend of weight 0 keeps its sessions.
+    if let Some(choice) = affinity.sticky.filter(|i| kind != AttemptKind::LastResort && eligible(*i)).and_then(admitted) {
+        return Some(choice);
+    }
+    let is_local = |i: usize| members[i].zone.as_deref() == Some(&pool.settings.zone);
+    let prefers_zone = !pool.settings.zone.is_empty() && {
+        let local = (0..members.len()).filter(|i| is_local(*i));
+        2 * local.clone().filter(|i| health.exclusion(&members[*i].backend, now).is_none()).count() >= local.count()
+    };
+    let local = |i: usize| prefers_zone && is_local(i) && eligible(i);
+    let in_service = |i: usize| !members[i].backend.is_drained();
+    // Each step has the members to choose from, and whether their breakers decide.
+    let steps: &[(&dyn Fn(usize) -> bool, bool)] = match kind {
+        AttemptKind::First => &[(&local, true), (&eligible, true), (&eligible, false)],
+        AttemptKind::Retry => &[(&local, true), (&eligible, true)],
+        AttemptKind::LastResort => &[(&eligible, false), (&|i| in_service(i) && untried(i), false), (&in_service, false)],
+    };
+    let skipped = usize::from(kind != AttemptKind::LastResort && !prefers_zone);
+    CANDIDATES.with_borrow_mut(|candidates| {
+        steps[skipped..].iter().find_map(|(includes, asks_breaker)| {
+            let candidate = |index: usize| {
+                let weight = members[index].effective_weight(pool.settings.own.slow_start, now);
+                (weight > 0).then(|| Candidate { index, weight, in_flight: members[index].backend.in_flight() as u64 })
+            };
+            candidates.clear();
+            candidates.extend((0..members.len()).filter(|i| includes(*i)).filter_map(candidate));
+            while !candidates.is_empty() {
+                let position = pool.selector.choose(candidates, affinity.key, rng);
+                let index = candidates[position].index;
+                // Call `admit` only on the chosen backend: it takes a probe slot from a half-open breaker.
+                match if *asks_breaker { admitted(index) } else { Some(Choice { index, permit: None }) } {
+                    Some(choice) => return Some(choice),
+                    None => candidates.remove(position),
+                };
+            }
+            None
+        })
+    })
+}
+
+/// Describes why a backend is not eligible for a first attempt; `None` if it is.
+pub(crate) fn exclusion_reason(member: &Member, health: &PoolHealth, now: Mono) -> Option<String> {
+    let backend = &member.backend;
+    let seconds_until = |until: Mono| until.since(now).as_secs_f64();
+    match health.exclusion(backend, now) {
+        Some(Exclusion::Drained) => return Some("drained".to_owned()),
+        Some(Exclusion::Down) => {
+            let error = backend.last_error().unwrap_or_else(|| "recovering".to_owned());
+            return Some(format!("down: {error}"));
+        }
+        Some(Exclusion::Unchecked) => return Some("its first check has not passed yet".to_owned()),
+        Some(Exclusion::Ejected { until }) => {
+            return Some(format!("ejected for {:.1} s more: it refused a connection", seconds_until(until)));
+        }
+        None if member.base_weight() == 0 => return Some("its weight is 0".to_owned()),
+        None => {}
+    }
+    match backend.breaker_state(now) {
+        State::Open { until } => Some(format!(
+            "its breaker is open for {:.1} s more: too many requests failed",
+            seconds_until(until)
+        )),
+        State::Closed | State::HalfOpen => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,185 @@
+//! A pool at run time: its members, its settings, and the state of its policies.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use seawall_cluster::Freshness;
+use seawall_policy::adaptive::Adaptive;
+use seawall_policy::placement::hash;
+use seawall_policy::retry::Budget;
+use seawall_policy::retry::hedge::Hedge;
+use seawall_policy::{Mono, breaker, retry};
+use seawall_proxy::Endpoint;
+
+use crate::backend::Backend;
+use crate::config::{self, Config, Probe, Timeout};
+use crate::latency;
+use crate::pick::{PoolHealth, Selector};
+
+/// Weights are scaled by this, so that a fraction of weight 1 is a whole number.
+pub(crate) const WEIGHT_UNIT: u32 = 1_000;
+/// The share of its weight that a backend starts with during slow start, as in Envoy.
+const SLOW_START_MIN: f32 = 0.1;
+/// Minimum time between a pool's warnings about failed requests.
+const WARN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A pool's identity. Routes that name the same service or list the same backends share a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum PoolId {
+    Named(String),
+    Service(String),
+    Static(Vec<config::Backend>),
+}
+
+impl fmt::Display for PoolId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PoolId::Named(name) | PoolId::Service(name) => f.write_str(name),
+            PoolId::Static(backends) => {
+                f.write_str(&backends.iter().map(|backend| &*backend.address).collect::<Vec<_>>().join(","))
+            }
+        }
+    }
+}
+
+/// A pool's configuration, with what it inherits filled in.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settings {
+    /// The pool's own section. Read the inheritable keys from the fields below.
+    pub own: config::Pool,
+    pub connect_timeout: Duration,
+    pub try_timeout: Duration,
+    pub keepalive: Duration,
+    pub panic_threshold: f64,
+    pub zone: String,
+    pub probe: Probe,
+    pub breaker: Arc<breaker::Policy>,
+    pub retry: retry::Policy,
+    pub retry_connect: retry::Policy,
+    pub retry_timeout: retry::Policy,
+    pub retry_budget: retry::BudgetPolicy,
+}
+
+impl Settings {
+    #[must_use]
+    pub fn new(own: config::Pool, config: &Config) -> Settings {
+        Settings {
+            connect_timeout: Timeout::or(own.connect_timeout, config.connect_timeout),
+            try_timeout: Timeout::or(own.try_timeout, config.try_timeout),
+            keepalive: Timeout::or(own.backend_keepalive, config.backend_keepalive),
+            panic_threshold: config.panic_threshold,
+            zone: config.zone.clone(),
+            probe: config.probe.for_pool(&own.probe, own.service.as_deref()),
+            breaker: Arc::new(own.breaker.as_ref().unwrap_or(&config.breaker).clone()),
+            retry: own.retry.as_ref().unwrap_or(&config.retry).clone(),
+            retry_connect: own.retry_connect.as_ref().unwrap_or(&config.retry_connect).clone(),
+            retry_timeout: own.retry_timeout.as_ref().unwrap_or(&config.retry_timeout).clone(),
+            retry_budget: own.retry_budget.unwrap_or(config.retry_budget),
+            own,
+        }
+    }
+}
+
+/// A backend as a member of one pool.
+pub struct Member {
+    pub backend: Arc<Backend>,
+    pub endpoint: Arc<Endpoint>,
+    /// As configured or registered.
+    pub weight: u32,
+    pub zone: Option<String>,
+    /// The value of the sticky cookie: the same on every balancer, without spelling out the address.
+    pub sticky_id: String,
+    /// The share of its weight that its latency leaves it, as the bits of an `f32`.
+    latency_factor: AtomicU32,
+}
+
+impl Member {
+    #[must_use]
+    pub fn new(backend: Arc<Backend>, endpoint: Arc<Endpoint>, weight: u32, zone: Option<String>) -> Member {
+        let sticky_id = format!("{:016x}", hash::of(backend.address().to_string().as_bytes()));
+        Member { backend, endpoint, weight, zone, sticky_id, latency_factor: AtomicU32::new(1_f32.to_bits()) }
+    }
+
+    /// The weight that an operator has set, or else the configured one.
+    #[must_use]
+    pub fn base_weight(&self) -> u32 {
+        self.backend.weight_override().unwrap_or(self.weight)
+    }
+
+    /// The weight after slow start and latency, in thousandths.
+    #[must_use]
+    pub fn effective_weight(&self, slow_start: Duration, now: Mono) -> u64 {
+        let mut factor = f32::from_bits(self.latency_factor.load(Ordering::Relaxed));
+        if !slow_start.is_zero() {
+            factor *= now.since(self.backend.up_since()).div_duration_f32(slow_start).clamp(SLOW_START_MIN, 1.0);
+        }
+        u64::from(self.base_weight()) * (factor * WEIGHT_UNIT as f32) as u64
+    }
+
+    pub(crate) fn is_same(&self, other: &Member) -> bool {
+        Arc::ptr_eq(&self.backend, &other.backend)
+            && Arc::ptr_eq(&self.endpoint, &other.endpoint)
+            && (self.weight, &self.zone) == (other.weight, &other.zone)
+    }
+}
+
+/// A set of interchangeable backends.
+pub struct Pool {
+    pub id: PoolId,
+    pub settings: Settings,
+    pub freshness: Freshness,
+    /// The backends, in a stable order.
+    pub members: Vec<Member>,
+    /// Shared by retries and hedges.
+    pub budget: Arc<Budget>,
+    pub hedge: Option<Arc<Hedge>>,
+    pub adaptive: Option<Arc<Adaptive>>,
+    pub(crate) selector: Selector,
+    /// Monotonic nanoseconds.
+    quiet_until: AtomicU64,
+}
+
+impl Pool {
+    /// Creates a pool. Each policy keeps the state that it has in `previous`, unless its settings changed.
+    #[must_use]
+    pub fn new(id: PoolId, settings: Settings, freshness: Freshness, members: Vec<Member>, previous: Option<&Pool>) -> Pool {
+        let same = |is_same: fn(&Settings, &Settings) -> bool| previous.filter(|pool| is_same(&pool.settings, &settings));
+        let budget = same(|a, b| a.retry_budget == b.retry_budget).map(|pool| pool.budget.clone());
+        let hedge = same(|a, b| a.own.hedge == b.own.hedge).and_then(|pool| pool.hedge.clone());
+        let adaptive = same(|a, b| a.own.adaptive == b.own.adaptive).and_then(|pool| pool.adaptive.clone());
+        Pool {
+            budget: budget.unwrap_or_else(|| Arc::new(Budget::new(settings.retry_budget))),
+            hedge: hedge.or_else(|| settings.own.hedge.clone().map(|policy| Arc::new(Hedge::new(policy)))),
+            adaptive: adaptive.or_else(|| settings.own.adaptive.as_ref().map(|policy| Arc::new(Adaptive::new(policy)))),
+            selector: Selector::new(&settings.own, &members),
+            quiet_until: AtomicU64::new(0),
+            id,
+            settings,
+            freshness,
+            members,
+        }
+    }
+
+    #[must_use]
+    pub fn health(&self, now: Mono) -> PoolHealth {
+        PoolHealth::of(&self.members, self.settings.panic_threshold, now)
+    }
+
+    /// Recomputes how much weight slow members lose.
+    pub(crate) fn update_latency_factors(&self) {
+        if self.settings.own.latency_weighting && self.members.len() > 1 {
+            let typical: Vec<_> = self.members.iter().map(|member| member.backend.latency.update()).collect();
+            for (member, factor) in self.members.iter().zip(latency::weight_factors(&typical)) {
+                member.latency_factor.store(factor.to_bits(), Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Whether to log a failed request now.
+    pub(crate) fn may_warn(&self, now: Mono) -> bool {
+        let next = |until| (now.0 >= until).then_some((now + WARN_INTERVAL).0);
+        self.quiet_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+    }
+}

@@ -1,0 +1,226 @@
+//! Builds tables, and holds the state that survives a rebuild: backends, their connections, pools' policies,
+//! routes' limits, and the last known addresses of each service and host name.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use seawall_cluster::{Freshness, Instance, Snapshot};
+use seawall_policy::Mono;
+use seawall_proxy::{Address, Endpoint, Protocol, UpstreamTls};
+
+use super::index::Index;
+use super::{HostPattern, RouteEntry, Table};
+use crate::admission::RouteAdmission;
+use crate::backend::Backend;
+use crate::config::{self, Config, Location, PoolProtocol, Route};
+use crate::files::Files;
+use crate::pool::{Member, Pool, PoolId, Settings};
+
+/// How long a removed backend's state is kept: long enough for a restart at the same address.
+const BACKEND_RETENTION: Duration = Duration::from_secs(60);
+/// The key in a registered instance's metadata that names its zone.
+const ZONE_KEY: &str = "zone";
+
+/// A backend's named pool, if any, and its address.
+type BackendKey = (Option<String>, Address);
+
+#[derive(Default)]
+pub struct TableBuilder {
+    backends: HashMap<BackendKey, BackendEntry>,
+    pools: HashMap<PoolId, Arc<Pool>>,
+    /// By host, path and conditions.
+    admissions: HashMap<(HostPattern, String, String), Arc<RouteAdmission>>,
+    services: HashMap<String, Snapshot>,
+    hosts: HashMap<String, Vec<IpAddr>>,
+    seed: u64,
+}
+
+struct BackendEntry {
+    backend: Arc<Backend>,
+    /// By authority, since one address may have several names.
+    endpoints: HashMap<String, Arc<Endpoint>>,
+    /// Whether the newest table contains it.
+    is_listed: bool,
+    /// When it was last in a table.
+    last_listed: Mono,
+}
+
+/// A member before it has state.
+struct Listed {
+    address: Address,
+    authority: String,
+    weight: u32,
+    zone: Option<String>,
+}
+
+impl TableBuilder {
+    /// `seed` must be secret, or clients could choose addresses that share a rate limit bucket.
+    #[must_use]
+    pub fn new(seed: u64) -> TableBuilder {
+        TableBuilder { seed, ..TableBuilder::default() }
+    }
+
+    /// Records a discovery snapshot. An empty list replaces the last one only if it is fresh from the
+    /// registry, or if `fail-closed` dropped an expired one.
+    pub fn update_service(&mut self, service: &str, snapshot: &Snapshot) {
+        let is_authoritative = matches!(snapshot.freshness, Freshness::Fresh | Freshness::Expired);
+        match self.services.get_mut(service) {
+            Some(last) if snapshot.instances.is_empty() && !is_authoritative => last.freshness = snapshot.freshness,
+            _ => drop(self.services.insert(service.to_owned(), snapshot.clone())),
+        }
+    }
+
+    /// Records the addresses of a host name. Returns whether they changed.
+    pub fn update_host(&mut self, name: &str, addresses: &[IpAddr]) -> bool {
+        self.hosts.insert(name.to_owned(), addresses.to_vec()).is_none_or(|last| last != addresses)
+    }
+
+    /// Builds the table for `config`, which must be valid, and the recorded addresses.
+    pub fn build(&mut self, config: &Arc<Config>, files: &Files, now: Mono) -> Table {
+        // Backends in the previous table were in use until now, however old that table is.
+        for entry in self.backends.values_mut().filter(|entry| entry.is_listed) {
+            (entry.is_listed, entry.last_listed) = (false, now);
+        }
+        let (mut positions, mut pools) = (HashMap::new(), Vec::new());
+        let mut position = |builder: &mut TableBuilder, id: PoolId| {
+            *positions.entry(id).or_insert_with_key(|id| {
+                pools.push(builder.pool(id, config, files, now));
+                pools.len() - 1
+            })
+        };
+        let previous = std::mem::take(&mut self.admissions);
+        let mut routes = Vec::with_capacity(config.route.len());
+        for route in &config.route {
+            let Some(host) = HostPattern::parse(&route.host) else { continue };
+            let key = (host.clone(), route.path_pattern().to_owned(), route.conditions());
+            let kept = previous.get(&key).filter(|admission| admission.matches_config(route)).cloned();
+            let admission = kept.unwrap_or_else(|| Arc::new(RouteAdmission::new(route, self.seed)));
+            self.admissions.insert(key, admission.clone());
+            let pools = destinations(route).into_iter().map(|(id, weight)| (position(self, id), weight)).collect();
+            routes.push(RouteEntry { host, config: route.clone(), admission, pools });
+        }
+        // Also the pools that no route uses yet, so that their health is known when one does.
+        for name in config.pool.keys() {
+            position(self, PoolId::Named(name.clone()));
+        }
+        self.pools = pools.iter().map(|pool| (pool.id.clone(), pool.clone())).collect();
+        self.prune(config, now);
+        Table { config: config.clone(), index: Index::new(&mut routes), routes, pools }
+    }
+
+    fn pool(&mut self, id: &PoolId, config: &Config, files: &Files, now: Mono) -> Arc<Pool> {
+        let (name, own) = match id {
+            PoolId::Named(name) => (Some(name), config.pool.get(name).cloned().unwrap_or_default()),
+            PoolId::Service(name) => (None, config::Pool { service: Some(name.clone()), ..config::Pool::default() }),
+            PoolId::Static(backends) => (None, config::Pool { backends: backends.clone(), ..config::Pool::default() }),
+        };
+        let (mut listed, freshness) = match own.service.as_ref().map(|service| self.services.get(service)) {
+            Some(Some(snapshot)) => (registered(&snapshot.instances), snapshot.freshness),
+            Some(None) => (Vec::new(), Freshness::Unknown),
+            None => (own.backends.iter().flat_map(|backend| self.expand(backend)).collect(), Freshness::Static),
+        };
+        let mut seen = std::collections::HashSet::new();
+        listed.retain(|member| seen.insert(member.address.to_string()));
+        let settings = Settings::new(own, config);
+        let members: Vec<Member> = listed.into_iter().map(|listed| self.member(name, listed, &settings, files, now)).collect();
+        let previous = self.pools.get(id);
+        let is_unchanged = |pool: &&Arc<Pool>| {
+            (pool.freshness, pool.members.len(), &pool.settings) == (freshness, members.len(), &settings)
+                && pool.members.iter().zip(&members).all(|(a, b)| a.is_same(b))
+        };
+        match previous.filter(is_unchanged) {
+            Some(pool) => pool.clone(),
+            None => Arc::new(Pool::new(id.clone(), settings, freshness, members, previous.map(|pool| &**pool))),
+        }
+    }
+
+    /// The members that one entry of `backends` stands for. A name's IPv6 addresses are the same machines as
+    /// its IPv4 addresses, so they are members only if it has none of those.
+    fn expand(&self, backend: &config::Backend) -> Vec<Listed> {
+        let (addresses, authority) = match backend.location() {
+            Some(Location::Ip(addr)) => (vec![addr.into()], &*backend.address),
+            Some(Location::Unix(path)) => (vec![Address::Unix(path.to_owned())], "localhost"),
+            Some(Location::Name(name, port)) => {
+                let all = self.hosts.get(name).into_iter().flatten().map(|ip| SocketAddr::new(*ip, port));
+                let addresses = match all.partition::<Vec<_>, _>(SocketAddr::is_ipv4) {
+                    (v4, v6) if v4.len() == 1 => vec![Address::Ip { addr: v4[0], fallback: v6.first().copied() }],
+                    (v4, v6) => if v4.is_empty() { v6 } else { v4 }.into_iter().map(Address::from).collect(),
+                };
+                (addresses, &*backend.address)
+            }
+            None => return Vec::new(),
+        };
+        let config::Backend { weight, zone, .. } = backend;
+        let listed = |address| Listed { address, authority: authority.to_owned(), weight: *weight, zone: zone.clone() };
+        addresses.into_iter().map(listed).collect()
+    }
+
+    fn member(&mut self, pool: Option<&String>, listed: Listed, settings: &Settings, files: &Files, now: Mono) -> Member {
+        let Listed { address, authority, weight, zone } = listed;
+        let entry = self.backends.entry((pool.cloned(), address.clone())).or_insert_with(|| BackendEntry {
+            backend: Arc::new(Backend::new(address.clone(), &settings.breaker)),
+            endpoints: HashMap::new(),
+            is_listed: true,
+            last_listed: now,
+        });
+        entry.is_listed = true;
+        entry.backend.set_breaker(&settings.breaker);
+        let protocol = match settings.own.protocol {
+            PoolProtocol::Http1 => Protocol::Http1,
+            PoolProtocol::Http2 => Protocol::Http2,
+        };
+        let tls = pool.and_then(|name| files.pool_tls(name)).map(|config| {
+            let configured = settings.own.tls.as_ref().and_then(|tls| tls.server_name.as_deref());
+            UpstreamTls { config: config.clone(), server_name: server_name(configured, &authority) }
+        });
+        let fresh = Endpoint::new(address, authority.clone(), protocol, tls, settings.keepalive);
+        let endpoint = match entry.endpoints.get(&authority).filter(|kept| kept.has_same_settings(&fresh)) {
+            Some(kept) => kept.clone(),
+            None => entry.endpoints.entry(authority).insert_entry(Arc::new(fresh)).get().clone(),
+        };
+        Member::new(entry.backend.clone(), endpoint, weight, zone)
+    }
+
+    fn prune(&mut self, config: &Config, now: Mono) {
+        self.backends.retain(|_, entry| {
+            entry.is_listed || now.since(entry.last_listed) < BACKEND_RETENTION || entry.backend.in_flight() > 0
+        });
+        let (services, hosts) = (config.services(), config.host_names());
+        self.services.retain(|name, _| services.contains(name.as_str()));
+        self.hosts.retain(|name, _| hosts.contains(name.as_str()));
+    }
+}
+
+/// A route's pools and their weights.
+fn destinations(route: &Route) -> Vec<(PoolId, u32)> {
+    let single = match (&route.pool, &route.service) {
+        (Some(name), _) => PoolId::Named(name.clone()),
+        (None, Some(service)) => PoolId::Service(service.clone()),
+        _ if !route.backends.is_empty() => PoolId::Static(route.backends.clone()),
+        _ => return route.split.iter().map(|split| (PoolId::Named(split.pool.clone()), split.weight)).collect(),
+    };
+    vec![(single, 1)]
+}
+
+fn registered(instances: &[Instance]) -> Vec<Listed> {
+    let listed = |Instance { addr, weight, meta, .. }: &Instance| Listed {
+        address: (*addr).into(),
+        authority: addr.to_string(),
+        // Consul's own limit, which keeps products of weights and loads within 64 bits.
+        weight: (*weight).min(u16::MAX.into()),
+        zone: meta.get(ZONE_KEY).cloned(),
+    };
+    let mut members: Vec<Listed> = instances.iter().map(listed).collect();
+    members.sort_by(|a, b| a.address.cmp(&b.address));
+    members
+}
+
+/// The configured name, or else the host of `authority`.
+fn server_name(configured: Option<&str>, authority: &str) -> ServerName<'static> {
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']']);
+    // A name that TLS cannot express fails verification, with an error that shows this address.
+    ServerName::try_from(configured.unwrap_or(host).to_owned()).unwrap_or(IpAddr::from([0, 0, 0, 0]).into())
+}

@@ -1,0 +1,83 @@
+//! The routing table: built from the configuration and service discovery, immutable, and replaced atomically.
+//! A request keeps the table it started with.
+//!
+//! ## Precedence
+//!
+//! An exact host beats a wildcard, a longer wildcard beats a shorter one, and `*` comes last. There is no
+//! fallback to a less specific host: the routes for `api.example.org` alone decide what is served there.
+//! Among a host's routes the order is that of the Kubernetes Gateway API: an exact path, the longest prefix, a
+//! method match, the most headers, the most query parameters, and then the order in the file.
+
+mod builder;
+mod host;
+mod index;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use percent_encoding::percent_decode_str;
+use seawall_proxy::{Request, path};
+
+pub use self::builder::TableBuilder;
+pub use self::host::HostPattern;
+pub(crate) use self::host::is_host_name;
+use self::index::Index;
+use crate::admission::RouteAdmission;
+use crate::config::{Config, Route};
+use crate::pool::Pool;
+
+/// A route, resolved to its admission control and pools.
+pub struct RouteEntry {
+    pub host: HostPattern,
+    pub config: Route,
+    pub admission: Arc<RouteAdmission>,
+    /// Indices into [`Table::pools`], with their weights. Empty for a redirect.
+    pub pools: Vec<(usize, u32)>,
+}
+
+/// The host and the path, as in the access log.
+impl fmt::Display for RouteEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.host, self.config.path_pattern())
+    }
+}
+
+impl RouteEntry {
+    /// Whether the conditions other than host and path hold.
+    fn accepts(&self, request: &Request, listener: &str) -> bool {
+        let Route { listeners, methods, headers, query, .. } = &self.config;
+        let is_in = |list: &[String], value: &str| list.is_empty() || list.iter().any(|item| item == value);
+        let matches = |expected: &str, value: &[u8]| expected == "*" || value == expected.as_bytes();
+        is_in(listeners, listener)
+            && is_in(methods, request.method.as_str())
+            && headers.iter().all(|(name, expected)| request.fields.get_all(name).any(|value| matches(expected, value)))
+            && query.iter().all(|(name, expected)| parameter(request, name).is_some_and(|value| matches(expected, &value)))
+    }
+}
+
+/// The decoded value of the first query parameter of this name.
+pub(crate) fn parameter(request: &Request, name: &str) -> Option<Vec<u8>> {
+    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
+    let mut pairs = request.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.find(|(key, _)| decode(key) == name.as_bytes()).map(|(_, value)| decode(value))
+}
+
+/// The routing table; see the module documentation.
+pub struct Table {
+    /// The configuration it was built from.
+    pub config: Arc<Config>,
+    /// All routes, by host and then in matching order.
+    pub routes: Vec<RouteEntry>,
+    pub pools: Vec<Arc<Pool>>,
+    index: Index,
+}
+
+impl Table {
+    /// The index of the route for a request whose path is [resolved](path::resolve).
+    #[must_use]
+    pub fn find(&self, request: &Request, listener: &str) -> Option<usize> {
+        self.index.find(request.host(), &path::match_key(request.path()), |i| self.routes[i].accepts(request, listener))
+    }
+}
