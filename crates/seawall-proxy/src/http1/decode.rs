@@ -54,8 +54,13 @@ impl Decoder {
     /// Decodes up to the end of the next piece of data.
     ///
     /// # Errors
-    /// What is wrong with the chunked coding.
+    /// What is wrong with the chunked coding. An error consumes nothing, so another call fails too.
     pub fn decode(&mut self, input: &[u8]) -> Result<Decoded, &'static str> {
+        let before = *self;
+        self.advance(input).inspect_err(|_| *self = before)
+    }
+
+    fn advance(&mut self, input: &[u8]) -> Result<Decoded, &'static str> {
         let mut at = 0;
         loop {
             let rest = &input[at..];
@@ -151,8 +156,27 @@ fn trailers(input: &[u8]) -> Result<Option<Trailers>, &'static str> {
             for header in headers.iter().filter(|header| fields::is_allowed_trailer(header.name.as_bytes())) {
                 trailers.push(header.name, header.value);
             }
-            Ok(Some((len, Some(Box::new(trailers)))))
+            Ok(Some((len, (!trailers.as_bytes().is_empty()).then(|| Box::new(trailers)))))
         }
         _ => Err("the trailers are malformed or too large"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_body_does_not_end_on_a_second_call() {
+        let mut decoder = Decoder::ChunkEnd;
+        for _ in 0..2 {
+            assert!(decoder.decode(b"\r\n0\r\nGET / HTTP/1.1\r\n\r\n").is_err());
+        }
+    }
+
+    #[test]
+    fn body_with_only_forbidden_trailers_has_none() {
+        let decoded = Decoder::ChunkSize.decode(b"0\r\nHost: a\r\n\r\n").unwrap();
+        assert_eq!((decoded.len, decoded.trailers), (14, None));
     }
 }
