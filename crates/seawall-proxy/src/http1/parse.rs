@@ -16,6 +16,8 @@ use crate::message::{
 
 /// Maximum fields in a response head.
 const RESPONSE_FIELDS_MAX: usize = 256;
+/// Maximum fields that `Connection` may name. Each is compared with every field of the head.
+const CONNECTION_OPTIONS_MAX: usize = 32;
 
 /// A parsed head.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,7 +61,8 @@ impl<'a> Repeated<'a> {
 }
 
 impl<'a> Sorted<'a> {
-    fn new(headers: &[Header<'a>], bytes: usize) -> Sorted<'a> {
+    /// Returns `None` if `Connection` names too many fields.
+    fn new(headers: &[Header<'a>], bytes: usize) -> Option<Sorted<'a>> {
         let mut sorted = Sorted { fields: Fields::with_capacity(headers.len(), bytes), ..Sorted::default() };
         let mut hop_by_hop = Vec::new();
         for &Header { name, value } in headers {
@@ -81,6 +84,7 @@ impl<'a> Sorted<'a> {
                             _ if is(option, "keep-alive") => sorted.keep_alive = true,
                             _ if is(option, "close") => sorted.close = true,
                             _ if is(option, "upgrade") => sorted.upgrading = true,
+                            _ if hop_by_hop.len() == CONNECTION_OPTIONS_MAX => return None,
                             name => hop_by_hop.push(name),
                         }
                     }
@@ -90,7 +94,7 @@ impl<'a> Sorted<'a> {
         if !hop_by_hop.is_empty() {
             sorted.fields.retain(|name| !hop_by_hop.iter().any(|hop| hop.eq_ignore_ascii_case(name)));
         }
-        sorted
+        Some(sorted)
     }
 
     fn is_persistent(&self, version: Version) -> bool {
@@ -123,7 +127,10 @@ pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
     let mut headers = [const { MaybeUninit::uninit() }; REQUEST_FIELDS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
     let len = match parsed.parse_with_uninit_headers(input, &mut headers) {
-        Ok(Status::Complete(len)) => len,
+        Ok(Status::Complete(len)) if !has_bare_lf(&input[..len]) => len,
+        Ok(Status::Complete(_)) => return Err(bare_lf()),
+        // httparse skips any number of leading line feeds, and each would make the caller parse again.
+        Ok(Status::Partial) if has_bare_lf(input) => return Err(bare_lf()),
         Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Ok(None),
         Ok(Status::Partial) if parsed.method.is_some() && parsed.path.is_none() => {
             return Err(message::target_too_long());
@@ -135,13 +142,12 @@ pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
         }
         Err(error) => return Err(Problem::bad_request(format!("the request head is malformed: {error}"))),
     };
-    if has_bare_lf(&input[..len]) {
-        return Err(Problem::bad_request("the request head is malformed: lines must end in CRLF"));
-    }
     let method = Method::from_bytes(parsed.method.unwrap_or_default().as_bytes())
         .map_err(|_| Problem::bad_request("the request head is malformed: invalid method"))?;
     let version = version(parsed.version);
-    let sorted = Sorted::new(parsed.headers, len);
+    let sorted = Sorted::new(parsed.headers, len).ok_or_else(|| {
+        Problem::bad_request(format!("Connection may name at most {CONNECTION_OPTIONS_MAX} headers"))
+    })?;
     let (authority, target) = split_target(&method, parsed.path.unwrap_or_default())?;
     message::check_target(&method, &target)?;
     let host = match (sorted.host.value, sorted.host.count) {
@@ -170,6 +176,10 @@ pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
         fields: sorted.fields,
     };
     Ok(Some(Head { message, len, keep_alive, is_chunked }))
+}
+
+fn bare_lf() -> Problem {
+    Problem::bad_request("the request head is malformed: lines must end in CRLF")
 }
 
 /// Whether the request line ends in a well-formed version that httparse does not know.
@@ -254,7 +264,8 @@ pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>
     };
     let status = StatusCode::from_u16(parsed.code.unwrap_or(0)).map_err(|_| "the status code is invalid")?;
     let version = version(parsed.version);
-    let mut sorted = Sorted::new(parsed.headers, len);
+    let mut sorted =
+        Sorted::new(parsed.headers, len).ok_or("the response has too many Connection options")?;
     let length = match sorted.length.value.filter(|_| sorted.encoding.value.is_none()) {
         Some(value) => {
             let length = parse_length(value).filter(|_| !sorted.lengths_differ);
@@ -285,6 +296,9 @@ pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>
     let is_chunked = has_body && sorted.is_chunked();
     // With both framing fields, the chunks count, but the backend may not agree (RFC 9112 §6.3).
     let is_ambiguous = sorted.encoding.value.is_some() && sorted.length.value.is_some();
+    // A backend that announces a body in a 204 may send it, and it would be read as the next response.
+    let announces_body = sorted.encoding.value.is_some() || length.is_some_and(|length| length > 0);
+    let is_ambiguous = is_ambiguous || (status == StatusCode::NO_CONTENT && announces_body);
     let ends_with_close = body == BodyLength::Unknown && !is_chunked;
     let keep_alive = sorted.is_persistent(version) && !is_ambiguous && !ends_with_close;
     let reason = parsed.reason.filter(|reason| Some(*reason) != status.canonical_reason()).map(Into::into);
@@ -294,4 +308,35 @@ pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>
         keep_alive,
         is_chunked,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bare_line_feed_is_refused_before_the_head_is_complete() {
+        for input in ["\n", "\n\n\n", "GET / HTTP/1.1\nHost"] {
+            assert!(request(input.as_bytes()).is_err(), "{input:?}");
+        }
+    }
+
+    #[test]
+    fn connection_options_are_limited() {
+        for (count, is_accepted) in [(CONNECTION_OPTIONS_MAX, true), (CONNECTION_OPTIONS_MAX + 1, false)] {
+            let head = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: {}\r\n\r\n", "x,".repeat(count));
+            assert_eq!(request(head.as_bytes()).is_ok(), is_accepted, "{count}");
+        }
+    }
+
+    #[test]
+    fn connection_is_not_reused_after_a_204_that_announces_a_body() {
+        for (field, keep_alive) in
+            [("Content-Length: 0", true), ("Content-Length: 5", false), ("Transfer-Encoding: chunked", false)]
+        {
+            let input = format!("HTTP/1.1 204 No Content\r\n{field}\r\n\r\n");
+            let head = response(input.as_bytes(), &Request::default()).unwrap().unwrap();
+            assert_eq!((head.message.body, head.keep_alive), (BodyLength::None, keep_alive), "{field}");
+        }
+    }
 }
