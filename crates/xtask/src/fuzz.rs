@@ -1,7 +1,8 @@
-//! `cargo xtask fuzz`: fuzzing on the stable toolchain, by running property tests repeatedly with new seeds.
+//! `cargo xtask fuzz`: fuzzing on the stable toolchain.
 //!
-//! Coverage-guided fuzzers need a nightly compiler. For parsers this small, grammar-aware generators work
-//! nearly as well, and proptest shrinks a failure to a readable case and saves it in `proptest-regressions/`.
+//! The proxy's parsers get coverage-guided fuzzing from [`crate::libfuzzer`]. The other targets are property
+//! tests with grammar-aware generators, run repeatedly with new seeds; proptest shrinks a failure to a
+//! readable case and saves it in `proptest-regressions/`.
 //! `--replay` runs little more than those cases and the target's files in `tests/corpus/`, which takes
 //! seconds.
 //!
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use crate::libfuzzer;
 use crate::run::{self, Failure};
 use crate::run_log::{Revision, RunRecord, print_row};
 
@@ -39,6 +41,7 @@ const TARGETS: &[Target] = &[
     Target { name: "chat-gateway", package: "seawall-chat", filter: "gateway_fuzz::" },
     Target { name: "registry-api", package: "seawall-registry", filter: "fuzz" },
     Target { name: "discovery-answer", package: "seawall-cluster", filter: "fuzz" },
+    Target { name: "proxy", package: libfuzzer::PACKAGE, filter: "corpus_satisfies" },
 ];
 
 /// Cases per property and round. A round should take seconds, so that the run does not overshoot `--minutes`.
@@ -65,8 +68,17 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
         Mode::Replay => replay(&options.targets),
         Mode::For(duration) => {
             let revision = Revision::check(options.dirty)?;
+            let per_target = duration / (options.targets.len() + options.guided.len()) as u32;
+            if !options.guided.is_empty() {
+                let binary = libfuzzer::build()?;
+                for name in &options.guided {
+                    libfuzzer::fuzz(&binary, name, per_target, time_seed(), &revision)?;
+                }
+            }
+            if options.targets.is_empty() {
+                return Ok(());
+            }
             let binaries = build(&options.targets)?;
-            let per_target = duration / options.targets.len() as u32;
             options.targets.iter().try_for_each(|target| fuzz(target, &binaries, per_target, &revision))
         }
     }
@@ -74,12 +86,15 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
 
 struct FuzzOptions {
     targets: Vec<&'static Target>,
+    /// The targets to run under libFuzzer.
+    guided: Vec<String>,
     mode: Mode,
     dirty: bool,
 }
 
 fn parse(args: &[String]) -> Result<FuzzOptions, Failure> {
     let (mut mode, mut dirty, mut targets) = (None, false, Vec::new());
+    let (all_guided, mut guided) = (libfuzzer::targets(), Vec::new());
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         match arg.as_str() {
@@ -89,19 +104,29 @@ fn parse(args: &[String]) -> Result<FuzzOptions, Failure> {
                 let minutes = run::positive_number(arg, args.next())?;
                 mode = Some(Mode::For(Duration::from_secs(minutes * 60)));
             }
+            _ if all_guided.contains(arg) => guided.push(arg.clone()),
             name => targets.push(find(name)?),
         }
     }
     let mode = mode.ok_or_else(|| Failure::usage("missing mode: pass --minutes N or --replay"))?;
-    if targets.is_empty() {
+    if targets.is_empty() && guided.is_empty() {
         targets.extend(TARGETS);
     }
-    Ok(FuzzOptions { targets, mode, dirty })
+    // One test replays the corpora of all guided targets, and its name stands for all of them.
+    let is_guided = |target: &&Target| target.package == libfuzzer::PACKAGE;
+    if mode == Mode::Replay && !guided.is_empty() {
+        targets.extend(TARGETS.iter().filter(is_guided));
+    } else if mode != Mode::Replay && targets.iter().any(is_guided) {
+        targets.retain(|target| !is_guided(target));
+        guided = all_guided;
+    }
+    Ok(FuzzOptions { targets, guided, mode, dirty })
 }
 
 fn find(name: &str) -> Result<&'static Target, Failure> {
     TARGETS.iter().find(|target| target.name == name).ok_or_else(|| {
-        let known: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
+        let known: Vec<_> =
+            TARGETS.iter().map(|target| target.name.to_owned()).chain(libfuzzer::targets()).collect();
         Failure::usage(format!("unknown fuzz target `{name}`; available: {}", known.join(", ")))
     })
 }
@@ -257,6 +282,15 @@ mod tests {
         for line in ["", "duration", "no-such-target --replay", "--minutes 0", "--minutes"] {
             assert_eq!(parse_line(line).err().unwrap().code, 2, "{line}");
         }
+    }
+
+    #[test]
+    fn guided_targets_run_under_libfuzzer_and_replay_as_a_test() {
+        let one = parse_line("proxy-path --minutes 1").unwrap();
+        assert_eq!((one.targets.len(), one.guided), (0, vec!["proxy-path".to_owned()]));
+        let all = parse_line("proxy --minutes 1").unwrap();
+        assert_eq!((all.targets.len(), all.guided), (0, libfuzzer::targets()));
+        assert_eq!(parse_line("proxy-path --replay").unwrap().targets[0].name, "proxy");
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod docs;
 mod files;
 mod fuzz;
 mod install;
+mod libfuzzer;
 mod lint;
 mod mutate;
 mod run;
@@ -87,7 +88,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "fuzz",
         usage: "[TARGET] --minutes N [--dirty] | --replay",
-        description: "run property tests with new seeds, or replay saved failures",
+        description: "run libFuzzer or property tests with new seeds, or replay saved failures",
         run: fuzz::run,
     },
     Command {

@@ -1,12 +1,13 @@
 //! An HTTP/1.1 connection's buffers and body framing, the same towards clients and backends.
 
-use std::io::{self, IoSlice, Write};
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
 
 use super::decode::Decoder;
+use super::encode;
 use crate::body::{Frame, Sink, Source, invalid};
 use crate::buffer::Buffer;
 use crate::message::BodyLength;
@@ -136,14 +137,11 @@ impl Sink for Connection {
             }
             Encoder::Chunked => {
                 if !frame.data.is_empty() {
-                    write!(self.output.tail(), "{:x}\r\n", frame.data.len())?;
+                    encode::chunk_size(self.output.tail(), frame.data.len())?;
                     self.write_through(cx, frame.data, b"\r\n")?;
                 }
                 if frame.is_last {
-                    let trailers = frame.trailers.as_ref().map_or(&[][..], |trailers| trailers.as_bytes());
-                    for part in [b"0\r\n", trailers, b"\r\n"] {
-                        self.output.tail().extend_from_slice(part);
-                    }
+                    encode::last_chunk(self.output.tail(), frame.trailers.as_deref());
                 }
                 Ok(())
             }

@@ -1,7 +1,10 @@
-//! Serialises request and response heads.
+//! Serialises request and response heads, and the chunked coding.
+
+use std::io::{self, Write};
 
 use http::StatusCode;
 
+use crate::fields::Fields;
 use crate::message::{BodyLength, Request, Response};
 
 /// Appends the head of `request`, without the empty line that ends it. `default_authority` is for a request
@@ -37,6 +40,22 @@ pub fn response(out: &mut Vec<u8>, response: &Response, body: BodyLength) {
     }
     out.extend_from_slice(response.fields.as_bytes());
     framing(out, body);
+}
+
+/// Appends the line that precedes `len` bytes of data and their CRLF. `len` must not be 0.
+///
+/// # Errors
+/// Those of writing to `out`.
+pub fn chunk_size(out: &mut impl Write, len: usize) -> io::Result<()> {
+    write!(out, "{len:x}\r\n")
+}
+
+/// Appends the end of a chunked body.
+pub fn last_chunk(out: &mut Vec<u8>, trailers: Option<&Fields>) {
+    let trailers = trailers.map_or(&[][..], Fields::as_bytes);
+    for part in [b"0\r\n", trailers, b"\r\n"] {
+        out.extend_from_slice(part);
+    }
 }
 
 fn framing(out: &mut Vec<u8>, body: BodyLength) {

@@ -174,11 +174,12 @@ pub(crate) fn inherited(tree: &Tree) -> Vec<Problem> {
     problems
 }
 
-/// Manifests must be at `crates/NAME/Cargo.toml`. Third-party clients used by tests and soaks are exempt,
-/// since they are outside the workspace.
+/// Manifests must be at `crates/NAME/Cargo.toml`. Third-party clients used by tests and soaks, and the
+/// fuzzer, are exempt, since they are outside the workspace.
 pub(crate) fn flat(tree: &Tree) -> Vec<Problem> {
     let expected = |path: &str| {
         path == "Cargo.toml"
+            || path == "fuzz/Cargo.toml"
             || path.contains("/tests/clients/")
             || crate_of(path).is_some_and(|name| path == format!("crates/{name}/Cargo.toml"))
     };
