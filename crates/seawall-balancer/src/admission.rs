@@ -54,7 +54,11 @@ impl RouteAdmission {
 
     /// Admits a request, and returns the bulkhead's permits. `client` gives the rate limit's key, or `None` for
     /// an exempt client.
-    pub fn admit(&self, client: impl FnOnce() -> Option<u64>, now: Mono) -> Result<Option<RoutePermits>, RouteRejection> {
+    pub fn admit(
+        &self,
+        client: impl FnOnce() -> Option<u64>,
+        now: Mono,
+    ) -> Result<Option<RoutePermits>, RouteRejection> {
         if let Some(rate) = &self.rate
             && let Some(client) = client()
         {

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use rustls::{ClientConfig, ServerConfig};
 use seawall_net::host::chain;
-use seawall_net::tls::{self, Certificate, Certificates, ClientAuth, ClientOptions, ServerOptions, TicketKeys, TlsError};
+use seawall_net::tls::{
+    self, Certificate, Certificates, ClientAuth, ClientOptions, ServerOptions, TicketKeys, TlsError,
+};
 use seawall_policy::Clock;
 
 use crate::config::{self, Config, ListenerProtocol, PoolProtocol};
@@ -57,7 +59,8 @@ impl Files {
         // Before reading, so that a file that changes meanwhile is loaded again.
         let stamps = paths(config).map(|path| (path.clone(), stamp(path))).collect();
         let (mut files, mut errors) = (Files { stamps, ..Files::default() }, Vec::new());
-        let mut report = |key: String, error: TlsError| errors.push(format!("balancer.{key}: {}", chain(&error)));
+        let mut report =
+            |key: String, error: TlsError| errors.push(format!("balancer.{key}: {}", chain(&error)));
         for (i, config::Certificate { cert_file, key_file }) in config.certificate.iter().enumerate() {
             match Certificate::load(cert_file, key_file.as_ref().unwrap_or(cert_file)) {
                 Ok(certificate) => files.certificates.push(certificate),
@@ -71,7 +74,11 @@ impl Files {
                 Err(error) => report("ticket_key_file".to_owned(), error),
             }
         }
-        let https = config.listener.iter().enumerate().filter(|(_, listener)| listener.protocol == ListenerProtocol::Https);
+        let https = config
+            .listener
+            .iter()
+            .enumerate()
+            .filter(|(_, listener)| listener.protocol == ListenerProtocol::Https);
         for (i, listener) in https {
             let required = listener.client_auth != Some(config::ClientAuth::Optional);
             let options = ServerOptions {
@@ -88,7 +95,8 @@ impl Files {
         for (name, pool) in &config.pool {
             let Some(tls) = &pool.tls else { continue };
             let options = client_options(tls, pool.protocol);
-            let is_unchanged = pool_paths(tls).all(|path| previous.stamps.get(path) == files.stamps.get(path));
+            let is_unchanged =
+                pool_paths(tls).all(|path| previous.stamps.get(path) == files.stamps.get(path));
             let kept = previous.clients.get(name).filter(|(before, _)| is_unchanged && *before == options);
             match kept.map_or_else(|| tls::client_config(&options), |(_, client)| Ok(client.clone())) {
                 Ok(client) => drop(files.clients.insert(name.clone(), (options, client))),
@@ -118,7 +126,10 @@ impl Files {
 fn client_options(tls: &config::PoolTls, protocol: PoolProtocol) -> ClientOptions {
     ClientOptions {
         ca_file: tls.ca_file.clone(),
-        identity: tls.cert_file.as_ref().map(|cert| (cert.clone(), tls.key_file.as_ref().unwrap_or(cert).clone())),
+        identity: tls
+            .cert_file
+            .as_ref()
+            .map(|cert| (cert.clone(), tls.key_file.as_ref().unwrap_or(cert).clone())),
         insecure_skip_verify: tls.insecure_skip_verify,
         alpn: if protocol == PoolProtocol::Http2 { vec![b"h2".to_vec()] } else { Vec::new() },
     }

@@ -68,7 +68,9 @@ impl Frontends {
                 // Sockets with port 0 are told apart by this name, so it must not be a position in the list.
                 let is_ephemeral = addr.port() == 0 && key != "balancer.listen";
                 let name = if is_ephemeral { format!("listener {}", listener.name) } else { key };
-                let group = listeners.tcp_group(&name, addr, purpose, self.engine.workers()).map_err(|e| chain(&e))?;
+                let group = listeners
+                    .tcp_group(&name, addr, purpose, self.engine.workers())
+                    .map_err(|e| chain(&e))?;
                 bound.push((listener, group.addr, group.sockets));
             }
             Ok(())

@@ -88,7 +88,8 @@ impl HealthChecker {
 
     /// Starts the checks that are due. Returns when the next one is.
     fn start_due_checks(&mut self, table: &Table, now: Mono) -> Option<Mono> {
-        let members = table.pools.iter().flat_map(|pool| (0..pool.members.len()).map(move |index| (pool, index)));
+        let members =
+            table.pools.iter().flat_map(|pool| (0..pool.members.len()).map(move |index| (pool, index)));
         let start_if_due = |(pool, index): (&Arc<Pool>, usize)| {
             let (backend, interval) = (&pool.members[index].backend, pool.settings.probe.interval);
             // The second condition holds after the interval was shortened.
@@ -141,9 +142,13 @@ impl HealthChecker {
             let (mode, up, total) = (health.mode, health.up, health.total);
             match (self.degraded.get(name), mode) {
                 (Some(before), _) if *before == mode => {}
-                (_, Mode::Panic) => tracing::warn!(pool = %name, up, total, "too few healthy backends, routing to all of them"),
+                (_, Mode::Panic) => {
+                    tracing::warn!(pool = %name, up, total, "too few healthy backends, routing to all of them")
+                }
                 // At start, services are still registering. A request for an empty pool logs a warning.
-                (_, Mode::Empty) if !is_first => tracing::warn!(pool = %name, "pool has no backends, responding with 503"),
+                (_, Mode::Empty) if !is_first => {
+                    tracing::warn!(pool = %name, "pool has no backends, responding with 503")
+                }
                 (Some(Mode::Panic), Mode::Normal) => {
                     tracing::info!(pool = %name, up, total, "pool recovered, routing to healthy backends only");
                 }
@@ -168,7 +173,11 @@ impl HealthChecker {
         };
         let mut reasons: Vec<String> = self.degraded.iter().map(describe).collect();
         reasons.sort_unstable();
-        self.state.send_replace(if reasons.is_empty() { State::Ready } else { State::Degraded(reasons.join("; ").into()) });
+        self.state.send_replace(if reasons.is_empty() {
+            State::Ready
+        } else {
+            State::Degraded(reasons.join("; ").into())
+        });
     }
 }
 

@@ -56,7 +56,9 @@ pub(crate) fn weight_factors(typical: &[Option<Duration>]) -> impl Iterator<Item
     // The lower median, so that the slower of two backends is compared with the faster.
     let median = known.get(known.len().saturating_sub(1) / 2).copied().unwrap_or_default();
     let slow_above = (median * 2).max(median + MARGIN);
-    typical.iter().map(move |own| own.map_or(1.0, |own| slow_above.div_duration_f32(own).clamp(FACTOR_MIN, 1.0)))
+    typical
+        .iter()
+        .map(move |own| own.map_or(1.0, |own| slow_above.div_duration_f32(own).clamp(FACTOR_MIN, 1.0)))
 }
 
 #[cfg(test)]

@@ -99,7 +99,8 @@ async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running
     let endpoints = endpoints(&config, &updater.frontends, admin.addr);
 
     let (state, state_rx) = watch::channel(State::Ready);
-    host.tasks.critical("balancer-health", HealthChecker::new(balancer.clone(), &host, table_changed, state).run());
+    host.tasks
+        .critical("balancer-health", HealthChecker::new(balancer.clone(), &host, table_changed, state).run());
     load::watch(&admission, &host);
     let service = Arc::new(Service::new(balancer, host.clock.clone()));
     let admin_server = Server {
@@ -146,8 +147,12 @@ fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr) -> Vec<E
         let port = addr.port();
         let (what, try_it) = match (listener.protocol, host) {
             (ListenerProtocol::Http, None) => ("http", format!("curl -i http://{addr}/")),
-            (ListenerProtocol::Http, Some(host)) => ("http", format!("curl -i -H 'Host: {host}' http://{addr}/")),
-            (ListenerProtocol::Https, host) => ("https", format!("curl -i https://{}:{port}/", host.unwrap_or("localhost"))),
+            (ListenerProtocol::Http, Some(host)) => {
+                ("http", format!("curl -i -H 'Host: {host}' http://{addr}/"))
+            }
+            (ListenerProtocol::Https, host) => {
+                ("https", format!("curl -i https://{}:{port}/", host.unwrap_or("localhost")))
+            }
         };
         Endpoint { what: if listener.name == DEFAULT_LISTENER { "traffic" } else { what }, addr, try_it }
     };

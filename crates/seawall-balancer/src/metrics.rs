@@ -117,7 +117,10 @@ impl Metrics {
             ),
             hedges: scope.counter("hedges", "Copies of slow requests sent to another backend"),
             connections: scope.gauge("connections", "Open client connections"),
-            certificate_expiry: scope.gauge("certificate_expiry_timestamp_seconds", "When the first of the certificates expires; 0 if there are none"),
+            certificate_expiry: scope.gauge(
+                "certificate_expiry_timestamp_seconds",
+                "When the first of the certificates expires; 0 if there are none",
+            ),
             ejections: scope.counter("ejections", "Temporary backend ejections after a refused connection"),
             breaker_trips: scope.counter("breaker_trips", "Times a backend's circuit breaker opened"),
             pools_in_panic: scope

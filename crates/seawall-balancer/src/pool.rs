@@ -113,7 +113,8 @@ impl Member {
     pub fn effective_weight(&self, slow_start: Duration, now: Mono) -> u64 {
         let mut factor = f32::from_bits(self.latency_factor.load(Ordering::Relaxed));
         if !slow_start.is_zero() {
-            factor *= now.since(self.backend.up_since()).div_duration_f32(slow_start).clamp(SLOW_START_MIN, 1.0);
+            factor *=
+                now.since(self.backend.up_since()).div_duration_f32(slow_start).clamp(SLOW_START_MIN, 1.0);
         }
         u64::from(self.base_weight()) * (factor * WEIGHT_UNIT as f32) as u64
     }
@@ -144,15 +145,24 @@ pub struct Pool {
 impl Pool {
     /// Creates a pool. Each policy keeps the state that it has in `previous`, unless its settings changed.
     #[must_use]
-    pub fn new(id: PoolId, settings: Settings, freshness: Freshness, members: Vec<Member>, previous: Option<&Pool>) -> Pool {
-        let same = |is_same: fn(&Settings, &Settings) -> bool| previous.filter(|pool| is_same(&pool.settings, &settings));
+    pub fn new(
+        id: PoolId,
+        settings: Settings,
+        freshness: Freshness,
+        members: Vec<Member>,
+        previous: Option<&Pool>,
+    ) -> Pool {
+        let same = |is_same: fn(&Settings, &Settings) -> bool| {
+            previous.filter(|pool| is_same(&pool.settings, &settings))
+        };
         let budget = same(|a, b| a.retry_budget == b.retry_budget).map(|pool| pool.budget.clone());
         let hedge = same(|a, b| a.own.hedge == b.own.hedge).and_then(|pool| pool.hedge.clone());
         let adaptive = same(|a, b| a.own.adaptive == b.own.adaptive).and_then(|pool| pool.adaptive.clone());
         Pool {
             budget: budget.unwrap_or_else(|| Arc::new(Budget::new(settings.retry_budget))),
             hedge: hedge.or_else(|| settings.own.hedge.clone().map(|policy| Arc::new(Hedge::new(policy)))),
-            adaptive: adaptive.or_else(|| settings.own.adaptive.as_ref().map(|policy| Arc::new(Adaptive::new(policy)))),
+            adaptive: adaptive
+                .or_else(|| settings.own.adaptive.as_ref().map(|policy| Arc::new(Adaptive::new(policy)))),
             selector: Selector::new(&settings.own, &members),
             quiet_until: AtomicU64::new(0),
             id,

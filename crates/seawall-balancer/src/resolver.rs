@@ -47,7 +47,11 @@ impl Resolver {
         for current in self.names.values().filter(|current| *current.borrow() != interval) {
             current.send_replace(interval);
         }
-        let new: BTreeSet<String> = names.iter().filter(|name| !self.names.contains_key(**name)).map(|name| (*name).to_owned()).collect();
+        let new: BTreeSet<String> = names
+            .iter()
+            .filter(|name| !self.names.contains_key(**name))
+            .map(|name| (*name).to_owned())
+            .collect();
         for name in &new {
             let (sender, interval) = watch::channel(interval);
             self.names.insert(name.clone(), sender);
@@ -61,8 +65,13 @@ impl Resolver {
         self.results.1.recv().await
     }
 
-    fn resolve_repeatedly(&self, name: String, mut interval: watch::Receiver<Duration>) -> impl Future<Output = ()> + use<> {
-        let (tasks, lookup, permits, results) = (self.tasks.clone(), self.lookup, self.permits.clone(), self.results.0.clone());
+    fn resolve_repeatedly(
+        &self,
+        name: String,
+        mut interval: watch::Receiver<Duration>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (tasks, lookup, permits, results) =
+            (self.tasks.clone(), self.lookup, self.permits.clone(), self.results.0.clone());
         async move {
             let mut was_failing = false;
             loop {
@@ -70,7 +79,9 @@ impl Resolver {
                 let Ok(result) = tasks.blocking(move || lookup(&host)).await else { return };
                 drop(permit);
                 match (&result, std::mem::replace(&mut was_failing, result.is_err())) {
-                    (Err(error), false) => tracing::warn!(name, %error, "cannot resolve a backend, keeping its last addresses"),
+                    (Err(error), false) => {
+                        tracing::warn!(name, %error, "cannot resolve a backend, keeping its last addresses")
+                    }
                     (Ok(_), true) => tracing::info!(name, "backend name resolves again"),
                     _ => {}
                 }

@@ -45,12 +45,15 @@ impl Service {
         let subject = format!("{} {}{}", request.method, request.authority, request.target);
         if let Err(refusal) = normalize(&mut request) {
             let error: serde_json::Value = serde_json::from_slice(&refusal.reply.body).unwrap_or_default();
-            let (status, message) = (refusal.reply.status.as_u16(), error["error"]["message"].as_str().unwrap_or_default());
+            let (status, message) =
+                (refusal.reply.status.as_u16(), error["error"]["message"].as_str().unwrap_or_default());
             return Explanation::rejected(format!("{subject} returns {status}: {message}"));
         }
         let Some(entry) = table.find(&request, listener).map(|index| &table.routes[index]) else {
             let route_count = table.routes.len();
-            return Explanation::rejected(format!("{subject} returns 404 no_route: none of {route_count} routes matches"));
+            return Explanation::rejected(format!(
+                "{subject} returns 404 no_route: none of {route_count} routes matches"
+            ));
         };
         let (mut candidates, mut others, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
         let total_weight: u32 = entry.pools.iter().map(|(_, weight)| weight).sum();
@@ -64,7 +67,11 @@ impl Service {
                     Some(why_not) => others.push(ExcludedBackend { address, why_not }),
                 }
             }
-            let share = if *weight < total_weight { format!(" for {weight} in {total_weight} requests") } else { String::new() };
+            let share = if *weight < total_weight {
+                format!(" for {weight} in {total_weight} requests")
+            } else {
+                String::new()
+            };
             destinations.push(format!(
                 "to pool {}{share} ({}; {}): {}; {}",
                 pool.id,
@@ -75,7 +82,9 @@ impl Service {
             ));
         }
         let redirect = entry.config.redirect.as_ref();
-        destinations.extend(redirect.map(|redirect| format!("and returns {} to {}", redirect.status, redirect.to.as_str())));
+        destinations.extend(
+            redirect.map(|redirect| format!("and returns {} to {}", redirect.status, redirect.to.as_str())),
+        );
         let decision = format!("{subject} matches route {entry} {}", destinations.join("; and "));
         Explanation { decision, route: Some(route_view(&table, entry)), candidates, others }
     }
@@ -90,7 +99,8 @@ impl Service {
                 address: b.address().to_string(),
                 zone: member.zone.clone(),
                 weight: member.base_weight(),
-                effective_weight: member.effective_weight(pool.settings.own.slow_start, now) as f64 / f64::from(WEIGHT_UNIT),
+                effective_weight: member.effective_weight(pool.settings.own.slow_start, now) as f64
+                    / f64::from(WEIGHT_UNIT),
                 latency_ms: b.latency.typical().map(|latency| latency.as_micros() as f64 / 1e3),
                 drained: b.is_drained(),
                 eligible: reason.is_none(),
@@ -118,7 +128,8 @@ impl Service {
 
 /// For each member, why it is not eligible for a first attempt; `None` if it is.
 fn exclusion_reasons(pool: &pool::Pool, health: &PoolHealth, now: Mono) -> Vec<Option<String>> {
-    let mut reasons: Vec<_> = pool.members.iter().map(|member| exclusion_reason(member, health, now)).collect();
+    let mut reasons: Vec<_> =
+        pool.members.iter().map(|member| exclusion_reason(member, health, now)).collect();
     if reasons.iter().all(Option::is_some) {
         // If every breaker is open, healthy backends are eligible regardless.
         for (member, reason) in pool.members.iter().zip(&mut reasons) {
@@ -171,12 +182,17 @@ fn describe_selection(settings: &Settings, candidates: &[String]) -> String {
         Algorithm::LeastConnections => "the least busy backend",
         Algorithm::Hash | Algorithm::Maglev => "the backend for the request's hash key",
     };
-    let sticky = settings.own.sticky_cookie.as_ref().map(|name| format!(", unless the cookie {name} names one"));
+    let sticky =
+        settings.own.sticky_cookie.as_ref().map(|name| format!(", unless the cookie {name} names one"));
     let zone = (!settings.zone.is_empty()).then(|| format!(", preferring zone {}", settings.zone));
     match candidates {
         [] => "no backend is eligible, the response is 503 no_backends".to_owned(),
         [only] => format!("{only} is selected"),
-        several => format!("{rule} out of {} is selected{}", several.len(), zone.into_iter().chain(sticky).collect::<String>()),
+        several => format!(
+            "{rule} out of {} is selected{}",
+            several.len(),
+            zone.into_iter().chain(sticky).collect::<String>()
+        ),
     }
 }
 
@@ -218,7 +234,10 @@ mod tests {
         }
         let service = Service::new(balancer, clock);
         let backends = service.backends().pools.remove(0).backends;
-        assert!(backends.iter().all(|b| b.breaker == "open" && b.eligible && b.why_not.is_none()), "{backends:?}");
+        assert!(
+            backends.iter().all(|b| b.breaker == "open" && b.eligible && b.why_not.is_none()),
+            "{backends:?}"
+        );
         assert_eq!(service.explain(request("GET one.test/"), "default").candidates.len(), 2);
     }
 }

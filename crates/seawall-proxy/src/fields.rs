@@ -162,7 +162,7 @@ pub(crate) enum Managed {
     Upgrade,
     Te,
     Expect,
-    /// Other hop-by-hop fields, which are dropped.
+    /// Other hop-by-hop fields, and look-alikes of the framing fields. They are dropped.
     HopByHop,
 }
 
@@ -175,9 +175,12 @@ impl Managed {
             6 => is("expect", Managed::Expect),
             7 => is("upgrade", Managed::Upgrade),
             10 => is("connection", Managed::Connection).or_else(|| is("keep-alive", Managed::HopByHop)),
-            14 => is("content-length", Managed::ContentLength),
+            // CGI and WSGI servers read `_` as `-`.
+            14 => is("content-length", Managed::ContentLength)
+                .or_else(|| is("content_length", Managed::HopByHop)),
             16 => is("proxy-connection", Managed::HopByHop),
-            17 => is("transfer-encoding", Managed::TransferEncoding),
+            17 => is("transfer-encoding", Managed::TransferEncoding)
+                .or_else(|| is("transfer_encoding", Managed::HopByHop)),
             _ => None,
         }
     }
@@ -202,11 +205,8 @@ pub(crate) fn is_allowed_trailer(name: &[u8]) -> bool {
         "trailer",
     ];
     const PREFIXES: [&str; 3] = ["x-forwarded-", "x-real-ip", "x-seawall-"];
-    let starts_with =
-        |prefix: &&str| name.get(..prefix.len()).is_some_and(|s| s.eq_ignore_ascii_case(prefix.as_bytes()));
-    Managed::of(name).is_none()
-        && !NAMES.iter().any(|banned| name.eq_ignore_ascii_case(banned.as_bytes()))
-        && !PREFIXES.iter().any(starts_with)
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase().replace('_', "-");
+    !is_managed(&name) && !NAMES.contains(&&*name) && !PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]

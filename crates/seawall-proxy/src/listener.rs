@@ -158,7 +158,8 @@ fn spawn<H: Handler>(port: &Rc<Port<H>>, stream: TcpStream, peer: SocketAddr) {
 
 async fn serve<H: Handler>(registration: Registration<H>, stream: TcpStream, peer: SocketAddr) {
     let port = &registration.port;
-    poll_fn(|cx| Poll::Ready(port.wakers.borrow_mut()[registration.key].clone_from(cx.waker()))).await;
+    let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+    port.wakers.borrow_mut()[registration.key] = waker;
     // Boxed, like everything else that an idle HTTP/1.1 connection does not need.
     let Some((stream, client, mut is_http2)) = Box::pin(handshake(port, stream, peer)).await else { return };
     let mut server = Server::new(stream);

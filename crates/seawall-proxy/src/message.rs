@@ -140,10 +140,17 @@ pub(crate) fn parse_authority(value: &[u8]) -> Result<&str, Problem> {
         let (host, port) = split_port(authority);
         let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
             Some(address) => address.parse::<Ipv6Addr>().is_ok(),
-            None => host.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'~')),
+            None => {
+                // A name may end with one dot, but has no empty label.
+                let mut previous = b'.';
+                host.bytes().all(|byte| match std::mem::replace(&mut previous, byte) {
+                    b'.' if byte == b'.' => false,
+                    _ => byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~'),
+                })
+            }
         };
         let is_port = port.is_empty() || parse_length(port.as_bytes()).is_some_and(|port| port <= 65_535);
-        is_host && (1..=255).contains(&host.len()) && is_port
+        is_host && (1..=255).contains(&host.len()) && port.len() <= 5 && is_port
     };
     str::from_utf8(value)
         .ok()
@@ -201,9 +208,10 @@ mod tests {
             let authority = parse_authority(authority.as_bytes()).unwrap().to_owned();
             assert_eq!(Request { authority, ..Request::default() }.host(), host);
         }
-        for invalid in
-            ["", ":80", "a b", "a,b", "u@a", "a/b", "a:b", "a:65536", "a:1:2", "[x]", "::1", "a%41"]
-        {
+        for invalid in [
+            "", ":80", "a b", "a,b", "u@a", "a/b", "a:b", "a:65536", "a:1:2", "[x]", "::1", "a%41", "..",
+            ".a", "a..b", "a:000080",
+        ] {
             assert!(parse_authority(invalid.as_bytes()).is_err(), "{invalid}");
         }
     }

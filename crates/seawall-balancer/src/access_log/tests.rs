@@ -17,7 +17,8 @@ fn config(path: PathBuf) -> Arc<Config> {
 
 fn log_request(log: &AccessLog, config: &Arc<Config>, path: &str) {
     let request = Request { target: format!("{path}?token=secret"), ..Request::default() };
-    let request = AccessLog::capture(config, &request, [127, 0, 0, 1].into(), None).expect("logging is enabled");
+    let request =
+        AccessLog::capture(config, &request, [127, 0, 0, 1].into(), None).expect("logging is enabled");
     let status = Some(StatusCode::OK);
     let latency = Duration::from_micros(12_345);
     log.record(*request, &Completion { status, outcome: Some(Outcome::Success), attempts: 1, latency }, None);

@@ -52,13 +52,20 @@ impl Report<'_> {
     pub(super) fn check_name(&mut self, key: &str, name: &str) {
         let is_valid = (1..=NAME_LEN_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        self.require(is_valid, format_args!("{key}: invalid name {name:?}; use at most 63 letters, digits, '-', '_' or '.'"));
+        self.require(
+            is_valid,
+            format_args!("{key}: invalid name {name:?}; use at most 63 letters, digits, '-', '_' or '.'"),
+        );
     }
 
     /// Checks the retry policies that a section sets, and their sum with those it inherits from `config`.
     pub(super) fn retries(&mut self, own: [Option<&retry::Policy>; 3], config: &Config) {
         let inherited = [&config.retry, &config.retry_connect, &config.retry_timeout];
-        let total: u32 = own.iter().zip(inherited).map(|(own, inherited)| own.unwrap_or(inherited).amplification() - 1).sum();
+        let total: u32 = own
+            .iter()
+            .zip(inherited)
+            .map(|(own, inherited)| own.unwrap_or(inherited).amplification() - 1)
+            .sum();
         self.require(
             total < ATTEMPTS_MAX,
             format_args!(
@@ -105,7 +112,10 @@ impl Config {
         report.policy("breaker", self.breaker.check());
         self.check_listeners(report);
         let listening: Vec<_> = self.listeners().iter().map(|(_, listener)| listener.listen).collect();
-        report.require(self.pool.len() <= POOLS_MAX, format_args!("pool: use at most {POOLS_MAX}; there are {}", self.pool.len()));
+        report.require(
+            self.pool.len() <= POOLS_MAX,
+            format_args!("pool: use at most {POOLS_MAX}; there are {}", self.pool.len()),
+        );
         for (name, pool) in &self.pool {
             report.check_name("pool", name);
             pool.check(self, &listening, &mut report.within(&format!("pool.{name}")));

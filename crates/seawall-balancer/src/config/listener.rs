@@ -75,7 +75,11 @@ impl Listener {
     /// A listener that carries no application data in the clear may be exposed without `exposure.insecure`.
     #[must_use]
     pub fn purpose(&self) -> Purpose {
-        if self.protocol == ListenerProtocol::Https || self.redirect_to_https { Purpose::Sealed } else { Purpose::Proxy }
+        if self.protocol == ListenerProtocol::Https || self.redirect_to_https {
+            Purpose::Sealed
+        } else {
+            Purpose::Proxy
+        }
     }
 }
 
@@ -90,21 +94,26 @@ impl Config {
     #[must_use]
     pub fn listeners(&self) -> Vec<(String, Listener)> {
         let configured = self.listener.iter().enumerate();
-        let mut all: Vec<_> = configured.map(|(i, l)| (format!("balancer.listener[{i}].listen"), l.clone())).collect();
+        let mut all: Vec<_> =
+            configured.map(|(i, l)| (format!("balancer.listener[{i}].listen"), l.clone())).collect();
         match all.iter().position(|(_, listener)| listener.name == DEFAULT_LISTENER) {
             Some(at) => all[..=at].rotate_right(1),
-            None => all.insert(0, ("balancer.listen".to_owned(), Listener::new(DEFAULT_LISTENER, self.main.listen))),
+            None => all
+                .insert(0, ("balancer.listen".to_owned(), Listener::new(DEFAULT_LISTENER, self.main.listen))),
         }
         all
     }
 
     pub(super) fn check_listeners(&self, report: &mut Report<'_>) {
         if self.listener.len() > LISTENERS_MAX {
-            return report.error(format!("listener: use at most {LISTENERS_MAX}; there are {}", self.listener.len()));
+            return report
+                .error(format!("listener: use at most {LISTENERS_MAX}; there are {}", self.listener.len()));
         }
         let all = self.listeners();
         if let Some((key, _)) = all.iter().find(|(_, listener)| overlap(listener.listen, self.admin.listen)) {
-            report.error(format!("admin.listen: use a different address from {key}; the admin API needs its own port"));
+            report.error(format!(
+                "admin.listen: use a different address from {key}; the admin API needs its own port"
+            ));
         }
         let has_https = self.listener.iter().any(|listener| listener.protocol == ListenerProtocol::Https);
         for (i, listener) in self.listener.iter().enumerate() {
@@ -117,8 +126,15 @@ impl Config {
             );
             let mut earlier = all.iter().take_while(|(_, other)| other.name != *name);
             if let Some((key, other)) = earlier.find(|(_, other)| overlap(other.listen, *listen)) {
-                let advice = if key == "balancer.listen" { ", or name this listener \"default\" to replace it" } else { "" };
-                report.error(format!("listen: {listen} overlaps {key} ({}); use another port{advice}", other.listen));
+                let advice = if key == "balancer.listen" {
+                    ", or name this listener \"default\" to replace it"
+                } else {
+                    ""
+                };
+                report.error(format!(
+                    "listen: {listen} overlaps {key} ({}); use another port{advice}",
+                    other.listen
+                ));
             }
             let is_https = *protocol == ListenerProtocol::Https;
             report.require(

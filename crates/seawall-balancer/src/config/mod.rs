@@ -147,7 +147,11 @@ impl AccessLog {
 impl Default for Config {
     fn default() -> Config {
         Config {
-            main: ListenerConfig { in_flight_max: 2048, deadline: Duration::ZERO, ..ListenerConfig::loopback(8080) },
+            main: ListenerConfig {
+                in_flight_max: 2048,
+                deadline: Duration::ZERO,
+                ..ListenerConfig::loopback(8080)
+            },
             workers: 0,
             connections_max: 0,
             connect_timeout: Duration::from_secs(1),
@@ -186,14 +190,19 @@ impl Config {
     /// The registry services that routes and pools use.
     #[must_use]
     pub fn services(&self) -> BTreeSet<&str> {
-        let services = self.route.iter().map(|route| &route.service).chain(self.pool.values().map(|pool| &pool.service));
+        let services =
+            self.route.iter().map(|route| &route.service).chain(self.pool.values().map(|pool| &pool.service));
         services.filter_map(Option::as_deref).collect()
     }
 
     /// The host names among the backends.
     #[must_use]
     pub fn host_names(&self) -> BTreeSet<&str> {
-        let lists = self.route.iter().map(|route| &route.backends).chain(self.pool.values().map(|pool| &pool.backends));
+        let lists = self
+            .route
+            .iter()
+            .map(|route| &route.backends)
+            .chain(self.pool.values().map(|pool| &pool.backends));
         let name = |location| if let Location::Name(name, _) = location { Some(name) } else { None };
         lists.flatten().filter_map(Backend::location).filter_map(name).collect()
     }

@@ -33,13 +33,17 @@ impl TryFrom<String> for Network {
 
     fn try_from(text: String) -> Result<Network, String> {
         let parse = || {
-            let (addr, prefix_len) = text.split_once('/').map_or((&*text, None), |(addr, len)| (addr, Some(len)));
+            let (addr, prefix_len) =
+                text.split_once('/').map_or((&*text, None), |(addr, len)| (addr, Some(len)));
             let addr = addr.parse().ok()?;
             let width = bits(addr).1;
-            let prefix_len = prefix_len.map_or(Some(width), |len| len.parse().ok().filter(|len| *len <= width))?;
+            let prefix_len =
+                prefix_len.map_or(Some(width), |len| len.parse().ok().filter(|len| *len <= width))?;
             Some(Network { addr, prefix_len })
         };
-        parse().ok_or_else(|| format!("invalid network {text:?}; use a form like \"10.0.0.0/8\" or \"127.0.0.1\""))
+        parse().ok_or_else(|| {
+            format!("invalid network {text:?}; use a form like \"10.0.0.0/8\" or \"127.0.0.1\"")
+        })
     }
 }
 

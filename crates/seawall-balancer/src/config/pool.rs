@@ -155,7 +155,11 @@ impl TryFrom<String> for HashKey {
             Some(("header", name)) => HashKey::Header(name.to_owned()),
             Some(("cookie", name)) => HashKey::Cookie(name.to_owned()),
             Some(("query", name)) => HashKey::Query(name.to_owned()),
-            _ => return Err(format!("invalid key {text:?}; use client, path, header:NAME, cookie:NAME or query:NAME")),
+            _ => {
+                return Err(format!(
+                    "invalid key {text:?}; use client, path, header:NAME, cookie:NAME or query:NAME"
+                ));
+            }
         })
     }
 }
@@ -184,7 +188,9 @@ pub struct Backend {
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
-#[serde(expecting = "invalid backend; use \"HOST:PORT\" or { address = \"HOST:PORT\", weight = 2, zone = \"a\" }")]
+#[serde(
+    expecting = "invalid backend; use \"HOST:PORT\" or { address = \"HOST:PORT\", weight = 2, zone = \"a\" }"
+)]
 enum BackendForm {
     Address(String),
     Table { address: String, weight: Option<u32>, zone: Option<String> },
@@ -194,7 +200,9 @@ impl From<BackendForm> for Backend {
     fn from(form: BackendForm) -> Backend {
         match form {
             BackendForm::Address(address) => Backend::at(address),
-            BackendForm::Table { address, weight, zone } => Backend { address, weight: weight.unwrap_or(1), zone },
+            BackendForm::Table { address, weight, zone } => {
+                Backend { address, weight: weight.unwrap_or(1), zone }
+            }
         }
     }
 }
@@ -251,14 +259,21 @@ impl Pool {
             format_args!("hash_bound: use 1 to 10, or 0 for no bound; got {}", self.hash_bound),
         );
         if let Some(name) = self.sticky_cookie.as_ref().filter(|name| !fields::is_token(name.as_bytes())) {
-            report.error(format!("sticky_cookie: invalid cookie name {name:?}; use letters, digits, '-' and '_'"));
+            report.error(format!(
+                "sticky_cookie: invalid cookie name {name:?}; use letters, digits, '-' and '_'"
+            ));
         }
         report.positive("connect_timeout", self.connect_timeout);
         if let Some(tls) = &self.tls {
-            if let Some(name) = tls.server_name.as_deref().filter(|name| ServerName::try_from(*name).is_err()) {
-                report.error(format!("tls.server_name: invalid name {name:?}; use a host name without a port"));
+            if let Some(name) = tls.server_name.as_deref().filter(|name| ServerName::try_from(*name).is_err())
+            {
+                report
+                    .error(format!("tls.server_name: invalid name {name:?}; use a host name without a port"));
             }
-            report.require(tls.key_file.is_none() || tls.cert_file.is_some(), "tls.key_file: also set cert_file");
+            report.require(
+                tls.key_file.is_none() || tls.cert_file.is_some(),
+                "tls.key_file: also set cert_file",
+            );
             report.require(
                 !tls.insecure_skip_verify || tls.ca_file.is_none(),
                 "tls.insecure_skip_verify: it would ignore ca_file; remove one of them",
@@ -284,7 +299,12 @@ impl Pool {
 }
 
 /// Checks the `service` and `backends` keys of a pool or a route.
-pub(super) fn check_source(service: Option<&str>, backends: &[Backend], listening: &[SocketAddr], report: &mut Report<'_>) {
+pub(super) fn check_source(
+    service: Option<&str>,
+    backends: &[Backend],
+    listening: &[SocketAddr],
+    report: &mut Report<'_>,
+) {
     match (service, backends) {
         (Some(_), [_, ..]) => report.error("service: set either service or backends, not both"),
         (None, []) => report.error("service: set either service (service = \"links\") or backends"),
@@ -298,7 +318,10 @@ pub(super) fn check_source(service: Option<&str>, backends: &[Backend], listenin
                 if seen.insert(&backend.address) {
                     check_backend(backend, listening, report);
                 } else {
-                    report.error(format!("backends: {} is listed twice; remove the duplicate", backend.address));
+                    report.error(format!(
+                        "backends: {} is listed twice; remove the duplicate",
+                        backend.address
+                    ));
                 }
             }
         }
@@ -321,10 +344,14 @@ fn check_backend(backend: &Backend, listening: &[SocketAddr], report: &mut Repor
         Some(_) => None,
     };
     // Behind a wildcard listener, only loopback is known to be this machine.
-    let is_own = |addr: SocketAddr, own: SocketAddr| addr == own || (addr.ip().is_loopback() && overlap(addr, own));
+    let is_own =
+        |addr: SocketAddr, own: SocketAddr| addr == own || (addr.ip().is_loopback() && overlap(addr, own));
     report.require(
         !addr.is_some_and(|addr| listening.iter().any(|own| is_own(addr, *own))),
         format_args!("backends: {address} is this balancer's own port, so requests would loop; use the application's port"),
     );
-    report.require(*weight <= WEIGHT_MAX, format_args!("backends: {address} has weight {weight}; use 0 to {WEIGHT_MAX}"));
+    report.require(
+        *weight <= WEIGHT_MAX,
+        format_args!("backends: {address} has weight {weight}; use 0 to {WEIGHT_MAX}"),
+    );
 }

@@ -120,7 +120,9 @@ impl Probe {
         let is_graphic = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         report.require(
             path.is_empty() || (path.starts_with('/') && is_graphic(path)),
-            format_args!("probe.path: invalid path {path:?}; start with / and use no spaces, such as \"/healthz\""),
+            format_args!(
+                "probe.path: invalid path {path:?}; start with / and use no spaces, such as \"/healthz\""
+            ),
         );
         report.require(is_graphic(host), format_args!("probe.host: invalid host {host:?}; use no spaces"));
         report.policy("probe", self.policy().check());

@@ -158,8 +158,12 @@ impl Route {
     pub fn conditions(&self) -> String {
         let exact = self.path.iter().map(|_| "exact".to_owned());
         let lists = [("listener", &self.listeners), ("method", &self.methods)];
-        let lists = lists.iter().filter(|(_, list)| !list.is_empty()).map(|(k, list)| format!("{k}={}", list.join(",")));
-        let headers = self.headers.iter().map(|(name, value)| format!("header:{}={value}", name.to_ascii_lowercase()));
+        let lists = lists
+            .iter()
+            .filter(|(_, list)| !list.is_empty())
+            .map(|(k, list)| format!("{k}={}", list.join(",")));
+        let headers =
+            self.headers.iter().map(|(name, value)| format!("header:{}={value}", name.to_ascii_lowercase()));
         let query = self.query.iter().map(|(name, value)| format!("query:{name}={value}"));
         exact.chain(lists).chain(headers).chain(query).collect::<Vec<_>>().join(" ")
     }
@@ -169,11 +173,19 @@ impl Route {
             let Some(path) = path else { continue };
             let is_normal = path::resolve(path).is_ok_and(|resolved| resolved == *path);
             report.require(
-                path.starts_with('/') && !path.contains(['?', '#', ' ']) && fields::is_value(path.as_bytes()) && is_normal,
-                format_args!("{key}: invalid path {path:?}; start with /, and omit the query, spaces and dot segments"),
+                path.starts_with('/')
+                    && !path.contains(['?', '#', ' '])
+                    && fields::is_value(path.as_bytes())
+                    && is_normal,
+                format_args!(
+                    "{key}: invalid path {path:?}; start with /, and omit the query, spaces and dot segments"
+                ),
             );
         }
-        report.require(self.path.is_none() || self.path_prefix.is_none(), "path: set either path or path_prefix, not both");
+        report.require(
+            self.path.is_none() || self.path_prefix.is_none(),
+            "path: set either path or path_prefix, not both",
+        );
         for name in &self.listeners {
             report.require(
                 name == DEFAULT_LISTENER || config.listener.iter().any(|listener| listener.name == *name),
@@ -192,35 +204,52 @@ impl Route {
     fn check_destination(&self, config: &Config, listening: &[SocketAddr], report: &mut Report<'_>) {
         let is_inline = self.service.is_some() || !self.backends.is_empty();
         match [is_inline, self.pool.is_some(), !self.split.is_empty(), self.redirect.is_some()] {
-            [true, false, false, false] => check_source(self.service.as_deref(), &self.backends, listening, report),
+            [true, false, false, false] => {
+                check_source(self.service.as_deref(), &self.backends, listening, report)
+            }
             set if set.iter().filter(|is_set| **is_set).count() == 1 => {}
             _ => report.error("service: set exactly one of service, backends, pool, split and redirect"),
         }
-        let named = self.pool.iter().map(|name| ("pool", name)).chain(self.split.iter().map(|split| ("split", &split.pool)));
+        let named = self
+            .pool
+            .iter()
+            .map(|name| ("pool", name))
+            .chain(self.split.iter().map(|split| ("split", &split.pool)));
         for (key, name) in named.filter(|(_, name)| !config.pool.contains_key(*name)) {
             report.error(format!("{key}: no pool is named {name:?}; add a [balancer.pool.{name}] section"));
         }
         let weights = || self.split.iter().map(|split| split.weight);
         report.require(
             weights().max().is_none_or(|max| (1..=WEIGHT_MAX).contains(&max)),
-            format_args!("split: use weights from 0 to {WEIGHT_MAX}, at least one above 0; got {:?}", Vec::from_iter(weights())),
+            format_args!(
+                "split: use weights from 0 to {WEIGHT_MAX}, at least one above 0; got {:?}",
+                Vec::from_iter(weights())
+            ),
         );
         if let Some(Redirect { status, to }) = &self.redirect {
             report.require(
                 matches!(status, 301..=303 | 307 | 308),
                 format_args!("redirect.status: use 301, 302, 303, 307 or 308; got {status}"),
             );
-            report.require(!to.as_str().is_empty(), "redirect.to: use a URL or a path, such as \"https://{host}{path}{query}\"");
+            report.require(
+                !to.as_str().is_empty(),
+                "redirect.to: use a URL or a path, such as \"https://{host}{path}{query}\"",
+            );
         }
     }
 
     fn check_options(&self, report: &mut Report<'_>) {
-        report.require(!self.strip_prefix || self.path_prefix.is_some(), "strip_prefix: also set path_prefix");
-        for (key, changes) in [("request_headers", &self.request_headers), ("response_headers", &self.response_headers)] {
+        report
+            .require(!self.strip_prefix || self.path_prefix.is_some(), "strip_prefix: also set path_prefix");
+        for (key, changes) in
+            [("request_headers", &self.request_headers), ("response_headers", &self.response_headers)]
+        {
             let Some(changes) = changes else { continue };
             let is_request = key == "request_headers";
             let set = changes.set.keys().filter(|name| !(is_request && name.eq_ignore_ascii_case("host")));
-            set.chain(changes.add.keys()).chain(&changes.remove).for_each(|name| check_header_name(key, name, report));
+            set.chain(changes.add.keys())
+                .chain(&changes.remove)
+                .for_each(|name| check_header_name(key, name, report));
             for (name, value) in changes.set.iter().chain(&changes.add) {
                 report.require(
                     is_request || value.literal().is_some(),

@@ -64,12 +64,15 @@ impl TryFrom<String> for Template {
 
     fn try_from(source: String) -> Result<Template, String> {
         if !fields::is_value(source.as_bytes()) || source.trim() != source {
-            return Err(format!("invalid value {source:?}; remove control characters and surrounding spaces"));
+            return Err(format!(
+                "invalid value {source:?}; remove control characters and surrounding spaces"
+            ));
         }
         let mut pieces = source.split('{');
         let (mut parts, mut tail) = (Vec::new(), pieces.next().unwrap_or_default().to_owned());
         for piece in pieces {
-            let is_name = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
+            let is_name =
+                |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
             let Some((name, rest)) = piece.split_once('}').filter(|(name, _)| is_name(name)) else {
                 tail.extend(["{", piece]);
                 continue;
@@ -97,7 +100,8 @@ mod tests {
     #[test]
     fn only_known_names_in_braces_are_placeholders() {
         let render = |text: &str| {
-            Template::try_from(text.to_owned()).map(|t| t.render(|name, out| out.push_str(&format!("<{name:?}>"))))
+            Template::try_from(text.to_owned())
+                .map(|t| t.render(|name, out| out.push_str(&format!("<{name:?}>"))))
         };
         assert_eq!(render("https://{host}{path}{query}#x").unwrap(), "https://<Host><Path><Query>#x");
         assert_eq!(render(r#"{"a":{"b":"{client_ip}"}}{}{"#).unwrap(), r#"{"a":{"b":"<ClientIp>"}}{}{"#);

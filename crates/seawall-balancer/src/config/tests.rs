@@ -127,7 +127,10 @@ fn each_mistake_is_reported_with_its_key_and_value() {
         (route("request_headers.set.Content-Length = '1'"), "the balancer handles Content-Length itself"),
         (route("response_headers.add.a = '{host}'"), "a has a placeholder"),
         (route("idle_timeout = '0s'"), "route[0].idle_timeout: use a positive duration"),
-        (route("path_prefix = '/é'\n") + &route("path_prefix = '/%C3%A9'"), "route[1].host: an earlier route"),
+        (
+            route("path_prefix = '/é'\n") + &route("path_prefix = '/%C3%A9'"),
+            "route[1].host: an earlier route",
+        ),
         (pool("hash_on = 'path'"), "pool.p.hash_on: also set algorithm"),
         (pool("hash_on = 'body'"), "invalid key \"body\""),
         (pool("hash_bound = 0.5"), "pool.p.hash_bound: use 1 to 10"),
@@ -145,7 +148,8 @@ fn each_mistake_is_reported_with_its_key_and_value() {
     ] {
         assert!(errors(&text).contains(expected), "{text}\n=> {}", errors(&text));
     }
-    let valid = backends("'localhost:3000', 'unix:/run/a.sock', '[::1]:80', { address = 'a.test.:1', zone = 'a' }");
+    let valid =
+        backends("'localhost:3000', 'unix:/run/a.sock', '[::1]:80', { address = 'a.test.:1', zone = 'a' }");
     assert_eq!(errors(&valid), "");
 }
 
@@ -162,6 +166,10 @@ fn probe_is_http_only_when_configured_or_for_own_services() {
         ("path = '/up'", "kind = 'none'", None, ProbeKind::None, None),
     ] {
         let probe = toml::from_str::<Probe>(global).unwrap().for_pool(&toml::from_str(own).unwrap(), service);
-        assert_eq!((probe.kind, (kind == ProbeKind::Http).then_some(&*probe.path)), (kind, path), "{global} {own}");
+        assert_eq!(
+            (probe.kind, (kind == ProbeKind::Http).then_some(&*probe.path)),
+            (kind, path),
+            "{global} {own}"
+        );
     }
 }

@@ -37,7 +37,8 @@ impl RequestContext {
         let get = |name| request.fields.get_str(name);
         let own = get(deadline::HEADER).map(|value| Deadline::parse(value, now));
         let grpc = get(deadline::GRPC_HEADER).map(|value| Deadline::parse_grpc(value, now));
-        let [own, grpc] = [own, grpc].map(|parsed| parsed.transpose().map_err(|e| Refusal::bad("bad_deadline", e)));
+        let [own, grpc] =
+            [own, grpc].map(|parsed| parsed.transpose().map_err(|e| Refusal::bad("bad_deadline", e)));
         let priority = get(priority::HEADER).map(Priority::parse).transpose();
         let attempt = get(retry::HEADER).map_or(Ok(Attempt::FIRST), Attempt::parse);
         Ok(RequestContext {
@@ -51,10 +52,14 @@ impl RequestContext {
 /// Refuses TRACE, which would reflect credentials, and resolves the dot segments of the path.
 pub(crate) fn normalize(request: &mut Request) -> Result<(), Refusal> {
     if request.method == Method::TRACE {
-        return Err(Refusal::with(RequestOutcome::Refused, Problem::method_not_allowed("TRACE is not forwarded")));
+        return Err(Refusal::with(
+            RequestOutcome::Refused,
+            Problem::method_not_allowed("TRACE is not forwarded"),
+        ));
     }
     let path = request.path();
-    let resolved = path::resolve(path).map_err(|_| Refusal::bad("bad_target", "the path has a NUL or a disguised dot segment"))?;
+    let resolved = path::resolve(path)
+        .map_err(|_| Refusal::bad("bad_target", "the path has a NUL or a disguised dot segment"))?;
     if let Cow::Owned(resolved) = resolved {
         request.target = resolved + &request.target[path.len()..];
     }
@@ -64,8 +69,13 @@ pub(crate) fn normalize(request: &mut Request) -> Result<(), Refusal> {
 /// Detects loops, and obeys `Max-Forwards` (RFC 9110 §7.6.2).
 pub(super) fn count_hop(request: &mut Request) -> Result<(), Refusal> {
     if request.fields.list(FORWARDED_FOR).nth(HOPS_MAX - 1).is_some() {
-        let message = format!("the request has passed {HOPS_MAX} proxies; a route probably leads back to this balancer");
-        return Err(Refusal::with(RequestOutcome::Refused, Problem::new(StatusCode::LOOP_DETECTED, "loop_detected", message)));
+        let message = format!(
+            "the request has passed {HOPS_MAX} proxies; a route probably leads back to this balancer"
+        );
+        return Err(Refusal::with(
+            RequestOutcome::Refused,
+            Problem::new(StatusCode::LOOP_DETECTED, "loop_detected", message),
+        ));
     }
     if request.method == Method::OPTIONS {
         match request.fields.get_str("max-forwards").and_then(|value| value.parse::<u64>().ok()) {
@@ -81,7 +91,9 @@ pub(super) fn count_hop(request: &mut Request) -> Result<(), Refusal> {
 pub(crate) fn is_idempotent(request: &Request) -> bool {
     match request.method {
         Method::GET | Method::HEAD | Method::OPTIONS | Method::PUT | Method::DELETE => true,
-        Method::POST | Method::PATCH => request.fields.get(IDEMPOTENCY_KEY).is_some_and(|key| !key.is_empty()),
+        Method::POST | Method::PATCH => {
+            request.fields.get(IDEMPOTENCY_KEY).is_some_and(|key| !key.is_empty())
+        }
         _ => false,
     }
 }

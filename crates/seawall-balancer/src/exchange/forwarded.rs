@@ -30,7 +30,11 @@ fn parse_address(text: &[u8]) -> Option<IpAddr> {
 impl Origin {
     pub(super) fn new(request: &Request, client: &Client, trusted: &[Network]) -> Origin {
         let is_trusted = |ip| trusted.iter().any(|network| network.contains(ip));
-        let mut origin = Origin { ip: client.peer.ip(), is_https: client.is_tls, is_trusted: is_trusted(client.peer.ip()) };
+        let mut origin = Origin {
+            ip: client.peer.ip(),
+            is_https: client.is_tls,
+            is_trusted: is_trusted(client.peer.ip()),
+        };
         if origin.is_trusted {
             // From the right: whatever precedes the first untrusted address is that client's own claim.
             let mut earlier = request.fields.list(FORWARDED_FOR).rev().map_while(parse_address);
@@ -99,7 +103,9 @@ impl Origin {
             () if is(FORWARDED_FOR) || is(retry::HEADER) || is(deadline::HEADER) => false,
             () if starts_with("x-forwarded-") => self.is_trusted && !name.contains(&b'_'),
             // Without these, Seawall's systems would take the client of a local proxy for a local caller.
-            () if is("forwarded") || is("x-real-ip") => (self.is_trusted || is_local) && !name.contains(&b'_'),
+            () if is("forwarded") || is("x-real-ip") => {
+                (self.is_trusted || is_local) && !name.contains(&b'_')
+            }
             () => true,
         }
     }

@@ -31,8 +31,8 @@ use seawall_policy::{Mono, Rng};
 use seawall_proxy::handler::{Client, Decision};
 use seawall_proxy::{Handler, Reply, Request};
 
-pub(crate) use self::context::{is_idempotent, normalize};
 use self::context::RequestContext;
+pub(crate) use self::context::{is_idempotent, normalize};
 use self::forwarded::Origin;
 use self::outcome::Refusal;
 pub use self::session::RequestSession;
@@ -56,8 +56,19 @@ pub struct Balancer {
 impl Balancer {
     /// Creates a balancer that routes by `table` until it is replaced.
     #[must_use]
-    pub fn new(table: Table, admission: Arc<Admission>, metrics: Metrics, log: Option<AccessLog>) -> Balancer {
-        Balancer { table: ArcSwap::from_pointee(table), generation: AtomicU64::new(0), admission, metrics, log }
+    pub fn new(
+        table: Table,
+        admission: Arc<Admission>,
+        metrics: Metrics,
+        log: Option<AccessLog>,
+    ) -> Balancer {
+        Balancer {
+            table: ArcSwap::from_pointee(table),
+            generation: AtomicU64::new(0),
+            admission,
+            metrics,
+            log,
+        }
     }
 
     #[must_use]
@@ -138,8 +149,10 @@ impl Router {
         let route_index = route_index.ok_or_else(|| Refusal::new(RequestOutcome::NoRoute))?;
         let route = &table.routes[route_index];
 
-        let limit = Some(Timeout::or(route.config.deadline, config.main.deadline)).filter(|limit| !limit.is_zero());
-        let deadline = context.deadline.into_iter().chain(limit.map(|limit| Deadline::after(now, limit))).min();
+        let limit =
+            Some(Timeout::or(route.config.deadline, config.main.deadline)).filter(|limit| !limit.is_zero());
+        let deadline =
+            context.deadline.into_iter().chain(limit.map(|limit| Deadline::after(now, limit))).min();
         let priority = route.admission.priority.lowered_to(context.priority);
         let admission = AdmissionRequest { deadline, waited: delayed, ..AdmissionRequest::new(priority) };
         let global = admit(&view.balancer.admission, &admission, now)?;
@@ -159,8 +172,10 @@ impl Router {
         if priority > Priority::P0 {
             request.fields.set(priority::HEADER, priority.as_str());
         }
-        let (deadline, attempt, is_https) = (deadline.map(|deadline| deadline.at), context.attempt, origin.is_https);
-        let start = Start { route_index, pool_index, affinity, idempotent, deadline, attempt, is_https, at: now };
+        let (deadline, attempt, is_https) =
+            (deadline.map(|deadline| deadline.at), context.attempt, origin.is_https);
+        let start =
+            Start { route_index, pool_index, affinity, idempotent, deadline, attempt, is_https, at: now };
         Ok(RequestSession::begin(view.clone(), start, admitted, rng, log_info.take()))
     }
 }
@@ -168,7 +183,9 @@ impl Router {
 /// Takes a permit of the whole balancer, or asks for the short delay that the shedder imposes.
 fn admit(admission: &Admission, request: &AdmissionRequest, now: Mono) -> Result<AdmissionPermit, Stop> {
     admission.admit(request, now).map_err(|rejection| match rejection {
-        Rejection::Later(at) if !request.waited && request.deadline.is_none_or(|deadline| at < deadline.at) => {
+        Rejection::Later(at)
+            if !request.waited && request.deadline.is_none_or(|deadline| at < deadline.at) =>
+        {
             Stop::Delay(at.since(now))
         }
         rejection => Stop::Refuse(Refusal { outcome: None, reply: admission.reject(rejection, now).into() }),
@@ -180,7 +197,9 @@ fn choose_pool(table: &Table, route: &RouteEntry, request: &Request, rng: &mut R
     if let [(only, _)] = route.pools[..] {
         return only;
     }
-    let is_sticky = |(i, weight): &&(usize, u32)| *weight > 0 && context::sticky_member(&table.pools[*i], request).is_some();
+    let is_sticky = |(i, weight): &&(usize, u32)| {
+        *weight > 0 && context::sticky_member(&table.pools[*i], request).is_some()
+    };
     let drawn = || &route.pools[weighted(route.pools.iter().map(|(_, weight)| u64::from(*weight)), rng)];
     route.pools.iter().find(is_sticky).unwrap_or_else(drawn).0
 }
@@ -188,7 +207,13 @@ fn choose_pool(table: &Table, route: &RouteEntry, request: &Request, rng: &mut R
 impl Handler for Router {
     type Session = RequestSession;
 
-    fn on_request(&self, request: &mut Request, client: &Client, delayed: bool, now: Mono) -> Decision<RequestSession> {
+    fn on_request(
+        &self,
+        request: &mut Request,
+        client: &Client,
+        delayed: bool,
+        now: Mono,
+    ) -> Decision<RequestSession> {
         let (view, mut log_info) = (self.view(), None);
         match self.route(&view, request, client, delayed, &mut log_info, now) {
             Ok(decision) => decision,
@@ -214,7 +239,12 @@ fn record_refusal(balancer: &Balancer, refusal: Refusal, log_info: Option<Box<Re
     if let Some(outcome) = outcome {
         balancer.metrics.record_request(outcome);
         if let (Some(log), Some(log_info)) = (&balancer.log, log_info) {
-            let completion = Completion { status: Some(reply.status), outcome: None, attempts: 0, latency: Duration::ZERO };
+            let completion = Completion {
+                status: Some(reply.status),
+                outcome: None,
+                attempts: 0,
+                latency: Duration::ZERO,
+            };
             log.record(*log_info, &completion, None);
         }
     }

@@ -27,16 +27,29 @@ impl Refusal {
 
     /// The standard error for `outcome`.
     pub(super) fn new(outcome: RequestOutcome) -> Refusal {
-        let unavailable = |code, message| Problem::unavailable(message).with_code(code).retry_after(RETRY_AFTER_SECONDS);
+        let unavailable =
+            |code, message| Problem::unavailable(message).with_code(code).retry_after(RETRY_AFTER_SECONDS);
         let problem = match outcome {
-            RequestOutcome::NoRoute => Problem::not_found("no route for this host and path").with_code("no_route"),
-            RequestOutcome::NoBackends => unavailable("no_backends", "no backend is available; retry shortly"),
-            RequestOutcome::RouteFull => unavailable("route_full", "too many requests in flight on this route; retry shortly"),
-            RequestOutcome::PoolFull => unavailable("pool_full", "the backends are at their concurrency limit; retry shortly"),
+            RequestOutcome::NoRoute => {
+                Problem::not_found("no route for this host and path").with_code("no_route")
+            }
+            RequestOutcome::NoBackends => {
+                unavailable("no_backends", "no backend is available; retry shortly")
+            }
+            RequestOutcome::RouteFull => {
+                unavailable("route_full", "too many requests in flight on this route; retry shortly")
+            }
+            RequestOutcome::PoolFull => {
+                unavailable("pool_full", "the backends are at their concurrency limit; retry shortly")
+            }
             RequestOutcome::UpstreamTimeout => {
                 Problem::new(StatusCode::GATEWAY_TIMEOUT, "upstream_timeout", "no backend responded in time")
             }
-            _ => Problem::new(StatusCode::BAD_GATEWAY, "bad_gateway", "no backend was reachable, or the connection broke"),
+            _ => Problem::new(
+                StatusCode::BAD_GATEWAY,
+                "bad_gateway",
+                "no backend was reachable, or the connection broke",
+            ),
         };
         Refusal::with(outcome, problem)
     }
@@ -47,7 +60,9 @@ impl Refusal {
     }
 
     pub(super) fn by_route(rejection: RouteRejection, now: Mono) -> Refusal {
-        let RouteRejection::RateLimited(retry_at) = rejection else { return Refusal::new(RequestOutcome::RouteFull) };
+        let RouteRejection::RateLimited(retry_at) = rejection else {
+            return Refusal::new(RequestOutcome::RouteFull);
+        };
         let message = "rate limit exceeded; retry after the time in Retry-After";
         let problem = Problem::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message);
         Refusal::with(RequestOutcome::RateLimited, problem.retry_in(retry_at.since(now)))
@@ -56,7 +71,9 @@ impl Refusal {
     /// The response for a forwarded request that got none.
     pub(super) fn after(error: &Error) -> Refusal {
         match error {
-            Error::Upstream(failure) if matches!(failure.kind, FailureKind::Timeout | FailureKind::Silent) => {
+            Error::Upstream(failure)
+                if matches!(failure.kind, FailureKind::Timeout | FailureKind::Silent) =>
+            {
                 Refusal::new(RequestOutcome::UpstreamTimeout)
             }
             Error::Upstream(_) => Refusal::new(RequestOutcome::BadGateway),
@@ -64,10 +81,15 @@ impl Refusal {
                 let problem = Problem::deadline_exceeded("deadline exceeded before the request completed");
                 Refusal::with(RequestOutcome::UpstreamTimeout, problem)
             }
-            Error::BadBody(reason) => Refusal::bad("incomplete_body", format!("the request body is invalid: {reason}")),
+            Error::BadBody(reason) => {
+                Refusal::bad("incomplete_body", format!("the request body is invalid: {reason}"))
+            }
             Error::BodyTimeout => {
                 let message = "the request body did not arrive in time";
-                Refusal::with(RequestOutcome::Refused, Problem::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message))
+                Refusal::with(
+                    RequestOutcome::Refused,
+                    Problem::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message),
+                )
             }
         }
     }

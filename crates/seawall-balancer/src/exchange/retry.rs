@@ -102,7 +102,9 @@ impl Attempts {
     /// Another backend for a copy of the request, if the budget allows one.
     pub(crate) fn hedge(&mut self, pool: &Pool, metrics: &Metrics, now: Mono) -> Option<Choice> {
         let choice = self.pick(pool, AttemptKind::Retry, now)?;
-        self.pay(pool, choice, retry::COST, metrics, now).inspect(|_| drop(metrics.hedges.inc()))
+        let choice = self.pay(pool, choice, retry::COST, metrics, now)?;
+        metrics.hedges.inc();
+        Some(choice)
     }
 
     /// The next backend and the backoff, if a retry is allowed and possible.
@@ -117,14 +119,18 @@ impl Attempts {
         let settings = &pool.settings;
         let (policy, outcome, failures) = match reason {
             // Refused or timed out while connecting: either way nothing was sent.
-            RetryReason::Connect => (&settings.retry_connect, Outcome::Unreachable, &mut self.connect_failures),
+            RetryReason::Connect => {
+                (&settings.retry_connect, Outcome::Unreachable, &mut self.connect_failures)
+            }
             RetryReason::Timeout => (&settings.retry_timeout, Outcome::Timeout, &mut self.timeouts),
             RetryReason::Broken | RetryReason::Status => (&settings.retry, outcome, &mut self.other_failures),
         };
         *failures += 1;
         let is_unsent = reason == RetryReason::Connect;
-        let (elapsed, remaining) = (now.since(self.started), self.deadline.map_or(Duration::MAX, |at| at.since(now)));
-        let next = policy.next(*failures, outcome, self.idempotent || is_unsent, elapsed, remaining, &mut self.rng);
+        let (elapsed, remaining) =
+            (now.since(self.started), self.deadline.map_or(Duration::MAX, |at| at.since(now)));
+        let next =
+            policy.next(*failures, outcome, self.idempotent || is_unsent, elapsed, remaining, &mut self.rng);
         let (min_backoff, cost) = go_ahead(next).filter(|_| policy.retries_below(self.client_attempt))?;
         let mut choice = self.pick(pool, AttemptKind::Retry, now);
         if choice.is_none() && is_unsent && !std::mem::replace(&mut self.last_resort_used, true) {
@@ -134,7 +140,14 @@ impl Attempts {
         // No backoff for a different backend; one that was already tried gets time to recover.
         let mut backoff = Duration::ZERO;
         if self.tried.contains(&choice.index) {
-            let next = settings.retry.next(self.tried.len() as u32, Outcome::Failed, true, elapsed, remaining, &mut self.rng);
+            let next = settings.retry.next(
+                self.tried.len() as u32,
+                Outcome::Failed,
+                true,
+                elapsed,
+                remaining,
+                &mut self.rng,
+            );
             let Some((after, _)) = go_ahead(next) else {
                 choice.release(now);
                 return None;
@@ -146,7 +159,14 @@ impl Attempts {
         Some((choice, backoff))
     }
 
-    fn pay(&mut self, pool: &Pool, choice: Choice, cost: u32, metrics: &Metrics, now: Mono) -> Option<Choice> {
+    fn pay(
+        &mut self,
+        pool: &Pool,
+        choice: Choice,
+        cost: u32,
+        metrics: &Metrics,
+        now: Mono,
+    ) -> Option<Choice> {
         if !pool.budget.withdraw(now, cost) {
             metrics.budget_exhausted.inc();
             choice.release(now);

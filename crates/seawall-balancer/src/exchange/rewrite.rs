@@ -18,8 +18,16 @@ fn redirect_to(status: StatusCode, location: &str) -> Refusal {
 }
 
 /// Answers with a redirect if the client's listener has `redirect_to_https`. 308 keeps the method and the body.
-pub(super) fn redirect_to_https(config: &Config, request: &Request, client: &Client, origin: &Origin) -> Result<(), Refusal> {
-    let redirects = config.listener.iter().any(|listener| listener.redirect_to_https && listener.name == *client.listener);
+pub(super) fn redirect_to_https(
+    config: &Config,
+    request: &Request,
+    client: &Client,
+    origin: &Origin,
+) -> Result<(), Refusal> {
+    let redirects = config
+        .listener
+        .iter()
+        .any(|listener| listener.redirect_to_https && listener.name == *client.listener);
     let https = || config.listener.iter().find(|listener| listener.protocol == ListenerProtocol::Https);
     let Some(https) = (redirects && !origin.is_https).then(https).flatten() else { return Ok(()) };
     if request.host().is_empty() {

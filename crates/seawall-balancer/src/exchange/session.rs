@@ -54,7 +54,11 @@ pub(super) struct Admitted {
 
 impl Admitted {
     /// Adds the pool's permit to those of the balancer and the route.
-    pub(super) fn new(global: AdmissionPermit, route: Option<RoutePermits>, pool: &Pool) -> Result<Admitted, Refusal> {
+    pub(super) fn new(
+        global: AdmissionPermit,
+        route: Option<RoutePermits>,
+        pool: &Pool,
+    ) -> Result<Admitted, Refusal> {
         let adaptive = pool.adaptive.as_ref().map(|limit| limit.try_acquire_owned()).transpose();
         let adaptive = adaptive.map_err(|_| Refusal::new(RequestOutcome::PoolFull))?;
         let (call, connection) = route.unzip();
@@ -103,7 +107,8 @@ impl RequestSession {
         log_info: Option<Box<RequestInfo>>,
     ) -> Decision<RequestSession> {
         let (pool, now) = (&view.table.pools[start.pool_index], start.at);
-        let mut attempts = Attempts::new(start.affinity, start.idempotent, start.attempt, now, start.deadline, rng);
+        let mut attempts =
+            Attempts::new(start.affinity, start.idempotent, start.attempt, now, start.deadline, rng);
         let Some(choice) = attempts.first(pool, now) else {
             if pool.may_warn(now) {
                 tracing::warn!(pool = %pool.id, status = 503, "request failed: the pool has no eligible backend");
@@ -113,7 +118,17 @@ impl RequestSession {
             return Decision::Reply(record_refusal(&view.balancer, refusal, log_info));
         };
         let (hedge_at, no_retry, last_outcome, status) = (None, false, Outcome::Abandoned, None);
-        let mut session = RequestSession { view, start, admitted, attempts, hedge_at, no_retry, last_outcome, status, log_info };
+        let mut session = RequestSession {
+            view,
+            start,
+            admitted,
+            attempts,
+            hedge_at,
+            no_retry,
+            last_outcome,
+            status,
+            log_info,
+        };
         session.schedule_hedge(now);
         let first = session.attempt(choice, Duration::ZERO, now);
         Decision::Forward(session, first)
@@ -152,7 +167,8 @@ impl RequestSession {
     fn schedule_hedge(&mut self, now: Mono) {
         let sent = self.attempts.tried().len() as u32;
         let hedge = self.pool().hedge.as_ref().filter(|_| !self.start.attempt.is_retry());
-        self.hedge_at = hedge.and_then(|hedge| hedge.wait(now, sent, self.start.idempotent)).map(|wait| now + wait);
+        self.hedge_at =
+            hedge.and_then(|hedge| hedge.wait(now, sent, self.start.idempotent)).map(|wait| now + wait);
     }
 
     /// Records an attempt's outcome, and logs and counts the resulting state changes.
@@ -194,16 +210,22 @@ impl RequestSession {
         if let (Some(log), Some(log_info)) = (&self.view.balancer.log, self.log_info.take()) {
             let tried = self.attempts.tried();
             let backend = member.or(tried.last().copied()).map(|index| &*self.pool().members[index].backend);
-            let (outcome, attempts, latency) = (Some(self.last_outcome), tried.len() as u32, now.since(self.start.at));
+            let (outcome, attempts, latency) =
+                (Some(self.last_outcome), tried.len() as u32, now.since(self.start.at));
             log.record(*log_info, &Completion { status: self.status, outcome, attempts, latency }, backend);
         }
     }
 
     fn set_sticky_cookie(&self, member: usize, response: &mut Response) {
         let pool = self.pool();
-        if let Some(name) = pool.settings.own.sticky_cookie.as_ref().filter(|_| self.start.affinity.sticky != Some(member)) {
-            let (id, secure) = (&pool.members[member].sticky_id, if self.start.is_https { "; Secure" } else { "" });
-            response.fields.push("set-cookie", format!("{name}={id}; Path=/; HttpOnly; SameSite=Lax{secure}"));
+        if let Some(name) =
+            pool.settings.own.sticky_cookie.as_ref().filter(|_| self.start.affinity.sticky != Some(member))
+        {
+            let (id, secure) =
+                (&pool.members[member].sticky_id, if self.start.is_https { "; Secure" } else { "" });
+            response
+                .fields
+                .push("set-cookie", format!("{name}={id}; Path=/; HttpOnly; SameSite=Lax{secure}"));
         }
     }
 }
@@ -220,7 +242,13 @@ impl Session for RequestSession {
         }
     }
 
-    fn on_response(&mut self, attempt: &mut Attempt, response: &Response, replayable: bool, now: Mono) -> Option<Attempt> {
+    fn on_response(
+        &mut self,
+        attempt: &mut Attempt,
+        response: &Response,
+        replayable: bool,
+        now: Mono,
+    ) -> Option<Attempt> {
         let latency = now.since(attempt.in_flight.started());
         self.view.balancer.metrics.upstream_seconds.observe(latency.as_secs_f64());
         attempt.outcome = match response.status {
@@ -242,7 +270,13 @@ impl Session for RequestSession {
         Some(retry)
     }
 
-    fn on_failure(&mut self, attempt: &mut Attempt, failure: &Failure, replayable: bool, now: Mono) -> Option<Attempt> {
+    fn on_failure(
+        &mut self,
+        attempt: &mut Attempt,
+        failure: &Failure,
+        replayable: bool,
+        now: Mono,
+    ) -> Option<Attempt> {
         let (outcome, reason) = match failure.kind {
             FailureKind::Local => (Outcome::Abandoned, RetryReason::Connect),
             FailureKind::Timeout | FailureKind::Silent => (Outcome::Timeout, RetryReason::Timeout),
@@ -291,7 +325,8 @@ impl Session for RequestSession {
         if reply.status.is_server_error() && self.pool().may_warn(now) {
             let (pool, tried, status) = (self.pool(), self.attempts.tried(), reply.status.as_u16());
             let backend = tried.last().map(|index| pool.members[*index].backend.address().to_string());
-            let error = if let Error::Upstream(failure) = error { &failure.detail } else { "the deadline passed" };
+            let error =
+                if let Error::Upstream(failure) = error { &failure.detail } else { "the deadline passed" };
             tracing::warn!(route = %self.route(), pool = %pool.id, backend, attempts = tried.len(), status, error, "request failed");
         }
         rewrite::response(self.route(), &mut reply.fields);
@@ -303,7 +338,9 @@ impl Session for RequestSession {
     fn on_end(mut self, mut relayed: Option<Attempt>, end: End, now: Mono) {
         let head_outcome = relayed.as_ref().map_or(Outcome::Abandoned, |attempt| attempt.outcome);
         let (outcome, result) = match end {
-            End::Complete | End::TimedOut if head_outcome == Outcome::Success => (head_outcome, RequestOutcome::Passed),
+            End::Complete | End::TimedOut if head_outcome == Outcome::Success => {
+                (head_outcome, RequestOutcome::Passed)
+            }
             End::Complete | End::TimedOut => (head_outcome, RequestOutcome::Failed),
             End::Broken => (Outcome::Unreachable, RequestOutcome::Broken),
             End::Abandoned => (Outcome::Abandoned, RequestOutcome::Abandoned),

@@ -1,49 +1,36 @@
 //! Table-driven tests of routing and retry decisions, without sockets or a clock.
 
-use std::net::SocketAddr;
-
-use http::HeaderValue;
+use http::Method;
 use seawall_net::telemetry::Scope;
 use seawall_policy::breaker::Trip;
-use seawall_policy::probe;
-use seawall_policy::retry::Attempt;
+use seawall_policy::retry::Jitter;
+use seawall_proxy::handler::{End, Error, Failure, FailureKind, Target};
+use seawall_proxy::{Response, Session};
 
+use super::session::Attempt;
 use super::*;
-use crate::config::Route;
-use crate::table::TableBuilder;
+use crate::config::Config;
+use crate::fixture::{self, NOW, client, port, request};
 
-const NOW: Mono = Mono(1_000_000_000);
-const DEADLINE: Mono = Mono(11_000_000_000);
-
-fn addr(port: u16) -> SocketAddr {
-    ([127, 0, 0, 1], port).into()
-}
+const NO_RETRY: &str = "x-seawall-no-retry";
 
 fn after(ms: u64) -> Mono {
     NOW + Duration::from_millis(ms)
 }
 
-/// A balancer for `one.test`, whose backends 1 to `n` are all up.
-fn balancer_with(n: u16, configure: impl FnOnce(&mut Config)) -> (Balancer, Scope) {
-    let route = |host: &str, backends: Vec<SocketAddr>| Route {
-        host: host.to_owned(),
-        service: backends.is_empty().then(|| "nobody".to_owned()),
-        backends,
-        ..Route::default()
-    };
-    let routes = vec![route("one.test", (1..=n).map(addr).collect()), route("empty.test", Vec::new())];
-    let mut config = Config { route: routes, ..Config::default() };
+/// A router for `one.test`, whose backends 1 to `n` are all up, with a try timeout of 3 s and a deadline of 10 s.
+fn balancer_with(n: u16, configure: impl FnOnce(&mut Config)) -> (Router, Scope) {
+    let backends: String = (1..=n).map(|port| format!("'127.0.0.1:{port}',")).collect();
+    let mut config = Arc::unwrap_or_clone(fixture::config(&format!(
+        "try_timeout = '3s'\ndeadline = '10s'\n\
+         route = [{{ host = 'one.test', backends = [{backends}] }}, {{ host = 'empty.test', service = 'none' }}]"
+    )));
     configure(&mut config);
-    assert_eq!(config.check(), [] as [&str; 0]);
-    let table = TableBuilder::new().build(&Arc::new(config), NOW);
-    for backend in &table.pools[0].members {
-        backend.record_check(&probe::Policy::fast(), Ok(()));
-    }
-    let scope = Scope::new("balancer");
-    (Balancer::new(table, Metrics::new(&scope), 7), scope)
+    let (balancer, scope) = fixture::balancer(&toml::to_string(&config).unwrap());
+    (Router::new(balancer, 7), scope)
 }
 
-fn balancer(n: u16) -> (Balancer, Scope) {
+fn balancer(n: u16) -> (Router, Scope) {
     balancer_with(n, |_| {})
 }
 
@@ -57,27 +44,53 @@ enum Scripted {
     /// The connection broke before a response.
     Broken,
     TimedOut,
+    /// The idle timeout passed.
+    Silent,
 }
 
 /// What the client receives: a backend's status, or the balancer's own error code.
 #[derive(Debug, PartialEq)]
-enum Reply {
+enum Received {
     Status(u16),
     Problem(u16, &'static str),
+}
+
+impl From<Reply> for Received {
+    fn from(reply: Reply) -> Received {
+        let body: serde_json::Value = serde_json::from_slice(&reply.body).unwrap();
+        Received::Problem(reply.status.as_u16(), body["error"]["code"].as_str().unwrap().to_owned().leak())
+    }
 }
 
 struct TestRequest {
     method: Method,
     host: &'static str,
-    headers: HeaderMap,
+    header: &'static str,
     replayable: bool,
-    attempt: Attempt,
+}
+
+/// A forwarded request, with its current attempt.
+struct Forwarded(RequestSession, Attempt);
+
+impl Forwarded {
+    fn target(&self) -> Target {
+        self.1.as_ref().clone()
+    }
+
+    fn end(self, end: End) {
+        self.0.on_end(Some(self.1), end, NOW);
+    }
+}
+
+enum Step {
+    Retry,
+    Relay(Response),
+    GiveUp(Failure),
 }
 
 impl TestRequest {
     fn new(method: Method) -> TestRequest {
-        let (host, headers) = ("one.test", HeaderMap::new());
-        TestRequest { method, host, headers, replayable: true, attempt: Attempt::FIRST }
+        TestRequest { method, host: "one.test", header: "", replayable: true }
     }
 
     fn get() -> TestRequest {
@@ -85,112 +98,106 @@ impl TestRequest {
     }
 
     fn keyed(method: Method) -> TestRequest {
-        let mut request = TestRequest::new(method);
-        request.headers.insert(IDEMPOTENCY_KEY, HeaderValue::from_static("k"));
-        request
+        TestRequest { header: "idempotency-key: k", ..TestRequest::new(method) }
     }
 
     /// A request that is already the caller's second attempt.
     fn retry() -> TestRequest {
-        TestRequest { attempt: Attempt::FIRST.next(), ..TestRequest::get() }
+        TestRequest { header: "x-seawall-attempt: 2", ..TestRequest::get() }
     }
 
-    fn begin(&self, b: &Balancer, now: Mono) -> Next<RequestState> {
-        let head = Head {
-            method: &self.method,
-            path: "/x",
-            query: None,
-            host: self.host,
-            headers: &self.headers,
-            peer: addr(9),
-            attempt: self.attempt,
-            deadline: DEADLINE,
-        };
-        b.on_head(&head, now, &mut InlineResponse::default())
+    fn begin(&self, b: &Router) -> Result<Forwarded, Reply> {
+        let mut request = request(&format!("{} {}/x\n{}", self.method, self.host, self.header));
+        match b.on_request(&mut request, &client("127.0.0.1"), false, NOW) {
+            Decision::Forward(session, attempt) => Ok(Forwarded(session, attempt)),
+            Decision::Reply(reply) => Err(reply),
+            Decision::Delay(_) => panic!("delayed"),
+        }
     }
 
-    fn forward(&self, b: &Balancer) -> (Target, RequestState) {
-        let Next::Forward(target, state) = self.begin(b, NOW) else { panic!("refused") };
-        (target, state)
+    fn forward(&self, b: &Router) -> Forwarded {
+        self.begin(b).unwrap()
     }
 
-    /// Fails the current attempt, and returns the retry's target and backoff.
-    fn expect_retry(&self, b: &Balancer, state: &mut RequestState, failure: Scripted) -> (Target, Duration) {
-        let (Step::Retry(target, backoff), _) = self.step(b, state, failure) else { panic!("no retry") };
-        (target, backoff)
+    /// Fails the current attempt, and returns the retry's target.
+    fn expect_retry(&self, state: &mut Forwarded, failure: Scripted) -> Target {
+        assert!(matches!(self.step(state, failure, NOW), Step::Retry));
+        state.target()
     }
 
     /// Runs the request against the scripted results. Returns the response and the ports tried, in order.
-    fn run(&self, b: &Balancer, script: &[Scripted]) -> (Reply, Vec<u16>) {
+    fn run(&self, b: &Router, script: &[Scripted]) -> (Received, Vec<u16>) {
         let mut script = script.iter();
         self.run_with(b, |_| *script.next().expect("more attempts than scripted"))
     }
 
-    fn run_with(&self, b: &Balancer, mut respond: impl FnMut(u16) -> Scripted) -> (Reply, Vec<u16>) {
-        let (mut target, mut state) = match self.begin(b, NOW) {
-            Next::Forward(target, state) => (target, state),
-            Next::Refuse(p) => return (Reply::Problem(p.status.as_u16(), p.code), Vec::new()),
-            Next::Replied | Next::General | Next::Upgrade(_) => panic!("neither forwarded nor rejected"),
+    fn run_with(&self, b: &Router, mut respond: impl FnMut(u16) -> Scripted) -> (Received, Vec<u16>) {
+        let mut state = match self.begin(b) {
+            Ok(state) => state,
+            Err(reply) => return (reply.into(), Vec::new()),
         };
         let mut tried = Vec::new();
         loop {
-            tried.push(target.addr.port());
-            let scripted = respond(target.addr.port());
-            let (step, status) = self.step(b, &mut state, scripted);
-            match step {
-                Step::Go => {
-                    let status = status.expect("a response to forward");
-                    b.on_end(state, Finish::Done(status), NOW);
-                    return (Reply::Status(status.as_u16()), tried);
+            tried.push(port(&state.target().endpoint.address));
+            match self.step(&mut state, respond(tried[tried.len() - 1]), NOW) {
+                Step::Retry => {}
+                Step::Relay(mut response) => {
+                    state.0.on_relay(&state.1, &mut response, NOW);
+                    state.end(End::Complete);
+                    return (Received::Status(response.status.as_u16()), tried);
                 }
-                Step::Retry(next, _) => target = next,
-                Step::Give(p) => {
-                    b.on_end(state, Finish::Abandoned, NOW);
-                    return (Reply::Problem(p.status.as_u16(), p.code), tried);
+                Step::GiveUp(failure) => {
+                    return (state.0.give_up(&Error::Upstream(failure), NOW).into(), tried);
                 }
             }
         }
     }
 
-    fn step(&self, b: &Balancer, state: &mut RequestState, scripted: Scripted) -> (Step, Option<StatusCode>) {
-        let mut headers = HeaderMap::new();
-        let replayable = self.replayable;
-        let failed = |outcome, reached| Upstream::Failed { outcome, reached, replayable };
-        let mut response_status = None;
-        let mut record_status = |status: u16| {
-            let status = StatusCode::from_u16(status).unwrap();
-            response_status = Some(status);
-            status
+    fn step(&self, Forwarded(session, attempt): &mut Forwarded, scripted: Scripted, now: Mono) -> Step {
+        let failed = |kind, reached| Step::GiveUp(Failure::new(kind, reached, "scripted"));
+        let responded = |status, header: Option<&str>| {
+            let mut response =
+                Response { status: StatusCode::from_u16(status).unwrap(), ..Response::default() };
+            header.into_iter().for_each(|name| response.fields.push(name, "1"));
+            Step::Relay(response)
         };
-        let event = match scripted {
-            Scripted::Status(status) => {
-                Upstream::Head { status: record_status(status), headers: &headers, replayable }
-            }
-            Scripted::WithHeader(status, header) => {
-                headers.insert(header, HeaderValue::from_static("1"));
-                Upstream::Head { status: record_status(status), headers: &headers, replayable }
-            }
-            Scripted::Refused => failed(Outcome::Unreachable, false),
-            Scripted::ConnectTimeout => failed(Outcome::Timeout, false),
-            Scripted::Broken => failed(Outcome::Unreachable, true),
-            Scripted::TimedOut => failed(Outcome::Timeout, true),
+        let step = match scripted {
+            Scripted::Status(status) => responded(status, None),
+            Scripted::WithHeader(status, header) => responded(status, Some(header)),
+            Scripted::Refused => failed(FailureKind::Connect, false),
+            Scripted::ConnectTimeout => failed(FailureKind::Timeout, false),
+            Scripted::Broken => failed(FailureKind::Broken, true),
+            Scripted::TimedOut => failed(FailureKind::Timeout, true),
+            Scripted::Silent => failed(FailureKind::Silent, true),
         };
-        (b.on_upstream(state, event, NOW), response_status)
+        let retry = match &step {
+            Step::Relay(response) => session.on_response(attempt, response, self.replayable, now),
+            Step::GiveUp(failure) => session.on_failure(attempt, failure, self.replayable, now),
+            Step::Retry => None,
+        };
+        retry.map_or(step, |retry| {
+            *attempt = retry;
+            Step::Retry
+        })
     }
 }
 
-fn in_flight(b: &Balancer) -> usize {
-    b.table().pools[0].members.iter().map(|m| m.in_flight()).sum()
+fn backends(b: &Router) -> Vec<Arc<crate::backend::Backend>> {
+    b.view().table.pools[0].members.iter().map(|member| member.backend.clone()).collect()
+}
+
+fn in_flight(b: &Router) -> usize {
+    backends(b).iter().map(|backend| backend.in_flight()).sum()
 }
 
 #[test]
 fn response_and_attempt_count_by_failure_sequence() {
-    use Reply::{Problem, Status};
+    use Received::{Problem, Status};
     use Scripted::{Broken, ConnectTimeout, Refused, TimedOut, WithHeader};
     let get = TestRequest::get;
     let extension_method = TestRequest::new(Method::from_bytes(b"BREW").unwrap());
-    const BAD_GATEWAY: Reply = Problem(502, "bad_gateway");
-    const TIMEOUT: Reply = Problem(504, "upstream_timeout");
+    const BAD_GATEWAY: Received = Problem(502, "bad_gateway");
+    const TIMEOUT: Received = Problem(504, "upstream_timeout");
     let post = || TestRequest::new(Method::POST);
     let unreplayable = || TestRequest { replayable: false, ..get() };
     let ok = Scripted::Status(200);
@@ -226,6 +233,8 @@ fn response_and_attempt_count_by_failure_sequence() {
         (3, unreplayable(), &[Broken], BAD_GATEWAY, 1),
         (3, unreplayable(), &[Refused], BAD_GATEWAY, 1),
         (3, unreplayable(), &[s(503)], Status(503), 1),
+        // Without a try timeout, a slow request runs once.
+        (3, get(), &[Scripted::Silent], TIMEOUT, 1),
         // The backend forbids retries.
         (3, get(), &[WithHeader(503, NO_RETRY)], Status(503), 1),
         // Three retries for connection failures, two for bad responses, one for timeouts, each counted
@@ -268,14 +277,14 @@ fn response_and_attempt_count_by_failure_sequence() {
 fn unroutable_requests_are_rejected_without_an_attempt() {
     let (b, scope) = balancer(1);
     for (request, expected) in [
-        (TestRequest { host: "two.test", ..TestRequest::get() }, Reply::Problem(404, "no_route")),
-        (TestRequest { host: "", ..TestRequest::get() }, Reply::Problem(404, "no_route")),
-        (TestRequest { host: "empty.test", ..TestRequest::get() }, Reply::Problem(503, "no_backends")),
-        (TestRequest::new(Method::TRACE), Reply::Problem(405, "method_not_allowed")),
+        (TestRequest { host: "two.test", ..TestRequest::get() }, Received::Problem(404, "no_route")),
+        (TestRequest { host: "", ..TestRequest::get() }, Received::Problem(404, "no_route")),
+        (TestRequest { host: "empty.test", ..TestRequest::get() }, Received::Problem(503, "no_backends")),
+        (TestRequest::new(Method::TRACE), Received::Problem(405, "method_not_allowed")),
     ] {
         assert_eq!(request.run(&b, &[]), (expected, Vec::new()));
     }
-    assert_eq!(problem(RequestOutcome::NoBackends).retry_after, Some(1));
+    assert_eq!(Refusal::new(RequestOutcome::NoBackends).reply.fields.get_str("retry-after"), Some("1"));
     let text = scope.encode();
     assert!(text.contains("seawall_balancer_requests_total{outcome=\"NoRoute\"} 2"), "{text}");
 }
@@ -285,32 +294,36 @@ fn host_matching_is_case_insensitive() {
     let (b, _) = balancer(1);
     assert_eq!(
         TestRequest { host: "ONE.Test", ..TestRequest::get() }.run(&b, &[Scripted::Status(200)]).0,
-        Reply::Status(200)
+        Received::Status(200)
     );
 }
 
 #[test]
 fn backoff_applies_only_when_retrying_same_backend() {
-    let (b, _) = balancer_with(2, |c| c.retry.jitter = retry::Jitter::None);
+    let (b, _) = balancer_with(2, |c| c.retry.jitter = Jitter::None);
     let request = TestRequest::get();
-    let (first, mut state) = request.forward(&b);
-    assert_eq!((first.connect.as_secs(), first.respond.as_secs(), first.keep_body), (1, 3, true));
-    let (second, backoff) = request.expect_retry(&b, &mut state, Scripted::Refused);
-    assert!(second.addr != first.addr && backoff.is_zero());
-    let (_, backoff) = request.expect_retry(&b, &mut state, Scripted::Refused);
-    assert_eq!(backoff, Duration::from_millis(200), "second backoff step: 100 ms doubled");
-    b.on_end(state, Finish::Abandoned, NOW);
+    let mut state = request.forward(&b);
+    let first = state.target();
+    assert_eq!((first.connect_timeout.as_secs(), first.try_timeout.unwrap().as_secs()), (1, 3));
+    let second = request.expect_retry(&mut state, Scripted::Refused);
+    assert!(second.endpoint.address != first.endpoint.address && second.delay.is_zero());
+    let third = request.expect_retry(&mut state, Scripted::Refused);
+    assert_eq!(third.delay, Duration::from_millis(200), "second backoff step: 100 ms doubled");
+    assert_eq!([first, second, third].map(|target| target.number.number()), [1, 2, 3]);
 }
 
 #[test]
 fn timeout_grows_by_half_after_a_timeout() {
     let (b, _) = balancer(3);
     let request = TestRequest::get();
-    let (first, mut state) = request.forward(&b);
-    let (refused, _) = request.expect_retry(&b, &mut state, Scripted::Refused);
-    let (second, _) = request.expect_retry(&b, &mut state, Scripted::TimedOut);
-    assert_eq!([first, refused, second].map(|target| target.respond.as_millis()), [3_000, 3_000, 4_500]);
-    b.on_end(state, Finish::Abandoned, NOW);
+    let mut state = request.forward(&b);
+    let first = state.target();
+    let [refused, second] =
+        [Scripted::Refused, Scripted::TimedOut].map(|failure| request.expect_retry(&mut state, failure));
+    assert_eq!(
+        [first, refused, second].map(|target| target.try_timeout.unwrap().as_millis()),
+        [3_000, 3_000, 4_500]
+    );
 }
 
 #[test]
@@ -318,11 +331,8 @@ fn no_attempt_starts_after_the_deadline() {
     let (b, _) = balancer(3);
     let request = TestRequest::get();
     for (now, expect_retry) in [(after(9_000), true), (after(10_000), false)] {
-        let (_, mut state) = request.forward(&b);
-        let timed_out = Upstream::Failed { outcome: Outcome::Timeout, reached: true, replayable: true };
-        let step = b.on_upstream(&mut state, timed_out, now);
-        assert_eq!(matches!(step, Step::Retry(..)), expect_retry, "{step:?}");
-        b.on_end(state, Finish::Abandoned, now);
+        let step = request.step(&mut request.forward(&b), Scripted::TimedOut, now);
+        assert_eq!(matches!(step, Step::Retry), expect_retry);
     }
 }
 
@@ -330,47 +340,62 @@ fn no_attempt_starts_after_the_deadline() {
 fn no_retry_header_holds_when_response_is_cut_off() {
     let (b, _) = balancer(2);
     let request = TestRequest::get();
-    let (_, mut state) = request.forward(&b);
-    assert!(matches!(request.step(&b, &mut state, Scripted::WithHeader(503, NO_RETRY)).0, Step::Go));
-    assert!(matches!(request.step(&b, &mut state, Scripted::Broken).0, Step::Give(_)));
-    b.on_end(state, Finish::Abandoned, NOW);
+    let mut state = request.forward(&b);
+    assert!(matches!(request.step(&mut state, Scripted::WithHeader(503, NO_RETRY), NOW), Step::Relay(_)));
+    assert!(matches!(request.step(&mut state, Scripted::Broken, NOW), Step::GiveUp(_)));
 }
 
 #[test]
-fn body_is_not_buffered_without_retries() {
-    let (b, _) = balancer_with(2, |c| {
-        (c.retry.attempts, c.retry_connect.attempts, c.retry_timeout.attempts) = (1, 1, 1);
-    });
-    let (target, state) = TestRequest::keyed(Method::POST).forward(&b);
-    assert!(!target.keep_body);
-    b.on_end(state, Finish::Abandoned, NOW);
-    assert_eq!(TestRequest::get().run(&b, &[Scripted::Broken]).0, Reply::Problem(502, "bad_gateway"));
+fn response_is_held_back_only_if_it_could_be_retried() {
+    let is_held = |b: &Router, request: TestRequest| request.forward(b).0.limits().hold_response;
+    assert!(is_held(&balancer(2).0, TestRequest::keyed(Method::POST)));
+    assert!(!is_held(&balancer(2).0, TestRequest::new(Method::POST)));
+    assert!(!is_held(&balancer(1).0, TestRequest::get()));
+    let (b, _) = balancer_with(2, |c| c.retry.attempts = 1);
+    assert!(!is_held(&b, TestRequest::get()));
+    assert_eq!(TestRequest::get().run(&b, &[Scripted::Broken]).0, Received::Problem(502, "bad_gateway"));
 }
 
 #[test]
 fn broken_body_after_good_head_is_retried() {
     let (b, _) = balancer(2);
     let request = TestRequest::get();
-    let (first, mut state) = request.forward(&b);
-    assert!(matches!(request.step(&b, &mut state, Scripted::Status(200)).0, Step::Go));
-    let (second, _) = request.expect_retry(&b, &mut state, Scripted::Broken);
-    assert_ne!(first.addr, second.addr);
+    let mut state = request.forward(&b);
+    let first = state.target();
+    assert!(matches!(request.step(&mut state, Scripted::Status(200), NOW), Step::Relay(_)));
+    assert_ne!(first.endpoint.address, request.expect_retry(&mut state, Scripted::Broken).endpoint.address);
     assert_eq!(in_flight(&b), 1);
-    b.on_end(state, Finish::Done(StatusCode::OK), NOW);
-    let failures: u64 = b.table().pools[0].members.iter().map(|m| m.failures()).sum();
+    request.step(&mut state, Scripted::Status(200), NOW);
+    state.end(End::Complete);
+    let failures: u64 = backends(&b).iter().map(|backend| backend.failures()).sum();
     assert_eq!((in_flight(&b), failures), (0, 1));
+}
+
+#[test]
+fn silent_stream_is_no_failure_but_a_broken_one_is() {
+    for (end, expected) in [(End::TimedOut, "closed"), (End::Broken, "open")] {
+        let (b, _) = balancer(1);
+        for _ in 0..50 {
+            let mut state = TestRequest::get().forward(&b);
+            TestRequest::get().step(&mut state, Scripted::Status(200), NOW);
+            state.0.on_stream(Some(&mut state.1), NOW);
+            assert_eq!(b.view().balancer.admission.in_flight(), 0, "a stream holds no permit");
+            state.end(end);
+        }
+        assert_eq!(backends(&b)[0].breaker_state(NOW).as_str(), expected);
+    }
 }
 
 #[test]
 fn client_disconnect_releases_in_flight_count_and_probe() {
     let (b, scope) = balancer(1);
     for _ in 0..100 {
-        let (_, state) = TestRequest::get().forward(&b);
+        let state = TestRequest::get().forward(&b);
         assert_eq!(in_flight(&b), 1);
-        b.on_end(state, Finish::Abandoned, NOW);
+        state.end(End::Abandoned);
     }
     assert_eq!(in_flight(&b), 0);
-    assert_eq!(b.table().pools[0].members[0].breaker_state(NOW).as_str(), "closed");
+    assert_eq!(backends(&b)[0].breaker_state(NOW).as_str(), "closed");
     assert!(scope.encode().contains("requests_total{outcome=\"Abandoned\"} 100"));
 }
 
@@ -391,18 +416,18 @@ fn requests_are_forwarded_when_every_breaker_is_open() {
     for _ in 0..100 {
         TestRequest::get().run_with(&b, |_| Scripted::Status(500));
     }
-    let states: Vec<&str> =
-        b.table().pools[0].members.iter().map(|m| m.breaker_state(NOW).as_str()).collect();
+    let states: Vec<&str> = backends(&b).iter().map(|m| m.breaker_state(NOW).as_str()).collect();
     assert_eq!(states, ["open", "open"]);
-    assert_eq!(TestRequest::get().run(&b, &[Scripted::Status(200)]).0, Reply::Status(200));
+    assert_eq!(TestRequest::get().run(&b, &[Scripted::Status(200)]).0, Received::Status(200));
 }
 
 #[test]
 fn refusing_backend_is_ejected_after_one_request() {
     let (b, scope) = balancer(2);
     let respond = |port| if port == 1 { Scripted::Refused } else { Scripted::Status(200) };
-    let runs: Vec<(Reply, Vec<u16>)> = (0..100).map(|_| TestRequest::get().run_with(&b, respond)).collect();
-    assert!(runs.iter().all(|(reply, _)| *reply == Reply::Status(200)));
+    let runs: Vec<(Received, Vec<u16>)> =
+        (0..100).map(|_| TestRequest::get().run_with(&b, respond)).collect();
+    assert!(runs.iter().all(|(reply, _)| *reply == Received::Status(200)));
     assert_eq!(runs.iter().flat_map(|(_, tried)| tried).filter(|port| **port == 1).count(), 1);
     let text = scope.encode();
     assert!(
@@ -412,7 +437,7 @@ fn refusing_backend_is_ejected_after_one_request() {
 }
 
 /// Three backends whose breakers never trip, so only the budget limits retries.
-fn balancer_without_breakers() -> (Balancer, Scope) {
+fn balancer_without_breakers() -> (Router, Scope) {
     balancer_with(3, |c| c.breaker.trip = vec![Trip::External])
 }
 
@@ -446,20 +471,17 @@ fn open_breakers_stop_retries() {
 fn request_keeps_the_table_it_started_with() {
     let (b, _) = balancer(2);
     let request = TestRequest::get();
-    let (_, mut state) = request.forward(&b);
-    b.replace_table(
-        TableBuilder::new().build(&Arc::new(Config { route: Vec::new(), ..Config::default() }), NOW),
-    );
-    assert_eq!(request.run(&b, &[]).0, Reply::Problem(404, "no_route"));
-    assert!(matches!(request.step(&b, &mut state, Scripted::Broken).0, Step::Retry(..)));
-    b.on_end(state, Finish::Done(StatusCode::OK), NOW);
+    let mut state = request.forward(&b);
+    b.view().balancer.replace_table(fixture::table("route = []"));
+    assert_eq!(request.run(&b, &[]).0, Received::Problem(404, "no_route"));
+    request.expect_retry(&mut state, Scripted::Broken);
 }
 
 #[test]
 fn concurrent_requests_spread_evenly() {
     let (b, _) = balancer(4);
-    let states: Vec<RequestState> = (0..64).map(|_| TestRequest::get().forward(&b).1).collect();
-    let loads: Vec<usize> = b.table().pools[0].members.iter().map(|m| m.in_flight()).collect();
+    let states: Vec<Forwarded> = (0..64).map(|_| TestRequest::get().forward(&b)).collect();
+    let loads: Vec<usize> = backends(&b).iter().map(|m| m.in_flight()).collect();
     assert!(loads.iter().all(|n| (14..=18).contains(n)), "{loads:?}");
-    states.into_iter().for_each(|h| b.on_end(h, Finish::Abandoned, NOW));
+    states.into_iter().for_each(|state| state.end(End::Abandoned));
 }

@@ -54,14 +54,18 @@ impl Selector {
     pub(crate) fn new(pool: &config::Pool, members: &[Member]) -> Selector {
         let current = || Mutex::new(vec![0; members.len()]);
         let slots = || -> Vec<(Slot, u32)> {
-            let slot = |(index, member): (usize, &Member)| (Slot(index, member.backend.address().to_string()), member.weight);
+            let slot = |(index, member): (usize, &Member)| {
+                (Slot(index, member.backend.address().to_string()), member.weight)
+            };
             members.iter().enumerate().map(slot).collect()
         };
         match pool.algorithm {
             Algorithm::P2c => Selector::P2c,
             Algorithm::RoundRobin => Selector::RoundRobin(current()),
             Algorithm::LeastConnections => Selector::LeastConnections(current()),
-            Algorithm::Hash => Selector::Ring(Ring::new(&slots(), ring::POINTS_MIN), Bound::new(pool.hash_bound).ok()),
+            Algorithm::Hash => {
+                Selector::Ring(Ring::new(&slots(), ring::POINTS_MIN), Bound::new(pool.hash_bound).ok())
+            }
             Algorithm::Maglev => Selector::Maglev(Maglev::new(&slots(), maglev::SIZE_DEFAULT)),
         }
     }
@@ -69,7 +73,8 @@ impl Selector {
     /// Returns a position in `candidates`, which is sorted by index and not empty. A request without a hash key
     /// is balanced by load.
     pub(crate) fn choose(&self, candidates: &[Candidate], key: Option<u64>, rng: &mut Rng) -> usize {
-        let position = |slot: &Slot| candidates.binary_search_by_key(&slot.0, |candidate| candidate.index).ok();
+        let position =
+            |slot: &Slot| candidates.binary_search_by_key(&slot.0, |candidate| candidate.index).ok();
         let chosen = match (self, key) {
             _ if candidates.len() == 1 => Some(0),
             (Selector::RoundRobin(current), _) => round_robin(current, candidates, |_| true),
@@ -79,7 +84,8 @@ impl Selector {
             }
             (Selector::Ring(ring, bound), Some(key)) => {
                 let owner = |bound, total, load: &dyn Fn(usize) -> u64| {
-                    ring.owner_below(key, bound, total, |slot| position(slot).map_or(u64::MAX, load)).and_then(position)
+                    ring.owner_below(key, bound, total, |slot| position(slot).map_or(u64::MAX, load))
+                        .and_then(position)
                 };
                 // The mean load is over all members, so count the excluded ones as average too.
                 let total: u64 = candidates.iter().map(|candidate| candidate.in_flight).sum();
@@ -99,10 +105,15 @@ impl Selector {
 }
 
 /// Smooth weighted round robin, as in nginx: weights 5, 1, 1 give a a b a c a a instead of a run of five.
-fn round_robin(current: &Mutex<Vec<i64>>, candidates: &[Candidate], takes_part: impl Fn(&Candidate) -> bool) -> Option<usize> {
+fn round_robin(
+    current: &Mutex<Vec<i64>>,
+    candidates: &[Candidate],
+    takes_part: impl Fn(&Candidate) -> bool,
+) -> Option<usize> {
     let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
     let (mut total, mut best) = (0, None::<usize>);
-    for (position, candidate) in candidates.iter().enumerate().filter(|(_, candidate)| takes_part(candidate)) {
+    for (position, candidate) in candidates.iter().enumerate().filter(|(_, candidate)| takes_part(candidate))
+    {
         current[candidate.index] += candidate.weight.cast_signed();
         total += candidate.weight.cast_signed();
         if best.is_none_or(|best| current[candidate.index] > current[candidates[best].index]) {
@@ -119,12 +130,15 @@ fn two_choices(candidates: &[Candidate], rng: &mut Rng) -> usize {
     if candidates.iter().all(|candidate| candidate.weight == candidates[0].weight) {
         return p2c::choose(rng, candidates.len(), |at| candidates[at].in_flight).unwrap_or(0);
     }
-    let [first, second] = [(); 2].map(|()| weighted(candidates.iter().map(|candidate| candidate.weight), rng));
+    let [first, second] =
+        [(); 2].map(|()| weighted(candidates.iter().map(|candidate| candidate.weight), rng));
     if candidates[second].is_less_loaded(&candidates[first]) { second } else { first }
 }
 
 /// Draws a position in proportion to its weight.
 pub(crate) fn weighted(mut weights: impl Iterator<Item = u64> + Clone, rng: &mut Rng) -> usize {
     let mut remaining = rng.below(weights.clone().sum::<u64>().max(1));
-    weights.position(|weight| remaining.checked_sub(weight).map(|rest| remaining = rest).is_none()).unwrap_or(0)
+    weights
+        .position(|weight| remaining.checked_sub(weight).map(|rest| remaining = rest).is_none())
+        .unwrap_or(0)
 }

@@ -124,7 +124,9 @@ pub enum Exclusion {
     /// It has not passed its first check, and other backends have.
     Unchecked,
     /// It recently refused a connection.
-    Ejected { until: Mono },
+    Ejected {
+        until: Mono,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -178,15 +180,19 @@ pub(crate) fn pick(
     let (members, health) = (&pool.members, pool.health(now));
     let untried = |i: usize| !tried.contains(&i);
     let eligible = |i: usize| untried(i) && health.exclusion(&members[i].backend, now).is_none();
-    let admitted = |index: usize| members[index].backend.admit(now).map(|permit| Choice { index, permit: Some(permit) });
+    let admitted =
+        |index: usize| members[index].backend.admit(now).map(|permit| Choice { index, permit: Some(permit) });
     // Before weights are considered: a backend of weight 0 keeps its sessions.
-    if let Some(choice) = affinity.sticky.filter(|i| kind != AttemptKind::LastResort && eligible(*i)).and_then(admitted) {
+    if let Some(choice) =
+        affinity.sticky.filter(|i| kind != AttemptKind::LastResort && eligible(*i)).and_then(admitted)
+    {
         return Some(choice);
     }
     let is_local = |i: usize| members[i].zone.as_deref() == Some(&pool.settings.zone);
     let prefers_zone = !pool.settings.zone.is_empty() && {
         let local = (0..members.len()).filter(|i| is_local(*i));
-        2 * local.clone().filter(|i| health.exclusion(&members[*i].backend, now).is_none()).count() >= local.count()
+        2 * local.clone().filter(|i| health.exclusion(&members[*i].backend, now).is_none()).count()
+            >= local.count()
     };
     let local = |i: usize| prefers_zone && is_local(i) && eligible(i);
     let in_service = |i: usize| !members[i].backend.is_drained();
@@ -194,14 +200,20 @@ pub(crate) fn pick(
     let steps: &[(&dyn Fn(usize) -> bool, bool)] = match kind {
         AttemptKind::First => &[(&local, true), (&eligible, true), (&eligible, false)],
         AttemptKind::Retry => &[(&local, true), (&eligible, true)],
-        AttemptKind::LastResort => &[(&eligible, false), (&|i| in_service(i) && untried(i), false), (&in_service, false)],
+        AttemptKind::LastResort => {
+            &[(&eligible, false), (&|i| in_service(i) && untried(i), false), (&in_service, false)]
+        }
     };
     let skipped = usize::from(kind != AttemptKind::LastResort && !prefers_zone);
     CANDIDATES.with_borrow_mut(|candidates| {
         steps[skipped..].iter().find_map(|(includes, asks_breaker)| {
             let candidate = |index: usize| {
                 let weight = members[index].effective_weight(pool.settings.own.slow_start, now);
-                (weight > 0).then(|| Candidate { index, weight, in_flight: members[index].backend.in_flight() as u64 })
+                (weight > 0).then(|| Candidate {
+                    index,
+                    weight,
+                    in_flight: members[index].backend.in_flight() as u64,
+                })
             };
             candidates.clear();
             candidates.extend((0..members.len()).filter(|i| includes(*i)).filter_map(candidate));

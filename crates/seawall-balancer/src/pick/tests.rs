@@ -1,18 +1,68 @@
 //! Eligibility, and the distribution that each algorithm produces.
 
-use seawall_policy::breaker;
+use std::time::Duration;
+
+use seawall_policy::placement::hash;
 use seawall_policy::probe::{self, CheckResult};
 
 use super::*;
+use crate::fixture::{self, NOW};
 
-const NOW: Mono = Mono(1_000_000_000);
+/// A pool with these keys, whose backends are unchecked.
+fn pool_with(global: &str, keys: &str, backends: impl Iterator<Item = String>) -> Arc<Pool> {
+    let backend = |(i, extra)| format!("{{ address = '127.0.0.1:{}' {extra} }},", i + 1);
+    let source = match backends.enumerate().map(backend).collect::<String>() {
+        none if none.is_empty() => "service = 'none'".to_owned(),
+        list => format!("backends = [{list}]"),
+    };
+    fixture::table(&format!(
+        "{global}
+[pool.p]
+{source}
+{keys}"
+    ))
+    .pools
+    .pop()
+    .unwrap()
+}
 
-/// `u` up, `d` down, `?` unchecked, `e` up and ejected, `o` up with an open breaker, `E` unchecked and
+fn weighted_pool(keys: &str, weights: &[u32]) -> Arc<Pool> {
+    pool_with("", keys, weights.iter().map(|weight| format!(", weight = {weight}")))
+}
+
+fn first(pool: &Pool, affinity: Affinity, rng: &mut Rng, now: Mono) -> usize {
+    pick(pool, affinity, &[], AttemptKind::First, rng, now).unwrap().index
+}
+
+fn keyed(key: u64) -> Affinity {
+    Affinity { key: Some(hash::of(&key.to_le_bytes())), sticky: None }
+}
+
+/// Each member's percentage of 10,000 requests with distinct hash keys.
+fn shares(pool: &Pool, now: Mono) -> Vec<u32> {
+    let (mut counts, mut rng) = (vec![0; pool.members.len()], Rng::new(7));
+    (0..10_000).for_each(|key| counts[first(pool, keyed(key), &mut rng, now)] += 1);
+    counts.iter().map(|count| (count + 50) / 100).collect()
+}
+
+#[track_caller]
+fn assert_near(actual: &[u32], expected: &[u32]) {
+    assert!(
+        actual.iter().zip(expected).all(|(a, e)| a.abs_diff(*e) <= if *e == 0 { 0 } else { 3 }),
+        "{actual:?}"
+    );
+}
+
+/// `u` up, `d` down, `?` unchecked, `e` up and ejected, `o` up with an open breaker, `x` drained, `E` unchecked and
 /// ejected.
-fn pool(states: &str) -> Vec<Arc<Backend>> {
-    let policy = Arc::new(breaker::Policy::failure_ratio());
-    let build_backend = |(i, state): (usize, char)| {
-        let b = Arc::new(Backend::new(([127, 0, 0, 1], 1 + i as u16).into(), &policy));
+fn pool(states: &str) -> Arc<Pool> {
+    pool_in_states("", states)
+}
+
+fn pool_in_states(global: &str, states: &str) -> Arc<Pool> {
+    let pool = pool_with(global, "", states.chars().map(|_| String::new()));
+    for (Member { backend: b, .. }, state) in pool.members.iter().zip(states.chars()) {
+        b.set_drained(state == 'x');
         match state {
             '?' | 'E' => None,
             'd' => b.record_check(&probe::Policy::fast(), Err((CheckResult::Fail, "refused".into()))),
@@ -26,16 +76,14 @@ fn pool(states: &str) -> Vec<Arc<Backend>> {
                 b.begin(b.admit(NOW), NOW).end(Outcome::Failed, false, NOW);
             }
         }
-        b
-    };
-    states.chars().enumerate().map(build_backend).collect()
+    }
+    pool
 }
 
 /// The distinct indices selected in 1,000 draws.
-fn picked_indices(members: &[Arc<Backend>], tried: &[usize], kind: AttemptKind) -> Vec<usize> {
-    let health = PoolHealth::of(members, 0.5, NOW);
+fn picked_indices(pool: &Pool, tried: &[usize], kind: AttemptKind) -> Vec<usize> {
     let mut all: Vec<usize> = (0..1000)
-        .filter_map(|seed| pick(members, &health, tried, kind, &mut Rng::new(seed), NOW))
+        .filter_map(|seed| pick(pool, Affinity::default(), tried, kind, &mut Rng::new(seed), NOW))
         .map(|choice| choice.index)
         .collect();
     all.sort_unstable();
@@ -67,10 +115,14 @@ fn first_attempt_eligibility_by_pool_state() {
         ("uo", Mode::Normal, &[0]),
         ("oo", Mode::Normal, &[0, 1]),
         ("ood", Mode::Normal, &[0, 1]),
+        // A drained backend is not part of the pool, even in panic mode.
+        ("uxx", Mode::Normal, &[0]),
+        ("dx", Mode::Panic, &[0]),
+        ("x", Mode::Empty, &[]),
     ] {
-        let members = pool(states);
-        assert_eq!(PoolHealth::of(&members, 0.5, NOW).mode, mode, "{states}");
-        assert_eq!(picked_indices(&members, &[], AttemptKind::First), expected, "{states}");
+        let pool = pool(states);
+        assert_eq!(pool.health(NOW).mode, mode, "{states}");
+        assert_eq!(picked_indices(&pool, &[], AttemptKind::First), expected, "{states}");
     }
 }
 
@@ -84,15 +136,16 @@ fn retry_and_last_resort_eligibility() {
         ("uo", &[0], &[], &[1]),
         ("uu", &[0, 1], &[], &[0, 1]),
         ("u", &[0], &[], &[0]),
+        ("ux", &[0], &[], &[0]),
     ] {
-        let members = pool(states);
+        let pool = pool(states);
         assert_eq!(
-            picked_indices(&members, tried, AttemptKind::Retry),
+            picked_indices(&pool, tried, AttemptKind::Retry),
             expected_retry,
             "{states} after {tried:?}"
         );
         assert_eq!(
-            picked_indices(&members, tried, AttemptKind::LastResort),
+            picked_indices(&pool, tried, AttemptKind::LastResort),
             expected_last_resort,
             "{states} after {tried:?}, last resort"
         );
@@ -101,37 +154,37 @@ fn retry_and_last_resort_eligibility() {
 
 #[test]
 fn picks_backend_with_fewer_requests_in_flight() {
-    let members = pool("uu");
-    let _busy = members[0].begin(None, NOW);
-    assert_eq!(picked_indices(&members, &[], AttemptKind::First), [1]);
+    let pool = pool("uu");
+    let _busy = pool.members[0].backend.begin(None, NOW);
+    assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [1]);
 }
 
 #[test]
 fn zero_threshold_disables_panic_mode() {
-    let members = pool("dd");
-    let health = PoolHealth::of(&members, 0.0, NOW);
+    let pool = pool_in_states("panic_threshold = 0.0", "dd");
+    let health = pool.health(NOW);
     assert_eq!(health.mode, Mode::Normal);
-    assert!(pick(&members, &health, &[], AttemptKind::First, &mut Rng::new(1), NOW).is_none());
+    assert!(pick(&pool, Affinity::default(), &[], AttemptKind::First, &mut Rng::new(1), NOW).is_none());
 }
 
 #[test]
 fn abandoned_attempt_releases_its_probe_slot() {
-    let members = pool("o");
+    let pool = pool("o");
     let later = NOW + std::time::Duration::from_secs(30);
-    let health = PoolHealth::of(&members, 0.5, later);
     for _ in 0..20 {
-        let choice = pick(&members, &health, &[], AttemptKind::First, &mut Rng::new(1), later).unwrap();
+        let choice =
+            pick(&pool, Affinity::default(), &[], AttemptKind::First, &mut Rng::new(1), later).unwrap();
         assert!(choice.permit.is_some(), "each of the five probe slots is released");
-        drop(members[choice.index].begin(choice.permit, later));
+        drop(pool.members[choice.index].backend.begin(choice.permit, later));
     }
 }
 
 #[test]
 fn exclusion_reasons_are_human_readable() {
-    let members = pool("ude?ouu");
-    let health = PoolHealth::of(&members, 0.1, NOW);
+    let pool = pool("ude?ouu");
+    let health = PoolHealth::of(&pool.members, 0.1, NOW);
     let reasons: Vec<Option<String>> =
-        members.iter().map(|b| exclusion_reason(b, &health, NOW)).collect();
+        pool.members.iter().map(|b| exclusion_reason(b, &health, NOW)).collect();
     let reasons: Vec<&str> = reasons.iter().map(|s| s.as_deref().unwrap_or("-")).collect();
     assert_eq!(
         reasons[..5],
@@ -143,4 +196,104 @@ fn exclusion_reasons_are_human_readable() {
             "its breaker is open for 30.0 s more: too many requests failed",
         ]
     );
+}
+
+#[test]
+fn every_algorithm_shares_traffic_by_weight() {
+    for algorithm in ["p2c", "round-robin", "least-connections", "hash", "maglev"] {
+        let pool = weighted_pool(&format!("algorithm = '{algorithm}'"), &[6, 3, 1, 0]);
+        assert_near(&shares(&pool, NOW), &[60, 30, 10, 0]);
+    }
+}
+
+#[test]
+fn round_robin_interleaves() {
+    let (pool, mut rng) = (weighted_pool("algorithm = 'round-robin'", &[5, 1, 1]), Rng::new(1));
+    let order: Vec<usize> = (0..7).map(|_| first(&pool, Affinity::default(), &mut rng, NOW)).collect();
+    assert_eq!(order, [0, 0, 1, 0, 2, 0, 0]);
+}
+
+/// Starts `count` requests that do not end, and returns each member's requests in flight.
+fn loads(pool: &Pool, affinity: Affinity, count: usize) -> Vec<usize> {
+    let mut rng = Rng::new(1);
+    let begin = |_| pool.members[first(pool, affinity, &mut rng, NOW)].backend.begin(None, NOW);
+    let _running: Vec<_> = (0..count).map(begin).collect();
+    pool.members.iter().map(|member| member.backend.in_flight()).collect()
+}
+
+#[test]
+fn least_connections_keeps_load_proportional_to_weight() {
+    assert_eq!(
+        loads(&weighted_pool("algorithm = 'least-connections'", &[3, 1, 2]), Affinity::default(), 60),
+        [30, 10, 20]
+    );
+}
+
+#[test]
+fn hot_key_spills_over_at_the_bound() {
+    let busiest = |keys: &str| *loads(&weighted_pool(keys, &[1; 4]), keyed(1), 80).iter().max().unwrap();
+    assert_eq!(busiest("algorithm = 'hash'"), 25);
+    assert_eq!(busiest("algorithm = 'hash'\nhash_bound = 0.0"), 80);
+}
+
+#[test]
+fn losing_a_backend_moves_only_its_keys() {
+    for algorithm in ["hash", "maglev"] {
+        let pool = weighted_pool(&format!("algorithm = '{algorithm}'"), &[1; 5]);
+        let owners = |seed| {
+            (0..1000).map(|key| first(&pool, keyed(key), &mut Rng::new(seed), NOW)).collect::<Vec<_>>()
+        };
+        let before = owners(1);
+        pool.members[2].backend.set_drained(true);
+        assert_eq!(owners(2), owners(3), "{algorithm}: the new owner is not random");
+        assert!(
+            before
+                .iter()
+                .zip(owners(2))
+                .all(|(before, after)| after != 2 && (*before == 2 || *before == after))
+        );
+    }
+}
+
+#[test]
+fn sticky_backend_is_kept_at_weight_zero_but_not_when_drained() {
+    let (pool, sticky) = (weighted_pool("", &[1, 0]), Affinity { sticky: Some(1), key: None });
+    assert_eq!(first(&pool, sticky, &mut Rng::new(1), NOW), 1);
+    pool.members[1].backend.set_drained(true);
+    assert_eq!(first(&pool, sticky, &mut Rng::new(1), NOW), 0);
+}
+
+#[test]
+fn slow_start_raises_the_weight_over_time() {
+    let pool = weighted_pool("slow_start = '10s'", &[1, 1]);
+    let started = NOW + Duration::from_secs(100);
+    pool.members[1].backend.set_up_since(started);
+    for (seconds, expected) in [(0, [91, 9]), (5, [67, 33]), (10, [50, 50])] {
+        assert_near(&shares(&pool, started + Duration::from_secs(seconds)), &expected);
+    }
+}
+
+#[test]
+fn slow_backend_loses_weight_and_regains_it() {
+    let pool = weighted_pool("", &[1, 1]);
+    for (slow_ms, expected) in [(500, [91, 9]), (5, [50, 50])] {
+        for _ in 0..10 {
+            for (member, ms) in pool.members.iter().zip([5, slow_ms]) {
+                (0..5).for_each(|_| member.backend.latency.record(Duration::from_millis(ms)));
+            }
+            pool.update_latency_factors();
+        }
+        assert_near(&shares(&pool, NOW), &expected);
+    }
+}
+
+#[test]
+fn own_zone_is_preferred_while_half_of_it_is_up() {
+    let pool = pool_with("zone = 'a'", "", "aaab".chars().map(|zone| format!(", zone = '{zone}'")));
+    assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [0, 1, 2]);
+    assert_eq!(picked_indices(&pool, &[0, 1, 2], AttemptKind::Retry), [3]);
+    pool.members[0].backend.set_drained(true);
+    assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [1, 2]);
+    pool.members[1].backend.set_drained(true);
+    assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [2, 3]);
 }

@@ -68,7 +68,9 @@ impl TableBuilder {
     pub fn update_service(&mut self, service: &str, snapshot: &Snapshot) {
         let is_authoritative = matches!(snapshot.freshness, Freshness::Fresh | Freshness::Expired);
         match self.services.get_mut(service) {
-            Some(last) if snapshot.instances.is_empty() && !is_authoritative => last.freshness = snapshot.freshness,
+            Some(last) if snapshot.instances.is_empty() && !is_authoritative => {
+                last.freshness = snapshot.freshness
+            }
             _ => drop(self.services.insert(service.to_owned(), snapshot.clone())),
         }
     }
@@ -99,7 +101,8 @@ impl TableBuilder {
             let kept = previous.get(&key).filter(|admission| admission.matches_config(route)).cloned();
             let admission = kept.unwrap_or_else(|| Arc::new(RouteAdmission::new(route, self.seed)));
             self.admissions.insert(key, admission.clone());
-            let pools = destinations(route).into_iter().map(|(id, weight)| (position(self, id), weight)).collect();
+            let pools =
+                destinations(route).into_iter().map(|(id, weight)| (position(self, id), weight)).collect();
             routes.push(RouteEntry { host, config: route.clone(), admission, pools });
         }
         // Also the pools that no route uses yet, so that their health is known when one does.
@@ -114,18 +117,25 @@ impl TableBuilder {
     fn pool(&mut self, id: &PoolId, config: &Config, files: &Files, now: Mono) -> Arc<Pool> {
         let (name, own) = match id {
             PoolId::Named(name) => (Some(name), config.pool.get(name).cloned().unwrap_or_default()),
-            PoolId::Service(name) => (None, config::Pool { service: Some(name.clone()), ..config::Pool::default() }),
-            PoolId::Static(backends) => (None, config::Pool { backends: backends.clone(), ..config::Pool::default() }),
+            PoolId::Service(name) => {
+                (None, config::Pool { service: Some(name.clone()), ..config::Pool::default() })
+            }
+            PoolId::Static(backends) => {
+                (None, config::Pool { backends: backends.clone(), ..config::Pool::default() })
+            }
         };
         let (mut listed, freshness) = match own.service.as_ref().map(|service| self.services.get(service)) {
             Some(Some(snapshot)) => (registered(&snapshot.instances), snapshot.freshness),
             Some(None) => (Vec::new(), Freshness::Unknown),
-            None => (own.backends.iter().flat_map(|backend| self.expand(backend)).collect(), Freshness::Static),
+            None => {
+                (own.backends.iter().flat_map(|backend| self.expand(backend)).collect(), Freshness::Static)
+            }
         };
         let mut seen = std::collections::HashSet::new();
         listed.retain(|member| seen.insert(member.address.to_string()));
         let settings = Settings::new(own, config);
-        let members: Vec<Member> = listed.into_iter().map(|listed| self.member(name, listed, &settings, files, now)).collect();
+        let members: Vec<Member> =
+            listed.into_iter().map(|listed| self.member(name, listed, &settings, files, now)).collect();
         let previous = self.pools.get(id);
         let is_unchanged = |pool: &&Arc<Pool>| {
             (pool.freshness, pool.members.len(), &pool.settings) == (freshness, members.len(), &settings)
@@ -133,7 +143,9 @@ impl TableBuilder {
         };
         match previous.filter(is_unchanged) {
             Some(pool) => pool.clone(),
-            None => Arc::new(Pool::new(id.clone(), settings, freshness, members, previous.map(|pool| &**pool))),
+            None => {
+                Arc::new(Pool::new(id.clone(), settings, freshness, members, previous.map(|pool| &**pool)))
+            }
         }
     }
 
@@ -146,7 +158,9 @@ impl TableBuilder {
             Some(Location::Name(name, port)) => {
                 let all = self.hosts.get(name).into_iter().flatten().map(|ip| SocketAddr::new(*ip, port));
                 let addresses = match all.partition::<Vec<_>, _>(SocketAddr::is_ipv4) {
-                    (v4, v6) if v4.len() == 1 => vec![Address::Ip { addr: v4[0], fallback: v6.first().copied() }],
+                    (v4, v6) if v4.len() == 1 => {
+                        vec![Address::Ip { addr: v4[0], fallback: v6.first().copied() }]
+                    }
                     (v4, v6) => if v4.is_empty() { v6 } else { v4 }.into_iter().map(Address::from).collect(),
                 };
                 (addresses, &*backend.address)
@@ -154,11 +168,23 @@ impl TableBuilder {
             None => return Vec::new(),
         };
         let config::Backend { weight, zone, .. } = backend;
-        let listed = |address| Listed { address, authority: authority.to_owned(), weight: *weight, zone: zone.clone() };
+        let listed = |address| Listed {
+            address,
+            authority: authority.to_owned(),
+            weight: *weight,
+            zone: zone.clone(),
+        };
         addresses.into_iter().map(listed).collect()
     }
 
-    fn member(&mut self, pool: Option<&String>, listed: Listed, settings: &Settings, files: &Files, now: Mono) -> Member {
+    fn member(
+        &mut self,
+        pool: Option<&String>,
+        listed: Listed,
+        settings: &Settings,
+        files: &Files,
+        now: Mono,
+    ) -> Member {
         let Listed { address, authority, weight, zone } = listed;
         let entry = self.backends.entry((pool.cloned(), address.clone())).or_insert_with(|| BackendEntry {
             backend: Arc::new(Backend::new(address.clone(), &settings.breaker)),
@@ -186,7 +212,9 @@ impl TableBuilder {
 
     fn prune(&mut self, config: &Config, now: Mono) {
         self.backends.retain(|_, entry| {
-            entry.is_listed || now.since(entry.last_listed) < BACKEND_RETENTION || entry.backend.in_flight() > 0
+            entry.is_listed
+                || now.since(entry.last_listed) < BACKEND_RETENTION
+                || entry.backend.in_flight() > 0
         });
         let (services, hosts) = (config.services(), config.host_names());
         self.services.retain(|name, _| services.contains(name.as_str()));
@@ -200,7 +228,13 @@ fn destinations(route: &Route) -> Vec<(PoolId, u32)> {
         (Some(name), _) => PoolId::Named(name.clone()),
         (None, Some(service)) => PoolId::Service(service.clone()),
         _ if !route.backends.is_empty() => PoolId::Static(route.backends.clone()),
-        _ => return route.split.iter().map(|split| (PoolId::Named(split.pool.clone()), split.weight)).collect(),
+        _ => {
+            return route
+                .split
+                .iter()
+                .map(|split| (PoolId::Named(split.pool.clone()), split.weight))
+                .collect();
+        }
     };
     vec![(single, 1)]
 }

@@ -32,7 +32,12 @@ impl Index {
     pub(super) fn new(routes: &mut [RouteEntry]) -> Index {
         routes.sort_by_cached_key(|RouteEntry { host, config, .. }| {
             let key = path::match_key(config.path_pattern()).into_owned();
-            let conditions = (!config.methods.is_empty(), config.headers.len(), config.query.len(), !config.listeners.is_empty());
+            let conditions = (
+                !config.methods.is_empty(),
+                config.headers.len(),
+                config.query.len(),
+                !config.listeners.is_empty(),
+            );
             (host.clone(), config.path.is_none(), Reverse(key.len()), key, Reverse(conditions))
         });
         let mut index = Index::default();

@@ -52,8 +52,12 @@ impl RouteEntry {
         let matches = |expected: &str, value: &[u8]| expected == "*" || value == expected.as_bytes();
         is_in(listeners, listener)
             && is_in(methods, request.method.as_str())
-            && headers.iter().all(|(name, expected)| request.fields.get_all(name).any(|value| matches(expected, value)))
-            && query.iter().all(|(name, expected)| parameter(request, name).is_some_and(|value| matches(expected, &value)))
+            && headers
+                .iter()
+                .all(|(name, expected)| request.fields.get_all(name).any(|value| matches(expected, value)))
+            && query.iter().all(|(name, expected)| {
+                parameter(request, name).is_some_and(|value| matches(expected, &value))
+            })
     }
 }
 
@@ -78,6 +82,8 @@ impl Table {
     /// The index of the route for a request whose path is [resolved](path::resolve).
     #[must_use]
     pub fn find(&self, request: &Request, listener: &str) -> Option<usize> {
-        self.index.find(request.host(), &path::match_key(request.path()), |i| self.routes[i].accepts(request, listener))
+        self.index.find(request.host(), &path::match_key(request.path()), |i| {
+            self.routes[i].accepts(request, listener)
+        })
     }
 }

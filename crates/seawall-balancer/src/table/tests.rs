@@ -1,13 +1,25 @@
 //! Route precedence, and the state that survives a rebuild.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
 
-use seawall_cluster::Instance;
-use seawall_policy::{Outcome, Wall};
+use seawall_cluster::{Freshness, Instance, Snapshot};
+use seawall_policy::{Mono, Outcome, Wall};
 
 use super::*;
+use crate::config::Backend;
+use crate::files::Files;
+use crate::fixture::{self, NOW, port, request};
 
-const NOW: Mono = Mono(1_000_000_000);
+fn build(builder: &mut TableBuilder, config: &Arc<Config>, now: Mono) -> Table {
+    builder.build(config, &Files::default(), now)
+}
+
+/// The pool of the route that `request` takes on the default listener.
+fn pool_for<'t>(table: &'t Table, request: &Request) -> Option<&'t Pool> {
+    table.find(request, "default").map(|index| &*table.pools[table.routes[index].pools[0].0])
+}
 
 fn addr(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
@@ -15,7 +27,7 @@ fn addr(port: u16) -> SocketAddr {
 
 fn route_to(host: &str, path_prefix: Option<&str>, port: u16) -> Route {
     let path_prefix = path_prefix.map(str::to_owned);
-    Route { host: host.to_owned(), path_prefix, backends: vec![addr(port)], ..Route::default() }
+    Route { host: host.to_owned(), path_prefix, backends: vec![Backend::at(addr(port))], ..Route::default() }
 }
 
 fn config(route: Vec<Route>) -> Arc<Config> {
@@ -40,12 +52,13 @@ fn snapshot(ports: &[u16], freshness: Freshness) -> Snapshot {
 }
 
 fn ports(table: &Table) -> Vec<u16> {
-    table.pools[0].members.iter().map(|b| b.addr().port()).collect()
+    table.pools[0].members.iter().map(|member| port(member.backend.address())).collect()
 }
 
 #[test]
 fn most_specific_route_wins() {
-    let table = TableBuilder::new().build(
+    let table = build(
+        &mut TableBuilder::default(),
         &config(vec![
             route_to("*", None, 1),
             route_to("*.example.org", None, 2),
@@ -82,27 +95,29 @@ fn most_specific_route_wins() {
         ("127.0.0.1", "/x", Some(8)),
         ("other", "*", Some(1)),
     ] {
-        let found = table.route(host, path).map(|r| r.pool.members[0].addr().port());
+        let found = pool_for(
+            &table,
+            &Request { authority: host.to_owned(), target: path.to_owned(), ..Request::default() },
+        )
+        .map(|pool| fixture::port(pool.members[0].backend.address()));
         assert_eq!(found, port, "{host}{path}");
     }
 }
 
 #[test]
 fn unknown_host_has_no_route_without_catch_all() {
-    let table = TableBuilder::new().build(&links(), NOW);
-    assert!(table.route("links.localhost", "/x").is_some());
-    assert!(table.route("localhost", "/x").is_none());
+    let table = build(&mut TableBuilder::default(), &links(), NOW);
+    assert!(pool_for(&table, &request("GET links.localhost/x")).is_some());
+    assert!(pool_for(&table, &request("GET localhost/x")).is_none());
 }
 
 #[test]
 fn host_pattern_accepts_names_addresses_and_wildcards() {
-    for good in
-        ["links.localhost", "LINKS", "*.a-b.example.org", "*", "[::1]", "::1", "10.0.0.1", "a_b.test"]
+    for good in ["links.localhost", "LINKS", "*.a-b.example.org", "*", "[::1]", "::1", "10.0.0.1", "a_b.test"]
     {
         assert!(HostPattern::parse(good).is_some(), "{good}");
     }
-    for bad in
-        ["", "*.", "**", "*x.org", "a.*.org", "a b", "a..b", ".a", "a:80", "[::1]:80", "ü.org", "a/b"]
+    for bad in ["", "*.", "**", "*x.org", "a.*.org", "a b", "a..b", ".a", "a:80", "[::1]:80", "ü.org", "a/b"]
     {
         assert_eq!(HostPattern::parse(bad), None, "{bad}");
     }
@@ -110,12 +125,12 @@ fn host_pattern_accepts_names_addresses_and_wildcards() {
 
 #[test]
 fn backend_state_survives_table_rebuild() {
-    let mut builder = TableBuilder::new();
-    let first = builder.build(&config(vec![route_to("a.test", None, 1)]), NOW);
-    let attempt = first.pools[0].members[0].begin(None, NOW);
+    let mut builder = TableBuilder::default();
+    let first = build(&mut builder, &config(vec![route_to("a.test", None, 1)]), NOW);
+    let attempt = first.pools[0].members[0].backend.begin(None, NOW);
     let second =
-        builder.build(&config(vec![route_to("b.test", None, 1), route_to("c.test", None, 2)]), NOW);
-    let backend = &second.route("b.test", "/").unwrap().pool.members[0];
+        build(&mut builder, &config(vec![route_to("b.test", None, 1), route_to("c.test", None, 2)]), NOW);
+    let backend = &pool_for(&second, &request("GET b.test/")).unwrap().members[0].backend;
     assert_eq!((backend.in_flight(), backend.requests()), (1, 1));
     attempt.end(Outcome::Failed, false, NOW);
     assert_eq!((backend.in_flight(), backend.failures()), (0, 1));
@@ -124,17 +139,17 @@ fn backend_state_survives_table_rebuild() {
 #[test]
 fn removed_backend_is_retained_for_one_minute() {
     let requests_after = |gone_for: u64| {
-        let mut builder = TableBuilder::new();
+        let mut builder = TableBuilder::default();
         builder.update_service("links", &snapshot(&[1], Freshness::Fresh));
-        drop(builder.build(&links(), NOW).pools[0].members[0].begin(None, NOW));
+        drop(build(&mut builder, &links(), NOW).pools[0].members[0].backend.begin(None, NOW));
         // The backend is removed after an hour without changes.
         let removed_at = NOW + Duration::from_secs(3600);
         builder.update_service("links", &snapshot(&[], Freshness::Fresh));
-        assert!(ports(&builder.build(&links(), removed_at)).is_empty());
+        assert!(ports(&build(&mut builder, &links(), removed_at)).is_empty());
         let returned_at = removed_at + Duration::from_secs(gone_for);
-        assert!(ports(&builder.build(&links(), returned_at)).is_empty());
+        assert!(ports(&build(&mut builder, &links(), returned_at)).is_empty());
         builder.update_service("links", &snapshot(&[1], Freshness::Fresh));
-        builder.build(&links(), returned_at).pools[0].members[0].requests()
+        build(&mut builder, &links(), returned_at).pools[0].members[0].backend.requests()
     };
     assert_eq!(requests_after(59), 1);
     assert_eq!(requests_after(60), 0);
@@ -142,8 +157,8 @@ fn removed_backend_is_retained_for_one_minute() {
 
 #[test]
 fn only_authoritative_lists_empty_a_pool() {
-    let mut builder = TableBuilder::new();
-    assert_eq!(builder.build(&links(), NOW).pools[0].freshness, Freshness::Unknown);
+    let mut builder = TableBuilder::default();
+    assert_eq!(build(&mut builder, &links(), NOW).pools[0].freshness, Freshness::Unknown);
     let cached = Freshness::Cached { since: Wall(0) };
     for (discovered, freshness, expected) in [
         (&[2, 1][..], Freshness::Static, &[1, 2][..]),
@@ -157,16 +172,109 @@ fn only_authoritative_lists_empty_a_pool() {
         (&[], Freshness::Expired, &[]),
     ] {
         builder.update_service("links", &snapshot(discovered, freshness));
-        let table = builder.build(&links(), NOW);
+        let table = build(&mut builder, &links(), NOW);
         assert_eq!((ports(&table).as_slice(), table.pools[0].freshness), (expected, freshness));
     }
 }
 
 #[test]
 fn routes_with_same_backends_share_pool_and_budget() {
-    let mut builder = TableBuilder::new();
+    let mut builder = TableBuilder::default();
     let two = config(vec![route_to("a.test", None, 1), route_to("b.test", None, 1)]);
-    let table = builder.build(&two, NOW);
+    let table = build(&mut builder, &two, NOW);
     assert_eq!(table.pools.len(), 1);
-    assert!(Arc::ptr_eq(&table.pools[0].budget, &builder.build(&two, NOW).pools[0].budget));
+    assert!(Arc::ptr_eq(&table.pools[0].budget, &build(&mut builder, &two, NOW).pools[0].budget));
+}
+
+#[test]
+fn conditions_are_ranked_as_in_the_gateway_api() {
+    let routes = [
+        "",
+        "path_prefix = '/a'",
+        "path_prefix = '/a'\nquery = { v = 'b c' }",
+        "path_prefix = '/a'\nheaders = { X-Beta = '*' }",
+        "path_prefix = '/a'\nheaders = { x-beta = '1', x-team = 'x' }",
+        "path_prefix = '/a'\nmethods = ['PUT', 'POST']",
+        "path_prefix = '/a/b'",
+        "path = '/a/b'",
+        "path_prefix = '/café'",
+        "path_prefix = '/internal'\nlisteners = ['private']",
+    ];
+    let route = |(i, keys)| format!("[[route]]\nbackends = ['127.0.0.1:{}']\n{keys}\n", 100 + i);
+    let text = routes.iter().enumerate().map(route).collect::<String>()
+        + "[[listener]]\nname = 'private'\nlisten = '127.0.0.1:1'";
+    let table = fixture::table(&text);
+    for (head, expected) in [
+        ("GET h/ab", 0),
+        ("GET h/a?v=b", 1),
+        ("GET h/a?x&v=b+c", 2),
+        ("GET h/a/x?%76=b%20c", 2),
+        ("GET h/a?v=b+c\nx-beta: 2", 3),
+        ("GET h/a\nX-BETA: 1\nx-team: y\nx-team: x", 4),
+        ("POST h/a\nx-beta: 1\nx-team: x", 5),
+        ("POST h/a/b/", 6),
+        ("POST h//a/%62", 7),
+        ("GET h/caf%C3%A9/x", 8),
+        ("GET h/café", 8),
+        ("GET h/internal", 0),
+    ] {
+        assert_eq!(
+            port(pool_for(&table, &request(head)).unwrap().members[0].backend.address()) - 100,
+            expected,
+            "{head}"
+        );
+    }
+    let private = table.find(&request("GET h/internal"), "private").unwrap();
+    assert_eq!(table.routes[private].to_string(), "*/internal");
+}
+
+#[test]
+fn host_name_becomes_one_member_per_machine() {
+    let config = fixture::config("[[route]]\nbackends = [{ address = 'app.test:80', weight = 3 }]");
+    let mut builder = TableBuilder::default();
+    for (resolved, expected) in [
+        (&["10.0.0.1", "10.0.0.2", "fd00::1"][..], "10.0.0.1:80 10.0.0.2:80"),
+        (&["fd00::1", "fd00::2"], "[fd00::1]:80 [fd00::2]:80"),
+        (&["127.0.0.1", "::1"], "127.0.0.1:80"),
+    ] {
+        assert!(
+            builder
+                .update_host("app.test", &resolved.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<_>>())
+        );
+        let table = build(&mut builder, &config, NOW);
+        let members = &table.pools[0].members;
+        assert_eq!(
+            members.iter().map(|m| m.backend.address().to_string()).collect::<Vec<_>>().join(" "),
+            expected
+        );
+        assert!(
+            members.iter().all(|member| member.weight == 3 && member.endpoint.authority == "app.test:80")
+        );
+    }
+}
+
+#[test]
+fn registry_supplies_weights_and_zones() {
+    let mut instance = snapshot(&[1], Freshness::Fresh).instances[0].clone();
+    (instance.weight, instance.meta) = (7, [("zone".to_owned(), "b".to_owned())].into());
+    let mut builder = TableBuilder::default();
+    builder.update_service("links", &Snapshot { instances: [instance].into(), freshness: Freshness::Fresh });
+    let table = build(&mut builder, &links(), NOW);
+    assert_eq!((table.pools[0].members[0].weight, table.pools[0].members[0].zone.as_deref()), (7, Some("b")));
+}
+
+#[test]
+fn connections_and_policy_state_survive_unless_their_settings_change() {
+    let mut builder = TableBuilder::default();
+    let mut pool = |keys: &str| {
+        let config =
+            fixture::config(&format!("[pool.p]\nbackends = ['127.0.0.1:1']\nadaptive = {{}}\n{keys}"));
+        build(&mut builder, &config, NOW).pools.pop().unwrap()
+    };
+    let (first, same, retuned, http2) =
+        (pool(""), pool(""), pool("algorithm = 'hash'"), pool("protocol = 'http2'"));
+    assert!(Arc::ptr_eq(&first, &same));
+    assert!(Arc::ptr_eq(&first.members[0].endpoint, &retuned.members[0].endpoint));
+    assert!(Arc::ptr_eq(first.adaptive.as_ref().unwrap(), retuned.adaptive.as_ref().unwrap()));
+    assert!(!Arc::ptr_eq(&first.members[0].endpoint, &http2.members[0].endpoint));
 }

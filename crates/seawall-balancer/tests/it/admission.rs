@@ -77,7 +77,7 @@ fn zero_keys_max_shares_one_rate_limit() {
 fn low_priority_route_is_shed_at_ninety_percent() {
     let (slow, healthy) = (Backend::start(Behavior::Hang), Backend::start(Behavior::Respond));
     let fixture = Fixture::configured(&[&healthy], |c| {
-        c.listener.in_flight_max = 10;
+        c.main.in_flight_max = 10;
         c.probe.kind = seawall_balancer::config::ProbeKind::Tcp;
         c.route.push(route("slow.test", &[&slow]));
         c.route.push(Route { priority: Priority::P3, ..route("search.test", &[&healthy]) });

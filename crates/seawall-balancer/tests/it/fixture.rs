@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use seawall_balancer::Config;
 use seawall_balancer::api::{Backend as BackendStatus, Backends, Pool};
-use seawall_balancer::config::{Admin, Route};
+use seawall_balancer::config::{self, Admin, Route};
 use seawall_cluster::{Deps, Settings, discovery};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{End, Host, Running};
@@ -32,12 +32,26 @@ pub(crate) struct Fixture {
 }
 
 pub(crate) fn route(host: &str, backends: &[&Backend]) -> Route {
-    let backends = backends.iter().map(|b| b.addr).collect();
+    let backends = backends.iter().map(|b| config::Backend::at(b.addr)).collect();
     Route { host: host.to_owned(), backends, ..Route::default() }
 }
 
 fn ephemeral_addr() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
+}
+
+fn for_test(mut config: Config) -> Config {
+    // One worker has one set of backend connections, which tests count.
+    config.workers = config.workers.max(1);
+    (config.main.listen, config.admin) = (ephemeral_addr(), Admin { listen: ephemeral_addr() });
+    config
+}
+
+/// Parses and checks the keys of `[balancer]`.
+pub(crate) fn parse(text: &str) -> Config {
+    let config = for_test(toml::from_str(text).unwrap());
+    assert_eq!(config.check(), [""; 0]);
+    config
 }
 
 impl Fixture {
@@ -55,29 +69,51 @@ impl Fixture {
 
     pub(crate) fn configured(backends: &[&Backend], configure: impl FnOnce(&mut Config)) -> Fixture {
         let mut config = Config { route: vec![route("one.test", backends)], ..Config::default() };
+        config.probe.kind = config::ProbeKind::Http;
         configure(&mut config);
         let fixture = Fixture::start(config, discovery::Config::default());
-        // Later assertions must not depend on which backend's first check finished first.
-        fixture.wait_for_pools("every backend is checked", |pools| {
+        fixture.wait_until_checked();
+        fixture
+    }
+
+    /// Later assertions must not depend on which backend's first check finished first.
+    pub(crate) fn wait_until_checked(&self) {
+        self.wait_for_pools("every backend is checked", |pools| {
             pools.iter().flat_map(|p| &p.backends).all(|b| b.health != "unchecked")
         });
+    }
+
+    /// Starts a balancer with these keys of `[balancer]`, and waits for the first health checks. Give further
+    /// listeners port 0.
+    pub(crate) fn from_toml(text: &str) -> Fixture {
+        let fixture = Fixture::launch(parse(text), discovery::Config::default());
+        fixture.wait_until_checked();
         fixture
+    }
+
+    /// Replaces the configuration. Returns before the balancer has applied it.
+    pub(crate) fn reload_toml(&self, text: &str) {
+        self.changes.send_replace(Arc::new(parse(text)));
+    }
+
+    /// The address of `[[listener]]` number `index`, not counting one named `default`.
+    pub(crate) fn listener(&self, index: usize) -> SocketAddr {
+        self.running.endpoints[2 + index].addr
     }
 
     pub(crate) fn start(mut config: Config, discovery: discovery::Config) -> Fixture {
         let ms = Duration::from_millis;
         (config.probe.interval, config.probe.timeout) = (ms(100), ms(100));
-        (config.listener.listen, config.admin) = (ephemeral_addr(), Admin { listen: ephemeral_addr() });
+        Fixture::launch(for_test(config), discovery)
+    }
+
+    pub(crate) fn launch(config: Config, discovery: discovery::Config) -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let clock = Arc::new(SystemClock::new());
-        let host = Host {
-            clock: clock.clone(),
-            workers: 2,
-            seed: 7,
-            ..seawall_testkit::host_on("balancer", runtime.handle())
-        };
+        let host =
+            Host { clock: clock.clone(), seed: 7, ..seawall_testkit::host_on("balancer", runtime.handle()) };
         let (changes, config_rx) = watch::channel(Arc::new(config.clone()));
         let files = Files::new(Options {
             data: dir.path().join("data"),
@@ -111,7 +147,7 @@ impl Fixture {
 
     pub(crate) fn backend_status(&self, backend: &Backend) -> BackendStatus {
         let all = self.pools().into_iter().flat_map(|p| p.backends);
-        all.into_iter().find(|b| b.address == backend.addr).expect("the backend is in the table")
+        all.into_iter().find(|b| b.address == backend.addr.to_string()).expect("the backend is in the table")
     }
 
     pub(crate) fn in_flight(&self) -> usize {

@@ -16,7 +16,7 @@ fn hop_by_hop_headers_are_stripped_both_ways() {
     let raw_response = "HTTP/1.1 201 Created\r\ncontent-length: 2\r\nx-kept: yes\r\nconnection: x-hop\r\nx-hop: 1\r\n\
                 keep-alive: timeout=9\r\nserver: theirs\r\n\r\nok";
     let (backend, fixture) = Fixture::single(Behavior::Raw(raw_response.to_owned()));
-    let headers = "Connection: keep-alive, X-Secret\r\nX-Secret: 1\r\nTE: trailers\r\nX-Forwarded-For: 10.0.0.1\r\n\
+    let headers = "Connection: keep-alive, X-Secret\r\nX-Secret: 1\r\nTE: gzip\r\nX-Forwarded-For: 10.0.0.1\r\n\
                    Upgrade: h2c\r\nProxy-Connection: keep-alive\r\nX-Seen: yes\r\n";
     let response = fixture.client().call("PUT", "/a%2Fb?q=1", headers, b"hello").unwrap();
     assert_eq!((response.status, response.text()), (201, "ok"));
@@ -33,11 +33,17 @@ fn hop_by_hop_headers_are_stripped_both_ways() {
         "x-seen: yes\r\n",
         "x-forwarded-for: 10.0.0.1, 127.0.0.1\r\n",
         "x-seawall-attempt: 1\r\n",
-        "x-seawall-deadline-ms: ",
     ] {
         assert!(head.contains(expected), "{expected} is missing from {head}");
     }
-    for removed in ["x-secret", "\r\nte:", "\r\nupgrade:", "proxy-connection", "\r\nconnection:"] {
+    for removed in [
+        "x-secret",
+        "x-seawall-deadline-ms",
+        "\r\nte:",
+        "\r\nupgrade:",
+        "proxy-connection",
+        "\r\nconnection:",
+    ] {
         assert!(!head.contains(removed), "{removed} is still in {head}");
     }
 }

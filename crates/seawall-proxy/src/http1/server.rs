@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::ops::ControlFlow;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use http::{Method, StatusCode, Version};
@@ -76,15 +76,26 @@ impl Server {
         since: Mono,
         timeout: Duration,
     ) -> Poll<bool> {
-        if !self.connection.input.is_empty() {
-            return Poll::Ready(true);
-        }
-        if let Poll::Ready(read) = self.connection.poll_fill(cx) {
-            return Poll::Ready(matches!(read, Ok(1..)));
+        loop {
+            // Some clients send an empty line after a body, which does not start a request.
+            if self.connection.input.data()
+                == b"
+"
+            {
+                self.connection.input.consume(2);
+            }
+            if !self.connection.input.is_empty() {
+                return Poll::Ready(true);
+            }
+            match self.connection.poll_fill(cx) {
+                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(_) => return Poll::Ready(false),
+                Poll::Pending => break,
+            }
         }
         let now = port.worker.clock.coarse();
         if self.timer.expired(cx, port.idle_deadline(since, timeout), now) {
-            self.notify_close(cx);
+            self.notify_close();
             return Poll::Ready(false);
         }
         Poll::Pending
@@ -111,12 +122,12 @@ impl Server {
         match end {
             End::Complete if keep_alive && is_read => return ControlFlow::Continue(()),
             End::Complete if is_read && self.connection.input.is_empty() => {
-                poll_fn(|cx| Poll::Ready(self.notify_close(cx))).await;
+                self.notify_close();
             }
             End::Complete => Box::pin(self.linger(port)).await,
             _ if self.connection.encoder == Encoder::UntilClose => self.connection.stream.reset_on_close(),
             // Send what there is. The framing shows the client that the response is incomplete.
-            _ => drop(poll_fn(|cx| Poll::Ready(self.connection.poll_flush(cx))).await),
+            _ => self.flush_once(),
         }
         ControlFlow::Break(Stop::Close)
     }
@@ -175,11 +186,15 @@ impl Server {
     }
 
     /// Sends TLS's close_notify, if the socket takes it at once.
-    fn notify_close(&mut self, cx: &mut Context<'_>) {
+    fn notify_close(&mut self) {
         if matches!(self.connection.stream, Stream::Tls(_)) {
             self.connection.encoder = Encoder::Closing;
-            drop(self.connection.poll_flush(cx));
+            self.flush_once();
         }
+    }
+
+    fn flush_once(&mut self) {
+        drop(self.connection.poll_flush(&mut Context::from_waker(Waker::noop())));
     }
 
     /// Shuts down the sending side and discards input for a while.

@@ -115,7 +115,8 @@ impl Endpoint {
             let tls = endpoint.tls.as_ref().map(|tls| (Arc::as_ptr(&tls.config), tls.server_name.clone()));
             (endpoint.protocol, endpoint.keepalive_timeout, tls)
         };
-        (&self.address, &self.authority, settings(self)) == (&other.address, &other.authority, settings(other))
+        (&self.address, &self.authority, settings(self))
+            == (&other.address, &other.authority, settings(other))
     }
 
     /// Opens a connection. `limit` applies to connecting and to the TLS handshake separately.
