@@ -13,8 +13,8 @@
 //!
 //! ## What is not logged
 //!
-//! The query string: it carries users' search terms, addresses and tokens, which a log would keep for years,
-//! and routing ignores it. Headers and bodies are not logged either. Client-controlled fields are truncated.
+//! The query string: it carries users' search terms, addresses and tokens, which a log would keep for years.
+//! Headers and bodies are not logged either. Client-controlled fields are truncated.
 //!
 //! ## Rotation
 //!
