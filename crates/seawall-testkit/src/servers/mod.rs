@@ -9,6 +9,7 @@ pub mod nchan;
 pub mod nginx;
 pub mod postgres;
 pub mod program;
+pub mod proxies;
 pub mod redis;
 pub mod seawall;
 

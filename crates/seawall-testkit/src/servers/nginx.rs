@@ -31,6 +31,8 @@ pub enum Role<'a> {
     },
     /// Responds to everything with [`ORIGIN_BODY`].
     Origin,
+    /// Serves the files in a directory.
+    Files { root: &'a Path },
     /// Proxies everything to one upstream over keep-alive connections.
     Proxy { to: SocketAddr },
     /// A shared cache in front of one upstream, like a CDN. It honours `Cache-Control` and marks hits with
@@ -60,6 +62,7 @@ fn configuration(role: Role<'_>, address: SocketAddr, dir: &Path) -> String {
         Role::Redirect { to } => (String::new(), format!("return 301 {to};")),
         Role::Map { links } => (map(links), "return 302 $target;".to_owned()),
         Role::Origin => (String::new(), format!("return 200 \"{ORIGIN_BODY}\";")),
+        Role::Files { root } => ("sendfile on;".to_owned(), format!("root {};", root.display())),
         Role::Proxy { to } => (
             format!(
                 "upstream backend {{ server {to}; keepalive {UPSTREAM_KEEPALIVE}; keepalive_requests 1000000000; }}"

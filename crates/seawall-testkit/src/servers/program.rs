@@ -16,6 +16,12 @@ pub struct Program {
 
 /// The web server used as a benchmark baseline.
 pub const NGINX: Program = Program { name: "nginx", package: "nginx-light" };
+/// nginx's module for proxying TCP.
+pub const NGINX_STREAM: Program = Program { name: "ngx_stream_module.so", package: "libnginx-mod-stream" };
+/// The balancer's other baseline.
+pub const HAPROXY: Program = Program { name: "haproxy", package: "haproxy" };
+/// The load generator for TLS and HTTP/2.
+pub const H2LOAD: Program = Program { name: "h2load", package: "nghttp2-client" };
 /// A publish/subscribe server with WebSocket support.
 pub const NATS: Program = Program { name: "nats-server", package: "nats-server" };
 /// A publish/subscribe module for nginx. It is a library, but is located like a program.

@@ -62,6 +62,8 @@ pub struct Setup {
     /// Systems to run in one process, at least one; clients are sent to the first.
     pub systems: Vec<System>,
     pub routes: Vec<Route>,
+    /// TOML sections to append to the configuration file.
+    pub sections: String,
     /// Further settings, passed as `--set KEY=VALUE`.
     pub settings: Vec<(&'static str, &'static str)>,
     /// A graph schema to use instead of the built-in one.
@@ -94,7 +96,7 @@ impl Seawall {
         let dir = temp_dir()?;
         let ports = Ports::find()?;
         let file = dir.path().join("seawall.toml");
-        let mut text = ports.configuration(&setup.routes, &setup.peers);
+        let mut text = ports.configuration(&setup.routes, &setup.peers) + &setup.sections;
         if let Some(schema) = setup.schema {
             let path = dir.path().join("schema.toml");
             write(&path, schema)?;
