@@ -7,37 +7,39 @@
 use crate::run::{self, Failure};
 use crate::servers::{Install, Stage};
 
-const RELEASE: &[&str] = &["--release"];
+const USAGE: &str = "usage: cargo xtask bench NAME [--quick|--smoke] [--seawall PATH] [--workload NAME,...] \
+                     [--rounds N] [--seconds N], or cargo xtask bench --smoke";
 
+/// Options after the name go to the benchmark binary. With `--seawall PATH`, `seawall` is not built.
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    let (profile, profile_dir, selection, mode_flag) = match args {
-        [flag] if flag == "--smoke" => (&[][..], "debug", "--smoke", None),
-        [name, smoke] if !name.starts_with('-') && smoke == "--smoke" => {
-            (&[][..], "debug", name.as_str(), Some(smoke))
+    let selection = match args {
+        [flag] if flag == "--smoke" => flag,
+        [name, options @ ..]
+            if !name.starts_with('-') && options.first().is_none_or(|first| first.starts_with("--")) =>
+        {
+            name
         }
-        [name] if !name.starts_with('-') => (RELEASE, "release", name.as_str(), None),
-        [name, quick] if !name.starts_with('-') && quick == "--quick" => {
-            (RELEASE, "release", name.as_str(), Some(quick))
-        }
-        _ => {
-            return Err(Failure::usage(
-                "usage: cargo xtask bench NAME [--quick|--smoke], or cargo xtask bench --smoke",
-            ));
-        }
+        _ => return Err(Failure::usage(USAGE)),
     };
+    let has = |option: &str| args.iter().any(|arg| arg.split('=').next() == Some(option));
+    let (profile, profile_dir) =
+        if has("--smoke") { (None, "debug") } else { (Some("--release"), "release") };
     let servers = Install::start();
     // Selecting the whole workspace gives the features of the other builds, whose dependencies are then reused.
     run::checked(run::cargo(["build", "--workspace", "--bin", "bench"]).args(profile))?;
-    if profile == RELEASE {
-        run::build_release()?;
-    } else {
-        run::checked(&mut run::cargo(["build", "--workspace", "--bin", "seawall"]))?;
+    let bin_dir = run::target_dir().join(profile_dir);
+    let mut bench = run::command(bin_dir.join("bench"));
+    bench.args(args);
+    if !has("--seawall") {
+        if profile.is_some() {
+            run::build_release()?;
+        } else {
+            run::checked(&mut run::cargo(["build", "--workspace", "--bin", "seawall"]))?;
+        }
+        bench.arg("--seawall").arg(bin_dir.join("seawall"));
     }
     servers.finish(Stage::Bench)?;
 
-    let bin_dir = run::target_dir().join(profile_dir);
-    let mut bench = run::command(bin_dir.join("bench"));
-    bench.args([selection, "--seawall"]).arg(bin_dir.join("seawall")).args(mode_flag);
     let status = run::status(&mut bench)?;
     match status.code() {
         Some(0) => Ok(()),

@@ -93,7 +93,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "bench",
-        usage: "NAME [--quick] | --smoke",
+        usage: "NAME [--quick] [--seawall PATH] [--workload NAME,...] | --smoke",
         description: "benchmark against a baseline; exits 3 if a target is missed (--smoke gives no verdict)",
         run: bench::run,
     },

@@ -19,13 +19,13 @@ use seawall_testkit::servers::{Server, nginx};
 
 /// How long a side may take to start responding correctly. The balancer, for example, discovers its backends
 /// only after it reports ready.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The polling interval until then.
-const VERIFY_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const VERIFY_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for each verification request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Unmeasured load on each side before the first round, to fill caches and grow buffers.
-const WARM_UP_SECONDS: u32 = 1;
+pub(super) const WARM_UP_SECONDS: u32 = 1;
 
 /// One side of a comparison: the server under load and its supporting processes.
 #[derive(Debug)]
@@ -141,8 +141,16 @@ impl Comparison {
 }
 
 async fn run_round(load: &mut Wrk, side: &Side, seconds: u32) -> Result<Round, LabError> {
+    measure_round(side, load.run(side.address, seconds)).await
+}
+
+/// Measures the CPU time that `side` uses while `load` runs. Fails if any request does.
+pub(super) async fn measure_round(
+    side: &Side,
+    load: impl Future<Output = Result<Summary, LabError>>,
+) -> Result<Round, LabError> {
     let before = side.cpu_time()?;
-    let summary = load.run(side.address, seconds).await?;
+    let summary = load.await?;
     let cpu = side.cpu_time()? - before;
     let errors = summary.errors;
     if errors.total() > 0 || summary.requests == 0 {

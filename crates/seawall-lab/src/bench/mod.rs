@@ -1,14 +1,15 @@
 //! Runs a Seawall system ("ours") and a baseline under the same load, in alternating rounds.
 //!
 //! ```text
-//! links.rs, balancer.rs       start both sides and define the expected responses
+//! links.rs                    starts both sides and defines the expected responses
 //! comparison.rs               verifies the responses, then runs the rounds
 //! wrk.rs, cpu.rs              measure a round: requests served and CPU time used
 //! evaluation.rs, targets.rs   decide whether the result is conclusive and meets the target
 //! report.rs                   prints the results
 //! ```
 //!
-//! Six benchmarks have their own rounds and reports, and share the targets and verdicts: [`Bench::Policy`]
+//! Seven benchmarks have their own rounds and reports, and share the targets and verdicts:
+//! [`Bench::Balancer`] (several workloads against two baselines), [`Bench::Policy`]
 //! (function calls, no servers), [`Bench::Chat`] (fan-out of one message to 1,000 subscribers),
 //! [`Bench::Graph`] (single operations and mixed workloads against several baselines), [`Bench::Feed`] (home
 //! feeds), [`Bench::Registry`] (clusters) and [`Bench::Store`] (the storage layer).
@@ -40,6 +41,7 @@ pub mod wrk;
 use std::path::PathBuf;
 use std::sync::mpsc::channel;
 
+pub use balancer::Workload;
 use evaluation::Verdict;
 use targets::Targets;
 
@@ -58,7 +60,7 @@ const MISS_HINT: &str = "  see crates/seawall-lab/targets.toml for the targets' 
 pub enum Bench {
     /// Redirects of random codes, against an nginx `map`.
     Links,
-    /// Keep-alive proxying, against nginx.
+    /// Proxying of HTTP, TLS, WebSockets and TCP, against nginx and HAProxy.
     Balancer,
     /// Per-request resilience policies, against one `fetch_add` and against other crates.
     Policy,
@@ -114,6 +116,8 @@ pub struct Options {
     pub quick: bool,
     /// Faults to inject into our side.
     pub faults: Vec<InjectedFault>,
+    /// The balancer's workloads to run; empty for all.
+    pub workloads: Vec<Workload>,
 }
 
 impl Options {
@@ -141,7 +145,15 @@ impl Options {
 
     #[cfg(test)]
     fn for_test(full: bool) -> Options {
-        Options { seawall: "none".into(), rounds: 3, seconds: 1, full, quick: false, faults: Vec::new() }
+        Options {
+            seawall: "none".into(),
+            rounds: 3,
+            seconds: 1,
+            full,
+            quick: false,
+            faults: Vec::new(),
+            workloads: Vec::new(),
+        }
     }
 }
 
@@ -154,7 +166,11 @@ pub async fn run(bench: Bench, options: &Options, print: Print<'_>) -> Result<Ve
     let cores = Cores::separate();
     let (mut comparison, target) = match bench {
         Bench::Links => (links::prepare(options, cores).await?, &targets.links),
-        Bench::Balancer => (balancer::prepare(options, cores).await?, &targets.balancer),
+        Bench::Balancer => {
+            return run_on_load_core(cores, print, async |print| {
+                balancer::run(&targets.balancer, options, cores, print).await
+            });
+        }
         Bench::Policy => return policy::run(&targets.policy, options, cores, print),
         Bench::Chat => return chat::run(&targets.chat, options, cores, print).await,
         Bench::Graph => {

@@ -1,6 +1,8 @@
 //! Prints the report of an HTTP benchmark: the setup, both sides' results, the verdict and a one-line
 //! summary.
 
+use std::time::Duration;
+
 use super::comparison::{Comparison, Round, Side};
 use super::cpu;
 use super::evaluation::{CPU_MIN, Evaluation, InconclusiveReason, ROUNDS_MIN, SPREAD_MAX, Verdict};
@@ -39,31 +41,39 @@ pub(super) fn sides(
     rounds: &[(Round, Round)],
     print: Print<'_>,
 ) -> Result<(), LabError> {
-    print(&format!(
-        "  {:<18}{:>12}{:>10}{:>9}{:>11}{:>8}{:>8}{:>9}{:>9}{:>9}",
-        "", "operations", "bytes/op", "op/s", "CPU µs/op", "user", "system", "p50 ms", "p99 ms", "RAM MiB"
-    ));
+    print(&header_row());
     let (ours, baseline): (Vec<Round>, Vec<Round>) = rounds.iter().copied().unzip();
     print(&row(&comparison.ours, &ours)?);
     print(&row(&comparison.baseline, &baseline)?);
     Ok(())
 }
 
+pub(super) fn header_row() -> String {
+    format!(
+        "  {:<18}{:>12}{:>10}{:>9}{:>11}{:>8}{:>8}{:>9}{:>9}{:>9}",
+        "", "operations", "bytes/op", "op/s", "CPU µs/op", "user", "system", "p50 ms", "p99 ms", "RAM MiB"
+    )
+}
+
 /// Formats a row with totals for additive values and per-round medians for the rest.
-fn row(side: &Side, rounds: &[Round]) -> Result<String, LabError> {
+pub(super) fn row(side: &Side, rounds: &[Round]) -> Result<String, LabError> {
     let sum = |field: &dyn Fn(&Round) -> f64| rounds.iter().map(field).sum::<f64>();
     let operations = sum(&|round| round.load.requests as f64);
     let per_operation = |micros: f64| micros / operations;
+    let latency = |field: fn(&Round) -> Duration| {
+        let millis = median_of(rounds.iter().map(|round| field(round).as_secs_f64() * 1e3));
+        if millis > 0.0 { format!("{millis:.2}") } else { "-".to_owned() }
+    };
     Ok(format!(
-        "  {:<18}{operations:>12}{:>10.0}{:>9.0}{:>11.2}{:>8.2}{:>8.2}{:>9.2}{:>9.2}{:>9.1}",
+        "  {:<18}{operations:>12}{:>10.0}{:>9.0}{:>11.2}{:>8.2}{:>8.2}{:>9}{:>9}{:>9.1}",
         side.name,
         sum(&|round| round.load.bytes as f64) / operations,
         operations / sum(&|round| round.load.elapsed.as_secs_f64()),
         per_operation(sum(&|round| round.cpu.total().as_secs_f64() * 1e6)),
         per_operation(sum(&|round| round.cpu.user.as_secs_f64() * 1e6)),
         per_operation(sum(&|round| round.cpu.system.as_secs_f64() * 1e6)),
-        median_of(rounds.iter().map(|round| round.load.p50.as_secs_f64() * 1e3)),
-        median_of(rounds.iter().map(|round| round.load.p99.as_secs_f64() * 1e3)),
+        latency(|round| round.load.p50),
+        latency(|round| round.load.p99),
         cpu::total_resident_bytes(&side.servers)? as f64 / f64::from(1 << 20),
     ))
 }
@@ -115,14 +125,14 @@ mod tests {
 
     fn line(verdict: Verdict) -> String {
         let evaluation = Evaluation { ratios: vec![1.2], ratio: 1.2, spread: 0.031, verdict };
-        summary("balancer", "nginx proxy", &Targets::read().unwrap().balancer, &evaluation)
+        summary("balancer", "nginx proxy", &Targets::read().unwrap().balancer.http1, &evaluation)
     }
 
     #[test]
     fn summary_shows_ratio_target_and_verdict() {
         assert_eq!(
             line(Verdict::Missed),
-            "balancer: MISSED: 1.20 × nginx proxy in CPU per operation, target ≤ 1.00, goal 0.87, \
+            "balancer: MISSED: 1.20 × nginx proxy in CPU per operation, target ≤ 1.00, goal 0.80, \
                  spread 3.1 %"
         );
         assert!(line(Verdict::Met).starts_with("balancer: met: "));

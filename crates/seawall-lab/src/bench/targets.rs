@@ -11,8 +11,8 @@ const FILE: &str = include_str!("../../targets.toml");
 pub struct Targets {
     /// Redirects against an nginx `map`.
     pub links: Target,
-    /// Proxying against nginx.
-    pub balancer: Target,
+    /// Proxying against nginx and HAProxy.
+    pub balancer: BalancerTargets,
     /// Cost of a policy decision.
     pub policy: PolicyTargets,
     /// Fan-out to authenticated sessions.
@@ -23,6 +23,25 @@ pub struct Targets {
     /// Replicated key-value operations.
     pub registry: RegistryTargets,
     pub store: StoreTargets,
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct BalancerTargets {
+    /// Against nginx.
+    pub http1: Target,
+    /// Against the better of nginx and HAProxy, like the next six.
+    pub tls: Target,
+    pub large: Target,
+    pub http2: Target,
+    pub websocket: Target,
+    pub tcp: Target,
+    pub tcp_large: Target,
+    pub handshake: Target,
+    /// Bytes per idle connection.
+    pub idle: CountTarget,
+    /// A large route table against a small one.
+    pub routes: Target,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -76,7 +95,7 @@ pub struct GraphTargets {
     pub stale: CountTarget,
 }
 
-/// An upper limit on a number of events.
+/// An upper limit on a number of events or bytes.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CountTarget {
@@ -289,8 +308,14 @@ mod tests {
         assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.goal >= 1.3, "{fan_out:?}");
         assert!(idle_kib.goal <= 1.5, "{idle_kib:?}");
         assert!(links.measure == Measure::RelativePerCpuSecond && links.limit >= 0.85, "{links:?}");
-        assert!(balancer.measure == Measure::CpuPerOperation && balancer.limit <= 1.00, "{balancer:?}");
-        assert!(balancer.goal.is_some_and(|goal| goal <= 0.87), "{balancer:?}");
+        let BalancerTargets { http1, tls, large, http2, websocket, tcp, tcp_large, handshake, idle, routes } =
+            balancer;
+        assert!(http1.goal.is_some_and(|goal| goal <= 0.80), "{http1:?}");
+        assert!(idle.at_most <= 2048, "{idle:?}");
+        let at_parity = [http1, tls, large, http2, websocket, tcp, tcp_large].map(|target| (target, 1.0));
+        for (target, threshold) in at_parity.into_iter().chain([(handshake, 1.1), (routes, 1.1)]) {
+            assert!(target.measure == Measure::CpuPerOperation && target.limit <= threshold, "{target:?}");
+        }
         let PolicyTargets {
             breaker,
             breaker_second_thread,
@@ -321,8 +346,8 @@ mod tests {
         for (good, bad) in [
             ("at_least = 0.85", "at_most = 0.85"),
             ("at_most = 1.00", "at_most = 1.00\nat_least = 0.5"),
-            ("goal = 0.87", "goal = 1.2"),
-            ("goal = 0.87", "goals = 0.87"),
+            ("goal = 0.80", "goal = 1.2"),
+            ("goal = 0.80", "goals = 0.80"),
         ] {
             assert!(FILE.contains(good), "{good}");
             assert!(parse(&FILE.replace(good, bad)).is_err(), "{bad}");

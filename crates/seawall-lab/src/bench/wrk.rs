@@ -21,7 +21,7 @@ use seawall_testkit::servers::program::{WRK, pinned};
 pub const CONNECTIONS: u32 = 64;
 
 /// How long wrk may run past its duration; only guards against hangs.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prefix of the machine-readable summary line.
 const SUMMARY_PREFIX: &str = "seawall-lab ";
@@ -40,7 +40,10 @@ end
 const RANDOM_PATH_SCRIPT: &str = r#"
 local requests = {}
 function init(args)
-  for path in io.lines(args[1]) do requests[#requests + 1] = wrk.format("GET", path) end
+  for line in io.lines(args[1]) do
+    local path, host = line:match("(%S+) ?(%S*)")
+    requests[#requests + 1] = wrk.format("GET", path, host ~= "" and { Host = host } or nil)
+  end
   math.randomseed(20)
 end
 function request() return requests[math.random(#requests)] end
@@ -60,7 +63,7 @@ pub struct Wrk {
     runs: u32,
 }
 
-/// wrk's own summary of a run.
+/// A load generator's summary of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Summary {
     /// Responses received.
@@ -68,6 +71,7 @@ pub struct Summary {
     /// Bytes received, including headers.
     pub bytes: u64,
     pub elapsed: Duration,
+    /// Zero, like `p99`, if the generator reports no percentiles.
     pub p50: Duration,
     pub p99: Duration,
     pub errors: Errors,
@@ -96,7 +100,8 @@ impl Errors {
 }
 
 impl Wrk {
-    /// Prepares to request `paths` from `host`, in random order if there are several.
+    /// Prepares to request `paths` from `host`, in random order if there are several. Each of several may
+    /// be followed by a space and its own host.
     ///
     /// # Errors
     /// If wrk is not installed or its script cannot be written.
@@ -117,7 +122,7 @@ impl Wrk {
         };
         write("script.lua", script)?;
         write("paths", paths.join("\n"))?;
-        let path = paths.first().cloned().unwrap_or_else(|| "/".to_owned());
+        let path = if let [path] = paths { path.clone() } else { "/".to_owned() };
         Ok(Wrk { binary, host: host.to_owned(), path, random_paths, core, dir, runs: 0 })
     }
 

@@ -6,9 +6,10 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 use seawall_lab::bench::evaluation::{ROUNDS_MIN, Verdict};
-use seawall_lab::bench::{self, Bench, InjectedFault, Options};
+use seawall_lab::bench::{self, Bench, InjectedFault, Options, Workload};
 
 /// Exit code for a missed target.
 const EXIT_MISSED: u8 = 3;
@@ -32,6 +33,9 @@ struct Args {
     /// Path to the `seawall` binary; not needed for `policy` and `store`
     #[arg(long, value_name = "PATH", required_if_eq_any([("name", "links"), ("name", "balancer"), ("name", "chat"), ("name", "graph"), ("name", "feed"), ("name", "registry"), ("smoke", "true")]))]
     seawall: Option<PathBuf>,
+    /// Run only these workloads of the `balancer` benchmark
+    #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',')]
+    workload: Vec<Workload>,
     /// Rounds per side
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
@@ -58,6 +62,9 @@ fn main() -> ExitCode {
             Err(error) => report_error(&error),
         };
     }
+    if !args.workload.is_empty() && args.name != Some(Bench::Balancer) {
+        Args::command().error(ErrorKind::ArgumentConflict, "only `balancer` takes --workload").exit();
+    }
     let benches = args.name.map_or_else(|| Bench::ALL.to_vec(), |name| vec![name]);
     // wrk accepts only whole seconds.
     let (rounds, seconds) = match () {
@@ -72,6 +79,7 @@ fn main() -> ExitCode {
         full: !args.smoke,
         quick: args.quick,
         faults: args.failpoint,
+        workloads: args.workload,
     };
     let outcome = seawall_drill::block_on(async {
         let mut verdicts = Vec::new();

@@ -2,9 +2,9 @@
 //! check the measuring, not performance.
 
 use seawall_lab::bench::evaluation::Verdict;
-use seawall_lab::bench::{Bench, InjectedFault, Options, run};
+use seawall_lab::bench::{Bench, InjectedFault, Options, Workload, run};
 
-async fn run_smoke(bench: Bench, faults: &[InjectedFault]) -> (Verdict, Vec<String>) {
+async fn run_smoke(bench: Bench, faults: &[InjectedFault], workloads: &[Workload]) -> (Verdict, Vec<String>) {
     let options = Options {
         seawall: "never started here".into(),
         rounds: 1,
@@ -12,6 +12,7 @@ async fn run_smoke(bench: Bench, faults: &[InjectedFault]) -> (Verdict, Vec<Stri
         full: false,
         quick: false,
         faults: faults.to_vec(),
+        workloads: workloads.to_vec(),
     };
     let mut lines = Vec::new();
     let verdict = run(bench, &options, &mut |line| lines.push(line.to_owned())).await.unwrap();
@@ -20,7 +21,7 @@ async fn run_smoke(bench: Bench, faults: &[InjectedFault]) -> (Verdict, Vec<Stri
 
 /// Checks that a smoke run prints all of `parts`, ends with its summary and gives no verdict. Returns the report.
 async fn assert_smoke_report(bench: Bench, fault: InjectedFault, name: &str, parts: &[&str]) -> String {
-    let (verdict, lines) = run_smoke(bench, &[fault]).await;
+    let (verdict, lines) = run_smoke(bench, &[fault], &[]).await;
     assert_eq!(verdict, Verdict::NotEvaluated);
     let text = lines.join("\n");
     for part in parts {
@@ -38,7 +39,8 @@ async fn links_smoke_run_reports_both_sides() {
 
 #[tokio::test]
 async fn injected_hop_is_reported_and_counted_into_ours() {
-    let (_, lines) = run_smoke(Bench::Balancer, &[InjectedFault::Itself, InjectedFault::SlowServer]).await;
+    let faults = [InjectedFault::Itself, InjectedFault::SlowServer];
+    let (_, lines) = run_smoke(Bench::Balancer, &faults, &[Workload::Http1]).await;
     let text = lines.join("\n");
     assert!(text.contains("injected: an extra proxy hop"), "{text}");
     // Two processes use about twice the memory of one, which shows that both are counted.
@@ -46,7 +48,32 @@ async fn injected_hop_is_reported_and_counted_into_ours() {
         let row = lines.iter().find(|line| line.trim_start().starts_with(side) && !line.contains("against"));
         row.unwrap().split_whitespace().last().unwrap().parse::<f64>().unwrap()
     };
-    assert!(memory("second nginx proxy") > 1.5 * memory("nginx proxy  "), "{text}");
+    assert!(memory("second nginx") > 1.5 * memory("nginx  "), "{text}");
+}
+
+/// Each workload checks its responses, so a wrong one fails the run.
+async fn assert_balancer_reports(workloads: &[Workload]) {
+    let (verdict, lines) = run_smoke(Bench::Balancer, &[InjectedFault::Itself], workloads).await;
+    assert_eq!(verdict, Verdict::NotEvaluated);
+    for workload in workloads {
+        let line = lines.iter().find(|line| line.starts_with(&format!("  {workload} "))).unwrap();
+        assert!(line.contains("nginx") && line.contains("HAProxy"), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn balancer_http2_smoke_run_reports_both_baselines() {
+    assert_balancer_reports(&[Workload::Http2]).await;
+}
+
+#[tokio::test]
+async fn balancer_handshake_and_idle_smoke_runs_report_both_baselines() {
+    assert_balancer_reports(&[Workload::Handshake, Workload::Idle]).await;
+}
+
+#[tokio::test]
+async fn balancer_websocket_smoke_run_reports_both_baselines() {
+    assert_balancer_reports(&[Workload::Websocket]).await;
 }
 
 /// Also checks every subject's admission decisions, since a wrong one fails the run.
