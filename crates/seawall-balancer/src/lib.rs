@@ -13,6 +13,7 @@
 //! configuration does not affect open connections.
 
 pub mod access_log;
+mod admin_port;
 pub mod admission;
 pub mod api;
 pub mod backend;
@@ -37,14 +38,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use seawall_cluster::{Deps, Discovery};
-use seawall_net::admission::Admission;
 use seawall_net::clock::SystemClock;
-use seawall_net::exchange::RouterOnly;
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
-use seawall_net::ops::Ops;
-use seawall_net::server::{Limits, Server};
 use seawall_policy::Rng;
 use seawall_proxy::Engine;
 use tokio::sync::{Notify, watch};
@@ -61,9 +58,6 @@ use crate::metrics::Metrics;
 use crate::service::Service;
 use crate::table::TableBuilder;
 use crate::updater::Updater;
-
-/// Concurrency limit of the admin port, which serves only a few operators and tools.
-const ADMIN_IN_FLIGHT_MAX: usize = 64;
 
 /// Starts the balancer and returns once all its ports accept connections.
 ///
@@ -82,6 +76,8 @@ pub fn check_files(config: &Config) -> Vec<String> {
 
 async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
+    // First, so that a start that fails here has accepted no traffic from sockets that a predecessor shares.
+    let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
     let admission = config.main.admission(&host);
     let metrics = Metrics::new(&host.metrics);
     let log = AccessLog::start(&config, &host, &metrics).await?;
@@ -95,7 +91,6 @@ async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running
     let discovery = Discovery::start(deps.discovery, &host);
     let mut updater = Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone());
     updater.apply(config.clone()).await.map_err(|errors| Fault::new(errors.join("; ")))?;
-    let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
     let endpoints = endpoints(&config, &updater.frontends, admin.addr);
 
     let (state, state_rx) = watch::channel(State::Ready);
@@ -103,24 +98,10 @@ async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running
         .critical("balancer-health", HealthChecker::new(balancer.clone(), &host, table_changed, state).run());
     load::watch(&admission, &host);
     let service = Arc::new(Service::new(balancer, host.clock.clone()));
-    let admin_server = Server {
-        exchange: Arc::new(RouterOnly),
-        general: stack::admin(service, host.clock.clone()),
-        admission: Admission::new(ADMIN_IN_FLIGHT_MAX, &host.metrics),
-        limits: Limits::default(),
-        ops: Some(Ops::new("balancer", state_rx.clone(), &host)),
-    };
-    let running = Running::new(endpoints, state_rx, &host.tasks);
+    let api = stack::admin(service, host.clock.clone());
+    let running = Running::new(endpoints, state_rx.clone(), &host.tasks);
     host.tasks.clone().critical("balancer", async move {
-        let admin = async {
-            let addr = admin.addr;
-            // Without the usual lame-duck period: the traffic ports close at once, and a successor needs this too.
-            tokio::select! {
-                _ = admin_server.serve(admin, &host) => {}
-                _ = host.tasks.stopping() => {}
-            }
-            host.listeners.release_tcp(addr);
-        };
+        let admin = admin_port::serve(admin, api, state_rx, &host);
         let (drained, ()): (Drained, ()) = tokio::join!(updater.run(deps.config), admin);
         log.close().await;
         host.tasks.finish(End::Stopped(drained));
@@ -142,13 +123,17 @@ async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> 
 
 /// The default listener, the admin port, and then the other listeners.
 fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr) -> Vec<Endpoint> {
-    let host = config.route.iter().map(|route| route.host.as_str()).find(|host| !host.starts_with('*'));
+    let route = config.route.iter().find(|route| !route.host.starts_with('*'));
+    let host = route.map(|route| route.host.as_str());
+    // The shortener has no page at its root.
+    let path =
+        if route.is_some_and(|route| route.service.as_deref() == Some("links")) { "-/ready" } else { "" };
     let endpoint = |(listener, addr): (&config::Listener, SocketAddr)| {
         let port = addr.port();
         let (what, try_it) = match (listener.protocol, host) {
             (ListenerProtocol::Http, None) => ("http", format!("curl -i http://{addr}/")),
             (ListenerProtocol::Http, Some(host)) => {
-                ("http", format!("curl -i -H 'Host: {host}' http://{addr}/"))
+                ("http", format!("curl -i -H 'Host: {host}' http://{addr}/{path}"))
             }
             (ListenerProtocol::Https, host) => {
                 ("https", format!("curl -i https://{}:{port}/", host.unwrap_or("localhost")))
