@@ -122,7 +122,11 @@ fn errors_redact_passwords() {
 #[test]
 fn config_keys_in_messages_and_docs_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let config = json_of(&seawall(&["config", "show", "--json"]));
+    let mut config = json_of(&seawall(&["config", "show", "--json"]));
+    // These are shown only when they are set.
+    for section in ["listener", "certificate", "pool"] {
+        config["balancer"][section] = Value::Array(Vec::new());
+    }
     let mut files = tree(&root.join("docs"));
     files.extend([root.join("README.md"), root.join("seawall.toml")]);
     for package in fs::read_dir(root.join("crates")).unwrap() {

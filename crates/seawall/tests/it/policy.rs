@@ -283,7 +283,8 @@ fn failing_backend() -> (SocketAddr, Arc<AtomicUsize>) {
             let mut head = String::new();
             let mut lines = BufReader::new(&peer);
             while lines.read_line(&mut head).unwrap_or(0) > 2 {}
-            let is_check = head.starts_with("GET /-/ready");
+            // A TCP probe sends nothing.
+            let is_check = head.is_empty();
             count.fetch_add(usize::from(!is_check), Ordering::Relaxed);
             let status = if is_check { "200 OK" } else { "502 Bad Gateway" };
             drop(write!(peer, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"));
