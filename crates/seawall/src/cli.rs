@@ -26,8 +26,11 @@ enum Noun {
     /// Start all systems, or only the named ones
     ///
     /// Runs until SIGTERM or SIGINT, then deregisters, drains in-flight requests and exits 0. SIGHUP reloads
-    /// the configuration and applies the balancer's routes and policies; all other keys need a restart.
-    #[command(after_help = "  seawall up\n  seawall up links --set links.listen=127.0.0.1:7011")]
+    /// the configuration and applies the balancer's routes and policies; all other keys need a restart. SIGUSR2
+    /// replaces a process that runs only the balancer with the binary now at its path, without losing a request.
+    #[command(
+        after_help = "  seawall up\n  seawall up balancer --to localhost:3000\n  seawall up links --set links.listen=127.0.0.1:7011"
+    )]
     Up(Up),
     /// Show the status of each system
     #[command(after_help = "Exits 1 if a system does not respond or is not ready.")]
@@ -106,6 +109,9 @@ struct StatusArgs {
 enum ConfigVerb {
     /// Validate the configuration and report all problems
     Check {
+        /// Systems whose values, addresses and files are checked (default: all)
+        #[arg(value_enum)]
+        systems: Vec<System>,
         #[command(flatten)]
         source: ConfigSource,
         /// Print JSON
@@ -138,7 +144,9 @@ impl Cli {
         match self.noun {
             Noun::Up(up) => up.run(),
             Noun::Status(args) => cmd::status::run(&args.systems, &args.source, args.json),
-            Noun::Config(ConfigVerb::Check { source, json }) => cmd::config::check(&source, json),
+            Noun::Config(ConfigVerb::Check { systems, source, json }) => {
+                cmd::config::check(&systems, &source, json)
+            }
             Noun::Config(ConfigVerb::Show { source, json }) => cmd::config::show(&source, json),
             Noun::Config(ConfigVerb::Explain { key, source, json }) => {
                 cmd::config::explain(&key, &source, json)

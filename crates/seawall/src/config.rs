@@ -4,8 +4,11 @@
 //! `seawall.toml` in the repository root shows each key at its default with a comment, and a test compares it
 //! with [`Config::default`]. `config explain` prints those comments, so they are the reference.
 
+pub(crate) mod examples;
 pub(crate) mod policies;
+mod preflight;
 pub(crate) mod renamed;
+mod source;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,7 +19,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use toml::{Table, Value};
 use tracing_subscriber::EnvFilter;
 
+use self::source::Source;
 use crate::exit::Failure;
+use crate::up::System;
 
 /// The shipped `seawall.toml`, which documents every key.
 // A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
@@ -63,11 +68,23 @@ pub(crate) struct Up {
     /// Time allowed for in-flight work to finish after SIGTERM.
     #[serde(with = "seawall_policy::duration")]
     pub(crate) drain: Duration,
+    /// Time allowed for a successor to become ready after SIGUSR2.
+    #[serde(with = "seawall_policy::duration")]
+    pub(crate) upgrade_timeout: Duration,
+    /// Time allowed for open connections to finish once a successor serves. Nothing waits for the old process,
+    /// so this can be long enough for downloads and WebSockets.
+    #[serde(with = "seawall_policy::duration")]
+    pub(crate) upgrade_drain: Duration,
 }
 
 impl Default for Up {
     fn default() -> Up {
-        Up { workers: 1, drain: Duration::from_secs(10) }
+        Up {
+            workers: 1,
+            drain: Duration::from_secs(10),
+            upgrade_timeout: Duration::from_secs(30),
+            upgrade_drain: Duration::from_secs(3600),
+        }
     }
 }
 
@@ -146,12 +163,59 @@ impl Config {
     /// # Errors
     /// All problems in the file and the overrides, each with its key.
     pub(crate) fn load(file: Option<&Path>, set: &[String]) -> Result<Config, Failure> {
+        Config::load_checked(file, set, |config| config.check(&System::ALL))
+    }
+
+    /// Like [`Config::load`], but accepts invalid values in the sections of systems other than `systems`.
+    pub(crate) fn load_for(
+        file: Option<&Path>,
+        set: &[String],
+        systems: &[System],
+    ) -> Result<Config, Failure> {
+        Config::load_checked(file, set, |config| config.check(systems))
+    }
+
+    /// Like [`Config::load_for`], but also reports the addresses and files that would keep `systems` from starting.
+    pub(crate) fn load_to_start(
+        file: Option<&Path>,
+        set: &[String],
+        systems: &[System],
+    ) -> Result<Config, Failure> {
+        Config::load_checked(file, set, |config| {
+            [config.check(systems), preflight::check(config, systems)].concat()
+        })
+    }
+
+    fn load_checked(
+        file: Option<&Path>,
+        set: &[String],
+        check: impl Fn(&Config) -> Vec<String>,
+    ) -> Result<Config, Failure> {
+        let source = read(file)?;
+        let mut problems = match Config::build(source.as_ref(), set) {
+            Ok(config) => {
+                let problems = check(&config);
+                if problems.is_empty() {
+                    return Ok(config);
+                }
+                problems
+            }
+            Err(Failure::Config(problems)) => problems,
+            Err(other) => return Err(other),
+        };
+        if let Some(source) = source {
+            source.locate(&mut problems, set);
+        }
+        Err(Failure::Config(problems))
+    }
+
+    /// Deserializes the file and the overrides, without validating the values.
+    fn build(source: Option<&Source>, set: &[String]) -> Result<Config, Failure> {
         let mut problems = Vec::new();
-        let (mut table, loaded) = match read(file)? {
-            Some((path, text)) => {
-                let name = path.display().to_string();
-                let table = parse(&text, &name)?;
-                let loaded = file::parse_within(&text, &name);
+        let (mut table, loaded) = match source {
+            Some(Source { name, text }) => {
+                let table = parse(text, name)?;
+                let loaded = file::parse_within(text, name);
                 let result = loaded.map_err(|errors| problems.extend(policies::format_problems(&errors)));
                 (table, result.unwrap_or_default())
             }
@@ -170,35 +234,42 @@ impl Config {
             }
         }
         problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
-        problems.extend(key_errors(&table));
+        let config = from_table(table.clone());
+        if config.is_err() {
+            problems.extend(key_errors(&table));
+        }
         if !problems.is_empty() {
             return Err(Failure::Config(problems));
         }
-        let mut config = from_table(table).map_err(|error| Failure::Config(vec![error]))?;
+        let mut config = config.map_err(|error| Failure::Config(vec![error]))?;
         config.warnings = policies::format_problems(&loaded.warnings);
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
-        let problems = config.check();
-        if problems.is_empty() { Ok(config) } else { Err(Failure::Config(problems)) }
+        Ok(config)
     }
 
-    /// Returns all invalid values, each with its key and a suggested fix.
-    pub(crate) fn check(&self) -> Vec<String> {
+    /// Returns the invalid values of the shared sections and those of `systems`, each with its key and a fix.
+    fn check(&self, systems: &[System]) -> Vec<String> {
         let mut problems = Vec::new();
         if self.up.workers == 0 || self.up.workers > 256 {
             problems.push("up.workers: must be between 1 and 256".into());
+        }
+        if self.up.upgrade_timeout.is_zero() {
+            problems.push("up.upgrade_timeout: use a positive duration, such as \"30s\"".into());
         }
         if let Err(e) = EnvFilter::try_new(&self.log.level) {
             problems.push(format!("log.level: {e}; use error, warn, info, debug or trace"));
         }
         problems.extend(self.store.databases(None).err());
         problems.extend(self.discovery.check());
-        problems.extend(self.registry.check());
-        problems.extend(self.balancer.check());
-        problems.extend(self.links.check());
-        problems.extend(self.chat.check());
-        problems.extend(self.graph.check());
-        problems.extend(self.feed.check());
+        problems.extend(systems.iter().flat_map(|system| match system {
+            System::Registry => self.registry.check(),
+            System::Balancer => self.balancer.check(),
+            System::Links => self.links.check(),
+            System::Chat => self.chat.check(),
+            System::Graph => self.graph.check(),
+            System::Feed => self.feed.check(),
+        }));
         problems
     }
 
@@ -237,14 +308,14 @@ pub(crate) fn tokens(file: &Path) -> Result<Vec<String>, String> {
     if tokens.is_empty() { Err(format!("{} contains no token", file.display())) } else { Ok(tokens) }
 }
 
-fn read(file: Option<&Path>) -> Result<Option<(PathBuf, String)>, Failure> {
+fn read(file: Option<&Path>) -> Result<Option<Source>, Failure> {
     let path = match file {
         Some(path) => path,
         None if Path::new(DEFAULT_FILE).exists() => Path::new(DEFAULT_FILE),
         None => return Ok(None),
     };
     match crate::input::read_to_string(path) {
-        Ok(text) => Ok(Some((path.to_owned(), text))),
+        Ok(text) => Ok(Some(Source { name: path.display().to_string(), text })),
         Err(e) => Err(Failure::Config(vec![format!("cannot read {}: {e}", path.display())])),
     }
 }
@@ -310,27 +381,49 @@ fn key_errors(table: &Table) -> Vec<String> {
                 Value::Array(sections) if sections.iter().any(Value::is_table) => sections
                     .into_iter()
                     .enumerate()
-                    .map(|(i, section)| (format!("{name}[{i}]"), path.clone(), Value::Array(vec![section])))
+                    .flat_map(|(i, section)| element_errors(&format!("{name}[{i}]"), &path, section))
                     .collect(),
-                value => vec![(name, path, value)],
+                value => Vec::from_iter(isolated_error(&path, value).map(|error| (name, path, error))),
             }
         })
-        .filter_map(|(name, path, value)| {
-            let isolated = path
-                .iter()
-                .rev()
-                .fold(value, |inner, key| Value::Table(Table::from_iter([(key.clone(), inner)])));
-            let error = from_table(isolated.as_table()?.clone()).err()?;
+        .map(|(name, path, error)| {
             // serde does not list the fields of a section that has a flattened part.
             if error == format!("unknown field `{}`", path.get(1).unwrap_or(&name)) {
                 let default = Table::try_from(Config::default()).unwrap_or_default();
                 let keys = default.get(&path[0]).and_then(Value::as_table).into_iter().flat_map(Table::keys);
                 let keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
-                return Some(format!("{name}: {error}, expected one of {}", keys.join(", ")));
+                return format!("{name}: {error}, expected one of {}", keys.join(", "));
             }
-            Some(format!("{name}: {error}"))
+            format!("{name}: {error}")
         })
         .collect()
+}
+
+/// The error of a configuration that sets only `path`.
+fn isolated_error(path: &[String], value: Value) -> Option<String> {
+    let isolated =
+        path.iter().rev().fold(value, |inner, key| Value::Table(Table::from_iter([(key.clone(), inner)])));
+    from_table(isolated.as_table()?.clone()).err()
+}
+
+/// The errors of one element of the array at `path`, as (name, path, error), by key where one is at fault.
+fn element_errors(name: &str, path: &[String], element: Value) -> Vec<(String, Vec<String>, String)> {
+    let error_of = |element| isolated_error(path, Value::Array(vec![element]));
+    let Some(whole) = error_of(element.clone()) else { return Vec::new() };
+    let mut errors = Vec::new();
+    for (key, value) in element.as_table().into_iter().flatten() {
+        let alone = Value::Table(Table::from_iter([(key.clone(), value.clone())]));
+        // A key alone lacks the element's required ones.
+        if let Some(error) = error_of(alone).filter(|error| !error.starts_with("missing field")) {
+            let is_unknown = error.starts_with(&format!("unknown field `{key}`"));
+            errors.push((
+                if is_unknown { name.to_owned() } else { format!("{name}.{key}") },
+                path.to_vec(),
+                error,
+            ));
+        }
+    }
+    if errors.is_empty() { vec![(name.to_owned(), path.to_vec(), whole)] } else { errors }
 }
 
 /// Merges `table` over the defaults and deserializes the result.
@@ -364,7 +457,13 @@ fn is_tagged_enum(default: &Table) -> bool {
 /// Flattens the table into key paths and values. A tagged enum counts as one value.
 fn leaves(table: &Table) -> Vec<(Vec<String>, Value)> {
     // `from_table` reports defaults that cannot be serialized.
-    let default = Table::try_from(Config::default()).unwrap_or_default();
+    let mut default = Table::try_from(Config::default()).unwrap_or_default();
+    // A pool's policies have the same shape as the balancer's.
+    let pools = table.get("balancer").and_then(|balancer| balancer.get("pool")?.as_table());
+    if let (Some(pools), Some(Value::Table(balancer))) = (pools, default.get_mut("balancer")) {
+        let pools = pools.keys().map(|name| (name.clone(), Value::Table(balancer.clone()))).collect();
+        balancer.insert("pool".to_owned(), Value::Table(pools));
+    }
     let mut leaves = Vec::new();
     collect(table, Some(&default), &mut Vec::new(), &mut leaves);
     leaves

@@ -8,9 +8,11 @@ use toml::{Table, Value};
 use crate::cli::ConfigSource;
 use crate::config::{self, Config};
 use crate::exit::Failure;
+use crate::up::System;
 
-pub(crate) fn check(source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let result = source.load();
+pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
+    let systems = if systems.is_empty() { &System::ALL } else { systems };
+    let result = Config::load_to_start(source.file.as_deref(), &source.set, systems);
     if !json {
         for warning in &result?.warnings {
             println!("{warning}");
@@ -43,14 +45,44 @@ pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<Ex
     let name = config::renamed::current_key(key).replace(".degradation.rung", ".degradation.level");
     let current = table(&source.load()?)?;
     let default = table(&Config::default())?;
-    let (Some(value), Some(default)) = (look_up(&current, &name), look_up(&default, &name)) else {
-        return Err(Failure::Usage(format!("unknown key {key}; `seawall config show` lists all keys")));
+    let value = look_up(&current, &name);
+    // What a list of routes happens to contain by default is not the default of a route's key.
+    let default = look_up(&default, &name).filter(|_| !name.contains('['));
+    let (Some(value), Some(default)) = (value, default) else {
+        return explain_without_default(key, value, json);
     };
     let meaning = config::comment(&name).unwrap_or_default();
     if json {
         println!("{}", json!({"key": key, "meaning": meaning, "default": default, "value": value}));
     } else {
         println!("{name}: {meaning}\n  default {default}\n  now     {value}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Explains a key of a listener, certificate, pool or route.
+fn explain_without_default(key: &str, value: Option<&Value>, json: bool) -> Result<ExitCode, Failure> {
+    let (example, meaning) = config::examples::find(key).unzip();
+    if example.is_none() && value.is_none() {
+        return Err(Failure::Usage(format!(
+            "unknown key {key}; `seawall config show` lists all keys, except the unset ones of the \
+             balancer's listeners, pools and routes"
+        )));
+    }
+    let meaning = meaning.unwrap_or_default();
+    if json {
+        println!(
+            "{}",
+            json!({"key": key, "meaning": meaning, "default": null, "example": example, "value": value})
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
+    println!("{key}: {meaning}");
+    if let Some(example) = example {
+        println!("  example {example}");
+    }
+    if let Some(value) = value {
+        println!("  now     {value}");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -65,6 +97,9 @@ fn table(config: &Config) -> Result<Table, Failure> {
 
 fn look_up<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
     let (first, rest) = key.split_once('.').unwrap_or((key, ""));
-    let value = table.get(first)?;
+    let value = match first.strip_suffix(']').and_then(|first| first.split_once('[')) {
+        Some((list, index)) => table.get(list)?.get(index.parse::<usize>().ok()?)?,
+        None => table.get(first)?,
+    };
     if rest.is_empty() { Some(value) } else { look_up(value.as_table()?, rest) }
 }

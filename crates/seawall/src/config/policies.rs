@@ -40,6 +40,17 @@ pub(crate) const POLICY_KEYS: [(&str, &str); 21] = [
 const POLICY_KEYS_IN_ARRAYS: [(&str, &str, &str); 2] =
     [("balancer.route", "bulkhead", "bulkhead"), ("balancer.route", "rate", "rate")];
 
+/// Policy keys of each `[balancer.pool.NAME]`, with their kinds.
+const POLICY_KEYS_IN_POOLS: [(&str, &str); 7] = [
+    ("breaker", "breaker"),
+    ("retry", "retry"),
+    ("retry_connect", "retry"),
+    ("retry_timeout", "retry"),
+    ("retry_budget", "budget"),
+    ("hedge", "hedge"),
+    ("adaptive", "adaptive"),
+];
+
 /// The top-level tables that define policies. `ladder` is the older spelling of `degradation`.
 pub(crate) const SECTIONS: [&str; 3] = ["policy", "degradation", "ladder"];
 
@@ -96,6 +107,13 @@ pub(super) fn resolve(table: &mut Table, policies: &file::Set, defined: &Table) 
                 let key = format!("{list}[{i}].{field}");
                 problems.extend(resolve_one(item, field, &key, kind, policies, defined));
             }
+        }
+    }
+    for (name, pool) in find_mut(table, "balancer.pool").into_iter().flatten() {
+        let Some(pool) = pool.as_table_mut() else { continue };
+        for (field, kind) in POLICY_KEYS_IN_POOLS {
+            let key = format!("balancer.pool.{name}.{field}");
+            problems.extend(resolve_one(pool, field, &key, kind, policies, defined));
         }
     }
     problems
@@ -169,6 +187,27 @@ mod tests {
         let balancer = table["balancer"].as_table().unwrap();
         assert_eq!(balancer["breaker"]["open"]["growth"].as_float(), Some(1.0));
         assert!(!balancer.contains_key("retry") && balancer["retry_budget"]["ratio"].as_float() == Some(0.1));
+    }
+
+    #[test]
+    fn pool_refers_to_every_kind_of_policy_by_name() {
+        let mut text = "[policy.retry.mine]\nattempts = 2\njitter = { kind = 'symmetric', ratio = 0.2 }\n\
+                        [policy.breaker.mine]\n[policy.budget.mine]\n[policy.hedge.mine]\n[policy.adaptive.mine]\n\
+                        [balancer.pool.x]\nbackends = ['app:80']\n"
+            .to_owned();
+        text.extend(POLICY_KEYS_IN_POOLS.map(|(key, _)| format!("{key} = 'mine'\n")));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let load = |set: &str| Config::load(Some(file.path()), &[set.to_owned()]);
+        let pool = load("balancer.pool.x.retry.attempts=3").unwrap().balancer.pool.remove("x").unwrap();
+        assert_eq!((pool.retry.unwrap().attempts, pool.retry_timeout.unwrap().attempts), (3, 2));
+        assert!(pool.breaker.is_some() && pool.hedge.is_some() && pool.adaptive.is_some());
+        for (set, part) in
+            [("hedge=mien", "hedge: unknown hedge policy"), ("colour=1", "colour: unknown field")]
+        {
+            let error = load(&format!("balancer.pool.x.{set}")).unwrap_err().to_string();
+            assert!(error.contains(&format!("1 problem\n  balancer.pool.x.{part}")), "{error}");
+        }
     }
 
     #[test]

@@ -12,9 +12,12 @@
 mod data;
 mod limits;
 mod logging;
+mod main_pid;
+mod shortcut;
 mod supervise;
 mod system;
 mod table;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::{Fuse, FusedFuture, FutureExt};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{Endpoint, Failpoints};
 use seawall_net::listeners::Listeners;
@@ -34,8 +38,11 @@ use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
 pub(crate) use data::random_seed;
+use main_pid::PidFile;
+use shortcut::Shortcut;
 use supervise::{Event, Shared, SystemThread};
 pub(crate) use system::System;
+use upgrade::Predecessor;
 
 /// Capacity of the main thread's event queue. A system normally sends two events.
 const EVENTS_MAX: usize = 64;
@@ -46,9 +53,11 @@ const GRACE_MIN: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub(crate) struct Up {
-    /// Systems to run in this process (default: all)
+    /// Systems to run in this process (default: all; with --to, the balancer)
     #[arg(value_enum)]
     systems: Vec<System>,
+    #[command(flatten)]
+    shortcut: Shortcut,
     /// Data directory
     #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
     data: PathBuf,
@@ -64,8 +73,10 @@ pub(crate) struct Up {
 
 impl Up {
     /// Runs until a shutdown signal arrives.
-    pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        let config = self.source.load()?;
+    pub(crate) fn run(mut self) -> Result<ExitCode, Failure> {
+        let systems = self.systems()?;
+        self.source.set.extend(self.shortcut.settings());
+        let config = self.load(&systems)?;
         logging::init(&config.log)?;
         log_warnings(&config);
         limits::raise_open_files();
@@ -87,14 +98,29 @@ impl Up {
             failpoints,
             workers: config.up.workers,
         });
-        let mut systems = if self.systems.is_empty() { System::ALL.to_vec() } else { self.systems.clone() };
-        systems.sort();
-        systems.dedup();
+        let predecessor = Predecessor::inherit(&shared.listeners).map_err(Failure::Failed)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
-        runtime.block_on(self.supervise_all(systems, config, shared))
+        runtime.block_on(self.supervise_all(systems, config, shared, predecessor))
+    }
+
+    /// The systems to run, in the order of the ready table.
+    fn systems(&self) -> Result<Vec<System>, Failure> {
+        let mut systems = match (self.systems.is_empty(), self.shortcut.to.is_empty()) {
+            (true, true) => System::ALL.to_vec(),
+            (true, false) => vec![System::Balancer],
+            (false, _) => self.systems.clone(),
+        };
+        if !systems.contains(&System::Balancer) && !self.shortcut.settings().is_empty() {
+            return Err(Failure::Usage(
+                "--to and --listen configure the balancer; add it to the systems".into(),
+            ));
+        }
+        systems.sort();
+        systems.dedup();
+        Ok(systems)
     }
 
     async fn supervise_all(
@@ -102,9 +128,13 @@ impl Up {
         systems: Vec<System>,
         config: Config,
         shared: Arc<Shared>,
+        mut predecessor: Option<Predecessor>,
     ) -> Result<ExitCode, Failure> {
         let (drain, clock) = (config.up.drain, shared.clock.clone());
         let mut signals = Signals::listen()?;
+        let binary = upgrade::binary_path().map_err(|e| format!("cannot find this program's path: {e}"));
+        // Other systems may share the data directory with the balancer's process, and keep their process id.
+        let pid_file = systems.contains(&System::Balancer).then(|| PidFile::new(&self.data));
         let (events_tx, mut events) = mpsc::channel(EVENTS_MAX);
         let live_config = watch::Sender::new(Arc::new(config));
         let mut threads = BTreeMap::new();
@@ -118,13 +148,29 @@ impl Up {
 
         let mut ready: BTreeMap<System, Vec<Endpoint>> = BTreeMap::new();
         let mut outcome = Ok(ExitCode::SUCCESS);
+        let mut upgrading = Box::pin(Fuse::terminated());
+        let (mut is_upgrade_requested, mut is_replaced) = (false, false);
         loop {
+            // A request during start-up waits until all sockets are bound.
+            if ready.len() == systems.len() && std::mem::take(&mut is_upgrade_requested) {
+                match upgrade::check_possible(&systems).and(binary.clone()) {
+                    Ok(binary) => {
+                        let timeout = live_config.borrow().up.upgrade_timeout;
+                        upgrading
+                            .set(upgrade::start_successor(binary, shared.listeners.clone(), timeout).fuse());
+                    }
+                    Err(reason) => tracing::error!(reason, "upgrade refused"),
+                }
+            }
             tokio::select! {
                 event = events.recv() => match event {
                     Some(Event::Started(system, endpoints)) => {
                         let first = ready.insert(system, endpoints).is_none();
                         if first && ready.len() == systems.len() {
+                            shared.listeners.close_unclaimed();
+                            pid_file.iter().for_each(PidFile::write);
                             table::print(&ready, self.json);
+                            predecessor.take().map_or_else(|| main_pid::notify(std::process::id()), Predecessor::take_over);
                         }
                     }
                     Some(Event::StartFailed(system, error)) => {
@@ -147,9 +193,39 @@ impl Up {
                 },
                 signal = signals.next() => match signal {
                     SignalAction::Stop => break,
-                    SignalAction::Reload => self.reload(&live_config),
+                    SignalAction::Reload => self.reload(&systems, &live_config),
+                    SignalAction::Upgrade if upgrading.is_terminated() => is_upgrade_requested = true,
+                    SignalAction::Upgrade => tracing::warn!("an upgrade is already in progress"),
+                },
+                upgraded = &mut upgrading => match upgraded {
+                    Ok(successor) => {
+                        main_pid::notify(successor);
+                        tracing::info!(successor, "upgrade complete, draining");
+                        is_replaced = true;
+                        break;
+                    }
+                    Err(reason) => {
+                        pid_file.iter().for_each(PidFile::write);
+                        tracing::error!(reason, "upgrade failed, this process keeps serving");
+                    }
                 },
             }
+        }
+        // Kills a successor that is still starting.
+        drop(upgrading);
+        if is_replaced {
+            let limit = live_config.borrow().up.upgrade_drain;
+            tokio::select! {
+                stopped = stop_all(&mut threads, &mut events, limit, &*clock) => return stopped.and(outcome),
+                () = signals.next_stop() => {}
+            }
+            // The systems keep their first grace period, so the shorter one is enforced here.
+            tokio::select! {
+                stopped = stop_all(&mut threads, &mut events, drain, &*clock) => stopped?,
+                () = tokio::time::sleep(drain) => tracing::info!("up.drain has elapsed, closing the open connections"),
+                () = signals.next_stop() => {}
+            }
+            return outcome;
         }
         tokio::select! {
             stopped = stop_all(&mut threads, &mut events, drain, &*clock) => stopped?,
@@ -160,10 +236,14 @@ impl Up {
         outcome
     }
 
+    fn load(&self, systems: &[System]) -> Result<Config, Failure> {
+        Config::load_for(self.source.file.as_deref(), &self.source.set, systems)
+    }
+
     /// Reloads the configuration. An invalid one is rejected entirely, and the last valid one stays in
     /// effect.
-    fn reload(&self, live_config: &watch::Sender<Arc<Config>>) {
-        match self.source.load() {
+    fn reload(&self, systems: &[System], live_config: &watch::Sender<Arc<Config>>) {
+        match self.load(systems) {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(
@@ -221,12 +301,14 @@ async fn stop_all(
 enum SignalAction {
     Stop,
     Reload,
+    Upgrade,
 }
 
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
+    user2: Signal,
 }
 
 impl Signals {
@@ -237,12 +319,13 @@ impl Signals {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
             hangup: listen(SignalKind::hangup())?,
+            user2: listen(SignalKind::user_defined2())?,
         })
     }
 
-    /// Waits for a shutdown signal, ignoring SIGHUP.
+    /// Waits for a shutdown signal, ignoring the others.
     async fn next_stop(&mut self) {
-        while let SignalAction::Reload = self.next().await {}
+        while let SignalAction::Reload | SignalAction::Upgrade = self.next().await {}
     }
 
     async fn next(&mut self) -> SignalAction {
@@ -250,6 +333,7 @@ impl Signals {
             _ = self.terminate.recv() => SignalAction::Stop,
             _ = self.interrupt.recv() => SignalAction::Stop,
             _ = self.hangup.recv() => SignalAction::Reload,
+            _ = self.user2.recv() => SignalAction::Upgrade,
         }
     }
 }

@@ -33,6 +33,74 @@ fn config_check_prints_json() {
 }
 
 #[test]
+fn config_check_gives_the_line_and_value_of_each_problem() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("bad.toml");
+    let route = "[[balancer.route]]\nhost = 'a.test'\nbackends = ['localhost:3000']\n[[balancer.route]]\n";
+    for (text, key, place) in [
+        ("[links]\n\nshards = 'two'".to_owned(), "links.shards: ", ":3: shards = 'two')"),
+        ("[links]\nin_flight_max = 0".to_owned(), "links.in_flight_max: ", ":2: in_flight_max = 0)"),
+        ("[store]\npassword = 's3cret'".to_owned(), "store.password: ", ":2)"),
+        (format!("{route}backends = ['app']"), "balancer.route[1].backends: ", ":5: backends = ['app'])"),
+        (format!("{route}strip_prefix = 1"), "balancer.route[1].strip_prefix: ", ":5: strip_prefix = 1)"),
+        (format!("{route}hots = 1"), "balancer.route[1]: unknown field `hots`", ":5)"),
+        (route.to_owned(), "balancer.route[1].service: ", ":4)"),
+        (
+            "[balancer.pool.x]\nbackends = ['app:1']\n[balancer.pool.x.tls]\nca_file = '/nowhere'".to_owned(),
+            "balancer.pool.x.tls: ",
+            ":3)",
+        ),
+        ("[balancer]\nlisten = '0.0.0.0:80'".to_owned(), "balancer.listen: ", ":2: listen = '0.0.0.0:80')"),
+        (
+            "exposure.token_file = '/nowhere'".to_owned(),
+            "exposure.token_file: ",
+            ":1: token_file = '/nowhere')",
+        ),
+    ] {
+        fs::write(&file, text).unwrap();
+        let output = seawall(&["config", "check", "--config", file.to_str().unwrap()]);
+        assert_exit(&output, 78, &[&format!("1 problem\n  {key}"), &format!("bad.toml{place}")]);
+    }
+    fs::write(&file, "links.shards = 2").unwrap();
+    let output = seawall(&["config", "check", "--config", file.to_str().unwrap(), "--set", "links.shards=x"]);
+    assert!(!assert_exit(&output, 78, &["links.shards"]).contains("bad.toml"), "the file is not at fault");
+}
+
+#[test]
+fn config_check_reports_exposed_addresses_of_the_named_systems() {
+    for key in [
+        "registry.listen",
+        "registry.cluster.listen",
+        "links.listen",
+        "chat.listen",
+        "graph.listen",
+        "graph.resp_listen",
+        "feed.listen",
+        "feed.ranker_listen",
+    ] {
+        let set = format!("{key}=192.0.2.1:7");
+        let args = ["config", "check", "--set", &set, "--set", "registry.advertise=192.0.2.1"];
+        assert_exit(&seawall(&args), 78, &[key, "exposure.insecure"]);
+        stdout_of(&seawall(&[&args[..], &["balancer"]].concat()));
+    }
+    let insecure = |set| seawall(&["config", "check", "--set", "exposure.insecure=true", "--set", set]);
+    stdout_of(&insecure("balancer.listen=0.0.0.0:7"));
+    assert_exit(&insecure("balancer.admin.listen=0.0.0.0:7"), 78, &["exposure.token_file"]);
+}
+
+#[test]
+fn config_explain_covers_keys_without_a_default() {
+    for (key, parts) in [
+        ("balancer.pool.x.algorithm", ["round-robin", "now     \"p2c\""]),
+        ("balancer.listener", ["another port", "example [[balancer.listener]]"]),
+        ("balancer.route[0].host", ["any other host", "now     \"links.localhost\""]),
+    ] {
+        let output = seawall(&["config", "explain", key, "--set", "balancer.pool.x.service=x"]);
+        assert_contains(&stdout_of(&output), &parts);
+    }
+}
+
+#[test]
 fn config_show_output_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let shown = stdout_of(&seawall(&["config", "show", "--set", "links.shards=4"]));
@@ -62,7 +130,8 @@ fn reload_applies_new_routes_and_rejects_invalid_file() {
     let routes = || http_get(site.admin, "/routes").into_text();
     assert!(routes().contains("one.test"));
 
-    fs::write(&file, route("two.test")).unwrap();
+    // The other systems do not run here, so their values do not matter.
+    fs::write(&file, route("two.test") + "[links]\nin_flight_max = 0\n").unwrap();
     send_sighup(&up);
     eventually("the new route is active", || routes().contains("two.test") && !routes().contains("one.test"));
 
@@ -72,7 +141,7 @@ fn reload_applies_new_routes_and_rejects_invalid_file() {
     assert!(routes().contains("two.test"));
 }
 
-fn send_sighup(up: &UpProcess) {
+pub(crate) fn send_sighup(up: &UpProcess) {
     let pid = rustix::process::Pid::from_raw(i32::try_from(up.process.pid()).unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
 }

@@ -6,6 +6,7 @@
 mod access;
 mod alerts;
 mod bad_input;
+mod balancer_up;
 mod chat_cli;
 mod chat_crash;
 mod chat_page;
@@ -43,4 +44,5 @@ mod real_input;
 mod real_peers;
 mod registry_cli;
 mod store_move;
+mod upgrade;
 mod webdriver;

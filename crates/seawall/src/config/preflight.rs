@@ -1,0 +1,75 @@
+//! Finds what `seawall up` would refuse in a valid configuration: exposed addresses and unusable files.
+//!
+//! This is not part of loading, because the answer depends on the machine and on which systems run. A client
+//! command or a reload must not fail over the files of a system that it does not use.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use seawall_net::listeners::{Purpose, check_exposure};
+
+use super::{Config, tokens};
+use crate::up::System;
+
+/// Returns the problems that would keep `systems` from starting, each with its key.
+pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (key, file) in [
+        ("exposure.token_file", &config.exposure.token_file),
+        ("discovery.token_file", &config.discovery.token_file),
+        ("store.password_file", &config.store.password_file),
+    ] {
+        problems.extend(tokens(file).err().map(|error| format!("{key}: {error}; {FILE_ADVICE}")));
+    }
+    let has_tokens = is_set(&config.exposure.token_file);
+    for system in systems {
+        for (key, addr, purpose) in listeners(config, *system) {
+            problems.extend(check_exposure(config.exposure.insecure, has_tokens, &key, addr, purpose).err());
+        }
+        match system {
+            System::Registry => {
+                problems.extend(unreadable("registry.cluster.key_file", &config.registry.cluster.key_file));
+            }
+            System::Balancer => problems.extend(seawall_balancer::check_files(&config.balancer)),
+            System::Links | System::Chat | System::Graph | System::Feed => {}
+        }
+    }
+    problems
+}
+
+const FILE_ADVICE: &str = "correct the path or the file, or remove the key";
+
+fn is_set(file: &Path) -> bool {
+    !file.as_os_str().is_empty()
+}
+
+fn unreadable(key: &str, file: &Path) -> Option<String> {
+    let error = std::fs::File::open(file).err().filter(|_| is_set(file))?;
+    Some(format!("{key}: cannot read {}: {error}; {FILE_ADVICE}", file.display()))
+}
+
+/// The addresses that a system binds, each with its key.
+fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpose)> {
+    let Config { registry, balancer, links, chat, graph, feed, .. } = config;
+    let api = |key: &str, addr| (key.to_owned(), addr, Purpose::Api);
+    let proxy = |key: &str, addr| (key.to_owned(), addr, Purpose::Proxy);
+    match system {
+        System::Registry => {
+            let raft = if is_set(&registry.cluster.key_file) { Purpose::Sealed } else { Purpose::Proxy };
+            let raft = ("registry.cluster.listen".to_owned(), registry.cluster.listen, raft);
+            vec![api("registry.listen", registry.listen), raft]
+        }
+        System::Balancer => {
+            let traffic = balancer.listeners().into_iter().map(|(key, l)| (key, l.listen, l.purpose()));
+            traffic.chain([api("balancer.admin.listen", balancer.admin.listen)]).collect()
+        }
+        System::Links => vec![api("links.listen", links.listener.listen)],
+        System::Chat => vec![proxy("chat.listen", chat.listener.listen)],
+        System::Graph => {
+            vec![api("graph.listen", graph.listener.listen), api("graph.resp_listen", graph.resp_listen)]
+        }
+        System::Feed => {
+            vec![proxy("feed.listen", feed.listener.listen), proxy("feed.ranker_listen", feed.ranker_listen)]
+        }
+    }
+}
