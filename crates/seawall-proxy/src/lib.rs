@@ -34,6 +34,7 @@ mod http2;
 mod listener;
 pub mod message;
 pub mod path;
+mod plain_http;
 mod stream;
 mod timer;
 mod upstream;

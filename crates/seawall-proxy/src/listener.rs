@@ -177,6 +177,7 @@ async fn handshake<H>(port: &Port<H>, stream: TcpStream, peer: SocketAddr) -> Op
     let stream = Stream::Tcp(stream);
     let Some(config) = &frontend.tls else { return Some((stream, client, false)) };
     let accepting = Box::pin(async {
+        let stream = crate::plain_http::refuse(stream).await?;
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let is_acme = start.client_hello().alpn().is_some_and(|offered| offered.eq([tls::ACME_ALPN]));
         start.into_stream(frontend.acme.as_ref().filter(|_| is_acme).unwrap_or(config).clone()).await
