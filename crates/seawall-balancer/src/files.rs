@@ -46,6 +46,8 @@ pub struct Files {
     servers: HashMap<String, Arc<ServerConfig>>,
     /// By pool name.
     clients: HashMap<String, (ClientOptions, Arc<ClientConfig>)>,
+    /// For connections to the ACME directory, and for its TLS-ALPN-01 validation.
+    acme: Option<(Arc<ClientConfig>, Arc<ServerConfig>)>,
     stamps: HashMap<PathBuf, Stamp>,
 }
 
@@ -103,6 +105,10 @@ impl Files {
                 Err(error) => report(format!("pool.{name}.tls"), error),
             }
         }
+        match config.acme.as_ref().map(|acme| acme_tls(acme, state)).transpose() {
+            Ok(acme) => files.acme = acme,
+            Err(error) => report("acme.ca_file".to_owned(), error),
+        }
         if errors.is_empty() { Ok(files) } else { Err(errors) }
     }
 
@@ -121,6 +127,28 @@ impl Files {
     pub fn pool_tls(&self, pool: &str) -> Option<&Arc<ClientConfig>> {
         self.clients.get(pool).map(|(_, client)| client)
     }
+
+    pub(crate) fn acme_client_tls(&self) -> Option<&Arc<ClientConfig>> {
+        self.acme.as_ref().map(|(client, _)| client)
+    }
+
+    pub(crate) fn acme_challenge_tls(&self) -> Option<&Arc<ServerConfig>> {
+        self.acme.as_ref().map(|(_, server)| server)
+    }
+}
+
+fn acme_tls(
+    acme: &config::Acme,
+    state: &TlsState,
+) -> Result<(Arc<ClientConfig>, Arc<ServerConfig>), TlsError> {
+    let client = ClientOptions { ca_file: acme.ca_file.clone(), ..ClientOptions::default() };
+    let server = ServerOptions {
+        certificates: state.certificates.clone(),
+        tickets: state.random_tickets.clone(),
+        client_auth: None,
+        alpn: vec![tls::ACME_ALPN.to_vec()],
+    };
+    Ok((tls::client_config(&client)?, tls::server_config(&server)?))
 }
 
 fn client_options(tls: &config::PoolTls, protocol: PoolProtocol) -> ClientOptions {
@@ -143,5 +171,6 @@ fn paths(config: &Config) -> impl Iterator<Item = &PathBuf> {
     let certificates = config.certificate.iter().flat_map(|c| c.key_file.iter().chain([&c.cert_file]));
     let authorities = config.listener.iter().filter_map(|listener| listener.client_ca_file.as_ref());
     let pools = config.pool.values().filter_map(|pool| pool.tls.as_ref()).flat_map(pool_paths);
-    certificates.chain(authorities).chain(pools).chain([&config.ticket_key_file])
+    let acme = config.acme.iter().flat_map(|acme| &acme.ca_file);
+    certificates.chain(authorities).chain(pools).chain(acme).chain([&config.ticket_key_file])
 }

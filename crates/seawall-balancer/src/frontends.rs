@@ -86,7 +86,7 @@ impl Frontends {
         let frontend = |listener: &config::Listener| Frontend {
             name: listener.name.as_str().into(),
             tls: files.listener_tls(&listener.name).cloned(),
-            acme: None,
+            acme: files.acme_challenge_tls().cloned(),
             head_timeout: config.head_timeout,
             idle_timeout: config.client_keepalive,
         };

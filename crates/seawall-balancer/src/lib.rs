@@ -14,6 +14,7 @@
 
 pub mod access_log;
 mod admin_port;
+mod acme;
 pub mod admission;
 pub mod api;
 pub mod backend;
@@ -89,7 +90,9 @@ async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
     let table_changed = Arc::new(Notify::new());
     let discovery = Discovery::start(deps.discovery, &host);
-    let mut updater = Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone());
+    let acme_dir = deps.files.data_dir().join("acme");
+    let mut updater =
+        Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone(), acme_dir);
     updater.apply(config.clone()).await.map_err(|errors| Fault::new(errors.join("; ")))?;
     let endpoints = endpoints(&config, &updater.frontends, admin.addr);
 

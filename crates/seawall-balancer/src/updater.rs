@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -16,6 +17,7 @@ use seawall_net::host::{Drained, Host};
 use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use crate::acme;
 use crate::config::Config;
 use crate::exchange::Balancer;
 use crate::files::{Files, TlsState};
@@ -41,6 +43,7 @@ pub(crate) struct Updater {
     table_changed: Arc<Notify>,
     config: Arc<Config>,
     tls: TlsState,
+    acme: acme::Manager,
     files: Arc<Files>,
     /// The problems of the last attempt to reload changed files, which are logged once.
     file_errors: Vec<String>,
@@ -57,14 +60,17 @@ impl Updater {
         frontends: Frontends,
         discovery: Discovery,
         table_changed: Arc<Notify>,
+        acme_dir: PathBuf,
     ) -> Updater {
+        let tls = TlsState::new(host.clock.clone());
         Updater {
+            acme: acme::Manager::new(host, acme_dir, balancer.acme_tokens.clone(), tls.certificates.clone()),
             host: host.clone(),
             config: balancer.table().config.clone(),
             balancer,
             frontends,
             table_changed,
-            tls: TlsState::new(host.clock.clone()),
+            tls,
             files: Arc::default(),
             file_errors: Vec::new(),
             builder: TableBuilder::new(host.seed),
@@ -85,6 +91,7 @@ impl Updater {
         let bound = self.frontends.bind(&config).map_err(|error| vec![error])?;
         (self.config, self.files) = (config, Arc::new(files));
         self.discover().await;
+        self.acme.configure(&self.config, self.files.acme_client_tls().cloned()).await;
         self.install_certificates();
         self.rebuild();
         self.frontends.commit(&self.config, &self.files, bound).await;
@@ -92,7 +99,7 @@ impl Updater {
     }
 
     fn install_certificates(&self) {
-        let certificates = self.files.certificates.clone();
+        let certificates = [self.files.certificates.clone(), self.acme.certificates()].concat();
         let wall = self.host.clock.wall();
         for certificate in certificates.iter().filter(|certificate| certificate.not_after() < wall) {
             tracing::warn!(names = ?certificate.names(), expired = %certificate.not_after(), "certificate has expired");
@@ -189,6 +196,9 @@ impl Updater {
                 _ = ticks.tick() => {
                     self.balancer.metrics.connections.set(self.frontends.connections().try_into().unwrap_or(i64::MAX));
                     self.reload_files().await;
+                    if self.acme.tick() {
+                        self.install_certificates();
+                    }
                 }
                 grace = tasks.stopping() => break grace,
             }

@@ -111,6 +111,7 @@ impl Config {
         self.probe.check(report);
         report.policy("breaker", self.breaker.check());
         self.check_listeners(report);
+        self.check_acme(report);
         let listening: Vec<_> = self.listeners().iter().map(|(_, listener)| listener.listen).collect();
         report.require(
             self.pool.len() <= POOLS_MAX,

@@ -139,7 +139,7 @@ impl Config {
             let is_https = *protocol == ListenerProtocol::Https;
             report.require(
                 !is_https || self.has_certificates(),
-                "protocol: \"https\" needs a certificate; add a [[balancer.certificate]] section",
+                "protocol: \"https\" needs a certificate; add a [[balancer.certificate]] section or [balancer.acme]",
             );
             report.require(
                 !listener.redirect_to_https || (*protocol == ListenerProtocol::Http && has_https),
@@ -157,6 +157,6 @@ impl Config {
     }
 
     fn has_certificates(&self) -> bool {
-        !self.certificate.is_empty()
+        !self.certificate.is_empty() || self.acme.is_some()
     }
 }

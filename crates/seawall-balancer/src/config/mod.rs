@@ -2,6 +2,7 @@
 //!
 //! Everything can change at run time except `workers`, `admin.listen`, `in_flight_max` and `shed`.
 
+mod acme;
 mod check;
 mod listener;
 mod network;
@@ -24,6 +25,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+pub use self::acme::{Acme, Challenge};
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
 pub use self::network::Network;
 pub use self::pool::{Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, WEIGHT_MAX};
@@ -98,6 +100,8 @@ pub struct Config {
     pub listener: Vec<Listener>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub certificate: Vec<Certificate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme: Option<Acme>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pool: BTreeMap<String, Pool>,
     pub route: Vec<Route>,
@@ -180,6 +184,7 @@ impl Default for Config {
             breaker: breaker::Policy::failure_ratio(),
             listener: Vec::new(),
             certificate: Vec::new(),
+            acme: None,
             pool: BTreeMap::new(),
             route: ["links", "feed", "chat"].map(Route::to_service).into(),
         }

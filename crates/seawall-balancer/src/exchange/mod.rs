@@ -38,6 +38,7 @@ use self::outcome::Refusal;
 pub use self::session::RequestSession;
 use self::session::{Admitted, Start};
 use crate::access_log::{AccessLog, Completion, RequestInfo};
+use crate::acme::HttpTokens;
 use crate::config::Timeout;
 use crate::metrics::{Metrics, RequestOutcome};
 use crate::pick::weighted;
@@ -50,6 +51,7 @@ pub struct Balancer {
     generation: AtomicU64,
     admission: Arc<Admission>,
     pub(crate) metrics: Metrics,
+    pub(crate) acme_tokens: Arc<HttpTokens>,
     log: Option<AccessLog>,
 }
 
@@ -67,6 +69,7 @@ impl Balancer {
             generation: AtomicU64::new(0),
             admission,
             metrics,
+            acme_tokens: Arc::default(),
             log,
         }
     }
@@ -145,6 +148,11 @@ impl Router {
         *log_info = AccessLog::capture(config, request, origin.ip, route_index.map(|i| &table.routes[i]));
         normalized?;
         let context = RequestContext::parse(request, now)?;
+        if config.acme.is_some()
+            && let Some(reply) = view.balancer.acme_tokens.reply(request)
+        {
+            return Err(Refusal::with(RequestOutcome::Responded, reply).into());
+        }
         rewrite::redirect_to_https(config, request, client, &origin)?;
         let route_index = route_index.ok_or_else(|| Refusal::new(RequestOutcome::NoRoute))?;
         let route = &table.routes[route_index];

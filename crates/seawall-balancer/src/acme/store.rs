@@ -1,0 +1,84 @@
+//! The files of one CA: `account.json`, and `DOMAIN.pem` with a certificate's key and chain. Both are in one file
+//! so that a crash cannot leave a key that does not match.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use http::Uri;
+use ring::digest::{SHA256, digest};
+use seawall_net::random;
+use seawall_net::tasks::Tasks;
+
+/// Above the largest response that the client accepts; a chain takes about 4 KiB.
+const FILE_BYTES_MAX: u64 = 2 << 20;
+
+pub(super) struct Store {
+    dir: PathBuf,
+    tasks: Tasks,
+}
+
+impl Store {
+    /// Each directory URL has its own files, so that a staging certificate is never served in production.
+    pub(super) fn new(root: &Path, directory: &str, tasks: Tasks) -> Store {
+        let url: Uri = directory.parse().unwrap_or_default();
+        let hash = digest(&SHA256, directory.as_bytes());
+        let hash: String = hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        Store { dir: root.join(format!("{}-{hash}", url.host().unwrap_or_default())), tasks }
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    /// Returns `None` if the file does not exist.
+    pub(super) async fn read(&self, name: &str) -> Result<Option<Vec<u8>>, String> {
+        self.run("read", name, |path| {
+            let mut bytes = Vec::new();
+            match File::open(path) {
+                Ok(file) => file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map(|_| Some(bytes)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => Err(error),
+            }
+        })
+        .await
+    }
+
+    /// Creates the directory, which only the owner may enter.
+    pub(super) async fn create(&self) -> Result<(), String> {
+        self.run("create", "", |dir| DirBuilder::new().recursive(true).mode(0o700).create(dir)).await
+    }
+
+    /// Replaces a file atomically and durably. Only the owner may read it.
+    pub(super) async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
+        let dir = self.dir.clone();
+        // Unique, because two processes share the directory during an upgrade.
+        let temporary = dir.join(format!("{}.tmp", random::hex_id().map_err(|error| error.to_string())?));
+        self.run("write", name, move |path| {
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+            let written = file.write_all(&bytes).and_then(|()| file.sync_all());
+            written
+                .and_then(|()| fs::rename(&temporary, path))
+                .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+            File::open(dir)?.sync_all()
+        })
+        .await
+    }
+
+    pub(super) async fn remove(&self, name: &str) -> Result<(), String> {
+        self.run("remove", name, |path| fs::remove_file(path)).await
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        verb: &str,
+        name: &str,
+        operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let path = self.path(name);
+        let result = self.tasks.blocking(move || operation(&path)).await;
+        let result = result.unwrap_or_else(|panic| Err(io::Error::other(panic.to_string())));
+        result.map_err(|error| format!("cannot {verb} {}: {error}", self.path(name).display()))
+    }
+}
