@@ -13,6 +13,7 @@ use seawall_net::tls::{
 use seawall_policy::Clock;
 
 use crate::config::{self, Config, ListenerProtocol, PoolProtocol};
+use crate::resumption;
 
 /// A file's inode, size and change time, which differ after it is edited or replaced.
 type Stamp = Option<(u64, u64, i64, i64)>;
@@ -90,7 +91,12 @@ impl Files {
                 alpn: vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()],
             };
             match tls::server_config(&options) {
-                Ok(server) => drop(files.servers.insert(listener.name.clone(), server)),
+                Ok(mut server) => {
+                    if options.client_auth.is_some() {
+                        resumption::limit_to_certificate_lifetime(&mut server, state.clock.clone());
+                    }
+                    files.servers.insert(listener.name.clone(), server);
+                }
                 Err(error) => report(format!("listener[{i}].client_ca_file"), error),
             }
         }

@@ -30,6 +30,7 @@ pub mod metrics;
 pub mod pick;
 pub mod pool;
 mod resolver;
+mod resumption;
 mod service;
 mod stack;
 pub mod table;
