@@ -32,6 +32,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("nginx", "nginx-light", BOTH, "a third-party HTTP origin, and the balancer's baseline"),
     ("curl", "curl", TEST, "a standard HTTP client for compatibility tests"),
     ("openssl", "openssl", TEST, "an independent TLS client and key generator"),
+    ("pebble", "pebble", TEST, "an ACME certificate authority, with a DNS server for its validation"),
     ("pip3", "python3-pip", TEST, "installs the Consul client libraries for compatibility tests"),
     ("node", "nodejs", TEST, "runs the JavaScript Redis clients that the graph is tested with"),
     ("npm", "npm", TEST, "installs those clients"),

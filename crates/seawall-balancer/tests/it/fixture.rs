@@ -28,7 +28,7 @@ pub(crate) struct Fixture {
     changes: watch::Sender<Arc<Config>>,
     running: Running,
     runtime: Runtime,
-    _dir: tempfile::TempDir,
+    _dir: Arc<tempfile::TempDir>,
 }
 
 pub(crate) fn route(host: &str, backends: &[&Backend]) -> Route {
@@ -108,10 +108,23 @@ impl Fixture {
     }
 
     pub(crate) fn launch(config: Config, discovery: discovery::Config) -> Fixture {
-        let dir = tempfile::tempdir().unwrap();
+        Fixture::launch_in(
+            config,
+            discovery,
+            Arc::new(tempfile::tempdir().unwrap()),
+            Arc::new(SystemClock::new()),
+        )
+    }
+
+    /// Keeps its data in `dir`, which a later balancer can take over.
+    pub(crate) fn launch_in(
+        config: Config,
+        discovery: discovery::Config,
+        dir: Arc<tempfile::TempDir>,
+        clock: Arc<dyn seawall_policy::Clock>,
+    ) -> Fixture {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let clock = Arc::new(SystemClock::new());
         let host =
             Host { clock: clock.clone(), seed: 7, ..seawall_testkit::host_on("balancer", runtime.handle()) };
         let (changes, config_rx) = watch::channel(Arc::new(config.clone()));

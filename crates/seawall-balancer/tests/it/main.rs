@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod access_log;
+mod acme;
 mod admin;
 mod admission;
 mod backend;
@@ -10,3 +11,4 @@ mod failover;
 mod fixture;
 mod forward;
 mod health;
+mod tls;
