@@ -157,3 +157,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: read connections of {{ $labels.shard }} are busy {{ $value | humanizePercentage }} of the time"
           action: "Find the slow queries first: more connections may only move the queue into the database"
+
+      # The gauge is 0 without certificates. ACME renews a 90-day certificate 30 days before it expires.
+      - alert: SeawallCertificateExpiry
+        expr: (seawall_balancer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
+          action: Replace the certificate's files, or find the reason for the failed ACME renewal in the log
+
+      - alert: SeawallCertificateExpiry
+        expr: (seawall_balancer_certificate_expiry_timestamp_seconds > 0) - time() < 3 * 86400
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
+          action: Replace the certificate's files, or find the reason for the failed ACME renewal in the log

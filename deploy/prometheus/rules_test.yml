@@ -165,3 +165,18 @@ tests:
           - {labels: '{alertname="SeawallErrors", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallErrors", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallErrors", instance="c", severity="critical"}', value: 1}
+
+  - interval: 1m
+    input_series:
+      # Certificates that expire in 30, 10 and 2 days, and a balancer without any.
+      - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="a"}', values: '2592000+0x40'}
+      - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="b"}', values: '864000+0x40'}
+      - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="c"}', values: '172800+0x40'}
+      - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="d"}', values: '0+0x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallCertificateExpiry", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallCertificateExpiry", instance="c", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallCertificateExpiry", instance="c", severity="critical"}', value: 1}
