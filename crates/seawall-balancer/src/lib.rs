@@ -91,7 +91,7 @@ async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
     let table_changed = Arc::new(Notify::new());
     let discovery = Discovery::start(deps.discovery, &host);
-    let acme_dir = deps.files.data_dir().join("acme");
+    let acme_dir = deps.files.data_dir().join("balancer/acme");
     let mut updater =
         Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone(), acme_dir);
     updater.apply(config.clone()).await.map_err(|errors| Fault::new(errors.join("; ")))?;

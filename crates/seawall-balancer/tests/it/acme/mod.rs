@@ -109,7 +109,7 @@ fn certificate_is_renewed_and_survives_a_restart_without_the_ca() {
     fixture.wait_for_exit();
     pebble.stop();
 
-    let store = dir.path().join("data/acme").read_dir().unwrap().next().unwrap().unwrap().path();
+    let store = dir.path().join("data/balancer/acme").read_dir().unwrap().next().unwrap().unwrap().path();
     assert_eq!(store.read_dir().unwrap().count(), 2);
     for (name, mode) in [("", 0o700), ("account.json", 0o600), ("a.test.pem", 0o600)] {
         assert_eq!(store.join(name).metadata().unwrap().permissions().mode() & 0o777, mode, "{name}");
@@ -143,7 +143,7 @@ fn damaged_certificate_and_forgotten_account_are_replaced() {
         fixture.wait_for_exit();
     };
     run();
-    let store = dir.path().join("data/acme").read_dir().unwrap().next().unwrap().unwrap().path();
+    let store = dir.path().join("data/balancer/acme").read_dir().unwrap().next().unwrap().unwrap().path();
     let account = || std::fs::read_to_string(store.join("account.json")).unwrap();
     let unknown = account().replace("/my-account/", "/my-account/ffff");
     std::fs::write(store.join("account.json"), &unknown).unwrap();
