@@ -142,6 +142,9 @@ fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr) -> Vec<E
             (ListenerProtocol::Https, host) => {
                 ("https", format!("curl -i https://{}:{port}/", host.unwrap_or("localhost")))
             }
+            (ListenerProtocol::Tcp, _) => ("tcp", format!("nc {} {port}", addr.ip())),
+            (ListenerProtocol::Udp, _) => ("udp", format!("nc -u {} {port}", addr.ip())),
+            (ListenerProtocol::TlsPassthrough, _) => ("tls", format!("openssl s_client -connect {addr}")),
         };
         Endpoint { what: if listener.name == DEFAULT_LISTENER { "traffic" } else { what }, addr, try_it }
     };

@@ -4,6 +4,7 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use seawall_net::server::RequestMetrics;
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 use seawall_policy::Outcome;
+use serde::Serialize;
 
 /// How a request ended for the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
@@ -34,6 +35,31 @@ pub enum RequestOutcome {
     UpstreamTimeout,
     /// No response: the client disconnected.
     Abandoned,
+}
+
+/// How a layer 4 connection or a UDP session ended, or why a connection was rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FlowOutcome {
+    Closed,
+    ClientReset,
+    BackendReset,
+    IdleTimeout,
+    /// A UDP session made room for a new one.
+    Evicted,
+    /// No pool for the server name.
+    NoRoute,
+    NoBackends,
+    /// No backend was reached, or a UDP session lost its backend.
+    Unreachable,
+    UntrustedProxy,
+    BadProxyHeader,
+    BadClientHello,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct FlowLabels {
+    end: FlowOutcome,
 }
 
 /// Why a request was retried.
@@ -81,6 +107,9 @@ pub struct Metrics {
     requests: Family<RequestLabels, Counter>,
     retries: Family<RetryLabels, Counter>,
     failures: Family<FailureLabels, Counter>,
+    flows: Family<FlowLabels, Counter>,
+    pub flow_received_bytes: Counter,
+    pub flow_sent_bytes: Counter,
     /// Retries skipped because the pool's retry budget was exhausted.
     pub budget_exhausted: Counter,
     pub hedges: Counter,
@@ -111,6 +140,10 @@ impl Metrics {
             requests,
             retries: scope.counters("retries", "Retries, by the failure that caused them"),
             failures: scope.counters("backend_failures", "Failed attempts at a backend, by outcome"),
+            flows: scope
+                .counters("l4_connections", "Layer 4 connections and UDP sessions, by how they ended"),
+            flow_received_bytes: scope.counter("l4_received_bytes", "Bytes relayed from layer 4 clients"),
+            flow_sent_bytes: scope.counter("l4_sent_bytes", "Bytes relayed to layer 4 clients"),
             budget_exhausted: scope.counter(
                 "retry_budget_exhausted",
                 "Retries skipped because the pool's retry budget was exhausted",
@@ -142,6 +175,10 @@ impl Metrics {
             RequestOutcome::Passed => self.passed.inc(),
             _ => self.requests.get_or_create(&RequestLabels { outcome }).inc(),
         };
+    }
+
+    pub fn record_flow(&self, end: FlowOutcome) {
+        self.flows.get_or_create(&FlowLabels { end }).inc();
     }
 
     pub fn record_retry(&self, reason: RetryReason) {

@@ -15,6 +15,14 @@ use crate::worker::{self, Connections, Listen};
 /// Sockets that may wait for a worker to take them.
 const COMMANDS_MAX: usize = 64;
 
+/// A bound, non-blocking socket.
+#[derive(Debug)]
+pub enum Socket {
+    Tcp(std::net::TcpListener),
+    /// Must have a specific address, which replies then leave from.
+    Udp(std::net::UdpSocket),
+}
+
 /// The worker threads. Dropping it stops them and closes their connections.
 pub struct Engine {
     workers: Vec<mpsc::Sender<Listen>>,
@@ -57,7 +65,7 @@ impl Engine {
         self.workers.len()
     }
 
-    /// Open client connections.
+    /// Open client connections and UDP sessions.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.connections.open.load(Ordering::Relaxed)
@@ -68,8 +76,14 @@ impl Engine {
         self.connections.max.store(max, Ordering::Relaxed);
     }
 
+    /// Sets the limit on pipes for `splice(2)`, each of which takes two file descriptors. Each worker may exceed
+    /// it by one. Without a pipe, data is copied.
+    pub fn set_pipes_max(&self, max: usize) {
+        self.connections.pipes_max.store(max, Ordering::Relaxed);
+    }
+
     /// Serves the sockets of one address, dealt out to the workers in turn.
-    pub async fn listen(&self, sockets: Vec<std::net::TcpListener>, frontend: Frontend) -> Listener {
+    pub async fn listen(&self, sockets: Vec<Socket>, frontend: Frontend) -> Listener {
         let settings = watch::Sender::new(Some(Arc::new(frontend)));
         for (socket, worker) in sockets.into_iter().zip(self.workers.iter().cycle()) {
             // Fails only if the worker has panicked, which stops the system.
@@ -89,7 +103,8 @@ impl Listener {
         self.settings.send_replace(Some(Arc::new(frontend)));
     }
 
-    /// Returns once the sockets are closed. Their connections finish the current request and then close.
+    /// Returns once the sockets are closed. Their connections finish the current request and then close;
+    /// layer 4 connections stay open, and UDP sessions end.
     pub async fn close(self) {
         self.settings.send_replace(None);
         self.settings.closed().await;

@@ -1,19 +1,22 @@
 //! The interface between the engine and the code that decides. All callbacks run on a worker's event loop and
 //! must not block.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
 use seawall_policy::{Mono, retry};
 
+use crate::l4::{Flow, Rejection};
 use crate::message::{Reply, Request, Response};
+use crate::proxy_protocol::Addresses;
 use crate::upstream::endpoint::Endpoint;
 
 /// Routes requests. Each worker thread has its own instance.
 pub trait Handler: 'static {
     type Session: Session;
+    type Flow: Flow;
 
     /// Decides what to do with a request, and rewrites it for the backend. `delayed` is true when the request
     /// returns after [`Decision::Delay`].
@@ -27,6 +30,16 @@ pub trait Handler: 'static {
 
     /// The engine refused a request that was malformed, too large or too slow.
     fn on_invalid(&self, status: StatusCode);
+
+    /// Chooses the first backend of a layer 4 connection or a UDP session. `None` closes the connection or
+    /// drops the datagram. `server_name` is the SNI of a connection that is passed through.
+    fn on_flow(&self, client: &Client, server_name: Option<&str>, now: Mono) -> Option<(Self::Flow, Target)>;
+
+    /// Whether `peer` may name the client in a PROXY header.
+    fn trusts(&self, peer: IpAddr) -> bool;
+
+    /// The engine closed a connection for what it started with.
+    fn on_rejected(&self, client: &Client, rejection: Rejection);
 
     /// Reports, once a second, how long ready tasks wait on this worker's event loop.
     fn on_queue_wait(&self, wait: Duration);
@@ -139,6 +152,8 @@ pub struct Target {
     pub try_timeout: Option<Duration>,
     /// Sent as `x-seawall-attempt`.
     pub number: retry::Attempt,
+    /// The addresses for the PROXY header, if the endpoint sends one.
+    pub client: Option<Arc<Addresses>>,
 }
 
 /// Why an attempt failed.

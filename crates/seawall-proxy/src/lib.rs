@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Start reading at [`handler`], then `forward`. *Downstream* is the client's side and *upstream* the
-//! backend's.
+//! backend's. TCP, TLS passthrough and UDP are in [`l4`].
 //!
 //! ## Invariants
 //!
@@ -31,19 +31,21 @@ mod forward;
 pub mod handler;
 pub mod http1;
 mod http2;
+pub mod l4;
 mod listener;
 pub mod message;
 pub mod path;
 mod plain_http;
+pub mod proxy_protocol;
 mod stream;
 mod timer;
 mod upstream;
 mod worker;
 
-pub use engine::{Engine, Listener};
+pub use engine::{Engine, Listener, Socket};
 pub use fields::Fields;
 pub use handler::{Handler, Session};
-pub use listener::Frontend;
+pub use listener::{Frontend, Mode};
 pub use message::{BodyLength, Reply, Request, Response};
 pub use stream::Stream;
 pub use upstream::endpoint::{Address, Endpoint, Protocol, UpstreamTls};

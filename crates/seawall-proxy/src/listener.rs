@@ -1,4 +1,5 @@
-//! Accepts connections on one socket of one worker, terminates TLS, and picks the HTTP version.
+//! Accepts connections on one socket of one worker, reads the PROXY header, terminates TLS, and picks the
+//! protocol.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,11 +20,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::LazyConfigAcceptor;
 
+use crate::buffer::Buffer;
 use crate::handler::{Client, Handler};
 use crate::http1::server::Server;
-use crate::http2;
+use crate::l4::{self, Rejection};
 use crate::stream::Stream;
 use crate::worker::Worker;
+use crate::{http2, proxy_protocol};
 
 /// The pause when no connection can be accepted: at the limit, or out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -31,15 +34,28 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// it closed at once; within this time it is served, with `Connection: close`.
 const DRAIN_IDLE: Duration = Duration::from_secs(1);
 
+/// What a listener does with its clients' bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Http,
+    /// Relays them unchanged. The only mode of a UDP socket.
+    Relay,
+    /// The same, once the TLS ClientHello has named the server.
+    TlsPassthrough,
+}
+
 /// A listener's settings. A change applies to new connections, and the timeouts to open ones too.
 #[derive(Debug, Clone)]
 pub struct Frontend {
     /// Passed to the handler as [`Client::listener`].
     pub name: Arc<str>,
+    pub mode: Mode,
+    /// Whether each connection must start with a PROXY header.
+    pub proxy_protocol: bool,
     pub tls: Option<Arc<ServerConfig>>,
     /// Used instead of `tls` for ACME's TLS-ALPN validation, which has no client certificate.
     pub acme: Option<Arc<ServerConfig>>,
-    /// Limit for a TLS handshake, and for a request head from its first byte.
+    /// Limit for a PROXY header, for a TLS handshake, and for a request head from its first byte.
     pub head_timeout: Duration,
     /// How long a connection stays open between requests.
     pub idle_timeout: Duration,
@@ -57,6 +73,10 @@ pub(crate) struct Port<H> {
 }
 
 impl<H> Port<H> {
+    pub(crate) fn frontend(&self) -> Arc<Frontend> {
+        self.frontend.borrow().clone()
+    }
+
     pub(crate) fn head_timeout(&self) -> Duration {
         self.frontend.borrow().head_timeout
     }
@@ -75,6 +95,49 @@ impl<H> Port<H> {
             Some(draining) => draining.max(since) + DRAIN_IDLE.min(timeout),
             None => since + timeout,
         }
+    }
+}
+
+impl<H: Handler> Port<H> {
+    /// Finds out who the client is. What arrived after a PROXY header stays in `input`.
+    pub(crate) async fn identify(
+        &self,
+        frontend: &Frontend,
+        stream: &mut TcpStream,
+        peer: SocketAddr,
+        input: &mut Buffer,
+    ) -> Option<Client> {
+        let local = if self.addr.ip().is_unspecified() { stream.local_addr().ok()? } else { self.addr };
+        let direct = Client::new(peer, local, frontend.name.clone());
+        if !frontend.proxy_protocol {
+            return Some(direct);
+        }
+        if !self.handler.trusts(direct.peer.ip()) {
+            self.reject(&direct, Rejection::UntrustedProxy, &"the peer is not a trusted proxy");
+            return None;
+        }
+        let reading = proxy_protocol::read(stream, input);
+        Some(match Box::pin(self.read_or_reject(&direct, Rejection::BadProxyHeader, reading)).await? {
+            Some(addresses) => Client::new(addresses.source, addresses.destination, direct.listener),
+            None => direct,
+        })
+    }
+
+    /// Runs `reading` for at most the head timeout, and reports `rejection` unless it succeeds.
+    pub(crate) async fn read_or_reject<T>(
+        &self,
+        client: &Client,
+        rejection: Rejection,
+        reading: impl Future<Output = io::Result<T>>,
+    ) -> Option<T> {
+        let read = tokio::time::timeout(self.head_timeout(), reading).await;
+        let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        read.inspect_err(|error| self.reject(client, rejection, error)).ok()
+    }
+
+    fn reject(&self, client: &Client, rejection: Rejection, error: &dyn std::fmt::Display) {
+        tracing::debug!(peer = %client.peer, ?rejection, %error, "connection rejected");
+        self.handler.on_rejected(client, rejection);
     }
 }
 
@@ -158,6 +221,9 @@ fn spawn<H: Handler>(port: &Rc<Port<H>>, stream: TcpStream, peer: SocketAddr) {
 
 async fn serve<H: Handler>(registration: Registration<H>, stream: TcpStream, peer: SocketAddr) {
     let port = &registration.port;
+    if port.frontend.borrow().mode != Mode::Http {
+        return Box::pin(l4::tcp::serve(port, stream, peer)).await;
+    }
     let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
     port.wakers.borrow_mut()[registration.key] = waker;
     // Boxed, like everything else that an idle HTTP/1.1 connection does not need.
@@ -170,11 +236,15 @@ async fn serve<H: Handler>(registration: Registration<H>, stream: TcpStream, pee
 }
 
 /// Does what comes before HTTP. Returns the stream, the client, and whether it has negotiated HTTP/2.
-async fn handshake<H>(port: &Port<H>, stream: TcpStream, peer: SocketAddr) -> Option<(Stream, Client, bool)> {
-    let frontend = port.frontend.borrow().clone();
-    let local = if port.addr.ip().is_unspecified() { stream.local_addr().ok()? } else { port.addr };
-    let mut client = Client::new(peer, local, frontend.name.clone());
-    let stream = Stream::Tcp(stream);
+async fn handshake<H: Handler>(
+    port: &Port<H>,
+    mut stream: TcpStream,
+    peer: SocketAddr,
+) -> Option<(Stream, Client, bool)> {
+    let (frontend, mut input) = (port.frontend(), Buffer::default());
+    let mut client = port.identify(&frontend, &mut stream, peer, &mut input).await?;
+    let stream = Stream::Tcp(stream).with_prefix(input.consume(input.len()));
+    input.release();
     let Some(config) = &frontend.tls else { return Some((stream, client, false)) };
     let accepting = Box::pin(async {
         let stream = crate::plain_http::refuse(stream).await?;

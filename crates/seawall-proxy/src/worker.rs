@@ -11,8 +11,11 @@ use seawall_net::tasks::Tasks;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::{mpsc, watch};
 
+use crate::engine::Socket;
 use crate::fields::Fields;
 use crate::handler::Handler;
+use crate::l4::pipe::Pipes;
+use crate::l4::udp;
 use crate::listener::{self, Frontend};
 use crate::upstream::Pool;
 
@@ -22,16 +25,20 @@ const TICKS_PER_REPORT: usize = 4;
 /// Minimum time between a worker's warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Client connections, over all workers.
+/// Client connections and what they use, over all workers.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     pub(crate) open: AtomicUsize,
     pub(crate) max: AtomicUsize,
+    pub(crate) pipes: AtomicUsize,
+    pub(crate) pipes_max: AtomicUsize,
+    /// Listening UDP sockets, which share the limit on sessions.
+    pub(crate) udp_sockets: AtomicUsize,
 }
 
 /// A socket for a worker to serve.
 pub(crate) struct Listen {
-    pub(crate) socket: std::net::TcpListener,
+    pub(crate) socket: Socket,
     pub(crate) settings: watch::Receiver<Option<Arc<Frontend>>>,
 }
 
@@ -39,6 +46,7 @@ pub(crate) struct Worker {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: Tasks,
     pub(crate) pool: Pool,
+    pub(crate) pipes: Pipes,
     pub(crate) connections: Arc<Connections>,
     /// The current `Date` value, and until when it holds.
     date: RefCell<(String, Mono)>,
@@ -85,14 +93,18 @@ pub(crate) async fn run<H: Handler>(
 ) {
     let Host { clock, tasks, .. } = host;
     let (pool, date, quiet_until) = (Pool::new(tasks.clone()), RefCell::default(), Cell::default());
-    let worker = Rc::new(Worker { clock, tasks, pool, connections, date, quiet_until });
+    let pipes = Pipes::new(connections.clone());
+    let worker = Rc::new(Worker { clock, tasks, pool, pipes, connections, date, quiet_until });
     let handler = Rc::new(handler);
     let listening = async {
         while let Some(Listen { socket, settings }) = commands.recv().await {
-            let (tasks, accepting) =
-                (worker.tasks.clone(), listener::run(worker.clone(), handler.clone(), socket, settings));
+            let (tasks, own_worker, handler) = (worker.tasks.clone(), worker.clone(), handler.clone());
             worker.tasks.local("proxy-accept", async move {
-                if let Err(error) = accepting.await {
+                let served = match socket {
+                    Socket::Tcp(socket) => listener::run(own_worker, handler, socket, settings).await,
+                    Socket::Udp(socket) => udp::run(own_worker, handler, socket, settings).await,
+                };
+                if let Err(error) = served {
                     tasks.finish(End::Failed(Fault::because("a listening socket failed", error)));
                 }
             });
@@ -104,7 +116,7 @@ pub(crate) async fn run<H: Handler>(
     }
 }
 
-/// Sweeps the pool, and reports the smallest timer delay of each second: a standing queue, not a burst.
+/// Sweeps the pools, and reports the smallest timer delay of each second: a standing queue, not a burst.
 async fn maintain(worker: &Worker, handler: &impl Handler) {
     loop {
         let mut wait = Duration::MAX;
@@ -115,6 +127,7 @@ async fn maintain(worker: &Worker, handler: &impl Handler) {
             wait = wait.min(now.since(due));
             worker.pool.sweep(now);
         }
+        worker.pipes.sweep();
         handler.on_queue_wait(wait);
     }
 }

@@ -7,15 +7,39 @@ use seawall_policy::{Outcome, Wall};
 use seawall_proxy::Address;
 use serde::Serialize;
 
+use super::flow::FlowLine;
 use super::{Completion, RequestInfo};
 use crate::backend::Backend;
 
 /// The logged outcome of a request rejected before any attempt.
-const REFUSED: &str = "refused";
+pub(super) const REFUSED: &str = "refused";
 /// Appended to truncated values.
 const ELLIPSIS: &str = "…";
 
-pub(super) struct Line {
+pub(super) enum Line {
+    Request(RequestLine),
+    Flow(FlowLine),
+}
+
+impl Line {
+    /// The log file that this line goes to.
+    pub(super) fn path(&self) -> &Path {
+        match self {
+            Line::Request(line) => line.path(),
+            Line::Flow(line) => line.path(),
+        }
+    }
+
+    /// Appends the JSON and a newline to `out`.
+    pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+        match self {
+            Line::Request(line) => line.write(out),
+            Line::Flow(line) => line.write(out),
+        }
+    }
+}
+
+pub(super) struct RequestLine {
     request: RequestInfo,
     /// When the request arrived.
     time: Wall,
@@ -42,16 +66,16 @@ struct JsonFields<'a> {
     backend: Option<String>,
 }
 
-impl Line {
+impl RequestLine {
     pub(super) fn new(
         request: RequestInfo,
         completion: &Completion,
         backend: Option<&Backend>,
         wall: Wall,
-    ) -> Line {
+    ) -> RequestLine {
         // Derive the arrival time from the latency, so the wall clock is read only once, at the end.
         let latency_ms = i64::try_from(completion.latency.as_millis()).unwrap_or(i64::MAX);
-        Line {
+        RequestLine {
             request,
             time: Wall(wall.0.saturating_sub(latency_ms)),
             status: completion.status.map(|status| status.as_u16()),
@@ -62,13 +86,11 @@ impl Line {
         }
     }
 
-    /// The log file that this line goes to.
-    pub(super) fn path(&self) -> &Path {
+    fn path(&self) -> &Path {
         &self.request.config.access_log.path
     }
 
-    /// Appends the JSON and a newline to `out`.
-    pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+    fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
         let RequestInfo { client, method, host, path, route, .. } = &self.request;
         let fields = JsonFields {
             time: self.time.to_string(),

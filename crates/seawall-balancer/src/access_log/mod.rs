@@ -1,4 +1,4 @@
-//! Access log: one JSON line per request, written when the request ends.
+//! Access log: one JSON line per request or layer 4 connection, written when it ends.
 //!
 //! ```text
 //! request ends ─── bounded queue ──▶ writer: formats, batches, appends
@@ -23,6 +23,7 @@
 //!
 //! The log can be used as a trace for `seawall policy replay`.
 
+mod flow;
 mod line;
 mod writer;
 
@@ -39,7 +40,8 @@ use seawall_proxy::Request;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use self::line::{Line, truncate};
+pub(crate) use self::flow::FlowRecord;
+use self::line::{Line, RequestLine, truncate};
 use self::writer::Writer;
 use crate::backend::Backend;
 use crate::config::Config;
@@ -136,7 +138,7 @@ impl AccessLog {
 
     /// Queues a line. Never blocks.
     pub(crate) fn record(&self, request: RequestInfo, completion: &Completion, backend: Option<&Backend>) {
-        let line = Line::new(request, completion, backend, self.clock.wall());
+        let line = Line::Request(RequestLine::new(request, completion, backend, self.clock.wall()));
         if self.queue.try_send(Entry::Line(Box::new(line))).is_err() {
             self.dropped.inc();
         }

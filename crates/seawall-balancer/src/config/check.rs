@@ -112,14 +112,14 @@ impl Config {
         report.policy("breaker", self.breaker.check());
         self.check_listeners(report);
         self.check_acme(report);
-        let listening: Vec<_> = self.listeners().iter().map(|(_, listener)| listener.listen).collect();
+        let listening = self.listening(false);
         report.require(
             self.pool.len() <= POOLS_MAX,
             format_args!("pool: use at most {POOLS_MAX}; there are {}", self.pool.len()),
         );
         for (name, pool) in &self.pool {
             report.check_name("pool", name);
-            pool.check(self, &listening, &mut report.within(&format!("pool.{name}")));
+            self.check_pool(name, pool, &listening, &mut report.within(&format!("pool.{name}")));
         }
         self.check_routes(&listening, report);
         errors

@@ -1,17 +1,23 @@
 //! `[[balancer.listener]]` and `[[balancer.certificate]]`.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use seawall_net::listeners::Purpose;
 use serde::{Deserialize, Serialize};
 
-use super::Config;
 use super::check::Report;
+use super::{Config, Timeout};
 
 /// The name of the listener at `balancer.listen`.
 pub const DEFAULT_LISTENER: &str = "default";
 const LISTENERS_MAX: usize = 256;
+/// As in Envoy. Database clients keep idle connections for up to half an hour; keep-alive probes find dead peers.
+const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// As in Envoy: above the timeouts of DNS resolvers and the 25 to 30 s between common keep-alive datagrams.
+const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -28,6 +34,16 @@ pub struct Listener {
     pub client_ca_file: Option<PathBuf>,
     /// `required` unless set.
     pub client_auth: Option<ClientAuth>,
+    /// Where a layer 4 listener sends its traffic. With `sni`, the pool for all other names.
+    pub pool: Option<String>,
+    /// Pools by the server name that the client asks for: `a.example.org` or `*.example.org`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sni: BTreeMap<String, String>,
+    /// How long a layer 4 connection or a UDP session lasts without data.
+    pub idle_timeout: Option<Timeout>,
+    /// Require a PROXY header, from one of `trusted_proxies`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_protocol: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +54,18 @@ pub enum ListenerProtocol {
     Http,
     /// TLS, with the HTTP version chosen by ALPN.
     Https,
+    Tcp,
+    /// TCP, with the pool chosen by the server name in the TLS ClientHello.
+    TlsPassthrough,
+    Udp,
+}
+
+impl ListenerProtocol {
+    /// Whether routes apply. The other protocols are layer 4.
+    #[must_use]
+    pub fn is_http(self) -> bool {
+        matches!(self, ListenerProtocol::Http | ListenerProtocol::Https)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,13 +97,31 @@ impl Listener {
             redirect_to_https: false,
             client_ca_file: None,
             client_auth: None,
+            pool: None,
+            sni: BTreeMap::new(),
+            idle_timeout: None,
+            proxy_protocol: false,
         }
+    }
+
+    /// UDP and TCP have separate ports.
+    #[must_use]
+    pub fn is_udp(&self) -> bool {
+        self.protocol == ListenerProtocol::Udp
+    }
+
+    /// `idle_timeout`, or the default of its layer 4 protocol.
+    #[must_use]
+    pub fn flow_idle_timeout(&self) -> Duration {
+        Timeout::or(self.idle_timeout, if self.is_udp() { UDP_IDLE_TIMEOUT } else { TCP_IDLE_TIMEOUT })
     }
 
     /// A listener that carries no application data in the clear may be exposed without `exposure.insecure`.
     #[must_use]
     pub fn purpose(&self) -> Purpose {
-        if self.protocol == ListenerProtocol::Https || self.redirect_to_https {
+        if matches!(self.protocol, ListenerProtocol::Https | ListenerProtocol::TlsPassthrough)
+            || self.redirect_to_https
+        {
             Purpose::Sealed
         } else {
             Purpose::Proxy
@@ -110,7 +156,9 @@ impl Config {
                 .error(format!("listener: use at most {LISTENERS_MAX}; there are {}", self.listener.len()));
         }
         let all = self.listeners();
-        if let Some((key, _)) = all.iter().find(|(_, listener)| overlap(listener.listen, self.admin.listen)) {
+        if let Some((key, _)) =
+            all.iter().find(|(_, listener)| !listener.is_udp() && overlap(listener.listen, self.admin.listen))
+        {
             report.error(format!(
                 "admin.listen: use a different address from {key}; the admin API needs its own port"
             ));
@@ -125,7 +173,9 @@ impl Config {
                 format_args!("name: an earlier listener is also named {name:?}; choose another name"),
             );
             let mut earlier = all.iter().take_while(|(_, other)| other.name != *name);
-            if let Some((key, other)) = earlier.find(|(_, other)| overlap(other.listen, *listen)) {
+            if let Some((key, other)) = earlier
+                .find(|(_, other)| other.is_udp() == listener.is_udp() && overlap(other.listen, *listen))
+            {
                 let advice = if key == "balancer.listen" {
                     ", or name this listener \"default\" to replace it"
                 } else {
@@ -153,7 +203,9 @@ impl Config {
                 listener.client_auth.is_none() || listener.client_ca_file.is_some(),
                 "client_auth: also set client_ca_file, the authorities to verify clients against",
             );
+            listener.check_l4(self, &mut report);
         }
+        self.check_route_listeners(report);
     }
 
     fn has_certificates(&self) -> bool {

@@ -4,6 +4,7 @@
 
 mod acme;
 mod check;
+mod l4;
 mod listener;
 mod network;
 mod pool;
@@ -28,7 +29,9 @@ use serde_json::Value;
 pub use self::acme::{Acme, Challenge};
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
 pub use self::network::Network;
-pub use self::pool::{Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, WEIGHT_MAX};
+pub use self::pool::{
+    Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, ProxyProtocol, WEIGHT_MAX,
+};
 pub use self::probe::{Probe, ProbeKind, ProbeOverrides};
 pub use self::route::{HeaderChanges, Redirect, Route, Split};
 pub use self::template::{Template, Variable};
@@ -72,7 +75,7 @@ pub struct Config {
     /// If less than this fraction of a pool is usable, health is ignored and all backends get traffic; 0
     /// disables this. The default is 0.5, as in Envoy: below that the remaining backends would be overloaded.
     pub panic_threshold: f64,
-    /// Peers whose `X-Forwarded-*` headers are believed.
+    /// Peers whose `X-Forwarded-*` headers and PROXY headers are believed.
     pub trusted_proxies: Vec<Network>,
     /// This balancer's zone, whose backends it prefers. Empty means no preference.
     pub zone: String,

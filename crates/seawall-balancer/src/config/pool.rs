@@ -9,7 +9,7 @@ use rustls::pki_types::ServerName;
 use seawall_policy::placement::ring::Bound;
 use seawall_policy::retry::hedge;
 use seawall_policy::{adaptive, breaker, duration, retry};
-use seawall_proxy::fields;
+use seawall_proxy::{fields, proxy_protocol};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::check::Report;
@@ -45,6 +45,8 @@ pub struct Pool {
     pub latency_weighting: bool,
     pub protocol: PoolProtocol,
     pub tls: Option<PoolTls>,
+    /// Starts each connection to a backend with a PROXY header that names the client.
+    pub proxy_protocol: Option<ProxyProtocol>,
     pub connect_timeout: Option<Timeout>,
     pub try_timeout: Option<Timeout>,
     pub backend_keepalive: Option<Timeout>,
@@ -76,6 +78,7 @@ impl Default for Pool {
             latency_weighting: true,
             protocol: PoolProtocol::default(),
             tls: None,
+            proxy_protocol: None,
             connect_timeout: None,
             try_timeout: None,
             backend_keepalive: None,
@@ -118,6 +121,22 @@ pub enum PoolProtocol {
     Http1,
     /// Required for gRPC.
     Http2,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProxyProtocol {
+    V1,
+    V2,
+}
+
+impl From<ProxyProtocol> for proxy_protocol::Version {
+    fn from(version: ProxyProtocol) -> proxy_protocol::Version {
+        match version {
+            ProxyProtocol::V1 => proxy_protocol::Version::V1,
+            ProxyProtocol::V2 => proxy_protocol::Version::V2,
+        }
+    }
 }
 
 /// TLS to the backends.

@@ -7,8 +7,10 @@
 //! ```
 
 mod context;
+mod flow;
 mod forwarded;
 mod outcome;
+mod report;
 mod retry;
 mod rewrite;
 mod session;
@@ -16,6 +18,7 @@ mod session;
 mod tests;
 
 use std::cell::RefCell;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,11 +31,12 @@ use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::{self, Priority};
 use seawall_policy::{Mono, Rng};
-use seawall_proxy::handler::{Client, Decision};
-use seawall_proxy::{Handler, Reply, Request};
+use seawall_proxy::handler::{Client, Decision, Target};
+use seawall_proxy::{Handler, Reply, Request, l4};
 
 use self::context::RequestContext;
 pub(crate) use self::context::{is_idempotent, normalize};
+pub use self::flow::FlowSession;
 use self::forwarded::Origin;
 use self::outcome::Refusal;
 pub use self::session::RequestSession;
@@ -182,8 +186,18 @@ impl Router {
         }
         let (deadline, attempt, is_https) =
             (deadline.map(|deadline| deadline.at), context.attempt, origin.is_https);
-        let start =
-            Start { route_index, pool_index, affinity, idempotent, deadline, attempt, is_https, at: now };
+        let addresses = flow::proxied_addresses(pool, client);
+        let start = Start {
+            route_index,
+            pool_index,
+            affinity,
+            idempotent,
+            deadline,
+            attempt,
+            is_https,
+            at: now,
+            addresses,
+        };
         Ok(RequestSession::begin(view.clone(), start, admitted, rng, log_info.take()))
     }
 }
@@ -214,6 +228,7 @@ fn choose_pool(table: &Table, route: &RouteEntry, request: &Request, rng: &mut R
 
 impl Handler for Router {
     type Session = RequestSession;
+    type Flow = FlowSession;
 
     fn on_request(
         &self,
@@ -228,6 +243,24 @@ impl Handler for Router {
             Err(Stop::Delay(delay)) => Decision::Delay(delay),
             Err(Stop::Refuse(refusal)) => Decision::Reply(record_refusal(&view.balancer, refusal, log_info)),
         }
+    }
+
+    fn on_flow(
+        &self,
+        client: &Client,
+        server_name: Option<&str>,
+        now: Mono,
+    ) -> Option<(FlowSession, Target)> {
+        let rng = Rng::new(self.rng.borrow_mut().next_u64());
+        FlowSession::begin(&self.view(), client, server_name, rng, now)
+    }
+
+    fn trusts(&self, peer: IpAddr) -> bool {
+        self.view().table.config.trusted_proxies.iter().any(|network| network.contains(peer))
+    }
+
+    fn on_rejected(&self, client: &Client, rejection: l4::Rejection) {
+        flow::record_rejection(&self.view().balancer, client, rejection);
     }
 
     fn on_invalid(&self, status: StatusCode) {

@@ -6,17 +6,19 @@
 //! one client and must not open the breaker for all others. Nor does a stream that goes silent.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
 use seawall_net::admission::AdmissionPermit;
-use seawall_policy::breaker::State;
 use seawall_policy::inflight::OwnedPermit;
 use seawall_policy::{Mono, Outcome, Rng, retry};
 use seawall_proxy::handler::{Decision, End, Error, Failure, FailureKind, Limits, Target};
+use seawall_proxy::proxy_protocol::Addresses;
 use seawall_proxy::{Reply, Response, Session};
 
 use super::outcome::Refusal;
+use super::report::{classify, report};
 use super::retry::Attempts;
 use super::{View, record_refusal, rewrite};
 use crate::access_log::{Completion, RequestInfo};
@@ -42,6 +44,8 @@ pub(super) struct Start {
     pub(super) attempt: retry::Attempt,
     pub(super) is_https: bool,
     pub(super) at: Mono,
+    /// For the PROXY header, if the pool sends one.
+    pub(super) addresses: Option<Arc<Addresses>>,
 }
 
 /// The permits of a request.
@@ -152,6 +156,7 @@ impl RequestSession {
             connect_timeout: pool.settings.connect_timeout,
             try_timeout: (!first_timeout.is_zero()).then(|| self.attempts.try_timeout(pool, first_timeout)),
             number: self.attempts.number(),
+            client: self.start.addresses.clone(),
         };
         let in_flight = member.backend.begin(choice.permit, now + delay);
         Attempt { target, member: choice.index, in_flight, outcome: Outcome::Abandoned }
@@ -171,23 +176,10 @@ impl RequestSession {
             hedge.and_then(|hedge| hedge.wait(now, sent, self.start.idempotent)).map(|wait| now + wait);
     }
 
-    /// Records an attempt's outcome, and logs and counts the resulting state changes.
     fn report(&mut self, attempt: &mut Attempt, outcome: Outcome, refused: bool, now: Mono) {
         self.last_outcome = outcome;
         let (metrics, backend) = (&self.view.balancer.metrics, &attempt.target.endpoint.address);
-        metrics.record_attempt(outcome);
-        let changes = attempt.in_flight.report(outcome, refused, now);
-        if let Some(duration) = changes.ejected {
-            metrics.ejections.inc();
-            tracing::warn!(%backend, ?duration, "backend refused a connection, ejected");
-        }
-        if let Some(change) = changes.breaker {
-            if matches!(change.to, State::Open { .. }) {
-                metrics.breaker_trips.inc();
-            }
-            let (from, to) = (change.from.as_str(), change.to.as_str());
-            tracing::warn!(%backend, from, to, "breaker changed state");
-        }
+        report(&mut attempt.in_flight, backend, outcome, refused, metrics, now);
     }
 
     /// Records the time until the client got a response head, from a backend or not.
@@ -277,12 +269,7 @@ impl Session for RequestSession {
         replayable: bool,
         now: Mono,
     ) -> Option<Attempt> {
-        let (outcome, reason) = match failure.kind {
-            FailureKind::Local => (Outcome::Abandoned, RetryReason::Connect),
-            FailureKind::Timeout | FailureKind::Silent => (Outcome::Timeout, RetryReason::Timeout),
-            FailureKind::Connect | FailureKind::Broken => (Outcome::Unreachable, RetryReason::Broken),
-            FailureKind::Status => (Outcome::Failed, RetryReason::Status),
-        };
+        let (outcome, reason) = classify(failure.kind);
         tracing::debug!(backend = %attempt.target.endpoint.address, error = failure.detail, "attempt failed");
         self.report(attempt, outcome, failure.kind == FailureKind::Connect, now);
         // A backend that is silent for `idle_timeout` may well be working on the request.

@@ -12,7 +12,7 @@ use seawall_policy::Mono;
 use seawall_proxy::{Address, Endpoint, Protocol, UpstreamTls};
 
 use super::index::Index;
-use super::{HostPattern, RouteEntry, Table};
+use super::{HostPattern, L4Route, RouteEntry, Table};
 use crate::admission::RouteAdmission;
 use crate::backend::Backend;
 use crate::config::{self, Config, Location, PoolProtocol, Route};
@@ -105,18 +105,19 @@ impl TableBuilder {
                 destinations(route).into_iter().map(|(id, weight)| (position(self, id), weight)).collect();
             routes.push(RouteEntry { host, config: route.clone(), admission, pools });
         }
+        let l4_routes = L4Route::all(config, |name| position(self, PoolId::Named(name.clone())));
         // Also the pools that no route uses yet, so that their health is known when one does.
         for name in config.pool.keys() {
             position(self, PoolId::Named(name.clone()));
         }
         self.pools = pools.iter().map(|pool| (pool.id.clone(), pool.clone())).collect();
         self.prune(config, now);
-        Table { config: config.clone(), index: Index::new(&mut routes), routes, pools }
+        Table { config: config.clone(), index: Index::new(&mut routes), routes, pools, l4_routes }
     }
 
     fn pool(&mut self, id: &PoolId, config: &Config, files: &Files, now: Mono) -> Arc<Pool> {
         let (name, own) = match id {
-            PoolId::Named(name) => (Some(name), config.pool.get(name).cloned().unwrap_or_default()),
+            PoolId::Named(name) => (Some(name), config.pool_section(name)),
             PoolId::Service(name) => {
                 (None, config::Pool { service: Some(name.clone()), ..config::Pool::default() })
             }
@@ -202,7 +203,8 @@ impl TableBuilder {
             let configured = settings.own.tls.as_ref().and_then(|tls| tls.server_name.as_deref());
             UpstreamTls { config: config.clone(), server_name: server_name(configured, &authority) }
         });
-        let fresh = Endpoint::new(address, authority.clone(), protocol, tls, settings.keepalive);
+        let mut fresh = Endpoint::new(address, authority.clone(), protocol, tls, settings.keepalive);
+        fresh.proxy_protocol = settings.own.proxy_protocol.map(Into::into);
         let endpoint = match entry.endpoints.get(&authority).filter(|kept| kept.has_same_settings(&fresh)) {
             Some(kept) => kept.clone(),
             None => entry.endpoints.entry(authority).insert_entry(Arc::new(fresh)).get().clone(),

@@ -11,9 +11,11 @@
 mod builder;
 mod host;
 mod index;
+mod l4;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -24,6 +26,7 @@ pub use self::builder::TableBuilder;
 pub use self::host::HostPattern;
 pub(crate) use self::host::is_host_name;
 use self::index::Index;
+use self::l4::L4Route;
 use crate::admission::RouteAdmission;
 use crate::config::{Config, Route};
 use crate::pool::Pool;
@@ -75,6 +78,8 @@ pub struct Table {
     /// All routes, by host and then in matching order.
     pub routes: Vec<RouteEntry>,
     pub pools: Vec<Arc<Pool>>,
+    /// By the name of the listener.
+    pub(crate) l4_routes: HashMap<String, L4Route>,
     index: Index,
 }
 

@@ -13,11 +13,13 @@ use seawall_net::probe;
 use seawall_policy::Mono;
 use seawall_policy::probe::CheckResult;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::handler::{Failure, FailureKind};
+use crate::proxy_protocol::{self, Addresses, Version};
 use crate::stream::Stream;
 
 /// Detects a backend's machine that has gone silent within 15 s, however long the idle timeout is.
@@ -82,6 +84,8 @@ pub struct Endpoint {
     pub tls: Option<UpstreamTls>,
     /// How long an idle HTTP/1.1 connection is reused. Zero disables reuse.
     pub keepalive_timeout: Duration,
+    /// Starts each connection with a PROXY header. Such a connection names one client, so it is not reused.
+    pub proxy_protocol: Option<Version>,
     /// Monotonic nanoseconds.
     distrusted_until: AtomicU64,
 }
@@ -104,6 +108,7 @@ impl Endpoint {
             protocol,
             tls,
             keepalive_timeout,
+            proxy_protocol: None,
             distrusted_until: AtomicU64::new(0),
         }
     }
@@ -113,20 +118,37 @@ impl Endpoint {
     pub fn has_same_settings(&self, other: &Endpoint) -> bool {
         let settings = |endpoint: &Endpoint| {
             let tls = endpoint.tls.as_ref().map(|tls| (Arc::as_ptr(&tls.config), tls.server_name.clone()));
-            (endpoint.protocol, endpoint.keepalive_timeout, tls)
+            (endpoint.protocol, endpoint.keepalive_timeout, endpoint.proxy_protocol, tls)
         };
         (&self.address, &self.authority, settings(self))
             == (&other.address, &other.authority, settings(other))
     }
 
-    /// Opens a connection. `limit` applies to connecting and to the TLS handshake separately.
+    /// Opens a connection of the proxy's own. `limit` applies to connecting and to the TLS handshake separately.
     ///
     /// # Errors
     /// A failure that has not reached the backend.
     pub async fn connect(&self, limit: Duration) -> Result<Stream, Failure> {
+        self.connect_for(None, limit).await
+    }
+
+    /// The same on behalf of `client`.
+    pub(crate) async fn connect_for(
+        &self,
+        client: Option<&Addresses>,
+        limit: Duration,
+    ) -> Result<Stream, Failure> {
         let timed_out = |what| Failure::new(FailureKind::Timeout, false, format!("{what} within {limit:?}"));
         let stream = timeout(limit, self.open()).await.map_err(|_| timed_out("no connection"))?;
-        let stream = stream.map_err(|error| failure("cannot connect", &error))?;
+        let mut stream = stream.map_err(|error| failure("cannot connect", &error))?;
+        if let Some(version) = self.proxy_protocol {
+            // Needs no timeout, because the header fits the empty send buffer.
+            let header = proxy_protocol::encode(version, client.copied());
+            stream
+                .write_all(&header)
+                .await
+                .map_err(|error| failure("cannot send the PROXY header", &error))?;
+        }
         let Some(tls) = &self.tls else { return Ok(stream) };
         let handshake =
             Box::pin(TlsConnector::from(tls.config.clone()).connect(tls.server_name.clone(), stream));
@@ -165,11 +187,13 @@ impl Endpoint {
     }
 
     pub(super) fn allows_reuse(&self, idle_since: Mono, now: Mono) -> bool {
-        now < idle_since + self.keepalive_timeout && now.0 >= self.distrusted_until.load(Ordering::Relaxed)
+        self.proxy_protocol.is_none()
+            && now < idle_since + self.keepalive_timeout
+            && now.0 >= self.distrusted_until.load(Ordering::Relaxed)
     }
 }
 
-fn failure(context: &str, error: &io::Error) -> Failure {
+pub(crate) fn failure(context: &str, error: &io::Error) -> Failure {
     let probe::Failure { result, reason } = probe::Failure::from_io(context, error);
     Failure::new(
         if result == CheckResult::Unknown { FailureKind::Local } else { FailureKind::Connect },

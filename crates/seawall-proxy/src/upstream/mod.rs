@@ -100,7 +100,8 @@ impl Pool {
 
     /// Opens a connection after `delay`. For HTTP/2, one that another request opens meanwhile is shared.
     pub(crate) fn connect(&self, target: &Target, delay: Duration) -> Connecting {
-        let (endpoint, timeout) = (target.endpoint.clone(), target.connect_timeout);
+        let (endpoint, timeout, client) =
+            (target.endpoint.clone(), target.connect_timeout, target.client.clone());
         let shared = (endpoint.protocol == Protocol::Http2)
             .then(|| (self.http2.borrow_mut().entry(endpoint.id).or_default().clone(), self.tasks.clone()));
         Box::pin(async move {
@@ -109,7 +110,10 @@ impl Pool {
             }
             match shared {
                 Some((connections, tasks)) => connections.connect(&endpoint, timeout, &tasks).await,
-                None => Ok(http1::Client::boxed(endpoint.connect(timeout).await?, endpoint)),
+                None => Ok(http1::Client::boxed(
+                    endpoint.connect_for(client.as_deref(), timeout).await?,
+                    endpoint,
+                )),
             }
         })
     }

@@ -3,6 +3,7 @@
 mod body;
 mod head;
 mod path;
+mod proxy_protocol;
 mod reference;
 
 pub(crate) type Check = fn(&[u8]);
@@ -11,6 +12,7 @@ pub(crate) type Check = fn(&[u8]);
 pub(crate) const TARGETS: &[(&str, Check)] = &[
     ("proxy-chunked", body::chunked),
     ("proxy-path", path::check),
+    ("proxy-protocol", proxy_protocol::check),
     ("proxy-request", head::request),
     ("proxy-response", head::response),
 ];

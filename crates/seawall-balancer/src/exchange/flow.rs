@@ -1,0 +1,199 @@
+//! Every decision about a flow: a layer 4 connection or a UDP session.
+//!
+//! A flow counts as in flight at its backend until it ends, which is what `least-connections` compares. It keeps
+//! its pool but not the table, because it may outlive many configurations.
+//!
+//! ## What counts as a backend failure
+//!
+//! A failure to connect, a refused datagram, and a reset before the backend has sent anything. A later reset
+//! is an ordinary way for a connection to end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_policy::placement::hash;
+use seawall_policy::retry::Attempt;
+use seawall_policy::{Mono, Outcome, Rng};
+use seawall_proxy::handler::{Client, Failure, FailureKind, Target};
+use seawall_proxy::l4::{Flow, FlowEnd, Rejection};
+use seawall_proxy::proxy_protocol::Addresses;
+
+use super::report::{classify, report};
+use super::retry::Attempts;
+use super::{Balancer, View};
+use crate::access_log::FlowRecord;
+use crate::backend::{Health, InFlightAttempt};
+use crate::metrics::{FlowOutcome, RetryReason};
+use crate::pick::{Affinity, Choice, Mode, PoolHealth};
+use crate::pool::Pool;
+
+pub struct FlowSession {
+    balancer: Arc<Balancer>,
+    pool: Arc<Pool>,
+    idle_timeout: Duration,
+    /// For the PROXY header.
+    addresses: Option<Arc<Addresses>>,
+    attempts: Attempts,
+    /// The index of the current pool member.
+    member: usize,
+    in_flight: InFlightAttempt,
+    started: Mono,
+    is_established: bool,
+    record: FlowRecord,
+}
+
+/// The addresses to send to the backends of `pool`, if it sends a PROXY header.
+pub(super) fn proxied_addresses(pool: &Pool, client: &Client) -> Option<Arc<Addresses>> {
+    let addresses = |_| Arc::new(Addresses { source: client.peer, destination: client.local });
+    pool.settings.own.proxy_protocol.map(addresses)
+}
+
+/// Counts and logs a flow.
+fn finish(balancer: &Balancer, record: &FlowRecord, end: FlowOutcome) {
+    balancer.metrics.record_flow(end);
+    if let Some(log) = &balancer.log {
+        log.record_flow(&balancer.table.load().config, record, end);
+    }
+}
+
+pub(super) fn record_rejection(balancer: &Balancer, client: &Client, rejection: Rejection) {
+    let end = match rejection {
+        Rejection::UntrustedProxy => FlowOutcome::UntrustedProxy,
+        Rejection::BadProxyHeader => FlowOutcome::BadProxyHeader,
+        Rejection::BadClientHello => FlowOutcome::BadClientHello,
+    };
+    finish(balancer, &FlowRecord::new(client, None), end);
+}
+
+impl FlowSession {
+    /// Picks the pool and the first backend.
+    pub(super) fn begin(
+        view: &View,
+        client: &Client,
+        server_name: Option<&str>,
+        rng: Rng,
+        now: Mono,
+    ) -> Option<(FlowSession, Target)> {
+        let (balancer, mut record) = (&view.balancer, FlowRecord::new(client, server_name));
+        let route = view.table.l4_routes.get(&*client.listener);
+        let Some((route, index)) = route.and_then(|route| Some((route, route.pool(server_name)?))) else {
+            finish(balancer, &record, FlowOutcome::NoRoute);
+            return None;
+        };
+        let pool = &view.table.pools[index];
+        // The same key as for HTTP, so that a client meets the same backend on every listener.
+        let key = pool.settings.own.algorithm.is_hashed().then(|| hash::of(client.peer_ip.as_bytes()));
+        let mut attempts =
+            Attempts::new(Affinity { sticky: None, key }, false, Attempt::FIRST, now, None, rng);
+        record.pool = Some(pool.clone());
+        let Some(Choice { index: member, permit }) = attempts.first(pool, now) else {
+            if pool.may_warn(now) {
+                tracing::warn!(pool = %pool.id, "connection failed: the pool has no eligible backend");
+            }
+            finish(balancer, &record, FlowOutcome::NoBackends);
+            return None;
+        };
+        let flow = FlowSession {
+            balancer: balancer.clone(),
+            pool: pool.clone(),
+            idle_timeout: route.idle_timeout,
+            addresses: proxied_addresses(pool, client),
+            attempts,
+            member,
+            in_flight: pool.members[member].backend.begin(permit, now),
+            started: now,
+            is_established: false,
+            record,
+        };
+        let target = flow.target(Duration::ZERO);
+        Some((flow, target))
+    }
+
+    fn target(&self, delay: Duration) -> Target {
+        Target {
+            endpoint: self.pool.members[self.member].endpoint.clone(),
+            delay,
+            connect_timeout: self.pool.settings.connect_timeout,
+            try_timeout: None,
+            number: self.attempts.number(),
+            client: self.addresses.clone(),
+        }
+    }
+
+    fn report(&mut self, outcome: Outcome, refused: bool, now: Mono) {
+        self.record.outcome = Some(outcome);
+        let backend = self.pool.members[self.member].backend.address();
+        report(&mut self.in_flight, backend, outcome, refused, &self.balancer.metrics, now);
+    }
+}
+
+impl Flow for FlowSession {
+    fn idle_timeout(&self) -> Duration {
+        self.idle_timeout
+    }
+
+    fn on_failure(&mut self, failure: &Failure, now: Mono) -> Option<Target> {
+        let (outcome, _) = classify(failure.kind);
+        self.report(outcome, failure.kind == FailureKind::Connect, now);
+        if self.is_established {
+            return None;
+        }
+        let (pool, metrics) = (&self.pool, &self.balancer.metrics);
+        let (backend, error) = (pool.members[self.member].backend.address(), &failure.detail);
+        tracing::debug!(%backend, error, "attempt failed");
+        self.record.latency = now.since(self.started);
+        let Some((choice, backoff)) = self.attempts.retry(pool, outcome, RetryReason::Connect, metrics, now)
+        else {
+            if pool.may_warn(now) {
+                let attempts = self.attempts.tried().len();
+                tracing::warn!(pool = %pool.id, %backend, attempts, error, "connection failed");
+            }
+            return None;
+        };
+        self.member = choice.index;
+        self.in_flight = pool.members[choice.index].backend.begin(choice.permit, now + backoff);
+        Some(self.target(backoff))
+    }
+
+    fn on_established(&mut self, now: Mono) {
+        (self.is_established, self.record.latency) = (true, now.since(self.started));
+        self.report(Outcome::Success, false, now);
+    }
+
+    fn on_transfer(&mut self, received: usize, sent: usize) {
+        let metrics = &self.balancer.metrics;
+        for (len, own, total) in [
+            (received, &mut self.record.received, &metrics.flow_received_bytes),
+            (sent, &mut self.record.sent, &metrics.flow_sent_bytes),
+        ] {
+            if len > 0 {
+                *own += len as u64;
+                total.inc_by(len as u64);
+            }
+        }
+    }
+
+    fn should_move(&self, now: Mono) -> bool {
+        // In panic mode the new session could go to a backend that is down too, and move with every datagram.
+        self.pool.members[self.member].backend.health() == Health::Down
+            && matches!(self.pool.health(now), PoolHealth { mode: Mode::Normal, up: 1.., .. })
+    }
+
+    fn on_end(&mut self, end: FlowEnd, now: Mono) {
+        if end == FlowEnd::BackendReset && self.record.sent == 0 {
+            self.report(Outcome::Unreachable, false, now);
+        }
+        self.record.member = Some(self.member);
+        self.record.attempts = self.attempts.tried().len();
+        self.record.duration = now.since(self.started);
+        let end = match end {
+            FlowEnd::Closed => FlowOutcome::Closed,
+            FlowEnd::ClientReset => FlowOutcome::ClientReset,
+            FlowEnd::BackendReset => FlowOutcome::BackendReset,
+            FlowEnd::TimedOut => FlowOutcome::IdleTimeout,
+            FlowEnd::Unreachable => FlowOutcome::Unreachable,
+            FlowEnd::Evicted => FlowOutcome::Evicted,
+        };
+        finish(&self.balancer, &self.record, end);
+    }
+}

@@ -1,0 +1,88 @@
+//! The pipes that `splice(2)` moves data through, borrowed only while they hold data.
+
+use std::cell::RefCell;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
+use tokio::net::TcpStream;
+
+use crate::worker::Connections;
+
+/// Four times the default, for fewer system calls. The kernel allows a user 64 MiB of pipes by default.
+const CAPACITY: usize = 256 * 1024;
+
+pub(super) struct Pipe {
+    read: OwnedFd,
+    write: OwnedFd,
+    /// Bytes in the pipe.
+    len: usize,
+    counts: Arc<Connections>,
+}
+
+impl Pipe {
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn fill(&mut self, from: &TcpStream) -> io::Result<usize> {
+        let moved = splice(from, None, &self.write, None, CAPACITY, SpliceFlags::NONBLOCK)?;
+        self.len += moved;
+        Ok(moved)
+    }
+
+    pub(super) fn drain(&mut self, to: &TcpStream) -> io::Result<usize> {
+        let moved = splice(&self.read, None, to, None, self.len, SpliceFlags::NONBLOCK)?;
+        self.len -= moved;
+        Ok(moved)
+    }
+}
+
+impl Drop for Pipe {
+    fn drop(&mut self) {
+        self.counts.pipes.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// One worker's empty pipes.
+pub(crate) struct Pipes {
+    free: RefCell<Vec<Pipe>>,
+    counts: Arc<Connections>,
+}
+
+impl Pipes {
+    pub(crate) fn new(counts: Arc<Connections>) -> Pipes {
+        Pipes { free: RefCell::default(), counts }
+    }
+
+    /// An empty pipe, unless the limit is reached.
+    pub(super) fn take(&self) -> Option<Pipe> {
+        self.free.borrow_mut().pop().or_else(|| self.open())
+    }
+
+    fn open(&self) -> Option<Pipe> {
+        let counts = &self.counts;
+        if counts.pipes.load(Ordering::Relaxed) >= counts.pipes_max.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (read, write) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).ok()?;
+        // A pipe that may not grow still works.
+        let _ = fcntl_setpipe_size(&write, CAPACITY);
+        counts.pipes.fetch_add(1, Ordering::Relaxed);
+        Some(Pipe { read, write, len: 0, counts: counts.clone() })
+    }
+
+    /// A pipe that holds data is closed instead, since that data would reach another connection.
+    pub(super) fn put(&self, pipe: Pipe) {
+        if pipe.is_empty() {
+            self.free.borrow_mut().push(pipe);
+        }
+    }
+
+    /// Closes the empty pipes, so that other workers can open some.
+    pub(crate) fn sweep(&self) {
+        self.free.borrow_mut().clear();
+    }
+}

@@ -1,0 +1,110 @@
+//! One TCP connection: finds a backend, then relays both directions until they end.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::task::{Context, Poll};
+
+use tokio::net::TcpStream;
+
+use super::relay::{Direction, Stop};
+use super::{Flow, FlowEnd, Rejection, client_hello};
+use crate::buffer::Buffer;
+use crate::handler::Handler;
+use crate::listener::{Mode, Port};
+use crate::stream::Stream;
+use crate::timer::Timer;
+use crate::worker::Worker;
+
+struct Tunnel<F> {
+    flow: F,
+    client: Stream,
+    backend: Stream,
+    upload: Direction,
+    download: Direction,
+}
+
+pub(crate) async fn serve<H: Handler>(port: &Port<H>, stream: TcpStream, peer: SocketAddr) {
+    // Boxed, because an established connection needs none of its state.
+    let Some(mut tunnel) = Box::pin(establish(port, stream, peer)).await else { return };
+    let worker = &*port.worker;
+    let (mut timer, mut active_at) = (Timer::default(), worker.clock.now());
+    let end = poll_fn(|cx| {
+        let (end, now) = (tunnel.poll(cx, worker), worker.clock.now());
+        let [received, sent] = [&mut tunnel.upload.written, &mut tunnel.download.written].map(std::mem::take);
+        if received + sent > 0 {
+            tunnel.flow.on_transfer(received, sent);
+            active_at = now;
+        }
+        if end.is_pending() && timer.expired(cx, active_at + tunnel.flow.idle_timeout(), now) {
+            return Poll::Ready(FlowEnd::TimedOut);
+        }
+        end
+    })
+    .await;
+    // An orderly close would pass a truncated stream off as complete.
+    let is_truncated = tunnel.upload.holds_data() || tunnel.download.holds_data();
+    if is_truncated || matches!(end, FlowEnd::ClientReset | FlowEnd::BackendReset) {
+        tunnel.client.reset_on_close();
+        tunnel.backend.reset_on_close();
+    }
+    tunnel.flow.on_end(end, worker.clock.now());
+}
+
+async fn establish<H: Handler>(
+    port: &Port<H>,
+    mut stream: TcpStream,
+    peer: SocketAddr,
+) -> Option<Tunnel<H::Flow>> {
+    let (frontend, clock, mut input) = (port.frontend(), &port.worker.clock, Buffer::default());
+    let client = port.identify(&frontend, &mut stream, peer, &mut input).await?;
+    let mut server_name = None;
+    if frontend.mode == Mode::TlsPassthrough {
+        let reading = client_hello::server_name(&mut stream, &mut input);
+        server_name = port.read_or_reject(&client, Rejection::BadClientHello, reading).await?;
+    }
+    let (mut flow, mut target) = port.handler.on_flow(&client, server_name.as_deref(), clock.now())?;
+    let backend = loop {
+        if !target.delay.is_zero() {
+            tokio::time::sleep(target.delay).await;
+        }
+        let connecting = target.endpoint.connect_for(target.client.as_deref(), target.connect_timeout);
+        let failure = match connecting.await {
+            Ok(backend) => break backend,
+            Err(failure) => failure,
+        };
+        let Some(next) = flow.on_failure(&failure, clock.now()) else {
+            flow.on_end(FlowEnd::Unreachable, clock.now());
+            return None;
+        };
+        target = next;
+    };
+    flow.on_established(clock.now());
+    let (upload, download) = (Direction::new(input), Direction::default());
+    Some(Tunnel { flow, client: Stream::Tcp(stream), backend, upload, download })
+}
+
+impl<F> Tunnel<F> {
+    fn poll(&mut self, cx: &mut Context<'_>, worker: &Worker) -> Poll<FlowEnd> {
+        let Tunnel { client, backend, upload, download, .. } = self;
+        upload.advance(cx, client, backend, &worker.pipes);
+        download.advance(cx, backend, client, &worker.pipes);
+        match (upload.stop, download.stop) {
+            (None, None) => Poll::Pending,
+            (Some(Stop::ReadFailed), _) | (Some(_), Some(Stop::WriteFailed)) => {
+                Poll::Ready(FlowEnd::ClientReset)
+            }
+            (_, Some(Stop::ReadFailed)) | (Some(Stop::WriteFailed), Some(_)) => {
+                Poll::Ready(FlowEnd::BackendReset)
+            }
+            // What a side sent before its reset, often an error message, is delivered first. But not to a
+            // receiver that has stopped reading, which may itself be waiting to write.
+            (Some(Stop::WriteFailed), None) if download.holds_data() => Poll::Ready(FlowEnd::BackendReset),
+            (None, Some(Stop::WriteFailed)) if upload.holds_data() => Poll::Ready(FlowEnd::ClientReset),
+            (Some(Stop::WriteFailed), None) | (None, Some(Stop::WriteFailed)) => Poll::Pending,
+            _ => match (upload.shut_down(cx, backend), download.shut_down(cx, client)) {
+                (true, true) => Poll::Ready(FlowEnd::Closed),
+                _ => Poll::Pending,
+            },
+        }
+    }
+}
