@@ -38,7 +38,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("npm", "npm", TEST, "installs those clients"),
     ("wrk", "wrk", BOTH, "an independent HTTP load generator"),
     ("h2load", "nghttp2-client", BOTH, "an independent load generator for TLS and HTTP/2"),
-    ("haproxy", "haproxy", BOTH, "the balancer's other baseline"),
+    ("haproxy", "haproxy", BOTH, "a peer of the balancer, and its other baseline"),
     ("ngx_stream_module.so", "libnginx-mod-stream", BOTH, "an nginx module; a baseline for TCP proxying"),
     ("chromium", "chromium", TEST, "the browser for web page tests"),
     ("chromedriver", "chromium-driver", TEST, "drives the browser in tests"),

@@ -12,3 +12,4 @@ mod fixture;
 mod forward;
 mod health;
 mod tls;
+mod l4;
