@@ -17,6 +17,9 @@ use crate::worker::Worker;
 
 /// Largest request body that is kept for retries.
 const REPLAY_MAX: usize = 64 * 1024;
+/// How often an attempt moves to another connection. A new HTTP/1.1 connection is never stale, but a busy
+/// HTTP/2 backend that limits the requests per connection can refuse the same request several times.
+const RECONNECTS_MAX: u8 = 8;
 /// How long the start of a response is held back if the whole does not fit in the buffer.
 const HOLD_MAX: Duration = Duration::from_millis(200);
 
@@ -79,7 +82,7 @@ pub(super) struct Call<A> {
     held: Option<(Response, Mono)>,
     /// The start of the attempt, or the last progress of the request body.
     active_at: Mono,
-    has_reconnected: bool,
+    reconnects: u8,
 }
 
 impl<A: AsRef<Target>> Call<A> {
@@ -93,7 +96,7 @@ impl<A: AsRef<Target>> Call<A> {
         };
         let active_at = now + target.delay;
         let (pump, write_error, held) = (Pump::default(), None, None);
-        Call { attempt, link, upstream, pump, write_error, held, active_at, has_reconnected: false }
+        Call { attempt, link, upstream, pump, write_error, held, active_at, reconnects: 0 }
     }
 
     /// Whether the attempt is waiting for the client, not for the backend.
@@ -171,11 +174,11 @@ impl<A: AsRef<Target>> Call<A> {
         };
         let reached = upstream.was_reached(&error);
         // The backend closed an idle connection just as it was reused, which is not a failure.
-        let is_stale = upstream.may_be_stale(&error) && !self.has_reconnected;
+        let is_stale = upstream.may_be_stale(&error) && self.reconnects < RECONNECTS_MAX;
         if is_stale && upload.is_replayable() && (limits.idempotent || !reached) {
             self.link = Link::Connecting(worker.pool.connect(self.attempt.as_ref(), Duration::ZERO));
             (self.upstream, self.pump, self.write_error) = (None, Pump::default(), None);
-            self.has_reconnected = true;
+            self.reconnects += 1;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
