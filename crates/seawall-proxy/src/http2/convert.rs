@@ -15,10 +15,15 @@ use crate::message::{self, BodyLength, REQUEST_FIELDS_MAX, Request, Response, ba
 /// Characters that HTTP/1.1 clients send unescaped, but that [`Uri`] refuses.
 const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 
+/// `h2` lets a name contain `"`, which no HTTP version allows.
+fn is_token(name: &HeaderName) -> bool {
+    !name.as_str().contains('"')
+}
+
 pub(crate) fn to_fields(map: &HeaderMap, keep: impl Fn(&[u8]) -> bool) -> Fields {
     let bytes = map.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum();
     let mut fields = Fields::with_capacity(map.len(), bytes);
-    for (name, value) in map.iter().filter(|(name, _)| keep(name.as_ref())) {
+    for (name, value) in map.iter().filter(|(name, _)| is_token(name) && keep(name.as_ref())) {
         fields.push(name, value.as_bytes().trim_ascii());
     }
     fields
@@ -50,20 +55,28 @@ fn body_length(map: &HeaderMap, declared: Option<u64>) -> BodyLength {
     declared.filter(|_| !map.contains_key(TRAILER)).map_or(BodyLength::Unknown, BodyLength::Known)
 }
 
-/// Validates a client's request (RFC 9113 §8.2, §8.3).
+/// Whether a request is malformed in a way that `h2` does not check (RFC 9113 §8.2.1, §8.3.1).
+pub(crate) fn is_malformed(head: &http::request::Parts) -> bool {
+    let is_padded = |value: &HeaderValue| value.as_bytes().trim_ascii().len() != value.len();
+    let mut hosts = hosts(head);
+    let first = hosts.next().unwrap_or_default();
+    head.headers.iter().any(|(name, value)| !is_token(name) || is_padded(value))
+        || hosts.any(|host| !host.eq_ignore_ascii_case(first))
+        || (head.uri.path().is_empty() && head.method != Method::CONNECT)
+}
+
+/// `:authority`, then each `Host`.
+fn hosts(head: &http::request::Parts) -> impl Iterator<Item = &[u8]> {
+    let pseudo = head.uri.authority().map(|authority| authority.as_str().as_bytes());
+    pseudo.into_iter().chain(head.headers.get_all(HOST).iter().map(HeaderValue::as_bytes))
+}
+
+/// Validates a client's request that is not [malformed](is_malformed).
 pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Result<Request, Problem> {
     let headers = &head.headers;
     let target = head.uri.path_and_query().map_or("", |target| target.as_str());
     message::check_target(&head.method, target)?;
-    if headers.values().any(|value| value.as_bytes().trim_ascii().len() != value.len()) {
-        return Err(Problem::bad_request("a header value starts or ends with whitespace"));
-    }
-    let pseudo = head.uri.authority().map(|authority| authority.as_str().as_bytes());
-    let mut hosts = pseudo.into_iter().chain(headers.get_all(HOST).iter().map(HeaderValue::as_bytes));
-    let authority = hosts.next().ok_or_else(|| bad("bad_host", "the request has no :authority"))?;
-    if hosts.any(|host| !host.eq_ignore_ascii_case(authority)) {
-        return Err(bad("bad_host", ":authority and Host differ"));
-    }
+    let authority = hosts(head).next().ok_or_else(|| bad("bad_host", "the request has no :authority"))?;
     let declared = declared_length(headers).ok().filter(|length| !is_end || matches!(length, None | Some(0)));
     let declared =
         declared.ok_or_else(|| bad("bad_framing", "Content-Length must be the length of the body"))?;
@@ -74,7 +87,8 @@ pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Resul
         true => BodyLength::None,
         false => body_length(headers, declared),
     };
-    let expect = headers.get(EXPECT).map(|value| message::check_expect(value.as_bytes())).transpose()?;
+    let expect = headers.get(EXPECT).filter(|value| !value.is_empty());
+    let expect = expect.map(|value| message::check_expect(value.as_bytes())).transpose()?;
     let mut fields = to_fields(headers, |name| Managed::of(name).is_none() && name != b"cookie");
     if headers.contains_key(COOKIE) {
         // HTTP/2 splits cookies for better compression; HTTP/1.1 needs one field.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::server::{Connection, SendResponse};
 use h2::{Reason, RecvStream};
+use http::StatusCode;
 use seawall_policy::Mono;
 
 use super::body::{Reader, Writer, into_io};
@@ -32,6 +33,9 @@ use crate::timer::Timer;
 const STREAMS_MAX: u32 = 128;
 /// Unread request bytes per connection.
 const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+/// Memory for unread DATA frames beyond their data, at up to 256 bytes each. A gRPC client may fill a stream's
+/// window with 8-byte messages; `h2`'s default closes the connection after 2,000 of them.
+const SMALL_FRAMES_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Unsent response bytes per stream, beyond one frame.
 const SEND_BUFFER_MAX: usize = 64 * 1024;
 /// A connection is closed when it has cancelled this many streams early, and they are over half of its
@@ -57,6 +61,7 @@ pub(crate) async fn serve<H: Handler>(stream: Stream, port: Rc<Port<H>>, client:
         .max_header_list_size(HEAD_BYTES_MAX as u32)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .data_frame_budget(SMALL_FRAMES_BYTES_MAX)
         .max_send_buffer_size(SEND_BUFFER_MAX)
         .handshake(stream);
     let Ok(Ok(mut connection)) = tokio::time::timeout(port.head_timeout(), handshake).await else { return };
@@ -121,12 +126,17 @@ impl<H> Drop for Active<H> {
 
 async fn serve_stream<H: Handler>(
     request: http::Request<RecvStream>,
-    respond: SendResponse<Bytes>,
+    mut respond: SendResponse<Bytes>,
     active: Active<H>,
 ) {
     let Shared { port, client, early_resets, .. } = &*active.0;
     let started = port.worker.clock.coarse();
     let (head, body) = request.into_parts();
+    if convert::is_malformed(&head) {
+        port.handler.on_invalid(StatusCode::BAD_REQUEST);
+        early_resets.set(early_resets.get() + 1);
+        return respond.send_reset(Reason::PROTOCOL_ERROR);
+    }
     let decoded = convert::decode_request(&head, body.is_end_stream());
     let method = head.method;
     drop((head.headers, head.uri));

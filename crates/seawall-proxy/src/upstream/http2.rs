@@ -27,6 +27,9 @@ use crate::message::{BodyLength, HEAD_BYTES_MAX, Request, Response};
 const STREAMS_MAX: usize = 100;
 /// Every stream can fill its window, so that slow clients cannot stall the others on a shared connection.
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * STREAMS_MAX as u32;
+/// Memory for unread DATA frames beyond their data. Exceeding it fails every stream of the connection, so it has
+/// room for 16 stalled streams whose windows are full of 8-byte messages.
+const SMALL_FRAMES_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// HTTP/2 closes without a race, so idle connections can be kept for long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -80,6 +83,7 @@ impl Connections {
             .initial_max_send_streams(STREAMS_MAX)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .data_frame_budget(SMALL_FRAMES_BYTES_MAX)
             .max_header_list_size(HEAD_BYTES_MAX as u32)
             .handshake(endpoint.connect(timeout).await?);
         let (sender, driver) =
