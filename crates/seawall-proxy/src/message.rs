@@ -166,6 +166,11 @@ pub(crate) fn check_target(method: &Method, target: &str) -> Result<(), Problem>
     if target.len() > TARGET_MAX {
         return Err(target_too_long());
     }
+    // Backends decode raw bytes in different character sets, so they could read another path than the routes
+    // did. A query may have them: curl escapes only the path.
+    if !target.is_ascii() && !target.split('?').next().is_some_and(str::is_ascii) {
+        return Err(bad("bad_target", "characters outside ASCII must be percent-encoded in the path"));
+    }
     let is_path = target.starts_with('/') && memchr::memchr(b'#', target.as_bytes()).is_none();
     if is_path || (target == "*" && method == Method::OPTIONS) {
         return Ok(());

@@ -75,6 +75,8 @@ impl<'a> Sorted<'a> {
                 }
                 Some(Managed::TransferEncoding) => sorted.encoding.add(value),
                 Some(Managed::Upgrade) => sorted.upgrade.add(value),
+                // An empty list of expectations, from clients that copy curl's way to suppress the field.
+                Some(Managed::Expect) if value.is_empty() => {}
                 Some(Managed::Expect) => sorted.expect.add(value),
                 Some(Managed::Te) => sorted.trailers |= fields::elements(value).any(|te| is(te, "trailers")),
                 Some(Managed::HopByHop) => {}
@@ -132,9 +134,10 @@ pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
         // httparse skips any number of leading line feeds, and each would make the caller parse again.
         Ok(Status::Partial) if has_bare_lf(input) => return Err(bare_lf()),
         Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Ok(None),
-        Ok(Status::Partial) if parsed.method.is_some() && parsed.path.is_none() => {
-            return Err(message::target_too_long());
+        Ok(Status::Partial) if parsed.method.is_none() => {
+            return Err(Problem::bad_request("the request head is malformed: the method is too long"));
         }
+        Ok(Status::Partial) if parsed.path.is_none() => return Err(message::target_too_long()),
         Ok(Status::Partial) | Err(httparse::Error::TooManyHeaders) => return Err(message::head_too_large()),
         Err(httparse::Error::Version) if has_other_version(input) => {
             let message = "use HTTP/1.0, HTTP/1.1, or HTTP/2 with its connection preface";
@@ -278,7 +281,7 @@ pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>
         _ if !has_body => BodyLength::None,
         (Some(length), _) => BodyLength::Known(length),
         (None, None) => BodyLength::Unknown,
-        (None, Some(_)) if sorted.is_chunked() && version == Version::HTTP_11 => BodyLength::Unknown,
+        (None, Some(_)) if sorted.is_chunked() => BodyLength::Unknown,
         (None, Some(_)) => return Err("the response has an unsupported Transfer-Encoding"),
     };
     if let Some(length) = length.filter(|_| !has_body && !matches!(status.as_u16(), 100..=199 | 204)) {
@@ -294,8 +297,10 @@ pub fn response(input: &[u8], request: &Request) -> Result<Option<Head<Response>
             .push("Upgrade", protocol.ok_or("the backend switched to a protocol that was not offered")?);
     }
     let is_chunked = has_body && sorted.is_chunked();
-    // With both framing fields, the chunks count, but the backend may not agree (RFC 9112 §6.3).
-    let is_ambiguous = sorted.encoding.value.is_some() && sorted.length.value.is_some();
+    // With both framing fields, or in HTTP/1.0, the chunks count, but the backend may not agree (RFC 9112 §6.1,
+    // §6.3). Applications on Python's `http.server` send chunks under its default version, 1.0.
+    let is_ambiguous =
+        sorted.encoding.value.is_some() && (sorted.length.value.is_some() || version == Version::HTTP_10);
     // A backend that announces a body in a 204 may send it, and it would be read as the next response.
     let announces_body = sorted.encoding.value.is_some() || length.is_some_and(|length| length > 0);
     let is_ambiguous = is_ambiguous || (status == StatusCode::NO_CONTENT && announces_body);

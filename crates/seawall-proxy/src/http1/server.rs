@@ -78,10 +78,7 @@ impl Server {
     ) -> Poll<bool> {
         loop {
             // Some clients send an empty line after a body, which does not start a request.
-            if self.connection.input.data()
-                == b"
-"
-            {
+            if self.connection.input.data() == b"\r\n" {
                 self.connection.input.consume(2);
             }
             if !self.connection.input.is_empty() {
