@@ -30,6 +30,8 @@ const BOTH: &[Stage] = &[Stage::Test, Stage::Bench];
 
 const PROGRAMS: &[RequiredProgram] = &[
     ("nginx", "nginx-light", BOTH, "a third-party HTTP origin, and the balancer's baseline"),
+    ("haproxy", "haproxy", BOTH, "a second proxy that the balancer is compared with"),
+    ("h2load", "nghttp2-client", BOTH, "an independent HTTP/2 client and load generator"),
     ("curl", "curl", TEST, "a standard HTTP client for compatibility tests"),
     ("openssl", "openssl", TEST, "an independent TLS client and key generator"),
     ("pebble", "pebble", TEST, "an ACME certificate authority, with a DNS server for its validation"),

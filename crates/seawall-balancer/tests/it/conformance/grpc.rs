@@ -1,0 +1,54 @@
+//! gRPC between the client and the server of the `grpcio` package. The checks are in `grpc_peer.py`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use seawall_testkit::free_address;
+
+use crate::fixture::Fixture;
+
+const PACKAGE: &str = "grpcio==1.86.1";
+
+/// Installs the package under the build directory, so that it is fetched only once.
+fn install() -> PathBuf {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
+    if !dir.join("complete").exists() {
+        let args =
+            ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--upgrade", PACKAGE, "--target"];
+        let output = Command::new("python3").args(args).arg(&dir).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        std::fs::write(dir.join("complete"), "").unwrap();
+    }
+    dir
+}
+
+#[test]
+fn grpcio_calls_work_through_the_balancer() {
+    let mut python = Command::new("python3")
+        .args(["-c", include_str!("grpc_peer.py")])
+        .env("PYTHONPATH", install())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(python.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let (server, nobody) = (lines.next().unwrap(), free_address().unwrap());
+    let fixture = Fixture::from_toml(&format!(
+        "route = [
+            {{ host = '*', path_prefix = '/test.Echo', pool = 'up' }},
+            {{ host = '*', path_prefix = '/test.Down', pool = 'down' }},
+            {{ host = '*', path_prefix = '/test.Sick', pool = 'sick' }},
+        ]
+        probe = {{ kind = 'grpc', interval = '1s', timeout = '1s', rise = 1, fall = 1 }}
+        pool.up = {{ protocol = 'http2', backends = ['{server}'] }}
+        pool.down = {{ protocol = 'http2', backends = ['{nobody}'] }}
+        pool.sick = {{ protocol = 'http2', backends = ['{server}'], probe.service = 'sick' }}"
+    ));
+    fixture.wait_for_pools("only the serving backend is up", |pools| {
+        let is_up = |name: &str| pools.iter().any(|p| p.name.contains(name) && p.backends[0].health == "up");
+        is_up("up") && !is_up("down") && !is_up("sick")
+    });
+    writeln!(python.stdin.take().unwrap(), "{}", fixture.data).unwrap();
+    assert!(python.wait().unwrap().success(), "failed in {:?}", lines.last());
+}
