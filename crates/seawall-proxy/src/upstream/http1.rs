@@ -27,12 +27,31 @@ pub(super) struct Client {
     has_received: bool,
     /// Whether the final response allows another request.
     keep_alive: bool,
+    /// When the current request was sent.
+    sent_at: Mono,
 }
 
 impl Client {
     pub(super) fn boxed(stream: Stream, endpoint: Arc<Endpoint>) -> Box<dyn Upstream> {
         let connection = Connection::new(stream);
-        Box::new(Client { connection, endpoint, is_reused: false, has_received: false, keep_alive: false })
+        Box::new(Client {
+            connection,
+            endpoint,
+            is_reused: false,
+            has_received: false,
+            keep_alive: false,
+            sent_at: Mono(0),
+        })
+    }
+
+    /// On a reused connection, bytes that do not even start like a response are the late surplus of the previous
+    /// one. The connection was then unusable before this request, like one that the backend had closed.
+    fn on_malformed(&mut self, error: &'static str) -> io::Error {
+        if self.is_reused && !self.connection.input.data().starts_with(b"HTTP/") {
+            self.endpoint.distrust(self.sent_at);
+            self.has_received = false;
+        }
+        invalid(error)
     }
 
     fn poll_more(&mut self, cx: &mut Context<'_>, closed: &'static str) -> Poll<io::Result<()>> {
@@ -47,6 +66,7 @@ impl Client {
 impl Upstream for Client {
     fn send_head(&mut self, request: &Request, context: &CallContext) -> io::Result<()> {
         (self.has_received, self.keep_alive, self.connection.has_written) = (false, false, false);
+        self.sent_at = context.now;
         self.connection.encoder = request.body.into();
         let out = self.connection.output.tail();
         encode::request(out, request, &self.endpoint.authority);
@@ -62,7 +82,8 @@ impl Upstream for Client {
     fn poll_head(&mut self, cx: &mut Context<'_>, request: &Request) -> Poll<io::Result<Response>> {
         let head = loop {
             if !self.connection.input.is_empty()
-                && let Some(head) = parse::response(self.connection.input.data(), request).map_err(invalid)?
+                && let Some(head) = parse::response(self.connection.input.data(), request)
+                    .map_err(|error| self.on_malformed(error))?
             {
                 break head;
             }
