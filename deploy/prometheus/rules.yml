@@ -174,3 +174,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
           action: Replace the certificate's files, or find the reason for the failed ACME renewal in the log
+
+      - alert: SeawallTrafficSpike
+        expr: seawall_balancer_spike_active == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: traffic is far above its usual rate"
+          action: Find the heaviest clients in the access log; add backends for a crowd, and filter a flood upstream

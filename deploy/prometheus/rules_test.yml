@@ -180,3 +180,13 @@ tests:
           - {labels: '{alertname="SeawallCertificateExpiry", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallCertificateExpiry", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallCertificateExpiry", instance="c", severity="critical"}', value: 1}
+
+  - interval: 1m
+    input_series:
+      - {series: 'seawall_balancer_spike_active{instance="a"}', values: '0x40'}
+      - {series: 'seawall_balancer_spike_active{instance="b"}', values: '0x20 1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallTrafficSpike", instance="b", severity="warning"}', value: 1}

@@ -59,10 +59,20 @@ impl RouteAdmission {
         client: impl FnOnce() -> Option<u64>,
         now: Mono,
     ) -> Result<Option<RoutePermits>, RouteRejection> {
+        self.admit_weighted(client, 1, now)
+    }
+
+    /// Like [`RouteAdmission::admit`], for a request that counts `cost` times against the rate limit.
+    pub fn admit_weighted(
+        &self,
+        client: impl FnOnce() -> Option<u64>,
+        cost: u32,
+        now: Mono,
+    ) -> Result<Option<RoutePermits>, RouteRejection> {
         if let Some(rate) = &self.rate
             && let Some(client) = client()
         {
-            rate.check(client, now)
+            rate.check_n(client, cost, now)
                 .map_err(|Exhausted { retry_at }| RouteRejection::RateLimited(retry_at))?;
         }
         let Some(bulkhead) = &self.bulkhead else { return Ok(None) };

@@ -13,6 +13,7 @@ use seawall_net::tls::{
 use seawall_policy::Clock;
 
 use crate::config::{self, Config, ListenerProtocol, PoolProtocol};
+use crate::error_page::{self, ErrorPages};
 use crate::resumption;
 
 /// A file's inode, size and change time, which differ after it is edited or replaced.
@@ -45,6 +46,7 @@ pub struct Files {
     pub certificates: Vec<Certificate>,
     /// By listener name.
     servers: HashMap<String, Arc<ServerConfig>>,
+    pub error_pages: Arc<ErrorPages>,
     /// By pool name.
     clients: HashMap<String, (ClientOptions, Arc<ClientConfig>)>,
     /// For connections to the ACME directory, and for its TLS-ALPN-01 validation.
@@ -115,6 +117,7 @@ impl Files {
             Ok(acme) => files.acme = acme,
             Err(error) => report("acme.ca_file".to_owned(), error),
         }
+        files.error_pages = Arc::new(ErrorPages::load(config, &mut errors));
         if errors.is_empty() { Ok(files) } else { Err(errors) }
     }
 
@@ -178,5 +181,6 @@ fn paths(config: &Config) -> impl Iterator<Item = &PathBuf> {
     let authorities = config.listener.iter().filter_map(|listener| listener.client_ca_file.as_ref());
     let pools = config.pool.values().filter_map(|pool| pool.tls.as_ref()).flat_map(pool_paths);
     let acme = config.acme.iter().flat_map(|acme| &acme.ca_file);
+    let pools = pools.chain(error_page::paths(config).map(|(_, path)| path));
     certificates.chain(authorities).chain(pools).chain(acme).chain([&config.ticket_key_file])
 }

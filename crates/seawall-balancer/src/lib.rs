@@ -13,12 +13,13 @@
 //! configuration does not affect open connections.
 
 pub mod access_log;
-mod admin_port;
 mod acme;
+mod admin_port;
 pub mod admission;
 pub mod api;
 pub mod backend;
 pub mod config;
+pub mod error_page;
 pub mod exchange;
 pub mod files;
 #[cfg(test)]
@@ -32,7 +33,9 @@ pub mod pool;
 mod resolver;
 mod resumption;
 mod service;
+mod spike;
 mod stack;
+mod stale;
 pub mod table;
 mod updater;
 

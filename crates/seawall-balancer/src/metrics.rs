@@ -1,5 +1,7 @@
 //! The balancer's metrics. Label values come from the enums below, never from a route or a client.
 
+use std::sync::atomic::AtomicU64;
+
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use seawall_net::server::RequestMetrics;
 use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
@@ -33,6 +35,8 @@ pub enum RequestOutcome {
     BadGateway,
     /// 504: no backend responded in time.
     UpstreamTimeout,
+    /// A stored response, because no backend could answer.
+    Stale,
     /// No response: the client disconnected.
     Abandoned,
 }
@@ -117,6 +121,9 @@ pub struct Metrics {
     pub connections: Gauge,
     /// When the first certificate expires, in Unix seconds; 0 without certificates.
     pub certificate_expiry: Gauge,
+    /// The request rate as a multiple of the usual one; 0 until that is known.
+    pub spike_ratio: Gauge<f64, AtomicU64>,
+    pub spike_active: Gauge,
     /// Ejections after a refused connection.
     pub ejections: Counter,
     pub breaker_trips: Counter,
@@ -154,6 +161,12 @@ impl Metrics {
                 "certificate_expiry_timestamp_seconds",
                 "When the first of the certificates expires; 0 if there are none",
             ),
+            spike_ratio: scope.metric(
+                "spike_ratio",
+                "Request rate as a multiple of the usual rate; 0 until that is known",
+                Gauge::default,
+            ),
+            spike_active: scope.gauge("spike_active", "1 during a traffic spike"),
             ejections: scope.counter("ejections", "Temporary backend ejections after a refused connection"),
             breaker_trips: scope.counter("breaker_trips", "Times a backend's circuit breaker opened"),
             pools_in_panic: scope

@@ -195,6 +195,7 @@ impl Updater {
                 }
                 _ = ticks.tick() => {
                     self.balancer.metrics.connections.set(self.frontends.connections().try_into().unwrap_or(i64::MAX));
+                    self.balancer.observe_traffic(self.host.seed, self.host.clock.now(), self.host.clock.wall());
                     self.reload_files().await;
                     if self.acme.tick() {
                         self.install_certificates();

@@ -72,6 +72,11 @@ pub trait Session {
         now: Mono,
     ) -> Option<Self::Attempt>;
 
+    /// Whether [`Session::give_up`] has something better than the response that was just not retried.
+    fn has_substitute(&self) -> bool {
+        false
+    }
+
     /// An attempt failed before the client received any of its response. Returns a retry, if any.
     fn on_failure(
         &mut self,
@@ -178,7 +183,7 @@ pub enum FailureKind {
     Silent,
     /// The connection broke, or the response is malformed.
     Broken,
-    /// A 502, 503 or 504 arrived while another attempt was still running.
+    /// A 502, 503 or 504 arrived while another attempt was still running, or the session has a substitute.
     Status,
 }
 

@@ -30,7 +30,6 @@ const BOTH: &[Stage] = &[Stage::Test, Stage::Bench];
 
 const PROGRAMS: &[RequiredProgram] = &[
     ("nginx", "nginx-light", BOTH, "a third-party HTTP origin, and the balancer's baseline"),
-    ("haproxy", "haproxy", BOTH, "a second proxy that the balancer is compared with"),
     ("h2load", "nghttp2-client", BOTH, "an independent HTTP/2 client and load generator"),
     ("curl", "curl", TEST, "a standard HTTP client for compatibility tests"),
     ("openssl", "openssl", TEST, "an independent TLS client and key generator"),
@@ -39,7 +38,6 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("node", "nodejs", TEST, "runs the JavaScript Redis clients that the graph is tested with"),
     ("npm", "npm", TEST, "installs those clients"),
     ("wrk", "wrk", BOTH, "an independent HTTP load generator"),
-    ("h2load", "nghttp2-client", BOTH, "an independent load generator for TLS and HTTP/2"),
     ("haproxy", "haproxy", BOTH, "a peer of the balancer, and its other baseline"),
     ("ngx_stream_module.so", "libnginx-mod-stream", BOTH, "an nginx module; a baseline for TCP proxying"),
     ("chromium", "chromium", TEST, "the browser for web page tests"),

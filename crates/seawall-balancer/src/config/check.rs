@@ -108,6 +108,7 @@ impl Config {
         );
         report.retries([&self.retry, &self.retry_connect, &self.retry_timeout].map(Some), self);
         report.policy("retry_budget", self.retry_budget.check());
+        self.spike.check(report);
         self.probe.check(report);
         report.policy("breaker", self.breaker.check());
         self.check_listeners(report);

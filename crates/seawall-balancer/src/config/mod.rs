@@ -10,6 +10,7 @@ mod network;
 mod pool;
 mod probe;
 mod route;
+mod spike;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use self::pool::{
 };
 pub use self::probe::{Probe, ProbeKind, ProbeOverrides};
 pub use self::route::{HeaderChanges, Redirect, Route, Split};
+pub use self::spike::Spike;
 pub use self::template::{Template, Variable};
 
 /// The `[balancer]` section.
@@ -81,6 +83,8 @@ pub struct Config {
     pub zone: String,
     /// The secret that TLS session tickets derive from. Empty means a random one for this process.
     pub ticket_key_file: PathBuf,
+    /// An HTML file that browsers get instead of the balancer's own 502, 503 and 504. Empty means none.
+    pub error_page: PathBuf,
     /// The admin API's listener.
     pub admin: Admin,
     pub access_log: AccessLog,
@@ -92,6 +96,7 @@ pub struct Config {
     pub retry_timeout: retry::Policy,
     /// Retry budget shared by all requests to one pool.
     pub retry_budget: retry::BudgetPolicy,
+    pub spike: Spike,
     /// Active health checks.
     pub probe: Probe,
     /// Per-backend circuit breaker. By default it opens for 30 s when 50 % of at least 20 requests in 10 s
@@ -172,6 +177,7 @@ impl Default for Config {
             trusted_proxies: Vec::new(),
             zone: String::new(),
             ticket_key_file: PathBuf::new(),
+            error_page: PathBuf::new(),
             admin: Admin::default(),
             access_log: AccessLog::default(),
             retry: retry::Policy {
@@ -183,6 +189,7 @@ impl Default for Config {
             retry_connect: retry::Policy::connect_failure(),
             retry_timeout: retry::Policy::timeout_once(),
             retry_budget: retry::BudgetPolicy::default(),
+            spike: Spike::default(),
             probe: Probe::default(),
             breaker: breaker::Policy::failure_ratio(),
             listener: Vec::new(),

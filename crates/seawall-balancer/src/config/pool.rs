@@ -59,6 +59,10 @@ pub struct Pool {
     pub retry_budget: Option<retry::BudgetPolicy>,
     pub hedge: Option<hedge::Policy>,
     pub adaptive: Option<adaptive::Policy>,
+    /// How long past its freshness a copy of a response is served when no backend can answer. Zero keeps none.
+    #[serde(with = "duration")]
+    pub stale_if_error: Duration,
+    pub error_page: Option<PathBuf>,
 }
 
 fn some_breaker<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<breaker::Policy>, D::Error> {
@@ -90,6 +94,8 @@ impl Default for Pool {
             retry_budget: None,
             hedge: None,
             adaptive: None,
+            stale_if_error: Duration::ZERO,
+            error_page: None,
         }
     }
 }

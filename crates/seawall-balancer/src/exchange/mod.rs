@@ -7,9 +7,12 @@
 //! ```
 
 mod context;
+mod fallback;
 mod flow;
 mod forwarded;
 mod outcome;
+#[cfg(test)]
+mod overload_tests;
 mod report;
 mod retry;
 mod rewrite;
@@ -17,7 +20,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,7 +33,7 @@ use seawall_net::admission::{Admission, AdmissionPermit};
 use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::{self, Priority};
-use seawall_policy::{Mono, Rng};
+use seawall_policy::{Mono, Rng, Wall};
 use seawall_proxy::handler::{Client, Decision, Target};
 use seawall_proxy::{Handler, Reply, Request, l4};
 
@@ -46,6 +49,8 @@ use crate::acme::HttpTokens;
 use crate::config::Timeout;
 use crate::metrics::{Metrics, RequestOutcome};
 use crate::pick::weighted;
+use crate::spike::SpikeGuard;
+use crate::stale::StaleCache;
 use crate::table::{RouteEntry, Table};
 
 /// What all workers share.
@@ -57,6 +62,8 @@ pub struct Balancer {
     pub(crate) metrics: Metrics,
     pub(crate) acme_tokens: Arc<HttpTokens>,
     log: Option<AccessLog>,
+    spike: SpikeGuard,
+    stale: StaleCache,
 }
 
 impl Balancer {
@@ -75,12 +82,19 @@ impl Balancer {
             metrics,
             acme_tokens: Arc::default(),
             log,
+            spike: SpikeGuard::default(),
+            stale: StaleCache::default(),
         }
     }
 
     #[must_use]
     pub fn table(&self) -> Arc<Table> {
         self.table.load_full()
+    }
+
+    /// Updates the spike signal. Call it once a second.
+    pub(crate) fn observe_traffic(&self, seed: u64, now: Mono, wall: Wall) {
+        self.spike.observe(&self.table().config.spike, &self.metrics, seed, now, wall);
     }
 
     pub fn replace_table(&self, table: Table) {
@@ -108,6 +122,8 @@ impl View {
 pub struct Router {
     view: RefCell<Rc<View>>,
     rng: RefCell<Rng>,
+    /// Requests that the spike signal has not been told of yet.
+    requests: Cell<u64>,
 }
 
 /// Why a request is not forwarded now.
@@ -125,7 +141,11 @@ impl From<Refusal> for Stop {
 impl Router {
     #[must_use]
     pub fn new(balancer: Arc<Balancer>, seed: u64) -> Router {
-        Router { view: RefCell::new(View::new(balancer)), rng: RefCell::new(Rng::new(seed)) }
+        Router {
+            view: RefCell::new(View::new(balancer)),
+            rng: RefCell::new(Rng::new(seed)),
+            requests: Cell::new(0),
+        }
     }
 
     fn view(&self) -> Rc<View> {
@@ -168,7 +188,9 @@ impl Router {
         let priority = route.admission.priority.lowered_to(context.priority);
         let admission = AdmissionRequest { deadline, waited: delayed, ..AdmissionRequest::new(priority) };
         let global = admit(&view.balancer.admission, &admission, now)?;
-        let route_permits = route.admission.admit(|| origin.rate_key(request, client), now);
+        let rate_key = || origin.rate_key(request, client);
+        let cost = view.balancer.spike.admit(config, &route.config, &view.balancer.admission, rate_key, now);
+        let route_permits = cost.and_then(|cost| route.admission.admit_weighted(rate_key, cost, now));
         let route_permits = route_permits.map_err(|rejection| Refusal::by_route(rejection, now))?;
         rewrite::redirect(route, request, &origin)?;
         context::count_hop(request)?;
@@ -178,11 +200,16 @@ impl Router {
         let pool = &table.pools[pool_index];
         let admitted = Admitted::new(global, route_permits, pool)?;
         let (affinity, idempotent) = (context::affinity(pool, request, origin.ip), is_idempotent(request));
+        let mut stale = view.balancer.stale.begin(request, client, origin.scheme(), route, pool);
+        let wants_page = table.error_pages.are_wanted(request);
         origin.write_headers(request, client);
         rewrite::request(route, request, &origin);
         // Backends then shed the request as early as the balancer does.
         if priority > Priority::P0 {
             request.fields.set(priority::HEADER, priority.as_str());
+        }
+        if let Some(stale) = &mut stale {
+            stale.on_forward(request);
         }
         let (deadline, attempt, is_https) =
             (deadline.map(|deadline| deadline.at), context.attempt, origin.is_https);
@@ -197,6 +224,8 @@ impl Router {
             is_https,
             at: now,
             addresses,
+            stale,
+            wants_page,
         };
         Ok(RequestSession::begin(view.clone(), start, admitted, rng, log_info.take()))
     }
@@ -238,10 +267,16 @@ impl Handler for Router {
         now: Mono,
     ) -> Decision<RequestSession> {
         let (view, mut log_info) = (self.view(), None);
+        self.requests.set(self.requests.get() + u64::from(!delayed));
         match self.route(&view, request, client, delayed, &mut log_info, now) {
             Ok(decision) => decision,
             Err(Stop::Delay(delay)) => Decision::Delay(delay),
-            Err(Stop::Refuse(refusal)) => Decision::Reply(record_refusal(&view.balancer, refusal, log_info)),
+            Err(Stop::Refuse(mut refusal)) => {
+                if view.table.error_pages.are_wanted(request) {
+                    view.table.error_pages.apply(None, &mut refusal.reply);
+                }
+                Decision::Reply(record_refusal(&view.balancer, refusal, log_info))
+            }
         }
     }
 
@@ -269,6 +304,7 @@ impl Handler for Router {
 
     fn on_queue_wait(&self, wait: Duration) {
         self.view().balancer.admission.observe_external_wait(wait);
+        self.view().balancer.spike.count(self.requests.take());
     }
 }
 

@@ -20,7 +20,7 @@ use seawall_proxy::{Reply, Response, Session};
 use super::outcome::Refusal;
 use super::report::{classify, report};
 use super::retry::Attempts;
-use super::{View, record_refusal, rewrite};
+use super::{View, fallback, record_refusal, rewrite};
 use crate::access_log::{Completion, RequestInfo};
 use crate::admission::RoutePermits;
 use crate::backend::InFlightAttempt;
@@ -28,6 +28,7 @@ use crate::config::Timeout;
 use crate::metrics::{RequestOutcome, RetryReason};
 use crate::pick::{Affinity, Choice};
 use crate::pool::Pool;
+use crate::stale::StaleRequest;
 use crate::table::RouteEntry;
 
 /// A response with this header is never retried.
@@ -46,6 +47,9 @@ pub(super) struct Start {
     pub(super) at: Mono,
     /// For the PROXY header, if the pool sends one.
     pub(super) addresses: Option<Arc<Addresses>>,
+    pub(super) stale: Option<Box<StaleRequest>>,
+    /// Whether an error should be an HTML page.
+    pub(super) wants_page: bool,
 }
 
 /// The permits of a request.
@@ -105,7 +109,7 @@ impl RequestSession {
     /// Picks the first backend.
     pub(super) fn begin(
         view: Rc<View>,
-        start: Start,
+        mut start: Start,
         admitted: Admitted,
         rng: Rng,
         log_info: Option<Box<RequestInfo>>,
@@ -117,8 +121,8 @@ impl RequestSession {
             if pool.may_warn(now) {
                 tracing::warn!(pool = %pool.id, status = 503, "request failed: the pool has no eligible backend");
             }
-            let mut refusal = Refusal::new(RequestOutcome::NoBackends);
-            rewrite::response(&view.table.routes[start.route_index], &mut refusal.reply.fields);
+            let refusal =
+                fallback::choose(&view.table, &mut start, Refusal::new(RequestOutcome::NoBackends), now);
             return Decision::Reply(record_refusal(&view.balancer, refusal, log_info));
         };
         let (hedge_at, no_retry, last_outcome, status) = (None, false, Outcome::Abandoned, None);
@@ -253,13 +257,20 @@ impl Session for RequestSession {
             self.pool().members[attempt.member].backend.latency.record(latency);
         }
         self.no_retry = response.fields.contains(NO_RETRY);
-        if !replayable || self.no_retry || !matches!(response.status.as_u16(), 502..=504) {
+        if !matches!(response.status.as_u16(), 502..=504) {
             return None;
         }
-        // Without a retry, the backend's own error is more useful to the client than a generated one.
-        let retry = self.retry(attempt.outcome, RetryReason::Status, now)?;
-        self.report(attempt, attempt.outcome, false, now);
-        Some(retry)
+        let may_retry = replayable && !self.no_retry;
+        let retry = may_retry.then(|| self.retry(attempt.outcome, RetryReason::Status, now)).flatten();
+        // Without a retry or a stale copy, the backend's own error is more useful to the client than a generated one.
+        if retry.is_some() || self.start.stale.as_mut().is_some_and(|stale| stale.find(now)) {
+            self.report(attempt, attempt.outcome, false, now);
+        }
+        retry
+    }
+
+    fn has_substitute(&self) -> bool {
+        self.start.stale.as_ref().is_some_and(|stale| stale.is_found())
     }
 
     fn on_failure(
@@ -294,11 +305,19 @@ impl Session for RequestSession {
 
     fn on_relay(&mut self, attempt: &Attempt, response: &mut Response, now: Mono) {
         self.record_response(response.status, attempt.outcome, now);
+        if let Some(stale) = &mut self.start.stale {
+            let route = &self.view.table.routes[self.start.route_index];
+            stale.on_relay(response, |fields| rewrite::response(route, fields), now);
+        }
         self.set_sticky_cookie(attempt.member, response);
         rewrite::response(self.route(), &mut response.fields);
     }
 
-    fn on_data(&mut self, _: &[u8]) {}
+    fn on_data(&mut self, data: &[u8]) {
+        if let Some(stale) = &mut self.start.stale {
+            stale.on_data(data);
+        }
+    }
 
     fn on_stream(&mut self, relayed: Option<&mut Attempt>, now: Mono) {
         (self.admitted.in_flight, self.admitted.adaptive) = (None, None);
@@ -308,21 +327,24 @@ impl Session for RequestSession {
     }
 
     fn give_up(mut self, error: &Error, now: Mono) -> Reply {
-        let Refusal { outcome, mut reply } = Refusal::after(error);
-        if reply.status.is_server_error() && self.pool().may_warn(now) {
-            let (pool, tried, status) = (self.pool(), self.attempts.tried(), reply.status.as_u16());
+        let refusal = Refusal::after(error);
+        if refusal.reply.status.is_server_error() && self.pool().may_warn(now) {
+            let (pool, tried, status) = (self.pool(), self.attempts.tried(), refusal.reply.status.as_u16());
             let backend = tried.last().map(|index| pool.members[*index].backend.address().to_string());
             let error =
                 if let Error::Upstream(failure) = error { &failure.detail } else { "the deadline passed" };
             tracing::warn!(route = %self.route(), pool = %pool.id, backend, attempts = tried.len(), status, error, "request failed");
         }
-        rewrite::response(self.route(), &mut reply.fields);
+        let Refusal { outcome, reply } = fallback::choose(&self.view.table, &mut self.start, refusal, now);
         self.record_response(reply.status, self.last_outcome, now);
         self.finish(outcome.unwrap_or(RequestOutcome::BadGateway), None, now);
         reply
     }
 
     fn on_end(mut self, mut relayed: Option<Attempt>, end: End, now: Mono) {
+        if let (Some(stale), End::Complete) = (&mut self.start.stale, end) {
+            stale.on_complete();
+        }
         let head_outcome = relayed.as_ref().map_or(Outcome::Abandoned, |attempt| attempt.outcome);
         let (outcome, result) = match end {
             End::Complete | End::TimedOut if head_outcome == Outcome::Success => {

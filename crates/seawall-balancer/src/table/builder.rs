@@ -112,7 +112,15 @@ impl TableBuilder {
         }
         self.pools = pools.iter().map(|pool| (pool.id.clone(), pool.clone())).collect();
         self.prune(config, now);
-        Table { config: config.clone(), index: Index::new(&mut routes), routes, pools, l4_routes }
+        let error_pages = files.error_pages.clone();
+        Table {
+            config: config.clone(),
+            index: Index::new(&mut routes),
+            routes,
+            pools,
+            l4_routes,
+            error_pages,
+        }
     }
 
     fn pool(&mut self, id: &PoolId, config: &Config, files: &Files, now: Mono) -> Arc<Pool> {

@@ -29,6 +29,7 @@ use self::index::Index;
 use self::l4::L4Route;
 use crate::admission::RouteAdmission;
 use crate::config::{Config, Route};
+use crate::error_page::ErrorPages;
 use crate::pool::Pool;
 
 /// A route, resolved to its admission control and pools.
@@ -80,6 +81,7 @@ pub struct Table {
     pub pools: Vec<Arc<Pool>>,
     /// By the name of the listener.
     pub(crate) l4_routes: HashMap<String, L4Route>,
+    pub error_pages: Arc<ErrorPages>,
     index: Index,
 }
 

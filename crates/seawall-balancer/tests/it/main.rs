@@ -12,5 +12,5 @@ mod failover;
 mod fixture;
 mod forward;
 mod health;
-mod tls;
 mod l4;
+mod tls;

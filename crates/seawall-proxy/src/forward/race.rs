@@ -103,6 +103,10 @@ impl<'a, S: Session> Exchange<'a, S> {
                 match (self.session.on_response(&mut call.attempt, &response, replayable, now), response.body)
                 {
                     (Some(retry), _) => *call = self.restart(retry, now),
+                    (None, _) if self.session.has_substitute() => {
+                        let failure = Failure::new(FailureKind::Status, true, response.status);
+                        return Some(Err(Error::Upstream(failure)));
+                    }
                     (None, BodyLength::Known(length @ 1..)) if self.holds_response() => {
                         call.hold(response, length, now);
                     }

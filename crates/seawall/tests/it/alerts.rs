@@ -22,7 +22,11 @@ fn alert_rules_pass_promtool_check_and_test() {
 fn every_alert_has_summary_and_action() {
     let rules = std::fs::read_to_string(RULES).unwrap();
     let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
-    assert_eq!(alerts.len(), 2 * 8, "each of the 8 conditions has a warning and a critical alert");
+    assert_eq!(
+        alerts.len(),
+        2 * 8 + 1,
+        "8 conditions have a warning and a critical alert, a spike only a warning"
+    );
     for alert in alerts {
         assert!(alert.contains("summary: ") && alert.contains("action: "), "{alert}");
     }
@@ -41,9 +45,9 @@ fn metrics(rules: &str, system: &str) -> BTreeSet<String> {
     let names = words.filter(|word| !word.contains(':'));
     let names = names.filter(|word| word.starts_with("seawall_") || word.starts_with("process_"));
     let owner = |name: &str| SYSTEMS.into_iter().find(|owner| name.starts_with(&format!("seawall_{owner}_")));
-    let names = names.filter(|name| owner(name).is_none_or(|owner| owner == system));
-    // The balancer's own tests read its metric.
+    // The balancer's own tests check its metrics.
     let names = names.filter(|name| !name.starts_with("seawall_balancer_"));
+    let names = names.filter(|name| owner(name).is_none_or(|owner| owner == system));
     // Strip series suffixes to get the metric family.
     let suffixes = ["_total", "_bucket", "_sum", "_count"];
     names.map(|name| suffixes.iter().fold(name, |name, end| name.trim_end_matches(end)).to_owned()).collect()
