@@ -1,0 +1,168 @@
+//! Bodies as streams: backpressure, trailers, interim and early responses, and timeouts that measure silence.
+
+use std::io::{self, Read, Write};
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::fixture::wait_until;
+use crate::script::{Peer, Script};
+
+const CHUNKED: &str = "transfer-encoding: chunked\r\n";
+const STREAM_START: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nfirst\r\n";
+const ENDLESS: &str = "content-length: 1000000000000\r\n";
+
+/// Checks that the sender stalls while the receiver does not read, and that nothing is lost when it does.
+fn assert_backpressure(sender: &mut Peer, receiver: &mut Peer) {
+    /// Well above what the kernel buffers on two connections.
+    const BUFFERED_MAX: usize = 128 << 20;
+    let socket = sender.0.get_mut();
+    socket.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
+    let mut sent = 0;
+    while let Ok(written) = socket.write(&[b'x'; 1 << 16]) {
+        sent += written;
+        assert!(sent < BUFFERED_MAX, "the balancer keeps reading");
+    }
+    assert_eq!(io::copy(&mut (&mut receiver.0).take(sent as u64), &mut io::sink()).unwrap(), sent as u64);
+    sender.0.get_ref().set_write_timeout(None).unwrap();
+    sender.send("more");
+    assert_eq!(receiver.read_to("more"), "more");
+}
+
+#[test]
+fn sender_stalls_until_the_receiver_reads_in_both_directions() {
+    let script = Script::start("");
+    let (mut client, mut backend) = script.forward("POST /", ENDLESS);
+    assert_backpressure(&mut client, &mut backend);
+    backend.send(&format!("HTTP/1.1 200 OK\r\n{ENDLESS}\r\n"));
+    assert_eq!(client.status(), 200);
+    assert_backpressure(&mut backend, &mut client);
+    assert_backpressure(&mut client, &mut backend);
+}
+
+#[test]
+fn chunked_get_body_and_trailers_pass_both_ways() {
+    let script = Script::start("");
+    let (mut client, mut backend) = script.forward("GET /", &format!("te: trailers\r\n{CHUNKED}"));
+    client.send("4\r\nbody\r\n0\r\nx-sum: 1\r\n\r\n");
+    assert_eq!(backend.head(), "4\r\nbody\r\n0\r\nx-sum: 1\r\n\r\n");
+    backend.send(&format!("{STREAM_START}0\r\nx-sum: 2\r\n\r\n"));
+    assert_eq!(client.status(), 200);
+    assert_eq!(client.head(), "5\r\nfirst\r\n0\r\nx-sum: 2\r\n\r\n");
+}
+
+#[test]
+fn chunks_override_the_content_length_of_a_response() {
+    let script = Script::start("");
+    let (mut client, mut backend) = script.forward("GET /", "");
+    backend.send(&format!("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n{CHUNKED}\r\n5\r\nwhole\r\n0\r\n\r\n"));
+    let head = client.head();
+    assert!(head.starts_with("http/1.1 200") && !head.contains("content-length"), "{head}");
+    assert_eq!(client.head(), "5\r\nwhole\r\n0\r\n\r\n");
+}
+
+#[test]
+fn interim_responses_are_forwarded_as_they_come() {
+    let script = Script::start("");
+    let (mut client, mut backend) = script.forward("POST /", "expect: 100-continue\r\ncontent-length: 4\r\n");
+    backend.send("HTTP/1.1 100 Continue\r\n\r\n");
+    assert_eq!(client.status(), 100);
+    client.send("body");
+    backend.read_to("body");
+    backend.send("HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\n\r\n");
+    assert_eq!(client.head(), "http/1.1 103 early hints\r\nlink: </a.css>\r\n\r\n");
+    backend.respond("done");
+    assert_eq!(client.status(), 200);
+}
+
+#[test]
+fn backend_decides_whether_to_continue() {
+    let script = Script::start("");
+    let mut client = script.request("POST /", "expect: 100-continue\r\ncontent-length: 4\r\n");
+    let mut backend = script.accept();
+    assert!(backend.head().contains("expect: 100-continue"));
+    backend.send("HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n");
+    assert_eq!(client.status(), 401);
+    assert_eq!(backend.rest(), "", "a connection that is owed a body is not reused");
+}
+
+#[test]
+fn early_error_reaches_a_client_that_is_still_uploading() {
+    let script = Script::start("");
+    let (mut client, mut backend) = script.forward("POST /", ENDLESS);
+    let mut upload = client.0.get_ref().try_clone().unwrap();
+    let uploading = std::thread::spawn(move || while upload.write_all(&[b'x'; 1 << 16]).is_ok() {});
+    backend.read_to("x");
+    backend.send("HTTP/1.1 413 Too Large\r\ncontent-length: 3\r\n\r\nbig");
+    // With unread input, so that the close is a reset.
+    drop(backend);
+    assert_eq!((client.status(), &*client.read_to("big")), (413, "big"));
+    client.shut_down_sending();
+    uploading.join().unwrap();
+}
+
+#[test]
+fn upload_continues_after_an_early_success() {
+    let script = Script::start("");
+    let (mut client, mut backend) = script.forward("POST /", "content-length: 4\r\n");
+    backend.respond("accepted");
+    client.read_to("accepted");
+    client.send("bodyGET /next HTTP/1.1\r\nhost: one.test\r\n\r\n");
+    assert_eq!(backend.read_to("body"), "body");
+    // So that the next request needs a new connection, however long the first was idle.
+    drop(backend);
+    assert!(script.accept().head().starts_with("get /next "));
+}
+
+#[test]
+fn transfer_may_outlast_the_timeouts_while_it_makes_progress() {
+    const STEPS: usize = 25;
+    let script = Script::start("idle_timeout = '2s'\ntry_timeout = '2s'");
+    let length = format!("content-length: {STEPS}\r\n");
+    let (mut uploader, mut receiver) = script.forward("POST /", &length);
+    let (mut downloader, mut sender) = script.forward("GET /", "");
+    sender.send(&format!("HTTP/1.1 200 OK\r\n{length}\r\n"));
+    for _ in 0..STEPS {
+        sleep(Duration::from_millis(130));
+        uploader.send("x");
+        sender.send("x");
+    }
+    receiver.read_to(&"x".repeat(STEPS));
+    receiver.respond("");
+    assert_eq!([uploader.status(), downloader.status()], [200, 200]);
+    downloader.read_to(&"x".repeat(STEPS));
+}
+
+#[test]
+fn idle_timeout_is_per_route_and_a_silent_stream_is_no_failure() {
+    let script =
+        Script::start("route = [{ pool = 'app' }, { path = '/short', pool = 'app', idle_timeout = '1s' }]");
+    let [mut long, mut short] = ["GET /", "GET /short"].map(|request| {
+        let (mut client, mut backend) = script.forward(request, "");
+        backend.send(STREAM_START);
+        client.read_to("first\r\n");
+        (client, backend)
+    });
+    assert_eq!(short.0.rest(), "", "cut off, without a last chunk");
+    long.1.send("4\r\nlate\r\n");
+    long.0.read_to("late");
+    assert!(!script.fixture.metrics().contains("backend_failures_total{"));
+
+    let mut unanswered = script.forward("GET /short", "");
+    let mut unfinished = script.forward("POST /short", "content-length: 4\r\n");
+    assert_eq!([unanswered.0.status(), unfinished.0.status()], [504, 408]);
+}
+
+#[test]
+fn open_streams_do_not_count_as_requests_in_flight() {
+    let script = Script::start("in_flight_max = 2");
+    let streams = [(); 10].map(|()| {
+        let (mut client, mut backend) = script.forward("GET /", "");
+        backend.send(STREAM_START);
+        client.read_to("first\r\n");
+        (client, backend)
+    });
+    let waiting = [(); 2].map(|()| script.forward("GET /", ""));
+    assert_eq!(script.fixture.get("/").status, 503, "requests without a response do count");
+    drop((streams, waiting));
+    wait_until("everything is released", || script.fixture.in_flight() == 0);
+}
