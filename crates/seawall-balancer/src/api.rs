@@ -5,6 +5,9 @@
 //! | `GET /backends` | every pool and the current state of its backends |
 //! | `GET /routes` | every route, in matching order within each host |
 //! | `GET /explain?host=H&path=P&method=M` | where such a request would be routed, and why |
+//!
+//! `/explain` also takes `header=Name: value` (repeatable), and `listener=NAME` or `scheme=http|https`. The
+//! endpoints for operators are in [`crate::live::api`].
 
 use std::sync::Arc;
 
@@ -15,9 +18,9 @@ use axum::{Json, Router};
 use http::{Method, StatusCode};
 use seawall_net::problem::Problem;
 use seawall_proxy::Request;
+use seawall_proxy::fields::{is_token, is_value};
 use serde::{Deserialize, Serialize};
 
-use crate::config::DEFAULT_LISTENER;
 use crate::service::Service;
 
 /// `GET /backends`.
@@ -125,24 +128,6 @@ impl Explanation {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ExplainQuery {
-    host: String,
-    #[serde(default = "default_path")]
-    path: String,
-    #[serde(default = "default_method")]
-    method: String,
-}
-
-fn default_path() -> String {
-    "/".to_owned()
-}
-
-fn default_method() -> String {
-    Method::GET.to_string()
-}
-
 pub(crate) fn router(service: Arc<Service>) -> Router {
     let wrong_method = || async { Problem::method_not_allowed("use GET") };
     Router::new()
@@ -152,7 +137,7 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .fallback(|| async {
             let message =
-                "no such endpoint; use /backends, /routes, /explain, /metrics, /-/healthy or /-/ready";
+                "no such endpoint; use /backends, /routes, /explain, /config, /metrics, /-/healthy or /-/ready";
             Problem::not_found(message)
         })
         .with_state(service)
@@ -168,18 +153,52 @@ async fn routes(State(service): State<Arc<Service>>) -> Json<Routes> {
 
 async fn explain(
     State(service): State<Arc<Service>>,
-    query: Result<Query<ExplainQuery>, QueryRejection>,
+    query: Result<Query<Vec<(String, String)>>, QueryRejection>,
 ) -> Result<Json<Explanation>, Problem> {
     let usage = "example: /explain?host=links.localhost&path=/&method=GET";
     let bad_query =
         |reason: String| Problem::new(StatusCode::BAD_REQUEST, "bad_query", format!("{reason}; {usage}"));
-    let Query(query) = query.map_err(|e| bad_query(e.body_text()))?;
-    let method = query.method.to_ascii_uppercase();
-    let method =
-        method.parse::<Method>().map_err(|_| bad_query(format!("invalid method {:?}", query.method)))?;
-    if !query.path.starts_with('/') {
-        return Err(bad_query("path must start with /".to_owned()));
+    let Query(parameters) = query.map_err(|e| bad_query(e.body_text()))?;
+    let (request, listener) = described_request(&service, parameters).map_err(bad_query)?;
+    Ok(Json(service.explain(request, &listener)))
+}
+
+/// The request that the parameters of `/explain` describe, and its listener.
+fn described_request(
+    service: &Service,
+    parameters: Vec<(String, String)>,
+) -> Result<(Request, String), String> {
+    let mut request = Request { method: Method::GET, target: "/".to_owned(), ..Request::default() };
+    let (mut host, mut host_header, mut listener, mut is_https) = (None, None, None, None);
+    for (name, value) in parameters {
+        match name.as_str() {
+            "host" => host = Some(value),
+            "path" if value.starts_with('/') => request.target = value,
+            "path" => return Err("path must start with /".to_owned()),
+            "method" => {
+                let method = value.to_ascii_uppercase().parse();
+                request.method = method.map_err(|_| format!("invalid method {value:?}"))?;
+            }
+            "header" => {
+                let is_valid = |(name, value): &(&str, &str)| {
+                    is_token(name.as_bytes()) && is_value(value.trim().as_bytes())
+                };
+                let header = value.split_once(':').filter(is_valid);
+                match header.ok_or_else(|| format!("invalid header {value:?}; use Name: value"))? {
+                    (name, value) if name.eq_ignore_ascii_case("host") => {
+                        host_header = Some(value.trim().to_owned())
+                    }
+                    (name, value) => request.fields.push(name, value.trim()),
+                }
+            }
+            "listener" => listener = Some(value),
+            "scheme" if value == "http" || value == "https" => is_https = Some(value == "https"),
+            "scheme" => return Err("scheme must be http or https".to_owned()),
+            _ => return Err(format!("unknown parameter {name:?}")),
+        }
     }
-    let request = Request { method, target: query.path, authority: query.host, ..Request::default() };
-    Ok(Json(service.explain(request, DEFAULT_LISTENER)))
+    let host = host.ok_or("host is missing")?;
+    let listener = service.listener(listener.as_deref(), is_https, &host)?;
+    request.authority = host_header.unwrap_or(host);
+    Ok((request, listener))
 }

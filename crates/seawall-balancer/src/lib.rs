@@ -2,8 +2,8 @@
 //!
 //! `seawall-proxy` moves the bytes; this crate decides. Start reading at [`exchange`], which makes every
 //! decision about a request without doing I/O. It finds the route in the [`table`], selects a member of the
-//! [`pool`] with [`pick`], and records the outcome on that [`backend`]. `updater` applies configurations,
-//! `health` runs the active health checks, [`access_log`] logs each finished request, [`start`] wires the parts
+//! [`pool`] with [`pick`], and records the outcome on that [`backend`]. [`live`] chooses the
+//! configuration and `updater` applies it, `health` runs the active health checks, [`access_log`] logs each finished request, [`start`] wires the parts
 //! together, and `service` backs the admin API, which has its own port.
 //!
 //! ## Invariants
@@ -27,6 +27,7 @@ mod fixture;
 mod frontends;
 mod health;
 mod latency;
+pub mod live;
 pub mod metrics;
 pub mod pick;
 pub mod pool;
@@ -59,6 +60,7 @@ use crate::exchange::{Balancer, Router};
 use crate::files::{Files, TlsState};
 use crate::frontends::Frontends;
 use crate::health::HealthChecker;
+use crate::live::Controller;
 use crate::metrics::Metrics;
 use crate::service::Service;
 use crate::table::TableBuilder;
@@ -93,23 +95,26 @@ async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running
 
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
     let table_changed = Arc::new(Notify::new());
+    let mut controller =
+        Controller::new(config.clone(), deps.config, deps.discovery.clone(), deps.files.data_dir(), &host);
     let discovery = Discovery::start(deps.discovery, &host);
     let acme_dir = deps.files.data_dir().join("balancer/acme");
     let mut updater =
         Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone(), acme_dir);
-    updater.apply(config.clone()).await.map_err(|errors| Fault::new(errors.join("; ")))?;
-    let endpoints = endpoints(&config, &updater.frontends, admin.addr);
+    controller.start(&mut updater).await.map_err(|errors| Fault::new(errors.join("; ")))?;
+    let endpoints = endpoints(&balancer.table().config, &updater.frontends, admin.addr);
 
     let (state, state_rx) = watch::channel(State::Ready);
+    let state_rx = controller.readiness(state_rx);
     host.tasks
         .critical("balancer-health", HealthChecker::new(balancer.clone(), &host, table_changed, state).run());
     load::watch(&admission, &host);
     let service = Arc::new(Service::new(balancer, host.clock.clone()));
-    let api = stack::admin(service, host.clock.clone());
+    let api = stack::admin(service, controller.operations(), host.clock.clone());
     let running = Running::new(endpoints, state_rx.clone(), &host.tasks);
     host.tasks.clone().critical("balancer", async move {
         let admin = admin_port::serve(admin, api, state_rx, &host);
-        let (drained, ()): (Drained, ()) = tokio::join!(updater.run(deps.config), admin);
+        let (drained, ()): (Drained, ()) = tokio::join!(updater.run(controller), admin);
         log.close().await;
         host.tasks.finish(End::Stopped(drained));
     });

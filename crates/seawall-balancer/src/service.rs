@@ -8,7 +8,7 @@ use seawall_policy::{Clock, Mono};
 use seawall_proxy::Request;
 
 use crate::api::{Backend, Backends, ExcludedBackend, Explanation, Pool, Route, Routes};
-use crate::config::Algorithm;
+use crate::config::{Algorithm, DEFAULT_LISTENER, Listener, ListenerProtocol};
 use crate::exchange::{Balancer, is_idempotent, normalize};
 use crate::pick::{Mode, PoolHealth, exclusion_reason};
 use crate::pool::{self, Member, Settings, WEIGHT_UNIT};
@@ -39,6 +39,34 @@ impl Service {
         Routes { routes: table.routes.iter().map(|entry| route_view(&table, entry)).collect() }
     }
 
+    /// The listener called `name`; or else the one that a URL with this scheme and authority reaches, by its port if
+    /// one has that; or else the default one.
+    pub(crate) fn listener(
+        &self,
+        name: Option<&str>,
+        is_https: Option<bool>,
+        authority: &str,
+    ) -> Result<String, String> {
+        let all: Vec<Listener> =
+            self.balancer.table().config.listeners().into_iter().map(|(_, l)| l).collect();
+        let found = match (name, is_https) {
+            (Some(name), _) => all.iter().find(|listener| listener.name == name),
+            (None, None) => return Ok(DEFAULT_LISTENER.to_owned()),
+            (None, Some(is_https)) => {
+                let (protocol, usual) =
+                    if is_https { (ListenerProtocol::Https, 443) } else { (ListenerProtocol::Http, 80) };
+                let port =
+                    authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(usual);
+                let candidates = all.iter().filter(|listener| listener.protocol == protocol);
+                candidates.min_by_key(|listener| listener.listen.port() != port)
+            }
+        };
+        found.map(|listener| listener.name.clone()).ok_or_else(|| {
+            let names: Vec<&str> = all.iter().map(|listener| listener.name.as_str()).collect();
+            format!("no listener has this name or scheme; the listeners are {}", names.join(", "))
+        })
+    }
+
     /// Explains how the first attempt of a request on `listener` would be routed.
     pub(crate) fn explain(&self, mut request: Request, listener: &str) -> Explanation {
         let (table, now) = (self.balancer.table(), self.clock.now());
@@ -48,6 +76,11 @@ impl Service {
             let (status, message) =
                 (refusal.reply.status.as_u16(), error["error"]["message"].as_str().unwrap_or_default());
             return Explanation::rejected(format!("{subject} returns {status}: {message}"));
+        }
+        if table.config.listener.iter().any(|own| own.name == listener && own.redirect_to_https) {
+            return Explanation::rejected(format!(
+                "{subject} returns 308 to its https:// URL: listener {listener} has redirect_to_https"
+            ));
         }
         let Some(entry) = table.find(&request, listener).map(|index| &table.routes[index]) else {
             let route_count = table.routes.len();

@@ -7,13 +7,15 @@ use axum::Router;
 use seawall_net::layer::deadline::DeadlineLayer;
 use seawall_policy::Clock;
 
-use crate::api;
+use crate::live::Operations;
 use crate::service::Service;
+use crate::{api, live};
 
 /// The admin router. The HTTP engine applies limits, health endpoints, authentication and admission control
 /// before it.
-pub(crate) fn admin(service: Arc<Service>, clock: Arc<dyn Clock>) -> Router {
+pub(crate) fn admin(service: Arc<Service>, operations: Operations, clock: Arc<dyn Clock>) -> Router {
     api::router(service)
+        .merge(live::api::router(operations))
         // Honour the caller's deadline: a listing of 1,000 backends is useless once the caller has given up.
         .layer(DeadlineLayer::new(clock))
 }

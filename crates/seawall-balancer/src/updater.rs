@@ -22,8 +22,9 @@ use crate::config::Config;
 use crate::exchange::Balancer;
 use crate::files::{Files, TlsState};
 use crate::frontends::Frontends;
+use crate::live::{Controller, Overrides};
 use crate::resolver::{Resolved, Resolver, system_lookup};
-use crate::table::TableBuilder;
+use crate::table::{Table, TableBuilder};
 
 /// Minimum time between rebuilds: restarting a service with 1,000 instances produces 1,000 changes.
 const REBUILD_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -48,6 +49,7 @@ pub(crate) struct Updater {
     /// The problems of the last attempt to reload changed files, which are logged once.
     file_errors: Vec<String>,
     builder: TableBuilder,
+    overrides: Overrides,
     discovery: Discovery,
     services: BTreeMap<String, watch::Receiver<Snapshot>>,
     resolver: Resolver,
@@ -74,6 +76,7 @@ impl Updater {
             files: Arc::default(),
             file_errors: Vec::new(),
             builder: TableBuilder::new(host.seed),
+            overrides: Overrides::default(),
             discovery,
             services: BTreeMap::new(),
             resolver: Resolver::new(host.tasks.clone(), system_lookup),
@@ -149,8 +152,23 @@ impl Updater {
         for (name, snapshots) in &mut self.services {
             self.builder.update_service(name, &snapshots.borrow_and_update());
         }
-        self.balancer.replace_table(self.builder.build(&self.config, &self.files, self.host.clock.now()));
+        let now = self.host.clock.now();
+        let mut table = self.builder.build(&self.config, &self.files, now);
+        // Before the table is in use, so that a drained backend that rejoins a pool gets no request.
+        if self.overrides.apply(&table, now) {
+            table = self.builder.build_reweighted(&self.config, &self.files, now);
+        }
+        self.balancer.replace_table(table);
         self.table_changed.notify_one();
+    }
+
+    pub(crate) fn table(&self) -> Arc<Table> {
+        self.balancer.table()
+    }
+
+    pub(crate) fn set_overrides(&mut self, overrides: Overrides) {
+        self.overrides = overrides;
+        self.rebuild();
     }
 
     /// Applies the current configuration again if one of its files has changed.
@@ -169,21 +187,13 @@ impl Updater {
     }
 
     /// Follows all changes until the system stops, then drains the listeners.
-    pub(crate) async fn run(mut self, mut changes: watch::Receiver<Arc<Config>>) -> Drained {
+    pub(crate) async fn run(mut self, mut controller: Controller) -> Drained {
         let tasks = self.host.tasks.clone();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let grace = loop {
             tokio::select! {
-                Ok(()) = changes.changed() => {
-                    let config = changes.borrow_and_update().clone();
-                    match self.apply(config).await {
-                        Ok(()) => tracing::info!(routes = self.config.route.len(), "routes replaced"),
-                        Err(errors) => {
-                            tracing::error!(problems = errors.join("; "), "configuration rejected, keeping the last valid one");
-                        }
-                    }
-                }
+                event = controller.next() => controller.handle(event, &mut self).await,
                 () = any_changed(&mut self.services) => {
                     self.rebuild();
                     tasks.sleep(REBUILD_INTERVAL_MIN).await;
@@ -200,6 +210,7 @@ impl Updater {
                     if self.acme.tick() {
                         self.install_certificates();
                     }
+                    controller.load_overrides(&mut self).await;
                 }
                 grace = tasks.stopping() => break grace,
             }

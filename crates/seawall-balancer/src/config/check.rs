@@ -89,6 +89,10 @@ impl Config {
             self.workers <= WORKERS_MAX,
             format_args!("workers: use 1 to {WORKERS_MAX}, or 0 for one per core; got {}", self.workers),
         );
+        report.require(
+            !self.config_key.starts_with('/') && !self.config_key.ends_with('/'),
+            "config_key: use a key without a slash at either end, such as \"balancer/config\"",
+        );
         for (key, timeout) in [
             ("connect_timeout", self.connect_timeout),
             ("idle_timeout", self.idle_timeout),

@@ -1,6 +1,6 @@
 //! The `[balancer]` section of the configuration file.
 //!
-//! Everything can change at run time except `workers`, `admin.listen`, `in_flight_max` and `shed`.
+//! Everything can change at run time except `workers`, `admin.listen`, `in_flight_max`, `shed` and `config_key`.
 
 mod acme;
 mod check;
@@ -46,6 +46,8 @@ pub struct Config {
     /// none.
     #[serde(flatten, deserialize_with = "listener")]
     pub main: ListenerConfig,
+    /// A registry key with a `[balancer]` section whose keys replace these. Empty means none.
+    pub config_key: String,
     /// Proxy threads; 0 means one per core.
     pub workers: usize,
     /// Client connections; 0 means as many as the limit on open files allows.
@@ -164,6 +166,7 @@ impl Default for Config {
                 deadline: Duration::ZERO,
                 ..ListenerConfig::loopback(8080)
             },
+            config_key: String::new(),
             workers: 0,
             connections_max: 0,
             connect_timeout: Duration::from_secs(1),

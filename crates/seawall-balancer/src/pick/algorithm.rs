@@ -55,7 +55,7 @@ impl Selector {
         let current = || Mutex::new(vec![0; members.len()]);
         let slots = || -> Vec<(Slot, u32)> {
             let slot = |(index, member): (usize, &Member)| {
-                (Slot(index, member.backend.address().to_string()), member.weight)
+                (Slot(index, member.backend.address().to_string()), member.base_weight())
             };
             members.iter().enumerate().map(slot).collect()
         };

@@ -36,6 +36,8 @@ pub struct TableBuilder {
     services: HashMap<String, Snapshot>,
     hosts: HashMap<String, Vec<IpAddr>>,
     seed: u64,
+    /// Whether hash tables are outdated although their members are unchanged.
+    is_reweighted: bool,
 }
 
 struct BackendEntry {
@@ -123,6 +125,14 @@ impl TableBuilder {
         }
     }
 
+    /// Like [`TableBuilder::build`], after an operator has changed a weight, which hash tables have built in.
+    pub(crate) fn build_reweighted(&mut self, config: &Arc<Config>, files: &Files, now: Mono) -> Table {
+        self.is_reweighted = true;
+        let table = self.build(config, files, now);
+        self.is_reweighted = false;
+        table
+    }
+
     fn pool(&mut self, id: &PoolId, config: &Config, files: &Files, now: Mono) -> Arc<Pool> {
         let (name, own) = match id {
             PoolId::Named(name) => (Some(name), config.pool_section(name)),
@@ -149,6 +159,7 @@ impl TableBuilder {
         let is_unchanged = |pool: &&Arc<Pool>| {
             (pool.freshness, pool.members.len(), &pool.settings) == (freshness, members.len(), &settings)
                 && pool.members.iter().zip(&members).all(|(a, b)| a.is_same(b))
+                && !(self.is_reweighted && settings.own.algorithm.is_hashed())
         };
         match previous.filter(is_unchanged) {
             Some(pool) => pool.clone(),

@@ -15,6 +15,7 @@ mod fixture;
 mod forward;
 mod health;
 mod l4;
+mod live;
 mod pool_rules;
 mod route_rules;
 mod script;

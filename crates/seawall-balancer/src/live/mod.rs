@@ -1,0 +1,25 @@
+//! Changes at run time: configurations from the file or from registry KV, and operators' drains and weights.
+//!
+//! ```text
+//! file (SIGHUP) ──────────────┐
+//! registry key ── kv ─────────┼─▶ controller ─▶ updater ─▶ routing table, listeners
+//! admin API ───── operations ─┘       └─▶ disk: versions, last good document, overrides, audit log
+//! ```
+//!
+//! One task applies all changes, one at a time. Requests never wait for it.
+
+pub mod api;
+mod audit;
+mod controller;
+mod directory;
+mod document;
+mod kv;
+mod operations;
+mod overrides;
+mod status;
+mod versions;
+
+pub(crate) use self::controller::Controller;
+pub use self::document::{diff, render};
+pub(crate) use self::operations::Operations;
+pub(crate) use self::overrides::Overrides;
