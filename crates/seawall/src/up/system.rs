@@ -121,7 +121,8 @@ fn deps<C: PartialEq + Send + Sync + 'static>(
         while live_config.changed().await.is_ok() {
             let next = section(&live_config.borrow_and_update());
             config_tx.send_if_modified(|current| {
-                let changed = **current != next;
+                // For the balancer, an unchanged file still ends a rollback and retries a rejected change.
+                let changed = **current != next || system == System::Balancer;
                 if changed {
                     *current = Arc::new(next);
                 }
