@@ -43,6 +43,8 @@ enum Noun {
     Policy(cmd::policy::Verb),
     /// Read and write keys, hold locks, and manage the cluster and its backups
     Registry(cmd::registry::RegistryArgs),
+    /// Inspect backends and routing, drain backends, and change the running configuration
+    Balancer(cmd::balancer::BalancerArgs),
     /// Create and manage short links
     Links(cmd::links::LinksArgs),
     /// Send and follow messages, and manage users, guilds and sessions
@@ -153,6 +155,7 @@ impl Cli {
             }
             Noun::Policy(verb) => cmd::policy::run(verb),
             Noun::Registry(args) => cmd::registry::run(args),
+            Noun::Balancer(args) => cmd::balancer::run(args),
             Noun::Links(args) => cmd::links::run(args),
             Noun::Chat(args) => cmd::chat::run(args),
             Noun::Graph(args) => cmd::graph::run(args),

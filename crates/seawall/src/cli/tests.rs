@@ -88,7 +88,7 @@ fn renamed_flag_without_alias_is_breaking() {
 #[test]
 fn client_commands_share_the_address_and_token_flags() {
     let cli = Cli::command();
-    for name in ["registry", "links", "chat", "graph", "feed"] {
+    for name in ["registry", "balancer", "links", "chat", "graph", "feed"] {
         let flags: Vec<_> =
             cli.find_subcommand(name).unwrap().get_arguments().filter_map(Arg::get_long).collect();
         assert!(flags.contains(&"addr") && flags.contains(&"token-file"), "{name}: {flags:?}");

@@ -2,6 +2,7 @@
 //! accesses stored data directly.
 
 mod backoff;
+pub(crate) mod balancer;
 pub(crate) mod chat;
 pub(crate) mod config;
 pub(crate) mod drill;

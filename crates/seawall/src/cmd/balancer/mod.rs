@@ -1,0 +1,92 @@
+//! `seawall balancer backends|explain|drain|weight|config`.
+
+mod backends;
+mod config;
+mod explain;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::http::{ApiClient, bearer_from_file, block_on};
+use super::terminal::escape;
+use crate::cli::ConfigSource;
+use crate::exit::Failure;
+
+/// Above the admin port's own deadline, so that its error arrives first.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Args)]
+pub(crate) struct BalancerArgs {
+    /// Address of the balancer's admin API (default: from the configuration)
+    #[arg(long, value_name = "ADDR", global = true)]
+    addr: Option<SocketAddr>,
+    /// File containing a token from the server's exposure.token_file
+    #[arg(long, value_name = "FILE", global = true)]
+    token_file: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(flatten)]
+    source: ConfigSource,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    /// List the backends, and why any of them gets no requests
+    Backends,
+    /// Show where a request would go, without sending it
+    #[command(after_help = "  seawall balancer explain https://example.org/api -X POST -H 'X-Canary: 1'")]
+    Explain(explain::ExplainArgs),
+    /// Stop sending new requests to a backend, on this balancer only
+    #[command(
+        after_help = "  seawall balancer drain 10.0.0.5:3000 --wait\n  seawall balancer drain 10.0.0.5:3000 --undo"
+    )]
+    Drain(backends::DrainArgs),
+    /// Override a backend's weight, on this balancer only
+    #[command(
+        after_help = "  seawall balancer weight 10.0.0.5:3000 5\n  seawall balancer weight 10.0.0.5:3000 --reset"
+    )]
+    Weight(backends::WeightArgs),
+    /// Show, compare, apply and roll back the running configuration
+    #[command(subcommand)]
+    Config(config::Verb),
+}
+
+pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
+    let BalancerArgs { addr, token_file, json, source, verb } = args;
+    let addr = match addr {
+        Some(addr) => addr,
+        None => source.load()?.balancer.admin.listen,
+    };
+    block_on(REQUEST_TIMEOUT, async |http| {
+        let token = token_file.as_deref().map(bearer_from_file).transpose()?;
+        let admin = ApiClient::new(http, addr, token, json);
+        match verb {
+            Verb::Backends => backends::list(&admin).await,
+            Verb::Explain(args) => explain::run(&admin, args).await,
+            Verb::Drain(args) => backends::drain(&admin, args).await,
+            Verb::Weight(args) => backends::weight(&admin, args).await,
+            Verb::Config(verb) => config::run(&admin, verb, &source).await,
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Aligns the columns, and escapes the cells.
+fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let rows = rows.into_iter().map(|row| row.map(|cell| escape(&cell)));
+    let rows: Vec<[String; N]> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: [usize; N] = std::array::from_fn(width);
+    let line = |row: &[String; N]| {
+        let pad = |(cell, width): (&String, usize)| cell.clone() + &" ".repeat(width - cell.chars().count());
+        row.iter().zip(widths).map(pad).collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
