@@ -182,3 +182,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: traffic is far above its usual rate"
           action: Find the heaviest clients in the access log; add backends for a crowd, and filter a flood upstream
+
+      - alert: SeawallBalancerConfig
+        expr: seawall_balancer_config_rejected + seawall_balancer_config_registry_down > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the balancer rejected its newest configuration, or cannot read it"
+          action: Run `seawall balancer config status`, then correct or roll back the change, or restore the registry
+
+      - alert: SeawallBalancerConfig
+        expr: seawall_balancer_config_rejected + seawall_balancer_config_registry_down > 0
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the balancer rejected its newest configuration, or cannot read it"
+          action: Run `seawall balancer config status`, then correct or roll back the change, or restore the registry

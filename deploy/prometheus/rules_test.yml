@@ -190,3 +190,20 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallTrafficSpike", instance="b", severity="warning"}', value: 1}
+
+  - name: balancer configuration
+    interval: 1m
+    input_series:
+      - {series: 'seawall_balancer_config_rejected{instance="a"}', values: '0x90'}
+      - {series: 'seawall_balancer_config_registry_down{instance="a"}', values: '0x90'}
+      - {series: 'seawall_balancer_config_rejected{instance="b"}', values: '0x60 1x30'}
+      - {series: 'seawall_balancer_config_registry_down{instance="b"}', values: '0x90'}
+      - {series: 'seawall_balancer_config_rejected{instance="c"}', values: '0x90'}
+      - {series: 'seawall_balancer_config_registry_down{instance="c"}', values: '1x90'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{alertname="SeawallBalancerConfig", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallBalancerConfig", instance="c", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallBalancerConfig", instance="c", severity="critical"}', value: 1}

@@ -24,8 +24,8 @@ fn every_alert_has_summary_and_action() {
     let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     assert_eq!(
         alerts.len(),
-        2 * 8 + 1,
-        "8 conditions have a warning and a critical alert, a spike only a warning"
+        2 * 9 + 1,
+        "9 conditions have a warning and a critical alert, a spike only a warning"
     );
     for alert in alerts {
         assert!(alert.contains("summary: ") && alert.contains("action: "), "{alert}");
