@@ -14,6 +14,7 @@
 //! Every scenario has negative controls: the same run with one mechanism disabled or one bug injected. A
 //! drill that still passes then proves nothing, and `drill matrix` reports that.
 
+mod balancer;
 pub mod chat;
 pub mod check;
 pub mod client;

@@ -40,6 +40,7 @@ fn drills_pass_and_negative_controls_fail() {
         without: Vec::new(),
         failpoint: None,
         kills: None,
+        duration: None,
         keep: None,
     };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());

@@ -175,6 +175,11 @@ impl Process {
         self.signal(Signal::TERM)
     }
 
+    /// Sends SIGHUP to request a reload of the configuration.
+    pub fn hang_up(&mut self) -> Result<(), ProcessError> {
+        self.signal(Signal::HUP)
+    }
+
     /// Sends SIGQUIT: PostgreSQL exits at once and cleans up only its shared memory; other programs dump
     /// core.
     pub fn quit(&mut self) -> Result<(), ProcessError> {

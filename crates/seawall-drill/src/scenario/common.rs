@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use super::recovery::Recovery;
 use super::{DrillError, Repeat, RunContext, Value};
 use crate::check::ledger::Verification;
-use crate::load::{self, Plan, Schedule, Stopper, Workload};
+use crate::load::{self, Plan, Schedule, ScheduleError, Stopper, Workload};
 
 pub(super) const ERRORS_GET: &str = "client errors, GET";
 pub(super) const ERRORS_POST: &str = "client errors, POST with key";
@@ -52,8 +52,17 @@ pub(super) fn start_load(
     workload: Arc<dyn Workload>,
     per_second: f64,
 ) -> Result<(Stopper, JoinSet<load::Report>), DrillError> {
-    let schedule = Schedule::constant(per_second, LOAD_MAX, ctx.seed)
-        .map_err(|error| DrillError::Usage(error.to_string()))?;
+    start_schedule(ctx, target, workload, Schedule::constant(per_second, LOAD_MAX, ctx.seed))
+}
+
+/// Like [`start_load`], for any schedule.
+pub(super) fn start_schedule(
+    ctx: &RunContext,
+    target: SocketAddr,
+    workload: Arc<dyn Workload>,
+    schedule: Result<Schedule, ScheduleError>,
+) -> Result<(Stopper, JoinSet<load::Report>), DrillError> {
+    let schedule = schedule.map_err(|error| DrillError::Usage(error.to_string()))?;
     let plan =
         Plan { schedule, target, in_flight_max: IN_FLIGHT_MAX, connect_timeout: Duration::from_secs(1) };
     let (stopper, stop) = Stopper::new();

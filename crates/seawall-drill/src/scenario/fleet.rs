@@ -7,6 +7,7 @@
 //! A [`Fleet`] runs the registry and the balancer, in one process or two, and several links processes that
 //! share one data directory and thus one set of SQLite files. All listen on free ports of 127.0.0.1.
 
+mod balanced;
 mod cached;
 mod proxied;
 mod registries;
@@ -25,6 +26,7 @@ use super::common::ACK_BEFORE_COMMIT;
 use super::{DrillError, Mechanism, RunContext};
 use crate::client::Client;
 use crate::fault::process::{POLL_INTERVAL, Process, Spec, free_ports};
+pub(super) use balanced::{Balanced, Layout, poll};
 pub(super) use cached::{CachedLinks, STORE_PERMITS};
 pub(super) use proxied::ProxiedFeed;
 pub(super) use registries::{ClusterOptions, Fault, RegistryCluster};
@@ -407,6 +409,12 @@ impl DisableArgs {
                 | Mechanism::Backup => {}
                 // Handled in the feed's degradation policy.
                 Mechanism::Degradation | Mechanism::Grace => {}
+                // Handled by the balancer's scenarios.
+                Mechanism::Balancing
+                | Mechanism::Timeout
+                | Mechanism::Reload
+                | Mechanism::Validation
+                | Mechanism::Handover => {}
             }
         }
         disabled

@@ -11,8 +11,9 @@
 //! processes and holds all knowledge of flags, configuration keys and wire formats. The scenarios are
 //! `links_process_kill`, [`kill_moments`], `registry_process_kill`, `registry_histories`,
 //! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, [`chat_process_kill`],
-//! [`graph_process_kill`], [`feed_process_kill`] and `feed_levels`.
+//! [`graph_process_kill`], [`feed_process_kill`], `feed_levels` and those in `balancer`.
 
+mod balancer;
 pub mod chat_process_kill;
 mod common;
 mod feed_levels;
@@ -102,7 +103,8 @@ pub enum Control {
 pub enum Mechanism {
     /// The balancer does not retry on another backend.
     Retry,
-    /// The balancer drops its backends as soon as the registry is unreachable.
+    /// The balancer drops its backends as soon as the registry is unreachable, or has no copy of the
+    /// registry's configuration on disk.
     Cache,
     /// Links admits requests regardless of priority while permits last.
     Shed,
@@ -124,8 +126,18 @@ pub enum Mechanism {
     Degradation,
     /// The feed treats a cold cache as a failing one.
     Grace,
-    /// Links does not limit concurrent store calls.
+    /// Links does not limit concurrent store calls, or the balancer a route's concurrent requests.
     Bulkhead,
+    /// The balancer sends every request to the same backend.
+    Balancing,
+    /// The balancer keeps waiting for a silent backend or client.
+    Timeout,
+    /// The operator restarts the balancer to change its configuration.
+    Reload,
+    /// A mistake in the balancer's configuration passes validation.
+    Validation,
+    /// The operator stops the old balancer before starting the new one.
+    Handover,
 }
 
 impl fmt::Display for Mechanism {
@@ -144,6 +156,11 @@ impl fmt::Display for Mechanism {
             Mechanism::Degradation => "degradation",
             Mechanism::Grace => "grace",
             Mechanism::Bulkhead => "bulkhead",
+            Mechanism::Balancing => "balancing",
+            Mechanism::Timeout => "timeout",
+            Mechanism::Reload => "reload",
+            Mechanism::Validation => "validation",
+            Mechanism::Handover => "handover",
         })
     }
 }
@@ -166,9 +183,15 @@ impl FromStr for Mechanism {
             "degradation" | "ladder" => Ok(Mechanism::Degradation),
             "grace" => Ok(Mechanism::Grace),
             "bulkhead" => Ok(Mechanism::Bulkhead),
+            "balancing" => Ok(Mechanism::Balancing),
+            "timeout" => Ok(Mechanism::Timeout),
+            "reload" => Ok(Mechanism::Reload),
+            "validation" => Ok(Mechanism::Validation),
+            "handover" => Ok(Mechanism::Handover),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
-                     fsync, election, spare, recovery, backup, degradation, grace, bulkhead"
+                     fsync, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
+                     timeout, reload, validation, handover"
             ))),
         }
     }
@@ -197,6 +220,8 @@ pub struct Options {
     pub failpoint: Option<String>,
     /// Number of kills, for scenarios with more than one.
     pub kills: Option<u32>,
+    /// How long the soak runs.
+    pub duration: Option<Duration>,
     /// Directory in which to keep the processes' data and output. By default a temporary one is used and
     /// removed.
     pub keep: Option<PathBuf>,
@@ -267,6 +292,16 @@ pub fn list() -> &'static [Scenario] {
             graph_process_kill::SCENARIO,
             feed_process_kill::SCENARIO,
             feed_levels::SCENARIO,
+            balancer::rates::BASELINE,
+            balancer::rates::SPIKE,
+            balancer::soak::SCENARIO,
+            balancer::faults::LOSS,
+            balancer::faults::FAULTS,
+            balancer::faults::ISOLATION,
+            balancer::changes::RELOADS,
+            balancer::changes::BAD_CONFIG,
+            balancer::changes::UPGRADE,
+            balancer::store::SCENARIO,
         ]
     }
 }
@@ -318,8 +353,13 @@ impl Scenario {
         crate::block_on((self.run_repeat)(ctx)).map_err(DrillError::setup("start a runtime"))?
     }
 
-    /// Rejects controls that this scenario does not support.
+    /// Rejects controls and options that this scenario does not support.
     fn check(&self, options: &Options) -> Result<(), DrillError> {
+        let (soak, longest) = (balancer::soak::SCENARIO.name, balancer::soak::DURATION_MAX);
+        if options.duration.is_some_and(|duration| self.name != soak || duration > longest) {
+            let longest = seawall_policy::duration::format(longest);
+            return Err(DrillError::Usage(format!("--for applies only to {soak}, and is at most {longest}")));
+        }
         let is_supported = |control: Control| self.controls.iter().any(|c| c.control == control);
         for mechanism in &options.without {
             if !is_supported(Control::Without(*mechanism)) {
@@ -357,6 +397,7 @@ mod tests {
             without: Vec::new(),
             failpoint: None,
             kills: None,
+            duration: None,
             keep: None,
         }
     }
@@ -389,8 +430,8 @@ mod tests {
         assert!(scenario.check(&failpoint).unwrap_err().to_string().contains("ack-before-commit"));
         assert!("walls".parse::<Mechanism>().is_err());
         assert_eq!("ladder".parse::<Mechanism>().unwrap(), Mechanism::Degradation);
-        let all =
-            "retry cache shed journal repair fsync election spare recovery backup degradation grace bulkhead";
+        let all = "retry cache shed journal repair fsync election spare recovery backup degradation grace bulkhead \
+             balancing timeout reload validation handover";
         for name in all.split(' ') {
             assert_eq!(name.parse::<Mechanism>().unwrap().to_string(), name);
         }

@@ -178,6 +178,9 @@ fn command(scenario: &Scenario, options: &Options) -> String {
     if let Some(kills) = options.kills {
         command.push_str(&format!(" --kills {kills}"));
     }
+    if let Some(duration) = options.duration {
+        command.push_str(&format!(" --for {}", seawall_policy::duration::format(duration)));
+    }
     command
 }
 

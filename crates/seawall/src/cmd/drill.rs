@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use seawall_drill::scenario::matrix::{self, Matrix};
 use seawall_drill::scenario::{self, DrillError, Mechanism, Options};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
-use seawall_policy::Clock;
+use seawall_policy::{Clock, duration};
 use serde_json::json;
 
 use crate::exit::{Failure, TARGET_MISSED};
@@ -40,6 +41,9 @@ pub(crate) enum Verb {
         /// Number of kills, for drills that kill repeatedly
         #[arg(long)]
         kills: Option<u32>,
+        /// How long balancer-soak runs (default: 10m)
+        #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
+        duration: Option<Duration>,
         #[command(flatten)]
         run: RunArgs,
     },
@@ -73,9 +77,9 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
             list(json);
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Run { name, without, failpoint, kills, run } => {
+        Verb::Run { name, without, failpoint, kills, duration, run } => {
             let scenario = scenario::find(&name).map_err(failure)?;
-            let options = Options { without, failpoint, kills, ..options(&run)? };
+            let options = Options { without, failpoint, kills, duration, ..options(&run)? };
             let report = scenario.run(&options, clock).map_err(failure)?;
             print!("{}", if run.json { report.json() + "\n" } else { report.table() });
             Ok(exit(report.verdict.exit_code()))
@@ -116,7 +120,16 @@ fn options(args: &RunArgs) -> Result<Options, Failure> {
         None => crate::up::random_seed().map_err(Failure::Failed)? >> 32,
     };
     let (quick, keep) = (args.quick, args.keep.clone());
-    Ok(Options { binary, seed, quick, without: Vec::new(), failpoint: None, kills: None, keep })
+    Ok(Options {
+        binary,
+        seed,
+        quick,
+        without: Vec::new(),
+        failpoint: None,
+        kills: None,
+        duration: None,
+        keep,
+    })
 }
 
 fn parse_mechanism(name: &str) -> Result<Mechanism, String> {

@@ -66,6 +66,7 @@ pub(crate) fn quick_drill(seed: u64) -> Options {
         without: Vec::new(),
         failpoint: None,
         kills: None,
+        duration: None,
         keep: None,
     }
 }

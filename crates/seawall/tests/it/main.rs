@@ -7,6 +7,7 @@ mod access;
 mod alerts;
 mod bad_input;
 mod balancer_changes;
+mod balancer_drills;
 mod balancer_up;
 mod chat_cli;
 mod chat_crash;
