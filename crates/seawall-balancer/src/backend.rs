@@ -9,7 +9,7 @@
 //! | signal | source | meaning |
 //! |---|---|---|
 //! | [`Health`] | health checks, once a second | the backend is up and ready |
-//! | ejection | a refused connection | the port is closed right now |
+//! | ejection | a refused connection, or five broken in a row | the port is closed or useless right now |
 //! | breaker | request outcomes | the backend responds, but with errors |
 //!
 //! An ejection lasts 1 s, doubles each time the next connection is refused too, and ends at the first passing
@@ -31,6 +31,10 @@ use crate::latency::Latency;
 pub const EJECTION_BASE: Duration = Duration::from_secs(1);
 /// Cap on the doubling; equal to the breaker's initial open period.
 pub const EJECTION_MAX: Duration = Duration::from_secs(30);
+
+/// Broken attempts in a row that eject a backend. The breaker needs half of its window to open, and by then one
+/// such backend of two has used up the pool's retry budget.
+const BROKEN_MAX: u32 = 5;
 
 const NO_OVERRIDE: u32 = u32::MAX;
 
@@ -62,6 +66,8 @@ pub struct Backend {
     in_flight: AtomicUsize,
     requests: AtomicU64,
     failures: AtomicU64,
+    /// Attempts whose connection broke since the last success.
+    broken: AtomicU32,
     health: AtomicU8,
     /// Monotonic nanoseconds; in the past when not ejected.
     ejected_until: AtomicU64,
@@ -107,6 +113,7 @@ impl Backend {
             in_flight: AtomicUsize::new(0),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
+            broken: AtomicU32::new(0),
             health: AtomicU8::new(Health::Unchecked as u8),
             ejected_until: AtomicU64::new(0),
             up_since: AtomicU64::new(0),
@@ -272,6 +279,9 @@ impl Backend {
     fn record_success(&self) {
         // Load before storing: the cache line is shared by all requests to this backend, and the value is
         // nearly always zero.
+        if self.broken.load(Ordering::Relaxed) != 0 {
+            self.broken.store(0, Ordering::Relaxed);
+        }
         if self.ejected_until.load(Ordering::Relaxed) != 0 {
             self.cold().ejections = 0;
             self.ejected_until.store(0, Ordering::Relaxed);
@@ -329,7 +339,8 @@ impl InFlightAttempt {
         if outcome == Outcome::Success {
             self.backend.record_success();
         }
-        if refused {
+        let is_broken = outcome == Outcome::Unreachable && !refused;
+        if refused || (is_broken && self.backend.broken.fetch_add(1, Ordering::Relaxed) >= BROKEN_MAX - 1) {
             changes.ejected = self.backend.eject(now);
         }
         if let Some((breaker, permit)) = self.permit.take() {
@@ -407,6 +418,21 @@ mod tests {
         assert_eq!(b.begin(None, now).end(Outcome::Unreachable, true, now).ejected, Some(EJECTION_BASE));
         assert_eq!(b.record_check(&probe::Policy::fast(), Ok(())), Some(HealthChange::Up));
         assert_eq!(b.ejected_until(now), None, "a passing check ends the ejection");
+    }
+
+    #[test]
+    fn five_broken_connections_in_a_row_eject() {
+        let (b, now) = (backend(), Mono(SECOND));
+        let end = |outcome| b.begin(None, now).end(outcome, false, now).ejected;
+        assert_eq!([Outcome::Unreachable; 4].map(end), [None; 4]);
+        end(Outcome::Success);
+        assert_eq!([Outcome::Unreachable; 5].map(end), [None, None, None, None, Some(EJECTION_BASE)]);
+        b.record_check(&probe::Policy::fast(), Ok(()));
+        assert_eq!(
+            end(Outcome::Unreachable),
+            Some(EJECTION_BASE),
+            "only a request's success resets the count"
+        );
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) fn report(
     let changes = attempt.report(outcome, refused, now);
     if let Some(duration) = changes.ejected {
         metrics.ejections.inc();
-        tracing::warn!(%backend, ?duration, "backend refused a connection, ejected");
+        tracing::warn!(%backend, ?duration, "backend refused a connection or broke several, ejected");
     }
     if let Some(change) = changes.breaker {
         if matches!(change.to, State::Open { .. }) {

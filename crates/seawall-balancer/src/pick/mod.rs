@@ -243,7 +243,10 @@ pub(crate) fn exclusion_reason(member: &Member, health: &PoolHealth, now: Mono) 
         }
         Some(Exclusion::Unchecked) => return Some("its first check has not passed yet".to_owned()),
         Some(Exclusion::Ejected { until }) => {
-            return Some(format!("ejected for {:.1} s more: it refused a connection", seconds_until(until)));
+            return Some(format!(
+                "ejected for {:.1} s more: it refused a connection or broke several",
+                seconds_until(until)
+            ));
         }
         None if member.base_weight() == 0 => return Some("its weight is 0".to_owned()),
         None => {}
