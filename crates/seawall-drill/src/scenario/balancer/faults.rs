@@ -95,6 +95,7 @@ const POOLS: [(&str, Mode); 7] = [
 async fn faults(ctx: RunContext) -> Result<Repeat, DrillError> {
     let mut layout = Layout {
         pools: POOLS.map(|(name, _)| name).to_vec(),
+        backends_per_pool: 2,
         // A frozen process still accepts connections, so it passes the default TCP probe.
         pool_keys: format!("probe.path = \"{PROBE_PATH}\""),
         ..Layout::default()
@@ -104,7 +105,9 @@ async fn faults(ctx: RunContext) -> Result<Repeat, DrillError> {
         layout.route_keys = "try_timeout = \"1s\"\nidle_timeout = \"1500ms\"".to_owned();
     }
     let mut fleet = Balanced::start(&ctx, layout).await?;
-    let load = Load::constant(&ctx, &fleet, PER_SECOND)?;
+    // Only at the full rate per pool does the retry budget's ratio matter more than its fixed allowance.
+    let per_second = if ctx.options.quick { PER_SECOND } else { PER_SECOND * POOLS.len() as f64 };
+    let load = Load::constant(&ctx, &fleet, per_second)?;
     sleep(ctx.phase(1, 10)).await;
     let mut before = Vec::new();
     for (pool, (_, mode)) in POOLS.iter().enumerate() {
