@@ -244,7 +244,7 @@ pub(crate) fn exclusion_reason(member: &Member, health: &PoolHealth, now: Mono) 
         Some(Exclusion::Unchecked) => return Some("its first check has not passed yet".to_owned()),
         Some(Exclusion::Ejected { until }) => {
             return Some(format!(
-                "ejected for {:.1} s more: it refused a connection or broke several",
+                "ejected for {:.1} s more: its connections fail or broke several",
                 seconds_until(until)
             ));
         }

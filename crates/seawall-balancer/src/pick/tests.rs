@@ -191,7 +191,7 @@ fn exclusion_reasons_are_human_readable() {
         [
             "-",
             "down: refused",
-            "ejected for 1.0 s more: it refused a connection or broke several",
+            "ejected for 1.0 s more: its connections fail or broke several",
             "its first check has not passed yet",
             "its breaker is open for 30.0 s more: too many requests failed",
         ]

@@ -130,7 +130,7 @@ fn refused_connection_is_retried_and_ejects_the_backend() {
     for _ in 0..4 {
         assert_relays(&mut connect(fixture.listener(0)), &mut origin.accept());
     }
-    assert!(!fixture.metrics().contains("ejections_total 0"));
+    assert!(!fixture.metrics().contains("balancer_ejections_total 0"));
     drop(origin);
     assert_closed(&mut connect(fixture.listener(0)));
     wait_for_ends(&fixture, "Unreachable", 1);

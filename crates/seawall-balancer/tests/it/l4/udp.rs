@@ -101,7 +101,7 @@ fn refused_first_datagram_goes_to_another_backend() {
     for client in [(); 4].map(|()| client(&fixture)) {
         echo(&client, &backend, b"query");
     }
-    assert!(!fixture.metrics().contains("ejections_total 0"));
+    assert!(!fixture.metrics().contains("balancer_ejections_total 0"));
 }
 
 #[test]
