@@ -167,7 +167,8 @@ impl Metrics {
                 Gauge::default,
             ),
             spike_active: scope.gauge("spike_active", "1 during a traffic spike"),
-            ejections: scope.counter("ejections", "Temporary backend ejections after refused or broken connections"),
+            ejections: scope
+                .counter("ejections", "Temporary backend ejections after refused or broken connections"),
             breaker_trips: scope.counter("breaker_trips", "Times a backend's circuit breaker opened"),
             pools_in_panic: scope
                 .gauge("pools_in_panic", "Pools with too few healthy backends, where health is ignored"),

@@ -4,6 +4,7 @@ use std::io;
 use std::task::{Context, Poll, ready};
 
 use crate::fields::Fields;
+use crate::http1::connection::Connection;
 
 /// A piece of a body.
 #[derive(Default)]
@@ -26,6 +27,11 @@ pub(crate) trait Source {
 
     /// Frees the memory of the last frame.
     fn release(&mut self);
+
+    /// For splicing.
+    fn as_http1(&mut self) -> Option<&mut Connection> {
+        None
+    }
 }
 
 pub(crate) trait Sink {
@@ -37,6 +43,11 @@ pub(crate) trait Sink {
 
     /// Writes what is queued.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
+
+    /// For splicing.
+    fn as_http1(&mut self) -> Option<&mut Connection> {
+        None
+    }
 }
 
 #[derive(Debug)]

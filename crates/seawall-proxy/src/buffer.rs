@@ -6,11 +6,15 @@
 use std::cell::RefCell;
 use std::io;
 use std::pin::pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncReadExt};
+use rustix::buffer::spare_capacity;
+use rustix::net::{RecvFlags, recv};
+use tokio::io::{AsyncReadExt, Interest};
+use tokio::net::TcpStream;
 
 use crate::message::HEAD_BYTES_MAX;
+use crate::stream::Stream;
 
 /// Holds the largest head. Pages that were never written take no memory.
 pub(crate) const CAPACITY: usize = HEAD_BYTES_MAX;
@@ -64,14 +68,40 @@ impl Buffer {
     }
 
     /// Reads once into a buffer that is not full. Returns 0 at the end of the stream.
-    pub(crate) fn poll_read(
-        &mut self,
-        cx: &mut Context<'_>,
-        stream: &mut (impl AsyncRead + Unpin),
-    ) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<usize>> {
+        if let Stream::Tcp(socket) = stream {
+            return self.poll_recv(cx, socket);
+        }
         let result = pin!(stream.read_buf(self.tail())).poll(cx);
         self.release();
         result
+    }
+
+    /// The same for a plain socket: it borrows memory only once the socket is readable, and skips libc.
+    pub(crate) fn poll_recv(&mut self, cx: &mut Context<'_>, socket: &TcpStream) -> Poll<io::Result<usize>> {
+        loop {
+            ready!(socket.poll_read_ready(cx))?;
+            let mut received = None;
+            let result = socket.try_io(Interest::READABLE, || {
+                let bytes = self.tail();
+                let (len, _) = recv(socket, spare_capacity(bytes), RecvFlags::empty())?;
+                received = Some(len);
+                // A short read has emptied the socket. Saying so saves the read that would find that out.
+                if len > 0 && bytes.len() < bytes.capacity() {
+                    Err(io::ErrorKind::WouldBlock.into())
+                } else {
+                    Ok(())
+                }
+            });
+            self.release();
+            match (received, result) {
+                (Some(len), _) => return Poll::Ready(Ok(len)),
+                (None, Err(error)) if error.kind() != io::ErrorKind::WouldBlock => {
+                    return Poll::Ready(Err(error));
+                }
+                (None, _) => {}
+            }
+        }
     }
 
     /// Returns the memory to the pool if the buffer is empty.

@@ -3,7 +3,17 @@
 //! A hash map would cost an allocation and a hash per field. A message has about a dozen fields, so a linear
 //! search is faster, and order and letter case reach the other side unchanged.
 
+use std::cell::RefCell;
 use std::fmt;
+
+/// Free lists kept per thread, and the largest kept: at most 2 MiB.
+const POOLED_MAX: usize = 512;
+const POOLED_BYTES_MAX: usize = 2048;
+
+thread_local! {
+    /// More requests are in flight than the allocator's per-thread cache has room for.
+    static POOL: RefCell<Vec<(Vec<u8>, Vec<Entry>)>> = const { RefCell::new(Vec::new()) };
+}
 
 /// An ordered list of fields. Names compare case-insensitively.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -39,7 +49,10 @@ impl Fields {
     /// Reserves room for `count` fields of `bytes` in total, and for those that a proxy adds.
     #[must_use]
     pub fn with_capacity(count: usize, bytes: usize) -> Fields {
-        Fields { lines: Vec::with_capacity(bytes + 160), entries: Vec::with_capacity(count + 4) }
+        let (mut lines, mut entries) = POOL.with_borrow_mut(Vec::pop).unwrap_or_default();
+        lines.reserve_exact(bytes + 160);
+        entries.reserve_exact(count + 4);
+        Fields { lines, entries }
     }
 
     /// Appends a field. The caller must have validated it: see [`is_token`] and [`is_value`].
@@ -121,6 +134,22 @@ impl Fields {
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.lines
+    }
+}
+
+impl Drop for Fields {
+    fn drop(&mut self) {
+        if (1..=POOLED_BYTES_MAX).contains(&self.lines.capacity()) {
+            self.lines.clear();
+            self.entries.clear();
+            // The pool is gone while its thread exits.
+            let _ = POOL.try_with(|pool| {
+                let mut pool = pool.borrow_mut();
+                if pool.len() < POOLED_MAX {
+                    pool.push((std::mem::take(&mut self.lines), std::mem::take(&mut self.entries)));
+                }
+            });
+        }
     }
 }
 

@@ -142,6 +142,8 @@ pub struct Limits {
     pub deadline: Option<Mono>,
     /// Whether the request may be sent again after it may have reached a backend.
     pub idempotent: bool,
+    /// Whether [`Session::on_data`] must see the whole response body, which rules out splicing it.
+    pub reads_response: bool,
     /// Whether to hold back the start of a response, so that the request can be retried if it is cut off.
     pub hold_response: bool,
 }

@@ -228,7 +228,7 @@ async fn serve<H: Handler>(registration: Registration<H>, stream: TcpStream, pee
     port.wakers.borrow_mut()[registration.key] = waker;
     // Boxed, like everything else that an idle HTTP/1.1 connection does not need.
     let Some((stream, client, mut is_http2)) = Box::pin(handshake(port, stream, peer)).await else { return };
-    let mut server = Server::new(stream);
+    let mut server = Server::new(stream, port.worker.clock.coarse());
     is_http2 = is_http2 || server.serve(port, &client).await;
     if is_http2 {
         Box::pin(http2::server::serve(server.into_stream(), port.clone(), client)).await;

@@ -163,7 +163,7 @@ pub fn encode(version: Version, addresses: Option<Addresses>) -> Vec<u8> {
 /// Reads the header. What arrived after it stays in `input`.
 pub(crate) async fn read(stream: &mut TcpStream, input: &mut Buffer) -> io::Result<Option<Addresses>> {
     loop {
-        if poll_fn(|cx| input.poll_read(cx, stream)).await? == 0 {
+        if poll_fn(|cx| input.poll_recv(cx, stream)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if let Some(header) = parse(input.data()).map_err(invalid)? {

@@ -14,9 +14,9 @@ use tokio::sync::{mpsc, watch};
 use crate::engine::Socket;
 use crate::fields::Fields;
 use crate::handler::Handler;
-use crate::l4::pipe::Pipes;
 use crate::l4::udp;
 use crate::listener::{self, Frontend};
+use crate::pipe::Pipes;
 use crate::upstream::Pool;
 
 /// How often idle backend connections are checked and the event loop's delay is sampled.
@@ -48,6 +48,8 @@ pub(crate) struct Worker {
     pub(crate) pool: Pool,
     pub(crate) pipes: Pipes,
     pub(crate) connections: Arc<Connections>,
+    /// Cloned by each connection that keeps its request state between requests, to count them.
+    pub(crate) warm: Rc<()>,
     /// The current `Date` value, and until when it holds.
     date: RefCell<(String, Mono)>,
     quiet_until: Cell<Mono>,
@@ -94,7 +96,8 @@ pub(crate) async fn run<H: Handler>(
     let Host { clock, tasks, .. } = host;
     let (pool, date, quiet_until) = (Pool::new(tasks.clone()), RefCell::default(), Cell::default());
     let pipes = Pipes::new(connections.clone());
-    let worker = Rc::new(Worker { clock, tasks, pool, pipes, connections, date, quiet_until });
+    let worker =
+        Rc::new(Worker { clock, tasks, pool, pipes, connections, warm: Rc::new(()), date, quiet_until });
     let handler = Rc::new(handler);
     let listening = async {
         while let Some(Listen { socket, settings }) = commands.recv().await {

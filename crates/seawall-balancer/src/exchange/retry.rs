@@ -22,6 +22,34 @@ use crate::metrics::{Metrics, RetryReason};
 use crate::pick::{Affinity, AttemptKind, Choice, pick};
 use crate::pool::Pool;
 
+/// Nearly every request has one attempt, which needs no allocation.
+enum Tried {
+    None,
+    One([usize; 1]),
+    Several(Vec<usize>),
+}
+
+impl Tried {
+    fn push(&mut self, index: usize) {
+        *self = match &**self {
+            [] => Tried::One([index]),
+            earlier => Tried::Several([earlier, &[index]].concat()),
+        };
+    }
+}
+
+impl std::ops::Deref for Tried {
+    type Target = [usize];
+
+    fn deref(&self) -> &[usize] {
+        match self {
+            Tried::None => &[],
+            Tried::One(one) => one,
+            Tried::Several(several) => several,
+        }
+    }
+}
+
 /// The attempts of one request or connection.
 pub(crate) struct Attempts {
     affinity: Affinity,
@@ -32,7 +60,7 @@ pub(crate) struct Attempts {
     deadline: Option<Mono>,
     rng: Rng,
     /// Indices of the pool members tried, in order.
-    tried: Vec<usize>,
+    tried: Tried,
     connect_failures: u32,
     timeouts: u32,
     other_failures: u32,
@@ -49,7 +77,7 @@ impl Attempts {
         rng: Rng,
     ) -> Attempts {
         let [connect_failures, timeouts, other_failures] = [0; 3];
-        let (tried, last_resort_used) = (Vec::new(), false);
+        let (tried, last_resort_used) = (Tried::None, false);
         Attempts {
             affinity,
             idempotent,

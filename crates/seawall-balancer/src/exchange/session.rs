@@ -234,6 +234,7 @@ impl Session for RequestSession {
             idle_timeout: Timeout::or(self.route().config.idle_timeout, self.view.table.config.idle_timeout),
             deadline: self.start.deadline,
             idempotent: self.start.idempotent,
+            reads_response: self.start.stale.is_some(),
             hold_response: self.attempts.may_retry_response(self.pool()),
         }
     }

@@ -11,6 +11,7 @@ use crate::body::{Frame, Pump, PumpError};
 use crate::fields::Fields;
 use crate::handler::{Failure, FailureKind, Limits, Target};
 use crate::message::{BodyLength, Request, Response};
+use crate::splice::Splice;
 use crate::timer::NEVER;
 use crate::upstream::{CallContext, Connecting, Upstream};
 use crate::worker::Worker;
@@ -76,6 +77,7 @@ pub(super) struct Call<A> {
     link: Link,
     pub(super) upstream: Option<Box<dyn Upstream>>,
     pub(super) pump: Pump,
+    splice: Option<Box<Splice>>,
     /// The backend has stopped reading. Its response may still come.
     pub(super) write_error: Option<io::Error>,
     /// A response that waits for the start of its body, and until when.
@@ -96,7 +98,7 @@ impl<A: AsRef<Target>> Call<A> {
         };
         let active_at = now + target.delay;
         let (pump, write_error, held) = (Pump::default(), None, None);
-        Call { attempt, link, upstream, pump, write_error, held, active_at, reconnects: 0 }
+        Call { attempt, link, upstream, pump, splice: None, write_error, held, active_at, reconnects: 0 }
     }
 
     /// Whether the attempt is waiting for the client, not for the backend.
@@ -152,7 +154,7 @@ impl<A: AsRef<Target>> Call<A> {
                 CallContext { number: self.attempt.as_ref().number, deadline: limits.deadline, now };
             self.write_error = self.send_start(cx, request, &context, upload).err();
         }
-        if let Err(error) = self.poll_upload(cx, upload, downstream, now) {
+        if let Err(error) = self.poll_upload(cx, worker, upload, downstream, now) {
             return Poll::Ready(Event::BadBody(error));
         }
         let Some(upstream) = &mut self.upstream else { return Poll::Pending };
@@ -196,6 +198,7 @@ impl<A: AsRef<Target>> Call<A> {
         let Some(upstream) = &mut self.upstream else { return Ok(()) };
         upload.is_complete |= request.body == BodyLength::None;
         upstream.send_head(request, context)?;
+        self.splice = Splice::for_body(request.body);
         if upload.is_complete {
             self.pump = Pump::Flushing;
         }
@@ -214,6 +217,7 @@ impl<A: AsRef<Target>> Call<A> {
     pub(super) fn poll_upload(
         &mut self,
         cx: &mut Context<'_>,
+        worker: &Worker,
         upload: &mut Upload,
         downstream: &mut dyn Downstream,
         now: Mono,
@@ -222,11 +226,23 @@ impl<A: AsRef<Target>> Call<A> {
         if self.pump == Pump::Done || self.write_error.is_some() {
             return Ok(());
         }
+        let (source, sink) = (downstream.source(), upstream.sink());
+        let mut polled = Poll::Ready(Ok(()));
+        if let Some(splice) = &mut self.splice {
+            polled = splice.poll(cx, &mut self.pump, source, sink, &worker.pipes);
+            if std::mem::take(&mut splice.has_moved) {
+                upload.discard();
+                self.active_at = now;
+            }
+        }
         let mut on_frame = |frame: &Frame<'_>| {
             upload.record(frame);
             self.active_at = now;
         };
-        match self.pump.poll(cx, downstream.source(), upstream.sink(), &mut on_frame) {
+        if matches!(polled, Poll::Ready(Ok(()))) {
+            polled = self.pump.poll(cx, source, sink, &mut on_frame);
+        }
+        match polled {
             Poll::Ready(Err(PumpError::Read(error))) => return Err(error),
             Poll::Ready(Err(PumpError::Write(error))) => self.write_error = Some(error),
             Poll::Ready(Ok(())) | Poll::Pending => {}

@@ -56,6 +56,8 @@ struct Exchange<'a, S> {
     upload: Upload,
     /// When either side last made progress.
     active_at: Mono,
+    /// When the task last woke.
+    now: Mono,
 }
 
 /// Handles a request to its end.
@@ -81,17 +83,13 @@ pub(crate) async fn serve<H: Handler>(
         };
         let (limits, upload) = (session.limits(), Upload::default());
         let mut exchange =
-            Exchange { worker, request, downstream, timer, session, limits, upload, active_at: now };
+            Exchange { worker, request, downstream, timer, session, limits, upload, active_at: now, now };
         let mut calls = vec![Call::start(first, worker, now)];
         match poll_fn(exchange.race(&mut calls, now)).await {
             Ok(Some((mut call, response))) => {
                 drop(calls);
                 let end = exchange.relay(&mut call, response).await;
-                exchange.session.on_end(
-                    Some(call.finish(worker, exchange.active_at)),
-                    end,
-                    worker.clock.now(),
-                );
+                exchange.session.on_end(Some(call.finish(worker, exchange.now)), end, exchange.now);
                 return end;
             }
             Ok(None) => {

@@ -38,6 +38,7 @@ impl<'a, S: Session> Exchange<'a, S> {
         let mut race = Race { started: Some(now), interim: 0, stream_at: now + UPLOAD_STREAM_AFTER };
         move |cx| {
             let now = race.started.take().unwrap_or_else(|| self.worker.clock.now());
+            self.now = now;
             let mut index = 0;
             loop {
                 if let Some(call) = calls.get_mut(index) {

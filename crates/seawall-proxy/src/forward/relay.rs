@@ -12,10 +12,12 @@ use super::{Exchange, grpc_error};
 use crate::body::{Frame, Pump, PumpError};
 use crate::handler::{End, Session};
 use crate::message::{BodyLength, Response};
+use crate::splice::Splice;
 use crate::timer::NEVER;
 
 struct Relay {
     download: Pump,
+    splice: Option<Box<Splice>>,
     /// Whether the request body must be sent to its end even after the response has ended.
     finishes_upload: bool,
     is_tunnel: bool,
@@ -24,7 +26,7 @@ struct Relay {
 
 impl<S: Session> Exchange<'_, S> {
     pub(super) async fn relay(&mut self, call: &mut Call<S::Attempt>, mut response: Response) -> End {
-        let now = self.active_at;
+        let now = self.now;
         self.upload.discard();
         self.worker.add_default_fields(&mut response.fields, now);
         self.session.on_relay(&call.attempt, &mut response, now);
@@ -42,8 +44,9 @@ impl<S: Session> Exchange<'_, S> {
         }
         let has_body = is_tunnel || response.body != BodyLength::None;
         let download = if has_body { Pump::default() } else { Pump::Flushing };
+        let splice = Splice::for_body(response.body).filter(|_| !self.limits.reads_response);
         drop(response);
-        let mut relay = Relay { download, finishes_upload, is_tunnel, is_stream: false };
+        let mut relay = Relay { download, splice, finishes_upload, is_tunnel, is_stream: false };
         poll_fn(|cx| self.poll_relay(cx, call, &mut relay)).await
     }
 
@@ -53,13 +56,27 @@ impl<S: Session> Exchange<'_, S> {
         call: &mut Call<S::Attempt>,
         relay: &mut Relay,
     ) -> Poll<End> {
-        let now = if relay.is_stream { self.worker.clock.now() } else { self.active_at };
+        if relay.is_stream {
+            self.now = self.worker.clock.coarse().max(self.now);
+        }
+        let now = self.now;
         let Some(upstream) = &mut call.upstream else { return Poll::Ready(End::Broken) };
+        let (source, sink) = (upstream.source(), self.downstream.sink());
+        let mut polled = Poll::Ready(Ok(()));
+        if let Some(splice) = &mut relay.splice {
+            polled = splice.poll(cx, &mut relay.download, source, sink, &self.worker.pipes);
+            if std::mem::take(&mut splice.has_moved) {
+                self.active_at = now;
+            }
+        }
         let mut on_frame = |frame: &Frame<'_>| {
             self.session.on_data(frame.data);
             self.active_at = now;
         };
-        match relay.download.poll(cx, upstream.source(), self.downstream.sink(), &mut on_frame) {
+        if matches!(polled, Poll::Ready(Ok(()))) {
+            polled = relay.download.poll(cx, source, sink, &mut on_frame);
+        }
+        match polled {
             // A reset is an ordinary way for a tunnel to end.
             Poll::Ready(Err(_)) if relay.is_tunnel => return Poll::Ready(End::Complete),
             Poll::Ready(Err(PumpError::Read(error))) => {
@@ -71,7 +88,7 @@ impl<S: Session> Exchange<'_, S> {
         }
         let is_sent = relay.download == Pump::Done;
         let unless_sent = |end| Poll::Ready(if is_sent || relay.is_tunnel { End::Complete } else { end });
-        if call.poll_upload(cx, &mut self.upload, self.downstream, now).is_err() {
+        if call.poll_upload(cx, self.worker, &mut self.upload, self.downstream, now).is_err() {
             return unless_sent(End::Abandoned);
         }
         let is_uploading = call.pump != Pump::Done && call.write_error.is_none();

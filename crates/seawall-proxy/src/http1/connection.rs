@@ -96,6 +96,10 @@ impl Connection {
 }
 
 impl Source for Connection {
+    fn as_http1(&mut self) -> Option<&mut Connection> {
+        Some(self)
+    }
+
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Frame<'_>>> {
         loop {
             let decoded = self.decoder.decode(self.input.data()).map_err(invalid)?;
@@ -121,6 +125,10 @@ impl Source for Connection {
 }
 
 impl Sink for Connection {
+    fn as_http1(&mut self) -> Option<&mut Connection> {
+        Some(self)
+    }
+
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.output.len() <= 2 * COPY_MAX { Poll::Ready(Ok(())) } else { self.poll_flush(cx) }
     }
@@ -165,6 +173,7 @@ impl Sink for Connection {
         self.output.release();
         match self.encoder {
             Encoder::Closing => Pin::new(&mut self.stream).poll_shutdown(cx),
+            _ if matches!(self.stream, Stream::Tcp(_)) => Poll::Ready(Ok(())),
             _ => Pin::new(&mut self.stream).poll_flush(cx),
         }
     }

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::ops::ControlFlow;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -28,12 +29,17 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2";
 /// it. So input is discarded until the client is silent for the first time, or for the second in total.
 const LINGER_IDLE: Duration = Duration::from_secs(2);
 const LINGER_MAX: Duration = Duration::from_secs(30);
+/// This many connections per worker keep the memory for a request's state for this long after a request, which
+/// saves busy connections a large allocation each time.
+const WARM_MAX: usize = 256;
+const WARM_TIME: Duration = Duration::from_secs(1);
 
 /// A client's connection. This and its task are all that an idle connection costs.
 pub(crate) struct Server {
     connection: Connection,
     timer: Timer,
     is_first: bool,
+    idle_since: Mono,
 }
 
 /// Why a connection stops serving HTTP/1.1.
@@ -43,23 +49,40 @@ enum Stop {
 }
 
 impl Server {
-    pub(crate) fn new(stream: Stream) -> Server {
-        Server { connection: Connection::new(stream), timer: Timer::default(), is_first: true }
+    pub(crate) fn new(stream: Stream, now: Mono) -> Server {
+        Server {
+            connection: Connection::new(stream),
+            timer: Timer::default(),
+            is_first: true,
+            idle_since: now,
+        }
     }
 
     /// Serves until the connection should close. Returns true if the client speaks HTTP/2 instead.
     pub(crate) async fn serve<H: Handler>(&mut self, port: &Port<H>, client: &Client) -> bool {
         loop {
             let timeout = if self.is_first { port.head_timeout() } else { port.idle_timeout() };
-            let idle_since = port.worker.clock.coarse();
-            if !poll_fn(|cx| self.poll_idle(cx, port, idle_since, timeout)).await {
+            if !poll_fn(|cx| self.poll_idle(cx, port, timeout)).await {
+                self.notify_close();
                 return false;
             }
-            // Boxed, so that the state of a request takes no memory between requests.
-            if let ControlFlow::Break(stop) = Box::pin(self.serve_request(port, client)).await {
+            // Boxed, so that the state of a request takes no memory while the connection is idle.
+            if let ControlFlow::Break(stop) = Box::pin(self.serve_while_busy(port, client)).await {
                 return matches!(stop, Stop::Http2);
             }
-            self.is_first = false;
+        }
+    }
+
+    /// Serves requests for as long as they follow each other closely.
+    async fn serve_while_busy<H: Handler>(&mut self, port: &Port<H>, client: &Client) -> ControlFlow<Stop> {
+        let warm = (Rc::strong_count(&port.worker.warm) <= WARM_MAX).then(|| port.worker.warm.clone());
+        loop {
+            self.serve_request(port, client).await?;
+            (self.is_first, self.idle_since) = (false, port.worker.clock.coarse());
+            let timeout = WARM_TIME.min(port.idle_timeout());
+            if warm.is_none() || !poll_fn(|cx| self.poll_idle(cx, port, timeout)).await {
+                return ControlFlow::Continue(());
+            }
         }
     }
 
@@ -69,13 +92,7 @@ impl Server {
     }
 
     /// Waits for the first byte of a request. Returns false if none comes.
-    fn poll_idle<H>(
-        &mut self,
-        cx: &mut Context<'_>,
-        port: &Port<H>,
-        since: Mono,
-        timeout: Duration,
-    ) -> Poll<bool> {
+    fn poll_idle<H>(&mut self, cx: &mut Context<'_>, port: &Port<H>, timeout: Duration) -> Poll<bool> {
         loop {
             // Some clients send an empty line after a body, which does not start a request.
             if self.connection.input.data() == b"\r\n" {
@@ -91,8 +108,7 @@ impl Server {
             }
         }
         let now = port.worker.clock.coarse();
-        if self.timer.expired(cx, port.idle_deadline(since, timeout), now) {
-            self.notify_close();
+        if self.timer.expired(cx, port.idle_deadline(self.idle_since, timeout), now) {
             return Poll::Ready(false);
         }
         Poll::Pending

@@ -16,7 +16,7 @@ const HELLO_BYTES_MAX: usize = 32 * 1024;
 pub(super) async fn server_name(stream: &mut TcpStream, input: &mut Buffer) -> io::Result<Option<String>> {
     let (mut acceptor, mut parsed) = (Acceptor::default(), 0);
     while parsed < HELLO_BYTES_MAX {
-        if parsed == input.len() && poll_fn(|cx| input.poll_read(cx, stream)).await? == 0 {
+        if parsed == input.len() && poll_fn(|cx| input.poll_recv(cx, stream)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         parsed += acceptor.read_tls(&mut &input.data()[parsed..])?;

@@ -8,10 +8,10 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncWrite, Interest};
+use tokio::io::AsyncWrite;
 
-use super::pipe::{Pipe, Pipes};
 use crate::buffer::Buffer;
+use crate::pipe::{Pipe, Pipes};
 use crate::stream::Stream;
 
 /// After a read of this size, the next one is spliced.
@@ -97,7 +97,7 @@ impl Direction {
         {
             ready!(socket.poll_read_ready(cx))?;
             if let Some(mut pipe) = pipes.take() {
-                match pipe.fill(socket) {
+                match pipe.fill(socket, usize::MAX) {
                     Ok(len @ 1..) => {
                         self.pipe = Some(pipe);
                         return Poll::Ready(Ok(len));
@@ -115,13 +115,7 @@ impl Direction {
 
     fn poll_write(&mut self, cx: &mut Context<'_>, to: &mut Stream, pipes: &Pipes) -> Poll<io::Result<()>> {
         while let (Some(pipe), Stream::Tcp(socket)) = (&mut self.pipe, &*to) {
-            ready!(socket.poll_write_ready(cx))?;
-            match socket.try_io(Interest::WRITABLE, || pipe.drain(socket)) {
-                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Ok(len) => self.written += len,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Poll::Ready(Err(error)),
-            }
+            self.written += ready!(pipe.poll_drain(cx, socket))?;
             if let Some(pipe) = self.pipe.take_if(|pipe| pipe.is_empty()) {
                 pipes.put(pipe);
             }

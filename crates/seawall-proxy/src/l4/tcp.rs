@@ -29,7 +29,7 @@ pub(crate) async fn serve<H: Handler>(port: &Port<H>, stream: TcpStream, peer: S
     let worker = &*port.worker;
     let (mut timer, mut active_at) = (Timer::default(), worker.clock.now());
     let end = poll_fn(|cx| {
-        let (end, now) = (tunnel.poll(cx, worker), worker.clock.now());
+        let (end, now) = (tunnel.poll(cx, worker), worker.clock.coarse());
         let [received, sent] = [&mut tunnel.upload.written, &mut tunnel.download.written].map(std::mem::take);
         if received + sent > 0 {
             tunnel.flow.on_transfer(received, sent);

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use http::StatusCode;
 use seawall_policy::Mono;
+use tokio::io::Interest;
 use tokio::task::coop::unconstrained;
 
 use super::endpoint::Endpoint;
@@ -152,6 +153,11 @@ impl Idle {
         let Client { connection, endpoint, .. } = &mut *self.client;
         if !endpoint.allows_reuse(self.since, now) {
             return false;
+        }
+        if let Stream::Tcp(socket) = &connection.stream
+            && socket.try_io(Interest::READABLE, || Ok(())).is_err()
+        {
+            return true;
         }
         // Unconstrained, because a task out of scheduling budget is told "pending" without a look.
         let read = pin!(unconstrained(poll_fn(|cx| connection.poll_fill(cx))));

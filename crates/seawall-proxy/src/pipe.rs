@@ -5,8 +5,10 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
 
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use crate::worker::Connections;
@@ -14,7 +16,7 @@ use crate::worker::Connections;
 /// Four times the default, for fewer system calls. The kernel allows a user 64 MiB of pipes by default.
 const CAPACITY: usize = 256 * 1024;
 
-pub(super) struct Pipe {
+pub(crate) struct Pipe {
     read: OwnedFd,
     write: OwnedFd,
     /// Bytes in the pipe.
@@ -23,20 +25,28 @@ pub(super) struct Pipe {
 }
 
 impl Pipe {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(super) fn fill(&mut self, from: &TcpStream) -> io::Result<usize> {
-        let moved = splice(from, None, &self.write, None, CAPACITY, SpliceFlags::NONBLOCK)?;
+    /// Takes at most `max` bytes from the socket.
+    pub(crate) fn fill(&mut self, from: &TcpStream, max: usize) -> io::Result<usize> {
+        let moved = splice(from, None, &self.write, None, max.min(CAPACITY), SpliceFlags::NONBLOCK)?;
         self.len += moved;
         Ok(moved)
     }
 
-    pub(super) fn drain(&mut self, to: &TcpStream) -> io::Result<usize> {
-        let moved = splice(&self.read, None, to, None, self.len, SpliceFlags::NONBLOCK)?;
-        self.len -= moved;
-        Ok(moved)
+    /// Writes once, and returns how many bytes the socket took.
+    pub(crate) fn poll_drain(&mut self, cx: &mut Context<'_>, to: &TcpStream) -> Poll<io::Result<usize>> {
+        loop {
+            ready!(to.poll_write_ready(cx))?;
+            let write = || Ok(splice(&self.read, None, to, None, self.len, SpliceFlags::NONBLOCK)?);
+            match to.try_io(Interest::WRITABLE, write) {
+                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return Poll::Ready(result.inspect(|moved| self.len -= moved)),
+            }
+        }
     }
 }
 
@@ -58,7 +68,7 @@ impl Pipes {
     }
 
     /// An empty pipe, unless the limit is reached.
-    pub(super) fn take(&self) -> Option<Pipe> {
+    pub(crate) fn take(&self) -> Option<Pipe> {
         self.free.borrow_mut().pop().or_else(|| self.open())
     }
 
@@ -75,7 +85,7 @@ impl Pipes {
     }
 
     /// A pipe that holds data is closed instead, since that data would reach another connection.
-    pub(super) fn put(&self, pipe: Pipe) {
+    pub(crate) fn put(&self, pipe: Pipe) {
         if pipe.is_empty() {
             self.free.borrow_mut().push(pipe);
         }

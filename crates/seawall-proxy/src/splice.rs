@@ -1,0 +1,100 @@
+//! Moves the bulk of a large body between two plain HTTP/1.1 connections without copying it to user space.
+//!
+//! Only a body with a `Content-Length` qualifies, since nothing in it needs parsing. No more than that length is
+//! taken from the socket, so the message boundary is where the [`Pump`] would find it.
+
+use std::io;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+
+use crate::body::{Pump, PumpError, Sink, Source};
+use crate::http1::connection::{Connection, Encoder};
+use crate::http1::decode::Decoder;
+use crate::message::BodyLength;
+use crate::pipe::{Pipe, Pipes};
+use crate::stream::Stream;
+
+/// A body up to this size is copied: it takes one read, and can be kept for a retry.
+const COPIED_MAX: u64 = 64 * 1024;
+
+/// Holds a pipe while the receiver has not taken all of its data.
+#[derive(Default)]
+pub(crate) struct Splice {
+    pipe: Option<Pipe>,
+    /// Set whenever data moves.
+    pub(crate) has_moved: bool,
+}
+
+impl Splice {
+    /// `None` unless the body is worth it.
+    pub(crate) fn for_body(body: BodyLength) -> Option<Box<Splice>> {
+        matches!(body, BodyLength::Known(length) if length > COPIED_MAX).then(Box::default)
+    }
+
+    /// Moves what it can, and records in `pump` which side it waits for. Ready when `pump` must take over: at the
+    /// end of the body or of the stream, or if these connections cannot splice.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        pump: &mut Pump,
+        source: &mut dyn Source,
+        sink: &mut dyn Sink,
+        pipes: &Pipes,
+    ) -> Poll<Result<(), PumpError>> {
+        let is_plain = |connection: &&mut Connection| matches!(connection.stream, Stream::Tcp(_));
+        let (Some(from), Some(to)) = (source.as_http1().filter(is_plain), sink.as_http1().filter(is_plain))
+        else {
+            return Poll::Ready(Ok(()));
+        };
+        while matches!(pump, Pump::WaitingForSink | Pump::WaitingForSource) {
+            *pump = Pump::WaitingForSink;
+            if !from.input.is_empty() && self.pipe.is_none() && from.decoder != Decoder::Done {
+                ready!(to.poll_ready(cx)).map_err(PumpError::Write)?;
+                let mut frame = ready!(from.poll_frame(cx)).map_err(PumpError::Read)?;
+                frame.is_last = false;
+                to.send(cx, frame).map_err(PumpError::Write)?;
+                from.release();
+                self.has_moved = true;
+            }
+            ready!(to.poll_flush(cx)).map_err(PumpError::Write)?;
+            let (Stream::Tcp(reader), Stream::Tcp(writer)) = (&from.stream, &to.stream) else { break };
+            ready!(self.poll_drain(cx, writer, pipes)).map_err(PumpError::Write)?;
+            let (Decoder::Length(unread), Encoder::Length(unsent)) = (from.decoder, to.encoder) else {
+                break;
+            };
+            // Watching for the client's disconnect may have read ahead while the pipe was full.
+            if !from.input.is_empty() {
+                continue;
+            }
+            *pump = Pump::WaitingForSource;
+            ready!(reader.poll_read_ready(cx)).map_err(PumpError::Read)?;
+            let Some(mut pipe) = pipes.take() else { break };
+            let max = usize::try_from(unread.min(unsent)).unwrap_or(usize::MAX);
+            match reader.try_io(Interest::READABLE, || pipe.fill(reader, max)) {
+                Ok(len @ 1..) => {
+                    let left = unread - len as u64;
+                    from.decoder = if left == 0 { Decoder::Done } else { Decoder::Length(left) };
+                    (to.encoder, to.has_written) = (Encoder::Length(unsent - len as u64), true);
+                    (self.pipe, self.has_moved) = (Some(pipe), true);
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => pipes.put(pipe),
+                Err(error) => return Poll::Ready(Err(PumpError::Read(error))),
+                Ok(0) => break,
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_drain(&mut self, cx: &mut Context<'_>, to: &TcpStream, pipes: &Pipes) -> Poll<io::Result<()>> {
+        while let Some(pipe) = &mut self.pipe {
+            ready!(pipe.poll_drain(cx, to))?;
+            self.has_moved = true;
+            if let Some(pipe) = self.pipe.take_if(|pipe| pipe.is_empty()) {
+                pipes.put(pipe);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
