@@ -25,6 +25,7 @@
 
 mod body;
 mod buffer;
+mod duplex;
 mod engine;
 pub mod fields;
 mod forward;

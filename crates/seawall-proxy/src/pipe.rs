@@ -13,8 +13,9 @@ use tokio::net::TcpStream;
 
 use crate::worker::Connections;
 
-/// Four times the default, for fewer system calls. The kernel allows a user 64 MiB of pipes by default.
-const CAPACITY: usize = 256 * 1024;
+/// Eight times the default, for fewer system calls. All pipes together stay within the 64 MiB that the kernel
+/// allows a user by default.
+const CAPACITY: usize = 512 * 1024;
 
 pub(crate) struct Pipe {
     read: OwnedFd,

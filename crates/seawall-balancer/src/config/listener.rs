@@ -163,6 +163,12 @@ impl Config {
                 "admin.listen: use a different address from {key}; the admin API needs its own port"
             ));
         }
+        // TLS needs no `exposure.insecure`, so nothing else would stop a copied listener from publishing them.
+        let is_exposed = |l: &Listener| l.protocol == ListenerProtocol::Https && !l.listen.ip().is_loopback();
+        report.require(
+            self.route != Config::default().route || !self.listener.iter().any(is_exposed),
+            "route: an \"https\" listener would expose the default routes to Seawall's own systems; list the routes to serve",
+        );
         let has_https = self.listener.iter().any(|listener| listener.protocol == ListenerProtocol::Https);
         for (i, listener) in self.listener.iter().enumerate() {
             let mut report = report.within(&format!("listener[{i}]"));

@@ -144,6 +144,10 @@ fn each_mistake_is_reported_with_its_key_and_value() {
         (listener("client_ca_file = 'ca'"), "client certificates need"),
         (listener("") + &listener(""), "listener[1].name: an earlier listener"),
         ("[[listener]]\nname = 'l'\nlisten = '0.0.0.0:8080'".to_owned(), "name this listener \"default\""),
+        (
+            "[[listener]]\nname = 'l'\nlisten = '0.0.0.0:443'\nprotocol = 'https'".to_owned(),
+            "route: an \"https\" listener would expose the default routes",
+        ),
         ("trusted_proxies = ['10/8']".to_owned(), "invalid network \"10/8\""),
     ] {
         assert!(errors(&text).contains(expected), "{text}\n=> {}", errors(&text));

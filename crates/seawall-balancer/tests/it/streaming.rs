@@ -166,3 +166,85 @@ fn open_streams_do_not_count_as_requests_in_flight() {
     drop((streams, waiting));
     wait_until("everything is released", || script.fixture.in_flight() == 0);
 }
+
+/// Large enough to be spliced, and different at every offset.
+fn large_body() -> String {
+    (0..400_000).map(|n| format!("{n:07},")).collect()
+}
+
+fn assert_receives(peer: &mut Peer, expected: &str) {
+    let mut received = vec![0; expected.len()];
+    peer.0.read_exact(&mut received).unwrap();
+    assert!(received == expected.as_bytes());
+}
+
+/// Sends from another thread, since the receiver is the test too.
+fn send_in_background(peer: &Peer, text: String) {
+    let mut socket = peer.0.get_ref().try_clone().unwrap();
+    std::thread::spawn(move || socket.write_all(text.as_bytes()).unwrap());
+}
+
+#[test]
+fn spliced_bodies_end_exactly_at_their_length() {
+    let (script, body) = (Script::start("backend_keepalive = '1m'"), large_body());
+    let length = format!("content-length: {}\r\n", body.len());
+    let (mut client, mut backend) = script.forward("PUT /", &length);
+    send_in_background(&client, format!("{body}GET /next HTTP/1.1\r\nhost: one.test\r\n\r\n"));
+    assert_receives(&mut backend, &body);
+    send_in_background(&backend, format!("HTTP/1.1 200 OK\r\n{length}\r\n{body}"));
+    assert_eq!(client.status(), 200);
+    assert_receives(&mut client, &body);
+    let next = backend.head();
+    assert!(
+        next.starts_with("get /next ") && next.contains("x-forwarded-for"),
+        "not parsed as a request: {next}"
+    );
+    // Half of a body, and then the end.
+    send_in_background(
+        &backend,
+        format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", 2 * body.len()),
+    );
+    assert_eq!(client.status(), 200);
+    assert_receives(&mut client, &body);
+    drop(backend);
+    assert_eq!(client.rest(), "");
+}
+
+#[test]
+fn surplus_after_a_spliced_response_reaches_no_client() {
+    let (script, body) = (Script::start("backend_keepalive = '1m'"), large_body());
+    let (mut client, backend) = script.forward("GET /", "");
+    let forged = "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nforged";
+    send_in_background(
+        &backend,
+        format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}{forged}", body.len()),
+    );
+    assert_eq!(client.status(), 200);
+    assert_receives(&mut client, &body);
+    client.send("GET /next HTTP/1.1\r\nhost: one.test\r\n\r\n");
+    let mut second = script.accept();
+    second.head();
+    second.respond("real");
+    assert_eq!(client.status(), 200);
+    assert_receives(&mut client, "real");
+}
+
+#[test]
+fn held_response_is_released_while_the_backend_keeps_sending() {
+    // The second backend, which makes a retry possible, has no weight.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let backends =
+        format!("['{}', {{ address = 'unix:/none', weight = 0 }}]", listener.local_addr().unwrap());
+    let fixture = crate::fixture::Fixture::from_toml(&format!(
+        "probe.kind = 'none'\nroute = [{{ backends = {backends} }}]"
+    ));
+    let mut client = fixture.client();
+    client.send("GET", "/", "", b"").unwrap();
+    let (mut backend, _) = listener.accept().unwrap();
+    backend.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 60000\r\n\r\n").unwrap();
+    client.stream.get_ref().set_nonblocking(true).unwrap();
+    wait_until("the client has the head of the unfinished response", || {
+        backend.write_all(b".").unwrap();
+        client.stream.get_ref().peek(&mut [0]).is_ok()
+    });
+}

@@ -8,6 +8,7 @@ use seawall_policy::Mono;
 
 use super::Downstream;
 use crate::body::{Frame, Pump, PumpError};
+use crate::buffer::CAPACITY;
 use crate::fields::Fields;
 use crate::handler::{Failure, FailureKind, Limits, Target};
 use crate::message::{BodyLength, Request, Response};
@@ -21,7 +22,8 @@ const REPLAY_MAX: usize = 64 * 1024;
 /// How often an attempt moves to another connection. A new HTTP/1.1 connection is never stale, but a busy
 /// HTTP/2 backend that limits the requests per connection can refuse the same request several times.
 const RECONNECTS_MAX: u8 = 8;
-/// How long the start of a response is held back if the whole does not fit in the buffer.
+/// How long the start of a response is held back while the backend is sending, and in any case if the whole does
+/// not fit in the buffer.
 const HOLD_MAX: Duration = Duration::from_millis(200);
 
 /// A copy of the request body as far as it has been sent, so that another attempt can send it again. The
@@ -80,7 +82,7 @@ pub(super) struct Call<A> {
     splice: Option<Box<Splice>>,
     /// The backend has stopped reading. Its response may still come.
     pub(super) write_error: Option<io::Error>,
-    /// A response that waits for the start of its body, and until when.
+    /// A response that waits for the start of its body, and since when.
     held: Option<(Response, Mono)>,
     /// The start of the attempt, or the last progress of the request body.
     active_at: Mono,
@@ -118,13 +120,17 @@ impl<A: AsRef<Target>> Call<A> {
 
     /// When a held response is released in any case.
     pub(super) fn release_at(&self) -> Mono {
-        self.held.as_ref().map_or(NEVER, |(_, until)| *until)
+        match &self.held {
+            Some((Response { body: BodyLength::Known(length), .. }, since)) if *length > CAPACITY as u64 => {
+                *since + HOLD_MAX
+            }
+            _ => NEVER,
+        }
     }
 
     /// Holds `response` back until its body, or a buffer's worth, has arrived.
-    pub(super) fn hold(&mut self, response: Response, length: u64, now: Mono) {
-        let until = if length <= crate::buffer::CAPACITY as u64 { NEVER } else { now + HOLD_MAX };
-        self.held = Some((response, until));
+    pub(super) fn hold(&mut self, response: Response, now: Mono) {
+        self.held = Some((response, now));
     }
 
     /// Advances the attempt.
@@ -157,11 +163,12 @@ impl<A: AsRef<Target>> Call<A> {
         if let Err(error) = self.poll_upload(cx, worker, upload, downstream, now) {
             return Poll::Ready(Event::BadBody(error));
         }
+        let release_at = self.release_at();
         let Some(upstream) = &mut self.upstream else { return Poll::Pending };
         let error = match self.held.take() {
-            Some((response, until)) => match upstream.poll_buffered(cx) {
-                Poll::Pending if now < until => {
-                    self.held = Some((response, until));
+            Some((response, since)) => match upstream.poll_buffered(cx, now >= since + HOLD_MAX) {
+                Poll::Pending if now < release_at => {
+                    self.held = Some((response, since));
                     return Poll::Pending;
                 }
                 Poll::Ready(Err(error)) => error,

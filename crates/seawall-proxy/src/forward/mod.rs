@@ -1,9 +1,10 @@
 //! Handles one request, whatever its protocol: asks the handler, runs attempts until there is a response
-//! (`race`), and sends that response to the client (`relay`).
+//! (`race`), and sends that response to the client (`relay`), or relays an upgraded connection (`tunnel`).
 
 mod call;
 mod race;
 mod relay;
+mod tunnel;
 
 use std::future::poll_fn;
 use std::io;

@@ -108,14 +108,17 @@ impl<'a, S: Session> Exchange<'a, S> {
                         let failure = Failure::new(FailureKind::Status, true, response.status);
                         return Some(Err(Error::Upstream(failure)));
                     }
-                    (None, BodyLength::Known(length @ 1..)) if self.holds_response() => {
-                        call.hold(response, length, now);
+                    (None, BodyLength::Known(1..)) if self.holds_response() => {
+                        call.hold(response, now);
                     }
                     (None, _) => return Some(Ok(Some((calls.swap_remove(index), response)))),
                 }
                 return None;
             }
-            Event::Held(response) => return Some(Ok(Some((calls.swap_remove(index), response)))),
+            Event::Held(response) => {
+                self.active_at = now;
+                return Some(Ok(Some((calls.swap_remove(index), response))));
+            }
             Event::Failed(failure) => failure,
             Event::BadBody(error) => {
                 let is_answerable =

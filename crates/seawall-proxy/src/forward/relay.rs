@@ -1,5 +1,4 @@
-//! Sends the chosen response to the client while the rest of the request body goes the other way. After a
-//! 101, both bodies are the tunnel.
+//! Sends the chosen response to the client while the rest of the request body goes the other way.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -20,7 +19,6 @@ struct Relay {
     splice: Option<Box<Splice>>,
     /// Whether the request body must be sent to its end even after the response has ended.
     finishes_upload: bool,
-    is_tunnel: bool,
     is_stream: bool,
 }
 
@@ -30,23 +28,21 @@ impl<S: Session> Exchange<'_, S> {
         self.upload.discard();
         self.worker.add_default_fields(&mut response.fields, now);
         self.session.on_relay(&call.attempt, &mut response, now);
-        let is_tunnel = response.status == StatusCode::SWITCHING_PROTOCOLS;
         // An HTTP/1.1 backend may accept a request before it has read the body. After an error status, or
         // over HTTP/2, the end of the response ends the request.
-        let finishes_upload = is_tunnel
-            || (response.status.is_success()
-                && call.upstream.as_ref().is_some_and(|up| up.reads_after_response()));
+        let finishes_upload = response.status.is_success()
+            && call.upstream.as_ref().is_some_and(|up| up.reads_after_response());
         if self.downstream.send_head(&response, finishes_upload).is_err() {
             return End::Abandoned;
         }
-        if is_tunnel {
-            call.pump = Pump::default();
+        if response.status == StatusCode::SWITCHING_PROTOCOLS {
+            drop(response);
+            return Box::pin(self.tunnel(call)).await;
         }
-        let has_body = is_tunnel || response.body != BodyLength::None;
-        let download = if has_body { Pump::default() } else { Pump::Flushing };
+        let download = if response.body == BodyLength::None { Pump::Flushing } else { Pump::default() };
         let splice = Splice::for_body(response.body).filter(|_| !self.limits.reads_response);
         drop(response);
-        let mut relay = Relay { download, splice, finishes_upload, is_tunnel, is_stream: false };
+        let mut relay = Relay { download, splice, finishes_upload, is_stream: false };
         poll_fn(|cx| self.poll_relay(cx, call, &mut relay)).await
     }
 
@@ -77,8 +73,6 @@ impl<S: Session> Exchange<'_, S> {
             polled = relay.download.poll(cx, source, sink, &mut on_frame);
         }
         match polled {
-            // A reset is an ordinary way for a tunnel to end.
-            Poll::Ready(Err(_)) if relay.is_tunnel => return Poll::Ready(End::Complete),
             Poll::Ready(Err(PumpError::Read(error))) => {
                 tracing::debug!(%error, "response body failed");
                 return Poll::Ready(End::Broken);
@@ -87,7 +81,7 @@ impl<S: Session> Exchange<'_, S> {
             Poll::Ready(Ok(())) | Poll::Pending => {}
         }
         let is_sent = relay.download == Pump::Done;
-        let unless_sent = |end| Poll::Ready(if is_sent || relay.is_tunnel { End::Complete } else { end });
+        let unless_sent = |end| Poll::Ready(if is_sent { End::Complete } else { end });
         if call.poll_upload(cx, self.worker, &mut self.upload, self.downstream, now).is_err() {
             return unless_sent(End::Abandoned);
         }
@@ -96,7 +90,7 @@ impl<S: Session> Exchange<'_, S> {
             return Poll::Ready(End::Complete);
         }
         // Once the response is sent, a client that closes may still have a complete body in the buffer.
-        let watches_client = !relay.is_tunnel && !is_sent && !call.waits_for_client();
+        let watches_client = !is_sent && !call.waits_for_client();
         if watches_client && self.downstream.poll_closed(cx).is_ready() {
             return Poll::Ready(End::Abandoned);
         }

@@ -70,11 +70,6 @@ impl Connection {
         }
     }
 
-    /// Passes bytes unchanged in both directions from now on.
-    pub(crate) fn start_tunnel(&mut self) {
-        (self.decoder, self.encoder) = (Decoder::UntilClose, Encoder::UntilClose);
-    }
-
     /// Writes the queued output, `data` and `suffix` in one call, and queues what the socket does not take.
     fn write_through(&mut self, cx: &mut Context<'_>, data: &[u8], suffix: &[u8]) -> io::Result<()> {
         let mut written = 0;

@@ -32,7 +32,7 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 /// This many connections per worker keep the memory for a request's state for this long after a request, which
 /// saves busy connections a large allocation each time.
 const WARM_MAX: usize = 256;
-const WARM_TIME: Duration = Duration::from_secs(1);
+pub(crate) const WARM_TIME: Duration = Duration::from_secs(1);
 
 /// A client's connection. This and its task are all that an idle connection costs.
 pub(crate) struct Server {
@@ -289,10 +289,7 @@ impl<H> Downstream for Responder<'_, H> {
             && (reads_body || connection.decoder == Decoder::Done)
             && !self.port.is_draining();
         let is_upgrade = response.status == StatusCode::SWITCHING_PROTOCOLS;
-        if is_upgrade {
-            self.keep_alive = false;
-            connection.start_tunnel();
-        }
+        self.keep_alive &= !is_upgrade;
         let out = connection.output.tail();
         encode::response(out, response, body);
         match self.keep_alive {

@@ -41,12 +41,15 @@ impl Reader {
         Poll::Ready(Ok(data))
     }
 
-    /// Reads ahead until the body has arrived or fills a buffer.
-    pub(crate) fn poll_buffered(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Reads ahead until the body has arrived or fills a buffer, or with `any` until more of it has arrived.
+    pub(crate) fn poll_buffered(&mut self, cx: &mut Context<'_>, any: bool) -> Poll<io::Result<()>> {
         while self.ahead.len() < CAPACITY
             && let Some(data) = ready!(self.poll_data(cx))?
         {
             self.ahead.extend_from_slice(&data);
+            if any {
+                break;
+            }
         }
         Poll::Ready(Ok(()))
     }

@@ -6,11 +6,11 @@
 //! accepted. A stream that is reset just after it was accepted escapes both that count and the concurrency
 //! limit, and has cost a backend a request (CVE-2023-44487), so those are counted here.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use super::{STREAM_WINDOW, convert};
 use crate::body::{Sink, Source};
 use crate::forward::{self, Downstream};
 use crate::handler::{Client, End, Handler};
+use crate::http1::server::WARM_TIME;
 use crate::listener::Port;
 use crate::message::{BodyLength, HEAD_BYTES_MAX, Request, Response};
 use crate::stream::Stream;
@@ -52,6 +53,16 @@ struct Shared<H> {
     idle_since: Cell<Mono>,
     accepted: Cell<u64>,
     early_resets: Cell<u64>,
+    /// Tasks that have finished a stream and wait briefly for another, which saves a task, its memory and its
+    /// timer per request.
+    parked: RefCell<Vec<Rc<Parked<H>>>>,
+}
+
+struct Job<H>(http::Request<RecvStream>, SendResponse<Bytes>, Active<H>);
+
+struct Parked<H> {
+    job: Cell<Option<Job<H>>>,
+    waker: Waker,
 }
 
 pub(crate) async fn serve<H: Handler>(stream: Stream, port: Rc<Port<H>>, client: Client) {
@@ -67,7 +78,15 @@ pub(crate) async fn serve<H: Handler>(stream: Stream, port: Rc<Port<H>>, client:
     let Ok(Ok(mut connection)) = tokio::time::timeout(port.head_timeout(), handshake).await else { return };
     let idle_since = Cell::new(port.worker.clock.now());
     let [accepted, early_resets] = Default::default();
-    let shared = Rc::new(Shared { port, client, active: Cell::new(0), idle_since, accepted, early_resets });
+    let shared = Rc::new(Shared {
+        port,
+        client,
+        active: Cell::new(0),
+        idle_since,
+        accepted,
+        early_resets,
+        parked: RefCell::default(),
+    });
     let (mut timer, mut is_closing) = (Timer::default(), false);
     poll_fn(|cx| {
         loop {
@@ -92,7 +111,7 @@ pub(crate) async fn serve<H: Handler>(stream: Stream, port: Rc<Port<H>>, client:
     .await;
 }
 
-/// Drives the connection and starts a task for each new stream. Ready when the connection has ended.
+/// Drives the connection and gives each new stream a task. Ready when the connection has ended.
 fn poll_accept<H: Handler>(
     cx: &mut Context<'_>,
     connection: &mut Connection<Stream, Bytes>,
@@ -108,8 +127,16 @@ fn poll_accept<H: Handler>(
         }
         shared.accepted.set(accepted + 1);
         shared.active.set(shared.active.get() + 1);
-        let active = Active(shared.clone());
-        shared.port.worker.tasks.local("proxy-http2", Box::pin(serve_stream(request, respond, active)));
+        let job = Job(request, respond, Active(shared.clone()));
+        match shared.parked.borrow_mut().pop() {
+            Some(parked) => {
+                parked.job.set(Some(job));
+                parked.waker.wake_by_ref();
+            }
+            None => {
+                shared.port.worker.tasks.local("proxy-http2", Box::pin(serve_streams(shared.clone(), job)))
+            }
+        }
     }
     Poll::Ready(())
 }
@@ -124,11 +151,29 @@ impl<H> Drop for Active<H> {
     }
 }
 
-async fn serve_stream<H: Handler>(
-    request: http::Request<RecvStream>,
-    mut respond: SendResponse<Bytes>,
-    active: Active<H>,
-) {
+/// Serves one stream after another, until none follows within [`WARM_TIME`].
+async fn serve_streams<H: Handler>(shared: Rc<Shared<H>>, first: Job<H>) {
+    let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+    let own = Rc::new(Parked { job: Cell::new(Some(first)), waker });
+    let (clock, mut timer) = (&shared.port.worker.clock, Timer::default());
+    while let Some(job) = own.job.take() {
+        serve_stream(job, &mut timer).await;
+        shared.parked.borrow_mut().push(own.clone());
+        let until = clock.coarse() + WARM_TIME;
+        let is_taken = || Rc::strong_count(&own) == 1;
+        poll_fn(|cx| {
+            if is_taken() || timer.expired(cx, until, clock.coarse()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+    }
+    shared.parked.borrow_mut().retain(|parked| !Rc::ptr_eq(parked, &own));
+}
+
+async fn serve_stream<H: Handler>(Job(request, mut respond, active): Job<H>, timer: &mut Timer) {
     let Shared { port, client, early_resets, .. } = &*active.0;
     let started = port.worker.clock.coarse();
     let (head, body) = request.into_parts();
@@ -141,14 +186,13 @@ async fn serve_stream<H: Handler>(
     let method = head.method;
     drop((head.headers, head.uri));
     let mut responder = Responder { respond, reader: Reader::new(body), writer: Writer::default() };
-    let mut timer = Timer::default();
     let end = match decoded {
         _ if poll_fn(|cx| Poll::Ready(responder.poll_closed(cx))).await.is_ready() => End::Abandoned,
-        Ok(mut request) => forward::serve(port, client, &mut request, &mut responder, &mut timer).await,
+        Ok(mut request) => forward::serve(port, client, &mut request, &mut responder, timer).await,
         Err(problem) => {
             port.handler.on_invalid(problem.status);
             let request = Request { method, ..Request::default() };
-            Box::pin(forward::reply(&port.worker, &request, problem.into(), &mut responder, &mut timer)).await
+            Box::pin(forward::reply(&port.worker, &request, problem.into(), &mut responder, timer)).await
         }
     };
     match end {

@@ -4,7 +4,6 @@
 //! backend, and the [`Flow`] that it returns makes every later decision.
 
 mod client_hello;
-mod relay;
 pub(crate) mod tcp;
 pub(crate) mod udp;
 

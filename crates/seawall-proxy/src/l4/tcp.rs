@@ -2,25 +2,23 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 use tokio::net::TcpStream;
 
-use super::relay::{Direction, Stop};
 use super::{Flow, FlowEnd, Rejection, client_hello};
 use crate::buffer::Buffer;
+use crate::duplex::Duplex;
 use crate::handler::Handler;
 use crate::listener::{Mode, Port};
 use crate::stream::Stream;
 use crate::timer::Timer;
-use crate::worker::Worker;
 
 struct Tunnel<F> {
     flow: F,
     client: Stream,
     backend: Stream,
-    upload: Direction,
-    download: Direction,
+    duplex: Duplex,
 }
 
 pub(crate) async fn serve<H: Handler>(port: &Port<H>, stream: TcpStream, peer: SocketAddr) {
@@ -29,8 +27,9 @@ pub(crate) async fn serve<H: Handler>(port: &Port<H>, stream: TcpStream, peer: S
     let worker = &*port.worker;
     let (mut timer, mut active_at) = (Timer::default(), worker.clock.now());
     let end = poll_fn(|cx| {
-        let (end, now) = (tunnel.poll(cx, worker), worker.clock.coarse());
-        let [received, sent] = [&mut tunnel.upload.written, &mut tunnel.download.written].map(std::mem::take);
+        let end = tunnel.duplex.poll(cx, &mut tunnel.client, &mut tunnel.backend, &worker.pipes);
+        let now = worker.clock.coarse();
+        let [received, sent] = tunnel.duplex.take_written();
         if received + sent > 0 {
             tunnel.flow.on_transfer(received, sent);
             active_at = now;
@@ -42,8 +41,7 @@ pub(crate) async fn serve<H: Handler>(port: &Port<H>, stream: TcpStream, peer: S
     })
     .await;
     // An orderly close would pass a truncated stream off as complete.
-    let is_truncated = tunnel.upload.holds_data() || tunnel.download.holds_data();
-    if is_truncated || matches!(end, FlowEnd::ClientReset | FlowEnd::BackendReset) {
+    if tunnel.duplex.holds_data() || matches!(end, FlowEnd::ClientReset | FlowEnd::BackendReset) {
         tunnel.client.reset_on_close();
         tunnel.backend.reset_on_close();
     }
@@ -79,32 +77,5 @@ async fn establish<H: Handler>(
         target = next;
     };
     flow.on_established(clock.now());
-    let (upload, download) = (Direction::new(input), Direction::default());
-    Some(Tunnel { flow, client: Stream::Tcp(stream), backend, upload, download })
-}
-
-impl<F> Tunnel<F> {
-    fn poll(&mut self, cx: &mut Context<'_>, worker: &Worker) -> Poll<FlowEnd> {
-        let Tunnel { client, backend, upload, download, .. } = self;
-        upload.advance(cx, client, backend, &worker.pipes);
-        download.advance(cx, backend, client, &worker.pipes);
-        match (upload.stop, download.stop) {
-            (None, None) => Poll::Pending,
-            (Some(Stop::ReadFailed), _) | (Some(_), Some(Stop::WriteFailed)) => {
-                Poll::Ready(FlowEnd::ClientReset)
-            }
-            (_, Some(Stop::ReadFailed)) | (Some(Stop::WriteFailed), Some(_)) => {
-                Poll::Ready(FlowEnd::BackendReset)
-            }
-            // What a side sent before its reset, often an error message, is delivered first. But not to a
-            // receiver that has stopped reading, which may itself be waiting to write.
-            (Some(Stop::WriteFailed), None) if download.holds_data() => Poll::Ready(FlowEnd::BackendReset),
-            (None, Some(Stop::WriteFailed)) if upload.holds_data() => Poll::Ready(FlowEnd::ClientReset),
-            (Some(Stop::WriteFailed), None) | (None, Some(Stop::WriteFailed)) => Poll::Pending,
-            _ => match (upload.shut_down(cx, backend), download.shut_down(cx, client)) {
-                (true, true) => Poll::Ready(FlowEnd::Closed),
-                _ => Poll::Pending,
-            },
-        }
-    }
+    Some(Tunnel { flow, client: Stream::Tcp(stream), backend, duplex: Duplex::new(input, Buffer::default()) })
 }

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
-use http::StatusCode;
 use seawall_policy::Mono;
 use tokio::io::Interest;
 use tokio::task::coop::unconstrained;
@@ -93,18 +92,18 @@ impl Upstream for Client {
         self.connection.input.consume(head.len);
         self.connection.decoder = Decoder::new(&head, head.message.body);
         self.keep_alive = head.keep_alive && !head.message.status.is_informational();
-        if head.message.status == StatusCode::SWITCHING_PROTOCOLS {
-            self.connection.start_tunnel();
-        }
         Poll::Ready(Ok(head.message))
     }
 
-    fn poll_buffered(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_buffered(&mut self, cx: &mut Context<'_>, any: bool) -> Poll<io::Result<()>> {
         while let Decoder::Length(length) = self.connection.decoder
             && (self.connection.input.len() as u64) < length
             && !self.connection.input.is_full()
         {
             ready!(self.poll_more(cx, "the response is shorter than its Content-Length"))?;
+            if any {
+                break;
+            }
         }
         Poll::Ready(Ok(()))
     }

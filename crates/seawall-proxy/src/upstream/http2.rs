@@ -171,8 +171,8 @@ impl Upstream for Stream {
         Poll::Ready(response)
     }
 
-    fn poll_buffered(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.reader.poll_buffered(cx)
+    fn poll_buffered(&mut self, cx: &mut Context<'_>, any: bool) -> Poll<io::Result<()>> {
+        self.reader.poll_buffered(cx, any)
     }
 
     fn source(&mut self) -> &mut dyn Source {

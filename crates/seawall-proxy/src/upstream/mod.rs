@@ -35,8 +35,8 @@ pub(crate) trait Upstream {
     /// The next interim or final response head.
     fn poll_head(&mut self, cx: &mut Context<'_>, request: &Request) -> Poll<io::Result<Response>>;
 
-    /// Ready when the response body has arrived or fills the buffer.
-    fn poll_buffered(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
+    /// Ready when the response body has arrived or fills the buffer, or with `any` when more of it has arrived.
+    fn poll_buffered(&mut self, cx: &mut Context<'_>, any: bool) -> Poll<io::Result<()>>;
 
     /// The response body.
     fn source(&mut self) -> &mut dyn Source;

@@ -1,4 +1,4 @@
-//! Moves one direction of a TCP connection.
+//! Relays bytes between two streams, for TCP listeners and upgraded HTTP connections.
 //!
 //! A small message is copied: one `recv` and one `send`, since a short read proves that the socket is empty.
 //! A short `splice` proves nothing, so it costs further calls, and pays off only for bulk data. A direction
@@ -11,15 +11,72 @@ use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 
 use crate::buffer::Buffer;
+use crate::l4::FlowEnd;
 use crate::pipe::{Pipe, Pipes};
 use crate::stream::Stream;
 
-/// After a read of this size, the next one is spliced.
+/// After a read of this size, the next ones are spliced.
 const BULK_BYTES_MIN: usize = 16 * 1024;
+/// Small reads after which copying resumes. One is not enough: large messages have small heads and tails.
+const BULK_READS: u8 = 4;
+
+/// Both directions.
+pub(crate) struct Duplex {
+    upload: Direction,
+    download: Direction,
+}
+
+impl Duplex {
+    /// The buffers hold what to write first.
+    pub(crate) fn new(upload: Buffer, download: Buffer) -> Duplex {
+        let [upload, download] =
+            [upload, download].map(|buffer| Direction { buffer, ..Direction::default() });
+        Duplex { upload, download }
+    }
+
+    /// Bytes written to the backend and to the client since the last call.
+    pub(crate) fn take_written(&mut self) -> [usize; 2] {
+        [&mut self.upload.written, &mut self.download.written].map(std::mem::take)
+    }
+
+    pub(crate) fn holds_data(&self) -> bool {
+        self.upload.holds_data() || self.download.holds_data()
+    }
+
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &mut Stream,
+        backend: &mut Stream,
+        pipes: &Pipes,
+    ) -> Poll<FlowEnd> {
+        let Duplex { upload, download } = self;
+        upload.advance(cx, client, backend, pipes);
+        download.advance(cx, backend, client, pipes);
+        match (upload.stop, download.stop) {
+            (None, None) => Poll::Pending,
+            (Some(Stop::ReadFailed), _) | (Some(_), Some(Stop::WriteFailed)) => {
+                Poll::Ready(FlowEnd::ClientReset)
+            }
+            (_, Some(Stop::ReadFailed)) | (Some(Stop::WriteFailed), Some(_)) => {
+                Poll::Ready(FlowEnd::BackendReset)
+            }
+            // What a side sent before its reset, often an error message, is delivered first. But not to a
+            // receiver that has stopped reading, which may itself be waiting to write.
+            (Some(Stop::WriteFailed), None) if download.holds_data() => Poll::Ready(FlowEnd::BackendReset),
+            (None, Some(Stop::WriteFailed)) if upload.holds_data() => Poll::Ready(FlowEnd::ClientReset),
+            (Some(Stop::WriteFailed), None) | (None, Some(Stop::WriteFailed)) => Poll::Pending,
+            _ => match (upload.shut_down(cx, backend), download.shut_down(cx, client)) {
+                (true, true) => Poll::Ready(FlowEnd::Closed),
+                _ => Poll::Pending,
+            },
+        }
+    }
+}
 
 /// Why a direction has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stop {
+enum Stop {
     /// The sender closed its side, and all of its data is written.
     Finished,
     ReadFailed,
@@ -28,35 +85,25 @@ pub(super) enum Stop {
 
 /// Holds at most one read, in `buffer` or in `pipe`, so a slow receiver slows the sender.
 #[derive(Default)]
-pub(super) struct Direction {
+struct Direction {
     buffer: Buffer,
     pipe: Option<Pipe>,
-    is_bulk: bool,
+    /// Reads left to splice.
+    bulk_reads: u8,
     needs_flush: bool,
     is_shut_down: bool,
-    pub(super) stop: Option<Stop>,
+    stop: Option<Stop>,
     /// Bytes written since the caller last reset this.
-    pub(super) written: usize,
+    written: usize,
 }
 
 impl Direction {
-    /// A direction that writes `buffer` first.
-    pub(super) fn new(buffer: Buffer) -> Direction {
-        Direction { buffer, ..Direction::default() }
-    }
-
-    pub(super) fn holds_data(&self) -> bool {
+    fn holds_data(&self) -> bool {
         !self.buffer.is_empty() || self.pipe.is_some() || self.needs_flush
     }
 
     /// Moves data until a socket would block or the direction stops.
-    pub(super) fn advance(
-        &mut self,
-        cx: &mut Context<'_>,
-        from: &mut Stream,
-        to: &mut Stream,
-        pipes: &Pipes,
-    ) {
+    fn advance(&mut self, cx: &mut Context<'_>, from: &mut Stream, to: &mut Stream, pipes: &Pipes) {
         while self.stop.is_none() {
             match self.poll_write(cx, to, pipes) {
                 Poll::Pending => return,
@@ -66,7 +113,8 @@ impl Direction {
             match self.poll_read(cx, from, to, pipes) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(0)) => self.stop = Some(Stop::Finished),
-                Poll::Ready(Ok(len)) => self.is_bulk = len >= BULK_BYTES_MIN,
+                Poll::Ready(Ok(BULK_BYTES_MIN..)) => self.bulk_reads = BULK_READS,
+                Poll::Ready(Ok(_)) => self.bulk_reads = self.bulk_reads.saturating_sub(1),
                 // Many TLS servers close without `close_notify`.
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     self.stop = Some(Stop::Finished);
@@ -77,7 +125,7 @@ impl Direction {
     }
 
     /// Passes the sender's close on. Returns whether that is done.
-    pub(super) fn shut_down(&mut self, cx: &mut Context<'_>, to: &mut Stream) -> bool {
+    fn shut_down(&mut self, cx: &mut Context<'_>, to: &mut Stream) -> bool {
         if self.stop == Some(Stop::Finished) && !self.is_shut_down {
             // If this fails, the receiver has gone, which the other direction finds out.
             self.is_shut_down = Pin::new(to).poll_shutdown(cx).is_ready();
@@ -92,7 +140,7 @@ impl Direction {
         to: &Stream,
         pipes: &Pipes,
     ) -> Poll<io::Result<usize>> {
-        if self.is_bulk
+        if self.bulk_reads > 0
             && let (Stream::Tcp(socket), Stream::Tcp(_)) = (&*from, to)
         {
             ready!(socket.poll_read_ready(cx))?;

@@ -1,0 +1,41 @@
+//! After a 101: relays bytes between the client and the backend until both have closed.
+
+use std::future::poll_fn;
+use std::mem::take;
+use std::task::Poll;
+
+use super::Exchange;
+use super::call::Call;
+use crate::duplex::Duplex;
+use crate::handler::{End, Session};
+
+impl<S: Session> Exchange<'_, S> {
+    pub(super) async fn tunnel(&mut self, call: &mut Call<S::Attempt>) -> End {
+        let Exchange { worker, downstream, timer, session, limits, now, .. } = self;
+        session.on_stream(Some(&mut call.attempt), *now);
+        let backend = call.upstream.as_mut().and_then(|upstream| upstream.source().as_http1());
+        let (Some(client), Some(backend)) = (downstream.source().as_http1(), backend) else {
+            return End::Broken;
+        };
+        // The 101 itself is still queued, and either side may have sent data right after its head.
+        client.output.tail().extend_from_slice(take(&mut backend.input).data());
+        let mut duplex = Duplex::new(take(&mut client.input), take(&mut client.output));
+        let mut active_at = *now;
+        poll_fn(|cx| {
+            let ended = duplex.poll(cx, &mut client.stream, &mut backend.stream, &worker.pipes);
+            *now = worker.clock.coarse().max(*now);
+            if duplex.take_written() != [0, 0] {
+                active_at = *now;
+            }
+            match ended {
+                // A reset is an ordinary way for a tunnel to end.
+                Poll::Ready(_) => Poll::Ready(End::Complete),
+                Poll::Pending if timer.expired(cx, active_at + limits.idle_timeout, *now) => {
+                    Poll::Ready(End::TimedOut)
+                }
+                Poll::Pending => Poll::Pending,
+            }
+        })
+        .await
+    }
+}
