@@ -76,6 +76,7 @@ pub struct Backend {
     /// When its next health check is due, likewise.
     check_due: AtomicU64,
     is_drained: AtomicBool,
+    is_removed: AtomicBool,
     /// The weight that an operator has set, or [`NO_OVERRIDE`].
     weight_override: AtomicU32,
     pub(crate) latency: Latency,
@@ -119,6 +120,7 @@ impl Backend {
             up_since: AtomicU64::new(0),
             check_due: AtomicU64::new(0),
             is_drained: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
             weight_override: AtomicU32::new(NO_OVERRIDE),
             latency: Latency::default(),
             breaker: ArcSwap::from_pointee(Breaker::new(policy.clone())),
@@ -139,6 +141,15 @@ impl Backend {
 
     pub fn set_drained(&self, is_drained: bool) {
         self.is_drained.store(is_drained, Ordering::Relaxed);
+    }
+
+    /// Whether the current table no longer has it.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_removed(&self, is_removed: bool) {
+        self.is_removed.store(is_removed, Ordering::Relaxed);
     }
 
     /// The weight that replaces the configured or registered one.
@@ -273,15 +284,12 @@ impl Backend {
     ) -> InFlightAttempt {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
-        InFlightAttempt { backend: self.clone(), permit, started: now, has_reported: false }
+        InFlightAttempt { backend: self.clone(), permit, started: now, outcome: None }
     }
 
     fn record_success(&self) {
         // Load before storing: the cache line is shared by all requests to this backend, and the value is
         // nearly always zero.
-        if self.broken.load(Ordering::Relaxed) != 0 {
-            self.broken.store(0, Ordering::Relaxed);
-        }
         if self.ejected_until.load(Ordering::Relaxed) != 0 {
             self.cold().ejections = 0;
             self.ejected_until.store(0, Ordering::Relaxed);
@@ -310,7 +318,8 @@ pub(crate) struct InFlightAttempt {
     backend: Arc<Backend>,
     permit: Option<(Arc<Breaker>, Permit)>,
     started: Mono,
-    has_reported: bool,
+    /// The last one reported.
+    outcome: Option<Outcome>,
 }
 
 impl InFlightAttempt {
@@ -326,12 +335,13 @@ impl InFlightAttempt {
     /// Records the outcome. `refused` means that no connection could be established. A stream reports twice:
     /// when it starts, so that it does not hold a half-open breaker's slot, and again if it breaks.
     pub(crate) fn report(&mut self, outcome: Outcome, refused: bool, now: Mono) -> StateChanges {
-        if std::mem::replace(&mut self.has_reported, true) {
+        if self.outcome.is_some() {
             if !outcome.is_failure() {
                 return StateChanges::default();
             }
             self.permit = self.backend.admit(now);
         }
+        self.outcome = Some(outcome);
         let mut changes = StateChanges::default();
         if outcome.is_failure() {
             self.backend.failures.fetch_add(1, Ordering::Relaxed);
@@ -353,6 +363,10 @@ impl InFlightAttempt {
 impl Drop for InFlightAttempt {
     fn drop(&mut self) {
         self.backend.in_flight.fetch_sub(1, Ordering::Relaxed);
+        // Only now, since a stream that starts well may still break.
+        if self.outcome == Some(Outcome::Success) && self.backend.broken.load(Ordering::Relaxed) != 0 {
+            self.backend.broken.store(0, Ordering::Relaxed);
+        }
         if let Some((breaker, permit)) = self.permit.take() {
             breaker.report(permit, Outcome::Abandoned, self.started);
         }
@@ -418,6 +432,17 @@ mod tests {
         assert_eq!(b.begin(None, now).end(Outcome::Unreachable, true, now).ejected, Some(EJECTION_BASE));
         assert_eq!(b.record_check(&probe::Policy::fast(), Ok(())), Some(HealthChange::Up));
         assert_eq!(b.ejected_until(now), None, "a passing check ends the ejection");
+    }
+
+    #[test]
+    fn streams_that_start_and_then_break_eject() {
+        let (b, now) = (backend(), Mono(SECOND));
+        let broken = [(); 5].map(|()| {
+            let mut stream = b.begin(None, now);
+            stream.report(Outcome::Success, false, now);
+            stream.end(Outcome::Unreachable, false, now).ejected.is_some()
+        });
+        assert_eq!(broken, [false, false, false, false, true]);
     }
 
     #[test]

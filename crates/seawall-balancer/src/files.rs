@@ -61,6 +61,10 @@ impl Files {
     /// # Errors
     /// Every file that is missing or invalid, each with its key.
     pub fn load(config: &Config, state: &TlsState, previous: &Files) -> Result<Files, Vec<String>> {
+        // Opening a named pipe would block for ever.
+        if let Some(path) = paths(config).find(|path| path.metadata().is_ok_and(|file| !file.is_file())) {
+            return Err(vec![format!("balancer: {} is not a regular file; check its path", path.display())]);
+        }
         // Before reading, so that a file that changes meanwhile is loaded again.
         let stamps = paths(config).map(|path| (path.clone(), stamp(path))).collect();
         let (mut files, mut errors) = (Files { stamps, ..Files::default() }, Vec::new());

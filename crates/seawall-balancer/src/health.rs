@@ -10,6 +10,7 @@
 //! or if the check ran far past its timeout because this process was paused.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use seawall_net::probe::{self, Check};
 use seawall_policy::probe::{CheckResult, HealthChange};
 use seawall_policy::{Mono, Rng};
 use seawall_proxy::handler::FailureKind;
-use seawall_proxy::{Endpoint, Protocol};
+use seawall_proxy::{Address, Endpoint, Protocol};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
@@ -183,6 +184,15 @@ impl HealthChecker {
 
 /// Runs one check on a new connection, so that it also tests whether the backend accepts connections.
 async fn check(endpoint: &Endpoint, probe: &Probe) -> Result<(), probe::Failure> {
+    let elsewhere = match (probe.port, &endpoint.address) {
+        (Some(port), Address::Ip { addr, fallback }) => {
+            let at_port = |addr: &SocketAddr| SocketAddr::new(addr.ip(), port.get());
+            let address = Address::Ip { addr: at_port(addr), fallback: fallback.as_ref().map(at_port) };
+            Some(Endpoint::new(address, at_port(addr).to_string(), Protocol::Http1, None, Duration::ZERO))
+        }
+        _ => None,
+    };
+    let endpoint = elsewhere.as_ref().unwrap_or(endpoint);
     let host = if probe.host.is_empty() { &endpoint.authority } else { &probe.host };
     let (path, tls) = (&probe.path, endpoint.tls.is_some());
     let check = match (probe.kind, endpoint.protocol) {

@@ -69,7 +69,7 @@ impl Settings {
             connect_timeout: Timeout::or(own.connect_timeout, config.connect_timeout),
             try_timeout: Timeout::or(own.try_timeout, config.try_timeout),
             keepalive: Timeout::or(own.backend_keepalive, config.backend_keepalive),
-            panic_threshold: config.panic_threshold,
+            panic_threshold: own.panic_threshold.unwrap_or(config.panic_threshold),
             zone: config.zone.clone(),
             probe: config.probe.for_pool(&own.probe, own.service.as_deref()),
             breaker: Arc::new(own.breaker.as_ref().unwrap_or(&config.breaker).clone()),
@@ -89,6 +89,8 @@ pub struct Member {
     /// As configured or registered.
     pub weight: u32,
     pub zone: Option<String>,
+    /// Used only while no other member works.
+    pub is_backup: bool,
     /// The value of the sticky cookie: the same on every balancer, without spelling out the address.
     pub sticky_id: String,
     /// The share of its weight that its latency leaves it, as the bits of an `f32`.
@@ -97,9 +99,23 @@ pub struct Member {
 
 impl Member {
     #[must_use]
-    pub fn new(backend: Arc<Backend>, endpoint: Arc<Endpoint>, weight: u32, zone: Option<String>) -> Member {
+    pub fn new(
+        backend: Arc<Backend>,
+        endpoint: Arc<Endpoint>,
+        weight: u32,
+        zone: Option<String>,
+        is_backup: bool,
+    ) -> Member {
         let sticky_id = format!("{:016x}", hash::of(backend.address().to_string().as_bytes()));
-        Member { backend, endpoint, weight, zone, sticky_id, latency_factor: AtomicU32::new(1_f32.to_bits()) }
+        Member {
+            backend,
+            endpoint,
+            weight,
+            zone,
+            is_backup,
+            sticky_id,
+            latency_factor: AtomicU32::new(1_f32.to_bits()),
+        }
     }
 
     /// The weight that an operator has set, or else the configured one.
@@ -122,7 +138,7 @@ impl Member {
     pub(crate) fn is_same(&self, other: &Member) -> bool {
         Arc::ptr_eq(&self.backend, &other.backend)
             && Arc::ptr_eq(&self.endpoint, &other.endpoint)
-            && (self.weight, &self.zone) == (other.weight, &other.zone)
+            && (self.weight, &self.zone, self.is_backup) == (other.weight, &other.zone, other.is_backup)
     }
 }
 
@@ -138,6 +154,7 @@ pub struct Pool {
     pub hedge: Option<Arc<Hedge>>,
     pub adaptive: Option<Arc<Adaptive>>,
     pub(crate) selector: Selector,
+    pub(crate) has_backups: bool,
     /// Monotonic nanoseconds.
     quiet_until: AtomicU64,
 }
@@ -164,6 +181,7 @@ impl Pool {
             adaptive: adaptive
                 .or_else(|| settings.own.adaptive.as_ref().map(|policy| Arc::new(Adaptive::new(policy)))),
             selector: Selector::new(&settings.own, &members),
+            has_backups: members.iter().any(|member| member.is_backup),
             quiet_until: AtomicU64::new(0),
             id,
             settings,

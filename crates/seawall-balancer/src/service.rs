@@ -171,6 +171,11 @@ fn exclusion_reasons(pool: &pool::Pool, health: &PoolHealth, now: Mono) -> Vec<O
             }
         }
     }
+    for (member, reason) in pool.members.iter().zip(&mut reasons) {
+        if reason.is_none() && crate::pick::is_standing_by(member, pool, now) {
+            *reason = Some("it is a backup".to_owned());
+        }
+    }
     reasons
 }
 

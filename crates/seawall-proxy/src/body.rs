@@ -74,7 +74,7 @@ impl Pump {
         cx: &mut Context<'_>,
         source: &mut dyn Source,
         sink: &mut dyn Sink,
-        on_frame: &mut dyn FnMut(&Frame<'_>),
+        on_frame: &mut dyn FnMut(&Frame<'_>) -> io::Result<()>,
     ) -> Poll<Result<(), PumpError>> {
         while matches!(self, Pump::WaitingForSink | Pump::WaitingForSource) {
             *self = Pump::WaitingForSink;
@@ -84,7 +84,7 @@ impl Pump {
                 ready!(sink.poll_flush(cx)).map_err(PumpError::Write)?;
                 return Poll::Pending;
             };
-            on_frame(&frame);
+            on_frame(&frame).map_err(PumpError::Read)?;
             if frame.is_last {
                 *self = Pump::Flushing;
             }

@@ -39,8 +39,13 @@ impl Duplex {
         [&mut self.upload.written, &mut self.download.written].map(std::mem::take)
     }
 
-    pub(crate) fn holds_data(&self) -> bool {
-        self.upload.holds_data() || self.download.holds_data()
+    /// Makes both streams close with a reset, if an orderly close would pass a truncated stream off as complete.
+    pub(crate) fn abort_if_truncated(&self, end: FlowEnd, client: &Stream, backend: &Stream) {
+        let holds_data = self.upload.holds_data() || self.download.holds_data();
+        if holds_data || matches!(end, FlowEnd::ClientReset | FlowEnd::BackendReset) {
+            client.reset_on_close();
+            backend.reset_on_close();
+        }
     }
 
     pub(crate) fn poll(

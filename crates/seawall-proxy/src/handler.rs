@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use seawall_net::problem::Problem;
 use seawall_policy::{Mono, retry};
 
 use crate::l4::{Flow, Rejection};
@@ -52,6 +53,11 @@ pub enum Decision<S: Session> {
     Reply(Reply),
     /// Ask again after this time.
     Delay(Duration),
+    /// Read the whole body, of at most `max` bytes, and ask again with [`Request::is_buffered`].
+    Buffer {
+        max: u64,
+        idle_timeout: Duration,
+    },
 }
 
 /// The decisions about one forwarded request. It ends with exactly one of [`Session::give_up`] and
@@ -142,6 +148,8 @@ pub struct Limits {
     pub deadline: Option<Mono>,
     /// Whether the request may be sent again after it may have reached a backend.
     pub idempotent: bool,
+    /// The largest request body without a declared length. The handler checks declared lengths itself.
+    pub body_max: Option<u64>,
     /// Whether [`Session::on_data`] must see the whole response body, which rules out splicing it.
     pub reads_response: bool,
     /// Whether to hold back the start of a response, so that the request can be retried if it is cut off.
@@ -205,6 +213,43 @@ pub enum Error {
     BadBody(String),
     /// The client went silent in the middle of the request body.
     BodyTimeout,
+    BodyTooLarge,
+    /// The memory for buffered request bodies is used up.
+    BuffersFull,
+}
+
+impl Error {
+    /// The standard response.
+    #[must_use]
+    pub fn problem(&self) -> Problem {
+        let (status, code, message) = match self {
+            Error::Upstream(Failure { kind: FailureKind::Timeout | FailureKind::Silent, .. }) => {
+                (StatusCode::GATEWAY_TIMEOUT, "upstream_timeout", "no backend responded in time")
+            }
+            Error::Upstream(_) => {
+                (StatusCode::BAD_GATEWAY, "bad_gateway", "no backend was reachable, or the connection broke")
+            }
+            Error::Deadline => {
+                return Problem::deadline_exceeded("deadline exceeded before the request completed");
+            }
+            Error::BadBody(reason) => {
+                return Problem::bad_request(format!("the request body is invalid: {reason}"))
+                    .with_code("incomplete_body");
+            }
+            Error::BodyTimeout => {
+                (StatusCode::REQUEST_TIMEOUT, "request_timeout", "the request body did not arrive in time")
+            }
+            Error::BodyTooLarge => (
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "body_too_large",
+                "the request body is larger than this route allows",
+            ),
+            Error::BuffersFull => {
+                return Problem::overloaded("too many request bodies are being buffered; retry shortly");
+            }
+        };
+        Problem::new(status, code, message)
+    }
 }
 
 /// How a request ended, if it did not end with [`Session::give_up`].

@@ -182,7 +182,10 @@ async fn accept<H: Handler>(port: &Rc<Port<H>>, socket: &TcpListener) -> std::co
         let accepted = if port.worker.has_room() {
             socket.accept().await
         } else {
-            Err(io::Error::other("connections_max is reached"))
+            Err(io::Error::other(format!(
+                "{} connections are open; raise balancer.connections_max, or the limit on open files if that key is 0",
+                port.worker.connections.open.load(Ordering::Relaxed)
+            )))
         };
         match accepted {
             Ok((stream, peer)) => spawn(port, stream, peer),

@@ -44,6 +44,8 @@ pub struct Request {
     pub expects_continue: bool,
     /// `TE: trailers`.
     pub accepts_trailers: bool,
+    /// The engine has read the whole body.
+    pub is_buffered: bool,
 }
 
 impl Request {

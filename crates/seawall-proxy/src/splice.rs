@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-use crate::body::{Pump, PumpError, Sink, Source};
+use crate::body::{Frame, Pump, PumpError, Sink, Source};
 use crate::http1::connection::{Connection, Encoder};
 use crate::http1::decode::Decoder;
 use crate::message::BodyLength;
@@ -19,12 +19,32 @@ use crate::stream::Stream;
 /// A body up to this size is copied: it takes one read, and can be kept for a retry.
 const COPIED_MAX: u64 = 64 * 1024;
 
+/// Like [`Pump::poll`], with `splice` moving what it can. For such data `on_frame` gets `None`.
+pub(crate) fn pump(
+    cx: &mut Context<'_>,
+    pump: &mut Pump,
+    splice: Option<&mut Splice>,
+    source: &mut dyn Source,
+    sink: &mut dyn Sink,
+    pipes: &Pipes,
+    on_frame: &mut dyn FnMut(Option<&Frame<'_>>) -> io::Result<()>,
+) -> Poll<Result<(), PumpError>> {
+    if let Some(splice) = splice {
+        let polled = splice.poll(cx, pump, source, sink, pipes);
+        if std::mem::take(&mut splice.has_moved) {
+            on_frame(None).map_err(PumpError::Read)?;
+        }
+        ready!(polled)?;
+    }
+    pump.poll(cx, source, sink, &mut |frame| on_frame(Some(frame)))
+}
+
 /// Holds a pipe while the receiver has not taken all of its data.
 #[derive(Default)]
 pub(crate) struct Splice {
     pipe: Option<Pipe>,
     /// Set whenever data moves.
-    pub(crate) has_moved: bool,
+    has_moved: bool,
 }
 
 impl Splice {
@@ -35,7 +55,7 @@ impl Splice {
 
     /// Moves what it can, and records in `pump` which side it waits for. Ready when `pump` must take over: at the
     /// end of the body or of the stream, or if these connections cannot splice.
-    pub(crate) fn poll(
+    fn poll(
         &mut self,
         cx: &mut Context<'_>,
         pump: &mut Pump,
@@ -54,9 +74,10 @@ impl Splice {
                 ready!(to.poll_ready(cx)).map_err(PumpError::Write)?;
                 let mut frame = ready!(from.poll_frame(cx)).map_err(PumpError::Read)?;
                 frame.is_last = false;
+                // Before sending, which may fail: the frame is gone from the source either way.
+                self.has_moved = true;
                 to.send(cx, frame).map_err(PumpError::Write)?;
                 from.release();
-                self.has_moved = true;
             }
             ready!(to.poll_flush(cx)).map_err(PumpError::Write)?;
             let (Stream::Tcp(reader), Stream::Tcp(writer)) = (&from.stream, &to.stream) else { break };

@@ -50,6 +50,8 @@ pub(crate) struct Worker {
     pub(crate) connections: Arc<Connections>,
     /// Cloned by each connection that keeps its request state between requests, to count them.
     pub(crate) warm: Rc<()>,
+    /// Bytes of buffered request bodies.
+    pub(crate) buffered: Rc<Cell<usize>>,
     /// The current `Date` value, and until when it holds.
     date: RefCell<(String, Mono)>,
     quiet_until: Cell<Mono>,
@@ -96,8 +98,17 @@ pub(crate) async fn run<H: Handler>(
     let Host { clock, tasks, .. } = host;
     let (pool, date, quiet_until) = (Pool::new(tasks.clone()), RefCell::default(), Cell::default());
     let pipes = Pipes::new(connections.clone());
-    let worker =
-        Rc::new(Worker { clock, tasks, pool, pipes, connections, warm: Rc::new(()), date, quiet_until });
+    let worker = Rc::new(Worker {
+        clock,
+        tasks,
+        pool,
+        pipes,
+        connections,
+        warm: Rc::new(()),
+        buffered: Rc::default(),
+        date,
+        quiet_until,
+    });
     let handler = Rc::new(handler);
     let listening = async {
         while let Some(Listen { socket, settings }) = commands.recv().await {

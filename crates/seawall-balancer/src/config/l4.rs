@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::check::Report;
+use super::host::{HostPattern, is_host_name};
 use super::{Config, HashKey, Listener, ListenerProtocol, Location, Pool, PoolProtocol, ProbeKind};
-use crate::table::{HostPattern, is_host_name};
 
 const SERVER_NAMES_MAX: usize = 10_000;
 
@@ -121,6 +121,10 @@ impl Config {
     /// only they use need not speak HTTP or, for UDP, have a TCP port.
     pub(crate) fn pool_section(&self, name: &str) -> Pool {
         let (mut pool, used) = (self.pool.get(name).cloned().unwrap_or_default(), self.pool_use(name));
+        // Such a probe usually tells a primary from its replicas, so most members fail it by design.
+        if used.only_l4 && (pool.probe.path.is_some() || pool.probe.kind == Some(ProbeKind::Http)) {
+            pool.panic_threshold.get_or_insert(0.0);
+        }
         if used.only_l4 && pool.probe.kind.is_none() && pool.probe.path.is_none() {
             let is_unprobed = used.is_only_udp() || self.probe.kind == ProbeKind::None;
             pool.probe.kind = Some(if is_unprobed { ProbeKind::None } else { ProbeKind::Tcp });

@@ -4,6 +4,7 @@
 
 mod acme;
 mod check;
+mod host;
 mod l4;
 mod listener;
 mod network;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 pub use self::acme::{Acme, Challenge};
+pub use self::host::HostPattern;
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
 pub use self::network::Network;
 pub use self::pool::{
@@ -117,6 +119,10 @@ pub struct Config {
     pub route: Vec<Route>,
 }
 
+/// Bytes, written as `"10MiB"`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Size(#[serde(with = "seawall_policy::size")] pub u64);
+
 /// A duration that overrides an inherited one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeout(#[serde(with = "duration")] pub Duration);
@@ -162,7 +168,8 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             main: ListenerConfig {
-                in_flight_max: 2048,
+                // About as many as there can be connections, so that a hung pool does not exhaust this much sooner.
+                in_flight_max: 8192,
                 deadline: Duration::ZERO,
                 ..ListenerConfig::loopback(8080)
             },

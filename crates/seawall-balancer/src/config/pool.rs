@@ -13,9 +13,9 @@ use seawall_proxy::{fields, proxy_protocol};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::check::Report;
+use super::host::is_host_name;
 use super::listener::overlap;
 use super::{Config, ProbeKind, ProbeOverrides, Timeout};
-use crate::table::is_host_name;
 
 /// Maximum backends in a static list. Larger pools belong in the registry.
 const BACKENDS_MAX: usize = 1_000;
@@ -50,6 +50,7 @@ pub struct Pool {
     pub connect_timeout: Option<Timeout>,
     pub try_timeout: Option<Timeout>,
     pub backend_keepalive: Option<Timeout>,
+    pub panic_threshold: Option<f64>,
     pub probe: ProbeOverrides,
     #[serde(deserialize_with = "some_breaker")]
     pub breaker: Option<breaker::Policy>,
@@ -86,6 +87,7 @@ impl Default for Pool {
             connect_timeout: None,
             try_timeout: None,
             backend_keepalive: None,
+            panic_threshold: None,
             probe: ProbeOverrides::default(),
             breaker: None,
             retry: None,
@@ -209,24 +211,26 @@ pub struct Backend {
     pub address: String,
     pub weight: u32,
     pub zone: Option<String>,
+    /// Used only while no other backend works.
+    pub backup: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 #[serde(
-    expecting = "invalid backend; use \"HOST:PORT\" or { address = \"HOST:PORT\", weight = 2, zone = \"a\" }"
+    expecting = "invalid backend; use \"HOST:PORT\" or { address = \"HOST:PORT\", weight = 2, zone = \"a\", backup = true }"
 )]
 enum BackendForm {
     Address(String),
-    Table { address: String, weight: Option<u32>, zone: Option<String> },
+    Table { address: String, weight: Option<u32>, zone: Option<String>, backup: Option<bool> },
 }
 
 impl From<BackendForm> for Backend {
     fn from(form: BackendForm) -> Backend {
         match form {
             BackendForm::Address(address) => Backend::at(address),
-            BackendForm::Table { address, weight, zone } => {
-                Backend { address, weight: weight.unwrap_or(1), zone }
+            BackendForm::Table { address, weight, zone, backup } => {
+                Backend { address, weight: weight.unwrap_or(1), zone, backup: backup.unwrap_or(false) }
             }
         }
     }
@@ -235,8 +239,10 @@ impl From<BackendForm> for Backend {
 impl From<Backend> for BackendForm {
     fn from(backend: Backend) -> BackendForm {
         match backend {
-            Backend { address, weight: 1, zone: None } => BackendForm::Address(address),
-            Backend { address, weight, zone } => BackendForm::Table { address, weight: Some(weight), zone },
+            Backend { address, weight: 1, zone: None, backup: false } => BackendForm::Address(address),
+            Backend { address, weight, zone, backup } => {
+                BackendForm::Table { address, weight: Some(weight), zone, backup: backup.then_some(true) }
+            }
         }
     }
 }
@@ -252,7 +258,7 @@ pub enum Location<'a> {
 impl Backend {
     /// A backend with weight 1 and no zone.
     pub fn at(address: impl ToString) -> Backend {
-        Backend { address: address.to_string(), weight: 1, zone: None }
+        Backend { address: address.to_string(), weight: 1, zone: None, backup: false }
     }
 
     /// `None` if the address is not one that can be connected to.
@@ -287,6 +293,9 @@ impl Pool {
             report.error(format!(
                 "sticky_cookie: invalid cookie name {name:?}; use letters, digits, '-' and '_'"
             ));
+        }
+        if let Some(threshold) = self.panic_threshold.filter(|threshold| !(0.0..=1.0).contains(threshold)) {
+            report.error(format!("panic_threshold: use 0 (never) to 1, such as 0.5; got {threshold}"));
         }
         report.positive("connect_timeout", self.connect_timeout);
         if let Some(tls) = &self.tls {
@@ -362,7 +371,7 @@ fn check_backend(backend: &Backend, listening: &[SocketAddr], report: &mut Repor
                 Some(_) => "omit the scheme and the path",
                 None => "use \"HOST:PORT\" with a specific address and a non-zero port, or \"unix:PATH\"",
             };
-            return report.error(format!("backends: cannot connect to {address:?}; {advice}"));
+            return report.error(format!("backends: invalid address {address:?}; {advice}"));
         }
         Some(Location::Ip(addr)) => Some(addr),
         Some(Location::Name("localhost", port)) => Some(SocketAddr::from(([127, 0, 0, 1], port))),

@@ -1,5 +1,6 @@
 //! `[balancer.probe]`, and a pool's overrides of it.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use seawall_policy::{duration, probe};
@@ -23,6 +24,9 @@ pub struct Probe {
     pub host: String,
     /// The service that `grpc` checks ask about. Empty means the whole server.
     pub service: String,
+    /// Another port of the backend's host to check, without TLS or a PROXY header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<NonZeroU16>,
     /// Time between the starts of two checks, with ±10 % jitter.
     #[serde(with = "duration")]
     pub interval: Duration,
@@ -57,6 +61,7 @@ pub struct ProbeOverrides {
     pub path: Option<String>,
     pub host: Option<String>,
     pub service: Option<String>,
+    pub port: Option<NonZeroU16>,
     pub interval: Option<Timeout>,
     pub timeout: Option<Timeout>,
     pub rise: Option<u32>,
@@ -81,7 +86,7 @@ impl Probe {
     fn from_policy(policy: probe::Policy) -> Probe {
         let probe::Policy { interval, timeout, rise, fall } = policy;
         let [path, host, service] = Default::default();
-        Probe { kind: ProbeKind::Auto, path, host, service, interval, timeout, rise, fall }
+        Probe { kind: ProbeKind::Auto, path, host, service, port: None, interval, timeout, rise, fall }
     }
 
     /// The timing and thresholds as a policy.
@@ -108,6 +113,7 @@ impl Probe {
             path: if path.is_empty() { READY_PATH.to_owned() } else { path },
             host: text(&own.host, &self.host),
             service: text(&own.service, &self.service),
+            port: own.port.or(self.port),
             interval: Timeout::or(own.interval, self.interval),
             timeout: Timeout::or(own.timeout, self.timeout),
             rise: own.rise.unwrap_or(self.rise),

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::check::Report;
 use super::pool::check_source;
 use super::{Backend, Config, DEFAULT_LISTENER, Template, Timeout, WEIGHT_MAX};
-use crate::table::HostPattern;
+use super::{HostPattern, Size};
 
 /// Maximum number of routes. Building a table visits all of them; a request visits only a few.
 const ROUTES_MAX: usize = 10_000;
+const BUFFERED_BODY_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -65,6 +66,12 @@ pub struct Route {
     pub try_timeout: Option<Timeout>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Timeout>,
+    /// The largest request body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_max: Option<Size>,
+    /// Read the whole request body before contacting a backend, and send it with its length.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub buffer_body: bool,
     /// Priority of the route's requests, from `p0` (never shed by load) to `p4`. A client can lower its own
     /// priority.
     #[serde(skip_serializing_if = "is_highest_priority")]
@@ -134,6 +141,8 @@ impl Default for Route {
             idle_timeout: None,
             try_timeout: None,
             deadline: None,
+            body_max: None,
+            buffer_body: false,
             priority: Priority::P0,
             bulkhead: None,
             rate: None,
@@ -186,6 +195,9 @@ impl Route {
             self.path.is_none() || self.path_prefix.is_none(),
             "path: set either path or path_prefix, not both",
         );
+        if let Some(path) = self.path.as_ref().filter(|path| path.contains('*')) {
+            report.error(format!("path: {path:?} has no wildcards; use path_prefix, or %2A for an asterisk"));
+        }
         for name in &self.listeners {
             report.require(
                 name == DEFAULT_LISTENER || config.listener.iter().any(|listener| listener.name == *name),
@@ -232,8 +244,10 @@ impl Route {
                 format_args!("redirect.status: use 301, 302, 303, 307 or 308; got {status}"),
             );
             report.require(
-                !to.as_str().is_empty(),
-                "redirect.to: use a URL or a path, such as \"https://{host}{path}{query}\"",
+                to.as_str().starts_with('/')
+                    || to.as_str().starts_with("{path}")
+                    || to.as_str().contains("://"),
+                "redirect.to: start with a scheme or a slash, such as \"https://{host}{path}{query}\"",
             );
         }
     }
@@ -257,6 +271,10 @@ impl Route {
                 );
             }
         }
+        report.require(
+            !self.buffer_body || self.body_max.is_some_and(|max| max.0 <= BUFFERED_BODY_MAX),
+            "buffer_body: also set body_max, to at most \"64MiB\"; bodies are buffered in memory",
+        );
         report.positive("idle_timeout", self.idle_timeout);
         report.policy("bulkhead", self.bulkhead.iter().flat_map(inflight::Policy::check));
         report.policy("rate", self.rate.iter().flat_map(rate::Policy::check));

@@ -28,7 +28,7 @@ impl Default for Spike {
     fn default() -> Spike {
         Spike {
             threshold: 4.0,
-            busy: 0.25,
+            busy: 0.06,
             rate: Rate::new(50, Per::Second),
             burst: 500,
             route_rate_divisor: 2,
@@ -50,7 +50,7 @@ impl Spike {
         );
         report.require(
             (0.0..=1.0).contains(&busy),
-            format_args!("spike.busy: use 0 (limit throughout a spike) to 1, such as 0.25; got {busy}"),
+            format_args!("spike.busy: use 0 (limit throughout a spike) to 1, such as 0.06; got {busy}"),
         );
         report.require(
             (1..=DIVISOR_MAX).contains(&divisor),

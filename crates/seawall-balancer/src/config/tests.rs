@@ -108,8 +108,8 @@ fn each_mistake_is_reported_with_its_key_and_value() {
     let pool = |keys: &str| format!("[pool.p]\nservice = 'a'\n{keys}");
     let listener = |keys: &str| format!("[[listener]]\nname = 'l'\nlisten = '127.0.0.1:1'\n{keys}");
     for (text, expected) in [
-        (backends("'localhost'"), "route[0].backends: cannot connect to \"localhost\""),
-        (backends("'10.0.0.300:80'"), "cannot connect to \"10.0.0.300:80\""),
+        (backends("'localhost'"), "route[0].backends: invalid address \"localhost\""),
+        (backends("'10.0.0.300:80'"), "invalid address \"10.0.0.300:80\""),
         (backends("'http://localhost:3000'"), "omit the scheme"),
         (backends("'localhost:8080'"), "localhost:8080 is this balancer's own port"),
         (format!("listen = '0.0.0.0:80'\n{}", backends("'127.0.0.2:80'")), "requests would loop"),
@@ -121,6 +121,9 @@ fn each_mistake_is_reported_with_its_key_and_value() {
         ("[[route]]\nredirect = { to = '/', status = 200 }".to_owned(), "redirect.status: use 301"),
         (route("path = '/a/../b'"), "route[0].path: invalid path \"/a/../b\""),
         (route("path = '/a'\npath_prefix = '/a'"), "either path or path_prefix"),
+        (route("buffer_body = true"), "buffer_body: also set body_max"),
+        (route("path = '/*.php'"), "path: \"/*.php\" has no wildcards"),
+        ("[[route]]\nredirect.to = 'www.a.test{path}'".to_owned(), "redirect.to: start with a scheme"),
         (route("strip_prefix = true"), "strip_prefix: also set path_prefix"),
         (route("methods = ['get']"), "invalid method \"get\""),
         (route("listeners = ['x']"), "no listener is named \"x\""),

@@ -174,8 +174,12 @@ impl Flow for FlowSession {
     }
 
     fn should_move(&self, now: Mono) -> bool {
+        let backend = &self.pool.members[self.member].backend;
+        if backend.is_drained() || backend.is_removed() {
+            return true;
+        }
         // In panic mode the new session could go to a backend that is down too, and move with every datagram.
-        self.pool.members[self.member].backend.health() == Health::Down
+        backend.health() == Health::Down
             && matches!(self.pool.health(now), PoolHealth { mode: Mode::Normal, up: 1.., .. })
     }
 

@@ -34,8 +34,8 @@ use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::{self, Priority};
 use seawall_policy::{Mono, Rng, Wall};
-use seawall_proxy::handler::{Client, Decision, Target};
-use seawall_proxy::{Handler, Reply, Request, l4};
+use seawall_proxy::handler::{Client, Decision, Error, Target};
+use seawall_proxy::{BodyLength, Handler, Reply, Request, l4};
 
 use self::context::RequestContext;
 pub(crate) use self::context::{is_idempotent, normalize};
@@ -46,7 +46,7 @@ pub use self::session::RequestSession;
 use self::session::{Admitted, Start};
 use crate::access_log::{AccessLog, Completion, RequestInfo};
 use crate::acme::HttpTokens;
-use crate::config::Timeout;
+use crate::config::{Size, Timeout};
 use crate::metrics::{Metrics, RequestOutcome};
 use crate::pick::weighted;
 use crate::spike::SpikeGuard;
@@ -180,6 +180,16 @@ impl Router {
         rewrite::redirect_to_https(config, request, client, &origin)?;
         let route_index = route_index.ok_or_else(|| Refusal::new(RequestOutcome::NoRoute))?;
         let route = &table.routes[route_index];
+        if let Some(Size(max)) = route.config.body_max {
+            if matches!(request.body, BodyLength::Known(length) if length > max) {
+                return Err(Refusal::after(&Error::BodyTooLarge).into());
+            }
+            // Before admission, so that a slow client holds no permit and no backend.
+            if route.config.buffer_body && request.body != BodyLength::None && !request.is_buffered {
+                let idle_timeout = Timeout::or(route.config.idle_timeout, config.idle_timeout);
+                return Ok(Decision::Buffer { max, idle_timeout });
+            }
+        }
 
         let limit =
             Some(Timeout::or(route.config.deadline, config.main.deadline)).filter(|limit| !limit.is_zero());
@@ -267,7 +277,7 @@ impl Handler for Router {
         now: Mono,
     ) -> Decision<RequestSession> {
         let (view, mut log_info) = (self.view(), None);
-        self.requests.set(self.requests.get() + u64::from(!delayed));
+        self.requests.set(self.requests.get() + u64::from(!delayed && !request.is_buffered));
         match self.route(&view, request, client, delayed, &mut log_info, now) {
             Ok(decision) => decision,
             Err(Stop::Delay(delay)) => Decision::Delay(delay),

@@ -4,7 +4,7 @@ use http::StatusCode;
 use seawall_net::problem::Problem;
 use seawall_policy::Mono;
 use seawall_proxy::Reply;
-use seawall_proxy::handler::{Error, FailureKind};
+use seawall_proxy::handler::Error;
 
 use crate::admission::RouteRejection;
 use crate::metrics::RequestOutcome;
@@ -33,23 +33,13 @@ impl Refusal {
             RequestOutcome::NoRoute => {
                 Problem::not_found("no route for this host and path").with_code("no_route")
             }
-            RequestOutcome::NoBackends => {
-                unavailable("no_backends", "no backend is available; retry shortly")
-            }
             RequestOutcome::RouteFull => {
                 unavailable("route_full", "too many requests in flight on this route; retry shortly")
             }
             RequestOutcome::PoolFull => {
                 unavailable("pool_full", "the backends are at their concurrency limit; retry shortly")
             }
-            RequestOutcome::UpstreamTimeout => {
-                Problem::new(StatusCode::GATEWAY_TIMEOUT, "upstream_timeout", "no backend responded in time")
-            }
-            _ => Problem::new(
-                StatusCode::BAD_GATEWAY,
-                "bad_gateway",
-                "no backend was reachable, or the connection broke",
-            ),
+            _ => unavailable("no_backends", "no backend is available; retry shortly"),
         };
         Refusal::with(outcome, problem)
     }
@@ -70,27 +60,12 @@ impl Refusal {
 
     /// The response for a forwarded request that got none.
     pub(super) fn after(error: &Error) -> Refusal {
-        match error {
-            Error::Upstream(failure)
-                if matches!(failure.kind, FailureKind::Timeout | FailureKind::Silent) =>
-            {
-                Refusal::new(RequestOutcome::UpstreamTimeout)
-            }
-            Error::Upstream(_) => Refusal::new(RequestOutcome::BadGateway),
-            Error::Deadline => {
-                let problem = Problem::deadline_exceeded("deadline exceeded before the request completed");
-                Refusal::with(RequestOutcome::UpstreamTimeout, problem)
-            }
-            Error::BadBody(reason) => {
-                Refusal::bad("incomplete_body", format!("the request body is invalid: {reason}"))
-            }
-            Error::BodyTimeout => {
-                let message = "the request body did not arrive in time";
-                Refusal::with(
-                    RequestOutcome::Refused,
-                    Problem::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message),
-                )
-            }
-        }
+        let problem = error.problem();
+        let outcome = match problem.status {
+            StatusCode::BAD_GATEWAY => RequestOutcome::BadGateway,
+            StatusCode::GATEWAY_TIMEOUT => RequestOutcome::UpstreamTimeout,
+            _ => RequestOutcome::Refused,
+        };
+        Refusal::with(outcome, problem)
     }
 }

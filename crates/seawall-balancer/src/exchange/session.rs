@@ -234,7 +234,8 @@ impl Session for RequestSession {
             idle_timeout: Timeout::or(self.route().config.idle_timeout, self.view.table.config.idle_timeout),
             deadline: self.start.deadline,
             idempotent: self.start.idempotent,
-            reads_response: self.start.stale.is_some(),
+            body_max: self.route().config.body_max.map(|max| max.0),
+            reads_response: self.start.stale.as_ref().is_some_and(|stale| stale.may_store()),
             hold_response: self.attempts.may_retry_response(self.pool()),
         }
     }
@@ -258,6 +259,8 @@ impl Session for RequestSession {
             self.pool().members[attempt.member].backend.latency.record(latency);
         }
         self.no_retry = response.fields.contains(NO_RETRY);
+        // The response may yet be held back, but it has arrived.
+        self.hedge_at = None;
         if !matches!(response.status.as_u16(), 502..=504) {
             return None;
         }

@@ -80,12 +80,6 @@ fn merge(file: &Config, mut keys: Table) -> Result<Config, Vec<String>> {
     let mut merged = to_table(file).map_err(|error| vec![error])?;
     let mut problems = Vec::new();
     let allowed = local_resources(&merged);
-    for (key, resource) in local_resources(&keys).difference(&allowed) {
-        let is_reported = FILE_ONLY.contains(&key.as_str());
-        problems.extend((!is_reported).then(|| {
-            format!("balancer.{key}: a document may use {resource:?} only if the file's {key} does too")
-        }));
-    }
     problems.extend(expand_presets(&mut keys, "balancer"));
     let routes = keys.get_mut("route").and_then(Value::as_array_mut).into_iter().flatten();
     for (i, route) in routes.filter_map(Value::as_table_mut).enumerate() {
@@ -109,6 +103,12 @@ fn merge(file: &Config, mut keys: Table) -> Result<Config, Vec<String>> {
     refuse(problems)?;
     merged.extend(keys);
     let config = from_table(merged).map_err(|error| vec![error])?;
+    // On the parsed configuration, because a document has more than one way to spell a table.
+    let used = local_resources(&to_table(&config).map_err(|error| vec![error])?);
+    let foreign = |(key, resource): &(String, String)| {
+        format!("balancer.{key}: a document may use {resource:?} only if the file's {key} does too")
+    };
+    refuse(used.difference(&allowed).map(foreign).collect())?;
     refuse(config.check()).map(|()| config)
 }
 

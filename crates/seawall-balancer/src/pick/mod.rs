@@ -179,7 +179,15 @@ pub(crate) fn pick(
 ) -> Option<Choice> {
     let (members, health) = (&pool.members, pool.health(now));
     let untried = |i: usize| !tried.contains(&i);
-    let eligible = |i: usize| untried(i) && health.exclusion(&members[i].backend, now).is_none();
+    // With backups, the first tier that has a working member serves alone, whatever the panic threshold.
+    let works = |i: usize| untried(i) && is_working(&members[i], now);
+    let has_working =
+        |is_backup: &bool| (0..members.len()).any(|i| members[i].is_backup == *is_backup && works(i));
+    let tier = if pool.has_backups { [false, true].into_iter().find(has_working) } else { None };
+    let eligible = |i: usize| match tier {
+        Some(is_backup) => members[i].is_backup == is_backup && works(i),
+        None => untried(i) && health.exclusion(&members[i].backend, now).is_none(),
+    };
     let admitted =
         |index: usize| members[index].backend.admit(now).map(|permit| Choice { index, permit: Some(permit) });
     // Before weights are considered: a backend of weight 0 keeps its sessions.
@@ -229,6 +237,21 @@ pub(crate) fn pick(
             None
         })
     })
+}
+
+/// Whether nothing is known against `member`.
+fn is_working(member: &Member, now: Mono) -> bool {
+    let backend = &member.backend;
+    backend.health() != Health::Down
+        && backend.ejected_until(now).is_none()
+        && !backend.is_drained()
+        && member.base_weight() > 0
+        && !matches!(backend.breaker_state(now), State::Open { .. })
+}
+
+/// Whether `member` is a backup that is not needed now.
+pub(crate) fn is_standing_by(member: &Member, pool: &Pool, now: Mono) -> bool {
+    member.is_backup && pool.members.iter().any(|other| !other.is_backup && is_working(other, now))
 }
 
 /// Describes why a backend is not eligible for a first attempt; `None` if it is.

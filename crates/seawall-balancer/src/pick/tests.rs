@@ -297,3 +297,27 @@ fn own_zone_is_preferred_while_half_of_it_is_up() {
     pool.members[1].backend.set_drained(true);
     assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [2, 3]);
 }
+
+#[test]
+fn backup_serves_only_while_no_other_member_works() {
+    let pool = pool_with("", "", ["", "", "", ", backup = true"].map(str::to_owned).into_iter());
+    let fail = |i: usize| {
+        pool.members[i].backend.record_check(&probe::Policy::fast(), Err((CheckResult::Fail, String::new())))
+    };
+    assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [0, 1, 2]);
+    let _ = [0, 1].map(fail);
+    assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [2]);
+    assert_eq!(picked_indices(&pool, &[2], AttemptKind::Retry), [3]);
+    fail(2);
+    assert_eq!(picked_indices(&pool, &[], AttemptKind::First), [3]);
+}
+
+#[test]
+fn layer_4_pool_with_its_own_probe_never_panics_by_default() {
+    let listener = "listener = [{ name = 'db', listen = '127.0.0.1:5432', protocol = 'tcp', pool = 'p' }]";
+    let threshold =
+        |global, keys| pool_with(global, keys, std::iter::once(String::new())).settings.panic_threshold;
+    assert_eq!(threshold(listener, "probe.path = '/primary'"), 0.0);
+    assert_eq!(threshold(listener, "probe.path = '/primary'\npanic_threshold = 0.3"), 0.3);
+    assert_eq!([threshold(listener, ""), threshold("", "probe.path = '/up'")], [0.5, 0.5]);
+}

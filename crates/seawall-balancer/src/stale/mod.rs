@@ -73,6 +73,11 @@ impl StaleCache {
 }
 
 impl StaleRequest {
+    /// Whether the response body may be copied.
+    pub(crate) fn may_store(&self) -> bool {
+        self.method == Method::GET
+    }
+
     /// Takes note of the rewritten request.
     pub(crate) fn on_forward(&mut self, request: &Request) {
         if self.method.is_safe() {

@@ -56,6 +56,7 @@ struct Listed {
     authority: String,
     weight: u32,
     zone: Option<String>,
+    is_backup: bool,
 }
 
 impl TableBuilder {
@@ -187,12 +188,13 @@ impl TableBuilder {
             }
             None => return Vec::new(),
         };
-        let config::Backend { weight, zone, .. } = backend;
+        let config::Backend { weight, zone, backup, .. } = backend;
         let listed = |address| Listed {
             address,
             authority: authority.to_owned(),
             weight: *weight,
             zone: zone.clone(),
+            is_backup: *backup,
         };
         addresses.into_iter().map(listed).collect()
     }
@@ -205,7 +207,7 @@ impl TableBuilder {
         files: &Files,
         now: Mono,
     ) -> Member {
-        let Listed { address, authority, weight, zone } = listed;
+        let Listed { address, authority, weight, zone, is_backup } = listed;
         let entry = self.backends.entry((pool.cloned(), address.clone())).or_insert_with(|| BackendEntry {
             backend: Arc::new(Backend::new(address.clone(), &settings.breaker)),
             endpoints: HashMap::new(),
@@ -228,11 +230,12 @@ impl TableBuilder {
             Some(kept) => kept.clone(),
             None => entry.endpoints.entry(authority).insert_entry(Arc::new(fresh)).get().clone(),
         };
-        Member::new(entry.backend.clone(), endpoint, weight, zone)
+        Member::new(entry.backend.clone(), endpoint, weight, zone, is_backup)
     }
 
     fn prune(&mut self, config: &Config, now: Mono) {
         self.backends.retain(|_, entry| {
+            entry.backend.set_removed(!entry.is_listed);
             entry.is_listed
                 || now.since(entry.last_listed) < BACKEND_RETENTION
                 || entry.backend.in_flight() > 0
@@ -267,6 +270,7 @@ fn registered(instances: &[Instance]) -> Vec<Listed> {
         // Consul's own limit, which keeps products of weights and loads within 64 bits.
         weight: (*weight).min(u16::MAX.into()),
         zone: meta.get(ZONE_KEY).cloned(),
+        is_backup: false,
     };
     let mut members: Vec<Listed> = instances.iter().map(listed).collect();
     members.sort_by(|a, b| a.address.cmp(&b.address));

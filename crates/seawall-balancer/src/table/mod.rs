@@ -9,7 +9,6 @@
 //! method match, the most headers, the most query parameters, and then the order in the file.
 
 mod builder;
-mod host;
 mod index;
 mod l4;
 #[cfg(test)]
@@ -23,12 +22,10 @@ use percent_encoding::percent_decode_str;
 use seawall_proxy::{Request, path};
 
 pub use self::builder::TableBuilder;
-pub use self::host::HostPattern;
-pub(crate) use self::host::is_host_name;
 use self::index::Index;
 use self::l4::L4Route;
 use crate::admission::RouteAdmission;
-use crate::config::{Config, Route};
+use crate::config::{Config, HostPattern, Route};
 use crate::error_page::ErrorPages;
 use crate::pool::Pool;
 

@@ -178,3 +178,16 @@ fn unresolved_service_returns_503_with_retry_after() {
         ("empty", "unknown")
     );
 }
+
+#[test]
+fn probe_can_ask_another_port() {
+    let (backend, agent) = (Backend::start(Behavior::Respond), Backend::start(Behavior::Respond));
+    let probe = format!("{{ kind = 'http', port = {}, rise = 1, fall = 1 }}", agent.addr.port());
+    let fixture = Fixture::from_toml(&format!(
+        "route = []\n[pool.db]\nbackends = ['{}']\nprobe = {probe}",
+        backend.addr
+    ));
+    fixture.wait_for_pools("the backend is up", |pools| pools[0].backends[0].health == "up");
+    agent.set_ready(false);
+    fixture.wait_for_pools("the backend is down", |pools| pools[0].backends[0].health == "down");
+}

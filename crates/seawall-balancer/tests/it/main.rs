@@ -7,6 +7,7 @@ mod acme;
 mod admin;
 mod admission;
 mod backend;
+mod bodies;
 mod conformance;
 mod failover;
 mod fallback;

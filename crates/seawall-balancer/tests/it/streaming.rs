@@ -248,3 +248,34 @@ fn held_response_is_released_while_the_backend_keeps_sending() {
         client.stream.get_ref().peek(&mut [0]).is_ok()
     });
 }
+
+#[test]
+fn large_upload_is_not_resent_without_its_start() {
+    let script = Script::start("backend_keepalive = '1m'");
+    let (mut client, mut backend) = script.forward("GET /", "");
+    backend.respond("ok");
+    client.read_to("ok");
+    client.send(&format!(
+        "PUT / HTTP/1.1\r\nhost: one.test\r\ncontent-length: 100000\r\n\r\n{}",
+        "x".repeat(20_000)
+    ));
+    backend.read_to("xxxx");
+    drop(backend);
+    assert_eq!(client.status(), 502);
+}
+
+#[test]
+fn held_response_is_relayed_if_its_timeout_leads_to_no_retry() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let backends =
+        format!("['{}', {{ address = 'unix:/none', weight = 0 }}]", listener.local_addr().unwrap());
+    let keys = format!("probe.kind = 'none'\ntry_timeout = '2s'\nroute = [{{ backends = {backends} }}]");
+    let fixture = crate::fixture::Fixture::from_toml(&keys);
+    let mut client = fixture.client();
+    client.send("GET", "/", "", b"").unwrap();
+    let (mut backend, _) = listener.accept().unwrap();
+    backend.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nsl").unwrap();
+    client.stream.get_ref().peek(&mut [0]).unwrap();
+    backend.write_all(b"ow").unwrap();
+    assert_eq!(client.receive().unwrap().text(), "slow");
+}

@@ -7,54 +7,22 @@ use std::time::Duration;
 use seawall_policy::Mono;
 
 use super::Downstream;
+use super::upload::Upload;
 use crate::body::{Frame, Pump, PumpError};
 use crate::buffer::CAPACITY;
-use crate::fields::Fields;
 use crate::handler::{Failure, FailureKind, Limits, Target};
 use crate::message::{BodyLength, Request, Response};
-use crate::splice::Splice;
+use crate::splice::{self, Splice};
 use crate::timer::NEVER;
 use crate::upstream::{CallContext, Connecting, Upstream};
 use crate::worker::Worker;
 
-/// Largest request body that is kept for retries.
-const REPLAY_MAX: usize = 64 * 1024;
 /// How often an attempt moves to another connection. A new HTTP/1.1 connection is never stale, but a busy
 /// HTTP/2 backend that limits the requests per connection can refuse the same request several times.
 const RECONNECTS_MAX: u8 = 8;
 /// How long the start of a response is held back while the backend is sending, and in any case if the whole does
 /// not fit in the buffer.
 const HOLD_MAX: Duration = Duration::from_millis(200);
-
-/// A copy of the request body as far as it has been sent, so that another attempt can send it again. The
-/// first attempt does not wait for it.
-#[derive(Default)]
-pub(super) struct Upload {
-    data: Vec<u8>,
-    trailers: Option<Box<Fields>>,
-    pub(super) is_complete: bool,
-    is_lost: bool,
-}
-
-impl Upload {
-    pub(super) fn is_replayable(&self) -> bool {
-        !self.is_lost
-    }
-
-    /// Stops recording and frees the copy.
-    pub(super) fn discard(&mut self) {
-        (self.data, self.is_lost) = (Vec::new(), true);
-    }
-
-    fn record(&mut self, frame: &Frame<'_>) {
-        self.is_complete = frame.is_last;
-        if self.is_lost || self.data.len() + frame.data.len() > REPLAY_MAX {
-            return self.discard();
-        }
-        self.data.extend_from_slice(frame.data);
-        self.trailers.clone_from(&frame.trailers);
-    }
-}
 
 enum Link {
     Connecting(Connecting),
@@ -116,6 +84,10 @@ impl<A: AsRef<Target>> Call<A> {
     pub(super) fn timeout_at(&self) -> Mono {
         let timeout = self.attempt.as_ref().try_timeout.filter(|_| !self.waits_for_client());
         timeout.map_or(NEVER, |timeout| self.active_at + timeout)
+    }
+
+    pub(super) fn take_held(&mut self) -> Option<Response> {
+        self.held.take().map(|(response, _)| response)
     }
 
     /// When a held response is released in any case.
@@ -233,23 +205,16 @@ impl<A: AsRef<Target>> Call<A> {
         if self.pump == Pump::Done || self.write_error.is_some() {
             return Ok(());
         }
-        let (source, sink) = (downstream.source(), upstream.sink());
-        let mut polled = Poll::Ready(Ok(()));
-        if let Some(splice) = &mut self.splice {
-            polled = splice.poll(cx, &mut self.pump, source, sink, &worker.pipes);
-            if std::mem::take(&mut splice.has_moved) {
-                upload.discard();
-                self.active_at = now;
-            }
-        }
-        let mut on_frame = |frame: &Frame<'_>| {
-            upload.record(frame);
+        let mut on_frame = |frame: Option<&Frame<'_>>| {
             self.active_at = now;
+            match frame {
+                Some(frame) => return upload.record(frame),
+                None => upload.discard(),
+            }
+            Ok(())
         };
-        if matches!(polled, Poll::Ready(Ok(()))) {
-            polled = self.pump.poll(cx, source, sink, &mut on_frame);
-        }
-        match polled {
+        let (source, sink, splice) = (downstream.source(), upstream.sink(), self.splice.as_deref_mut());
+        match splice::pump(cx, &mut self.pump, splice, source, sink, &worker.pipes, &mut on_frame) {
             Poll::Ready(Err(PumpError::Read(error))) => return Err(error),
             Poll::Ready(Err(PumpError::Write(error))) => self.write_error = Some(error),
             Poll::Ready(Ok(())) | Poll::Pending => {}

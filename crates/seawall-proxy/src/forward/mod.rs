@@ -5,6 +5,7 @@ mod call;
 mod race;
 mod relay;
 mod tunnel;
+mod upload;
 
 use std::future::poll_fn;
 use std::io;
@@ -14,7 +15,8 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use seawall_policy::Mono;
 
-use self::call::{Call, Upload};
+use self::call::Call;
+use self::upload::Upload;
 use crate::body::{Frame, Sink, Source};
 use crate::fields::Fields;
 use crate::handler::{Client, Decision, End, Error, Handler, Limits, Session};
@@ -70,19 +72,32 @@ pub(crate) async fn serve<H: Handler>(
     timer: &mut Timer,
 ) -> End {
     let worker = &*port.worker;
-    let mut delayed = false;
+    let (mut delayed, mut buffered) = (false, None);
     let local = loop {
         let now = worker.clock.now();
         let (session, first) = match port.handler.on_request(request, client, delayed, now) {
             Decision::Forward(session, first) => (session, first),
             Decision::Reply(reply) => break reply,
+            Decision::Buffer { max, idle_timeout } => {
+                match Box::pin(Upload::read(worker, request, downstream, timer, max, idle_timeout)).await {
+                    Ok(upload) => buffered = Some(Box::new(upload)),
+                    Err(None) => return End::Abandoned,
+                    Err(Some(problem)) => {
+                        port.handler.on_invalid(problem.status);
+                        break problem.into();
+                    }
+                }
+                continue;
+            }
             Decision::Delay(delay) => {
                 Box::pin(tokio::time::sleep(delay)).await;
                 delayed = true;
                 continue;
             }
         };
-        let (limits, upload) = (session.limits(), Upload::default());
+        let (limits, mut upload) =
+            (session.limits(), buffered.map_or_else(Upload::default, |upload| *upload));
+        upload.allowance = limits.body_max;
         let mut exchange =
             Exchange { worker, request, downstream, timer, session, limits, upload, active_at: now, now };
         let mut calls = vec![Call::start(first, worker, now)];

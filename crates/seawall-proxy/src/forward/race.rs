@@ -1,7 +1,6 @@
 //! Runs attempts until one has a response for the client: one after another for retries, side by side for
 //! hedges.
 
-use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use seawall_policy::{Mono, deadline};
 
 use super::Exchange;
 use super::call::{Call, Event};
+use super::upload::body_error;
 use crate::handler::{Error, Failure, FailureKind, Session};
 use crate::message::{BodyLength, Response};
 use crate::timer::NEVER;
@@ -120,16 +120,16 @@ impl<'a, S: Session> Exchange<'a, S> {
                 return Some(Ok(Some((calls.swap_remove(index), response))));
             }
             Event::Failed(failure) => failure,
-            Event::BadBody(error) => {
-                let is_answerable =
-                    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
-                return Some(if is_answerable { Err(Error::BadBody(error.to_string())) } else { Ok(None) });
-            }
+            Event::BadBody(error) => return Some(body_error(&error).map_or(Ok(None), Err)),
         };
         match self.session.on_failure(&mut call.attempt, &failure, replayable, now) {
             Some(retry) => *call = self.restart(retry, now),
             None if has_rival => drop(calls.remove(index)),
-            None => return Some(Err(Error::Upstream(failure))),
+            // The response has started in time, and holding it back has not led to a retry.
+            None => match call.take_held().filter(|_| failure.kind == FailureKind::Timeout) {
+                Some(response) => return self.on_event(Event::Held(response), calls, index, race, now),
+                None => return Some(Err(Error::Upstream(failure))),
+            },
         }
         None
     }

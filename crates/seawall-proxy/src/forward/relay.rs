@@ -11,7 +11,7 @@ use super::{Exchange, grpc_error};
 use crate::body::{Frame, Pump, PumpError};
 use crate::handler::{End, Session};
 use crate::message::{BodyLength, Response};
-use crate::splice::Splice;
+use crate::splice::{self, Splice};
 use crate::timer::NEVER;
 
 struct Relay {
@@ -57,22 +57,13 @@ impl<S: Session> Exchange<'_, S> {
         }
         let now = self.now;
         let Some(upstream) = &mut call.upstream else { return Poll::Ready(End::Broken) };
-        let (source, sink) = (upstream.source(), self.downstream.sink());
-        let mut polled = Poll::Ready(Ok(()));
-        if let Some(splice) = &mut relay.splice {
-            polled = splice.poll(cx, &mut relay.download, source, sink, &self.worker.pipes);
-            if std::mem::take(&mut splice.has_moved) {
-                self.active_at = now;
-            }
-        }
-        let mut on_frame = |frame: &Frame<'_>| {
-            self.session.on_data(frame.data);
+        let mut on_frame = |frame: Option<&Frame<'_>>| {
+            self.session.on_data(frame.map_or(&[], |frame| frame.data));
             self.active_at = now;
+            Ok(())
         };
-        if matches!(polled, Poll::Ready(Ok(()))) {
-            polled = relay.download.poll(cx, source, sink, &mut on_frame);
-        }
-        match polled {
+        let (source, sink, splice) = (upstream.source(), self.downstream.sink(), relay.splice.as_deref_mut());
+        match splice::pump(cx, &mut relay.download, splice, source, sink, &self.worker.pipes, &mut on_frame) {
             Poll::Ready(Err(PumpError::Read(error))) => {
                 tracing::debug!(%error, "response body failed");
                 return Poll::Ready(End::Broken);

@@ -8,6 +8,7 @@ use super::Exchange;
 use super::call::Call;
 use crate::duplex::Duplex;
 use crate::handler::{End, Session};
+use crate::l4::FlowEnd;
 
 impl<S: Session> Exchange<'_, S> {
     pub(super) async fn tunnel(&mut self, call: &mut Call<S::Attempt>) -> End {
@@ -21,21 +22,18 @@ impl<S: Session> Exchange<'_, S> {
         client.output.tail().extend_from_slice(take(&mut backend.input).data());
         let mut duplex = Duplex::new(take(&mut client.input), take(&mut client.output));
         let mut active_at = *now;
-        poll_fn(|cx| {
+        let end = poll_fn(|cx| {
             let ended = duplex.poll(cx, &mut client.stream, &mut backend.stream, &worker.pipes);
             *now = worker.clock.coarse().max(*now);
             if duplex.take_written() != [0, 0] {
                 active_at = *now;
             }
-            match ended {
-                // A reset is an ordinary way for a tunnel to end.
-                Poll::Ready(_) => Poll::Ready(End::Complete),
-                Poll::Pending if timer.expired(cx, active_at + limits.idle_timeout, *now) => {
-                    Poll::Ready(End::TimedOut)
-                }
-                Poll::Pending => Poll::Pending,
-            }
+            let is_silent = ended.is_pending() && timer.expired(cx, active_at + limits.idle_timeout, *now);
+            if is_silent { Poll::Ready(FlowEnd::TimedOut) } else { ended }
         })
-        .await
+        .await;
+        duplex.abort_if_truncated(end, &client.stream, &backend.stream);
+        // A reset is an ordinary way for a tunnel to end.
+        if end == FlowEnd::TimedOut { End::TimedOut } else { End::Complete }
     }
 }

@@ -176,6 +176,7 @@ pub fn request(input: &[u8]) -> Result<Option<Head<Request>>, Problem> {
         upgrade: sorted.upgrade.value.filter(|_| may_upgrade).and_then(upgrade_protocols),
         expects_continue: expect.is_some() && has_body,
         accepts_trailers: sorted.trailers,
+        is_buffered: false,
         fields: sorted.fields,
     };
     Ok(Some(Head { message, len, keep_alive, is_chunked }))

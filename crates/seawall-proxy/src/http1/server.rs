@@ -50,12 +50,13 @@ enum Stop {
 
 impl Server {
     pub(crate) fn new(stream: Stream, now: Mono) -> Server {
-        Server {
-            connection: Connection::new(stream),
-            timer: Timer::default(),
-            is_first: true,
-            idle_since: now,
+        let mut connection = Connection::new(stream);
+        // What followed a PROXY header goes into the buffer, so that the socket can be used directly.
+        if let Stream::Prefixed(prefixed) = connection.stream {
+            connection.input.tail().extend_from_slice(&prefixed.0);
+            connection.stream = prefixed.1;
         }
+        Server { connection, timer: Timer::default(), is_first: true, idle_since: now }
     }
 
     /// Serves until the connection should close. Returns true if the client speaks HTTP/2 instead.
@@ -101,6 +102,7 @@ impl Server {
             if !self.connection.input.is_empty() {
                 return Poll::Ready(true);
             }
+            self.connection.input.release();
             match self.connection.poll_fill(cx) {
                 Poll::Ready(Ok(1..)) => {}
                 Poll::Ready(_) => return Poll::Ready(false),

@@ -41,6 +41,14 @@ impl Reader {
         Poll::Ready(Ok(data))
     }
 
+    /// Drops data until the stream has ended.
+    pub(crate) fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.stream.as_ref().is_some_and(|stream| !stream.is_end_stream())
+            && matches!(ready!(self.poll_data(cx)), Ok(Some(_)))
+        {}
+        Poll::Ready(())
+    }
+
     /// Reads ahead until the body has arrived or fills a buffer, or with `any` until more of it has arrived.
     pub(crate) fn poll_buffered(&mut self, cx: &mut Context<'_>, any: bool) -> Poll<io::Result<()>> {
         while self.ahead.len() < CAPACITY

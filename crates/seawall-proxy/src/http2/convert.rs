@@ -106,6 +106,7 @@ pub(crate) fn decode_request(head: &http::request::Parts, is_end: bool) -> Resul
         fields,
         body,
         upgrade: None,
+        is_buffered: false,
         expects_continue: expect.is_some() && !is_end,
         accepts_trailers: headers.contains_key(TE),
     })

@@ -44,6 +44,9 @@ const SEND_BUFFER_MAX: usize = 64 * 1024;
 const EARLY_RESETS_MAX: u64 = 256;
 /// A stream that is cancelled within this time counts as cancelled early.
 const EARLY: Duration = Duration::from_secs(1);
+/// How long the rest of a request is discarded after its response, before the stream is reset. Some versions of
+/// curl drop a response that the reset follows at once.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// What a connection's streams share.
 struct Shared<H> {
@@ -196,6 +199,21 @@ async fn serve_stream<H: Handler>(Job(request, mut respond, active): Job<H>, tim
         }
     };
     match end {
+        End::Complete => {
+            let mut until = None;
+            poll_fn(|cx| {
+                if responder.reader.poll_discard(cx).is_ready() {
+                    return Poll::Ready(());
+                }
+                let now = port.worker.clock.coarse();
+                if timer.expired(cx, *until.get_or_insert(now + LINGER), now) {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            })
+            .await;
+        }
         End::Abandoned if port.worker.clock.coarse().since(started) < EARLY => {
             early_resets.set(early_resets.get() + 1)
         }
@@ -241,6 +259,6 @@ impl Downstream for Responder {
         }
     }
 
-    /// Dropping the stream tells the client to stop sending.
+    /// `serve_stream` does that after the response.
     fn discard_body(&mut self, _: &mut Context<'_>) {}
 }

@@ -40,11 +40,7 @@ pub(crate) async fn serve<H: Handler>(port: &Port<H>, stream: TcpStream, peer: S
         end
     })
     .await;
-    // An orderly close would pass a truncated stream off as complete.
-    if tunnel.duplex.holds_data() || matches!(end, FlowEnd::ClientReset | FlowEnd::BackendReset) {
-        tunnel.client.reset_on_close();
-        tunnel.backend.reset_on_close();
-    }
+    tunnel.duplex.abort_if_truncated(end, &tunnel.client, &tunnel.backend);
     tunnel.flow.on_end(end, worker.clock.now());
 }
 

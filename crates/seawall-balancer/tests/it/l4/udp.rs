@@ -130,14 +130,17 @@ fn session_moves_when_its_backend_fails_its_probe() {
 }
 
 #[test]
-fn session_outlives_a_change_and_ends_with_its_listener() {
+fn session_outlives_a_change_moves_off_a_removed_backend_and_ends_with_its_listener() {
     let ((backend, addr), (next, next_addr)) = (bind(), bind());
     let fixture = Fixture::from_toml(&single("udp", "", &[addr], ""));
     let (old, new) = (client(&fixture), client(&fixture));
     let session = echo(&old, &backend, b"before");
-    fixture.reload_toml(&single("udp", "", &[next_addr], ""));
-    fixture.wait_for_pools("the pool changes", |pools| pools[0].backends[0].address == next_addr.to_string());
+    fixture.reload_toml(&single("udp", "", &[addr, next_addr], ""));
+    fixture.wait_for_pools("the pool grows", |pools| pools[0].backends.len() == 2);
     assert_eq!(echo(&old, &backend, b"after"), session);
+    fixture.reload_toml(&single("udp", "", &[next_addr], ""));
+    fixture.wait_for_pools("the pool shrinks", |pools| pools[0].backends.len() == 1);
+    echo(&old, &next, b"moved");
     echo(&new, &next, b"after");
     fixture.reload_toml("route = []");
     wait_for_ends(&fixture, "Closed", 2);
