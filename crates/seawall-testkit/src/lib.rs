@@ -6,12 +6,14 @@
 //! * [`clock`]: clocks that a test advances.
 //! * [`http`]: a byte-level HTTP/1.1 client, which can also send malformed requests.
 //! * [`host`], [`host_on`]: the environment that a system starts in.
+//! * [`hosts`]: several hosts on a private network, which can go silent.
 //! * [`tls`]: a certificate authority.
 //! * [`wait`]: polling with a timeout.
 
 pub mod clock;
 mod error;
 mod fixtures;
+pub mod hosts;
 pub mod http;
 pub mod servers;
 pub mod tls;

@@ -34,6 +34,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("curl", "curl", TEST, "a standard HTTP client for compatibility tests"),
     ("openssl", "openssl", TEST, "an independent TLS client and key generator"),
     ("pebble", "pebble", TEST, "an ACME certificate authority, with a DNS server for its validation"),
+    ("ip", "iproute2", TEST, "builds the private networks of tests on several hosts"),
     ("pip3", "python3-pip", TEST, "installs the Consul client libraries for compatibility tests"),
     ("node", "nodejs", TEST, "runs the JavaScript Redis clients that the graph is tested with"),
     ("npm", "npm", TEST, "installs those clients"),

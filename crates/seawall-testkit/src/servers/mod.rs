@@ -139,7 +139,7 @@ async fn wait_until<F: Future<Output = bool>>(
     tokio::time::timeout(READY_TIMEOUT, polling).await.map_err(|_| ServerError::timed_out(operation))?
 }
 
-fn temp_dir() -> Result<TempDir, ServerError> {
+pub(crate) fn temp_dir() -> Result<TempDir, ServerError> {
     tempfile::Builder::new()
         .prefix("seawall-test-")
         .tempdir()
