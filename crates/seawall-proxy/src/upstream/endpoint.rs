@@ -22,13 +22,15 @@ use crate::handler::{Failure, FailureKind};
 use crate::proxy_protocol::{self, Addresses, Version};
 use crate::stream::Stream;
 
-/// Detects a backend's machine that has gone silent within 15 s, however long the idle timeout is.
+/// Detects a backend's machine that has gone silent within 15 s, however long the idle timeout is. The times
+/// add up to 14 s, because the kernel's timers fire a little late.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(6))
+    .with_time(Duration::from_secs(5))
     .with_interval(Duration::from_secs(3))
     .with_retries(3);
 /// The same for an HTTP/2 connection with data in flight. An HTTP/1.1 backend may stop reading for longer.
-const HTTP2_USER_TIMEOUT: Duration = Duration::from_secs(15);
+/// It also replaces the retry count of [`KEEPALIVE`], so it must not exceed that sum.
+const HTTP2_USER_TIMEOUT: Duration = Duration::from_secs(14);
 /// How long connections are not reused after a backend sent more than its response declared.
 const DISTRUST: Duration = Duration::from_secs(60);
 
