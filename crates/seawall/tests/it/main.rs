@@ -8,6 +8,7 @@ mod alerts;
 mod bad_input;
 mod balancer_changes;
 mod balancer_drills;
+mod balancer_hosts;
 mod balancer_up;
 mod chat_cli;
 mod chat_crash;
