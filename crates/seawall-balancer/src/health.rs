@@ -127,9 +127,11 @@ impl HealthChecker {
             match member.backend.record_check(&probe.policy(), result) {
                 Some(HealthChange::Up) => {
                     member.backend.set_up_since(clock.now());
-                    tracing::info!(%backend, "backend is up");
+                    tracing::info!(pool = %pool.id, %backend, "backend is up");
                 }
-                Some(HealthChange::Down) => tracing::warn!(%backend, reason, "backend is down"),
+                Some(HealthChange::Down) => {
+                    tracing::warn!(pool = %pool.id, %backend, reason, "backend is down")
+                }
                 None => tracing::debug!(%backend, reason, "backend checked"),
             }
         });

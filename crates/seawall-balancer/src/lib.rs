@@ -18,6 +18,7 @@ mod admin_port;
 pub mod admission;
 pub mod api;
 pub mod backend;
+mod backend_metrics;
 pub mod config;
 pub mod error_page;
 pub mod exchange;
@@ -71,7 +72,17 @@ use crate::updater::Updater;
 /// # Errors
 /// Fails if a port cannot be bound or a file cannot be opened.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting {
-    Box::pin(start_system(Arc::new(config), deps))
+    start_with_file_problems(config, deps, watch::channel(Vec::new()).1)
+}
+
+/// Like [`start`]. `file_problems` says why the last reload of the file never reached `deps.config`, so that the
+/// balancer reports it as rejected. The sender empties it before it sends a valid configuration.
+pub fn start_with_file_problems(
+    config: Config,
+    deps: Deps<Config>,
+    file_problems: watch::Receiver<Vec<String>>,
+) -> Starting {
+    Box::pin(start_system(Arc::new(config), deps, file_problems))
 }
 
 /// Loads the files that `config` names, and returns what is wrong with them.
@@ -81,7 +92,11 @@ pub fn check_files(config: &Config) -> Vec<String> {
     Files::load(config, &tls, &Files::default()).err().unwrap_or_default()
 }
 
-async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running, Fault> {
+async fn start_system(
+    config: Arc<Config>,
+    deps: Deps<Config>,
+    file_problems: watch::Receiver<Vec<String>>,
+) -> Result<Running, Fault> {
     let host = deps.host;
     // First, so that a start that fails here has accepted no traffic from sockets that a predecessor shares.
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
@@ -95,8 +110,14 @@ async fn start_system(config: Arc<Config>, deps: Deps<Config>) -> Result<Running
 
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
     let table_changed = Arc::new(Notify::new());
-    let mut controller =
-        Controller::new(config.clone(), deps.config, deps.discovery.clone(), deps.files.data_dir(), &host);
+    let mut controller = Controller::new(
+        config.clone(),
+        deps.config,
+        file_problems,
+        deps.discovery.clone(),
+        deps.files.data_dir(),
+        &host,
+    );
     let discovery = Discovery::start(deps.discovery, &host);
     let acme_dir = deps.files.data_dir().join("balancer/acme");
     let mut updater =

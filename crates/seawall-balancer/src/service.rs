@@ -58,7 +58,10 @@ impl Service {
                 let port =
                     authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(usual);
                 let candidates = all.iter().filter(|listener| listener.protocol == protocol);
-                candidates.min_by_key(|listener| listener.listen.port() != port)
+                let http = candidates.min_by_key(|listener| listener.listen.port() != port);
+                let layer4 = all.iter().filter(|l| !l.protocol.is_http() && l.listen.port() == port);
+                let exact = http.filter(|listener| listener.listen.port() == port);
+                exact.or(layer4.min_by_key(|listener| listener.is_udp())).or(http)
             }
         };
         found.map(|listener| listener.name.clone()).ok_or_else(|| {
@@ -70,6 +73,10 @@ impl Service {
     /// Explains how the first attempt of a request on `listener` would be routed.
     pub(crate) fn explain(&self, mut request: Request, listener: &str) -> Explanation {
         let (table, now) = (self.balancer.table(), self.clock.now());
+        if let Some(route) = table.l4_routes.get(listener) {
+            let pool = route.pool(Some(request.host())).map(|index| &*table.pools[index]);
+            return explain_flow(&request.authority, listener, pool, now);
+        }
         let subject = format!("{} {}{}", request.method, request.authority, request.target);
         if let Err(refusal) = normalize(&mut request) {
             let error: serde_json::Value = serde_json::from_slice(&refusal.reply.body).unwrap_or_default();
@@ -93,13 +100,9 @@ impl Service {
         for (index, weight) in entry.pools.iter().filter(|(_, weight)| *weight > 0) {
             let pool = &table.pools[*index];
             let (health, first) = (pool.health(now), candidates.len());
-            for (member, reason) in pool.members.iter().zip(exclusion_reasons(pool, &health, now)) {
-                let address = member.backend.address().to_string();
-                match reason {
-                    None => candidates.push(address),
-                    Some(why_not) => others.push(ExcludedBackend { address, why_not }),
-                }
-            }
+            let (eligible, excluded) = partition(pool, &health, now);
+            candidates.extend(eligible);
+            others.extend(excluded);
             let share = if *weight < total_weight {
                 format!(" for {weight} in {total_weight} requests")
             } else {
@@ -159,8 +162,34 @@ impl Service {
     }
 }
 
+/// Explains where a layer 4 listener sends a connection.
+fn explain_flow(authority: &str, listener: &str, pool: Option<&pool::Pool>, now: Mono) -> Explanation {
+    let subject =
+        format!("{authority} reaches the layer 4 listener {listener}, which uses no HTTP routes and");
+    let Some(pool) = pool else {
+        return Explanation::rejected(format!("{subject} has no pool for this server name"));
+    };
+    let health = pool.health(now);
+    let (candidates, others) = partition(pool, &health, now);
+    let decision = format!("{subject} forwards to pool {} ({})", pool.id, describe_mode(&health));
+    Explanation { decision, route: None, candidates, others }
+}
+
+/// The addresses that are eligible for a first attempt, and the other members.
+fn partition(pool: &pool::Pool, health: &PoolHealth, now: Mono) -> (Vec<String>, Vec<ExcludedBackend>) {
+    let (mut eligible, mut excluded) = (Vec::new(), Vec::new());
+    for (member, reason) in pool.members.iter().zip(exclusion_reasons(pool, health, now)) {
+        let address = member.backend.address().to_string();
+        match reason {
+            None => eligible.push(address),
+            Some(why_not) => excluded.push(ExcludedBackend { address, why_not }),
+        }
+    }
+    (eligible, excluded)
+}
+
 /// For each member, why it is not eligible for a first attempt; `None` if it is.
-fn exclusion_reasons(pool: &pool::Pool, health: &PoolHealth, now: Mono) -> Vec<Option<String>> {
+pub(crate) fn exclusion_reasons(pool: &pool::Pool, health: &PoolHealth, now: Mono) -> Vec<Option<String>> {
     let mut reasons: Vec<_> =
         pool.members.iter().map(|member| exclusion_reason(member, health, now)).collect();
     if reasons.iter().all(Option::is_some) {
@@ -277,5 +306,19 @@ mod tests {
             "{backends:?}"
         );
         assert_eq!(service.explain(request("GET one.test/"), "default").candidates.len(), 2);
+    }
+
+    #[test]
+    fn port_of_a_layer_4_listener_is_explained_by_its_pool() {
+        let (balancer, _) = balancer(
+            "[[listener]]\nname = 'db'\nlisten = '127.0.0.1:5432'\nprotocol = 'tcp'\npool = 'pg'\n\
+             [pool.pg]\nbackends = ['127.0.0.1:1']",
+        );
+        let service = Service::new(balancer, Arc::new(SystemClock::new()));
+        assert_eq!(service.listener(None, Some(false), "a.test").unwrap(), DEFAULT_LISTENER);
+        assert_eq!(service.listener(None, Some(true), "a.test:5432").unwrap(), "db");
+        let explanation = service.explain(request("GET a.test:5432/"), "db");
+        assert!(explanation.decision.contains("to pool pg (1 of 1 up)"), "{explanation:?}");
+        assert_eq!(explanation.candidates, ["127.0.0.1:1"]);
     }
 }

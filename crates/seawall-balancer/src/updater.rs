@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::acme;
+use crate::backend_metrics::BackendMetrics;
 use crate::config::Config;
 use crate::exchange::Balancer;
 use crate::files::{Files, TlsState};
@@ -189,6 +190,7 @@ impl Updater {
     /// Follows all changes until the system stops, then drains the listeners.
     pub(crate) async fn run(mut self, mut controller: Controller) -> Drained {
         let tasks = self.host.tasks.clone();
+        let mut backend_metrics = BackendMetrics::new(&self.host.metrics);
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let grace = loop {
@@ -206,6 +208,7 @@ impl Updater {
                 _ = ticks.tick() => {
                     self.balancer.metrics.connections.set(self.frontends.connections().try_into().unwrap_or(i64::MAX));
                     self.balancer.observe_traffic(self.host.seed, self.host.clock.now(), self.host.clock.wall());
+                    backend_metrics.update(&self.table(), self.host.clock.now());
                     self.reload_files().await;
                     if self.acme.tick() {
                         self.install_certificates();

@@ -4,6 +4,7 @@
 //! `seawall.toml` in the repository root shows each key at its default with a comment, and a test compares it
 //! with [`Config::default`]. `config explain` prints those comments, so they are the reference.
 
+mod advice;
 pub(crate) mod examples;
 pub(crate) mod policies;
 mod preflight;
@@ -320,6 +321,12 @@ fn read(file: Option<&Path>) -> Result<Option<Source>, Failure> {
     }
 }
 
+/// The name of the configuration file, if it defines routes for the balancer.
+pub(crate) fn file_with_routes(file: Option<&Path>) -> Option<String> {
+    let Source { name, text } = read(file).ok()??;
+    parse(&text, &name).ok()?.get("balancer")?.get("route").map(|_| name)
+}
+
 /// Parses TOML. A syntax error is reported as a single problem with its line number.
 fn parse(text: &str, name: &str) -> Result<Table, Failure> {
     text.parse().map_err(|e: toml::de::Error| {
@@ -372,7 +379,7 @@ fn apply_override(table: &mut Table, setting: &str) -> Result<(), String> {
 /// Reports unknown keys and type errors. Each key is checked separately against the defaults, so that one
 /// error does not hide the next.
 fn key_errors(table: &Table) -> Vec<String> {
-    leaves(table)
+    let mut errors: Vec<String> = leaves(table)
         .into_iter()
         .flat_map(|(path, value)| {
             let name = path.join(".").replace("degradation.rung", "degradation.level");
@@ -383,7 +390,7 @@ fn key_errors(table: &Table) -> Vec<String> {
                     .enumerate()
                     .flat_map(|(i, section)| element_errors(&format!("{name}[{i}]"), &path, section))
                     .collect(),
-                value => Vec::from_iter(isolated_error(&path, value).map(|error| (name, path, error))),
+                value => Vec::from_iter(isolated_error(&path, &value).map(|error| (name, path, error))),
             }
         })
         .map(|(name, path, error)| {
@@ -394,13 +401,21 @@ fn key_errors(table: &Table) -> Vec<String> {
                 let keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
                 return format!("{name}: {error}, expected one of {}", keys.join(", "));
             }
-            format!("{name}: {error}")
+            advice::problem(&name, &path, &error)
         })
-        .collect()
+        .collect();
+    // Each key of a section in the wrong brackets gives the same error.
+    errors.dedup();
+    errors
 }
 
 /// The error of a configuration that sets only `path`.
-fn isolated_error(path: &[String], value: Value) -> Option<String> {
+fn isolated_error(path: &[String], value: &Value) -> Option<String> {
+    deserialize_error(path, value.clone()).map(|error| advice::for_value(path, value, error))
+}
+
+/// The same in serde's words.
+fn deserialize_error(path: &[String], value: Value) -> Option<String> {
     let isolated =
         path.iter().rev().fold(value, |inner, key| Value::Table(Table::from_iter([(key.clone(), inner)])));
     from_table(isolated.as_table()?.clone()).err()
@@ -408,7 +423,7 @@ fn isolated_error(path: &[String], value: Value) -> Option<String> {
 
 /// The errors of one element of the array at `path`, as (name, path, error), by key where one is at fault.
 fn element_errors(name: &str, path: &[String], element: Value) -> Vec<(String, Vec<String>, String)> {
-    let error_of = |element| isolated_error(path, Value::Array(vec![element]));
+    let error_of = |element| isolated_error(path, &Value::Array(vec![element]));
     let Some(whole) = error_of(element.clone()) else { return Vec::new() };
     let mut errors = Vec::new();
     for (key, value) in element.as_table().into_iter().flatten() {

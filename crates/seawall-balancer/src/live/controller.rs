@@ -22,7 +22,7 @@ use super::kv::{Entry, Key, Reading};
 use super::operations::Operations;
 use super::overrides::{self, Edit, Overrides};
 use super::status::{self, Metrics, View};
-use super::{audit, document, versions};
+use super::{audit, document, hidden, versions};
 use crate::config::Config;
 use crate::updater::Updater;
 
@@ -69,6 +69,7 @@ pub(crate) struct Event(EventKind);
 
 enum EventKind {
     File,
+    InvalidFile,
     Key,
     Command(Command),
 }
@@ -78,6 +79,8 @@ pub(crate) struct Controller {
     directory: Directory,
     key: Option<Arc<Key>>,
     reloads: watch::Receiver<Arc<Config>>,
+    /// Why the file could not be loaded at the last reload; empty if it could.
+    load_problems: watch::Receiver<Vec<String>>,
     readings: watch::Receiver<Option<Reading>>,
     commands: (mpsc::Sender<Command>, mpsc::Receiver<Command>),
     last_good: Option<String>,
@@ -91,6 +94,7 @@ impl Controller {
     pub(crate) fn new(
         file: Arc<Config>,
         reloads: watch::Receiver<Arc<Config>>,
+        load_problems: watch::Receiver<Vec<String>>,
         registry: Settings,
         data: &Path,
         host: &Host,
@@ -102,13 +106,15 @@ impl Controller {
             host.tasks.critical("balancer-config-key", key.clone().follow(host.clone(), sender));
         }
         let directory = Directory::new(data, file.admin.listen, host.tasks.clone());
-        let status = Status { config_key: name, ..Status::default() };
+        let file_problems = load_problems.borrow().clone();
+        let status = Status { config_key: name, file_problems, ..Status::default() };
         let view = View { status, current: Arc::default(), file, entry: None };
         Controller {
             host: host.clone(),
             directory,
             key,
             reloads,
+            load_problems,
             readings,
             commands: mpsc::channel(COMMANDS_MAX),
             last_good: None,
@@ -170,6 +176,7 @@ impl Controller {
     pub(crate) async fn next(&mut self) -> Event {
         Event(tokio::select! {
             Ok(()) = self.reloads.changed() => EventKind::File,
+            Ok(()) = self.load_problems.changed() => EventKind::InvalidFile,
             Ok(()) = self.readings.changed() => EventKind::Key,
             Some(command) = self.commands.1.recv() => EventKind::Command(command),
         })
@@ -178,6 +185,7 @@ impl Controller {
     pub(crate) async fn handle(&mut self, event: Event, updater: &mut Updater) {
         match event.0 {
             EventKind::File => self.reload_file(updater).await,
+            EventKind::InvalidFile => self.take_load_problems().await,
             EventKind::Key => self.take_reading(updater).await,
             EventKind::Command(Command::Edit { edit, by, reply }) => {
                 let result = self.edit(updater, edit, &by).await;
@@ -223,14 +231,41 @@ impl Controller {
             self.apply(updater, &file, self.view.current.document.clone(), overlay_again, FILE).await
         };
         match &result {
-            Ok(()) => self.view.file = file,
+            Ok(()) => {
+                let old = std::mem::replace(&mut self.view.file, file);
+                self.warn_of_hidden_keys(old).await;
+            }
             Err(problems) => {
                 // The old file stays, and with it the verdict on the key.
                 self.view.status.key_problems = key_problems;
                 self.reject(FILE, problems).await;
             }
         }
-        self.view.status.file_problems = result.err().unwrap_or_default();
+        // A later, invalid file may have been reported before this one arrived.
+        self.view.status.file_problems = result.err().unwrap_or_else(|| self.load_problems.borrow().clone());
+    }
+
+    /// Records a file that did not parse or validate. Whoever loaded it has logged the problems.
+    async fn take_load_problems(&mut self) {
+        let problems = self.load_problems.borrow_and_update().clone();
+        if !problems.is_empty() {
+            self.metrics.rejections.inc();
+            self.audit("reject", FILE, &problems.join("; ")).await;
+            self.view.status.file_problems = problems;
+        }
+    }
+
+    async fn warn_of_hidden_keys(&self, old: Arc<Config>) {
+        let Some(document) = self.view.current.document.clone() else { return };
+        let new = self.view.file.clone();
+        let keys = self.host.tasks.blocking(move || hidden::changed_keys(&old, &new, &document)).await;
+        if let Some(keys) = keys.ok().filter(|keys| !keys.is_empty()) {
+            tracing::warn!(
+                keys = keys.join(", "),
+                config_key = self.view.status.config_key,
+                "these keys changed in the file, but the registry's document replaces them"
+            );
+        }
     }
 
     async fn take_reading(&mut self, updater: &mut Updater) {

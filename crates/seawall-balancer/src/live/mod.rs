@@ -13,6 +13,7 @@ mod audit;
 mod controller;
 mod directory;
 mod document;
+mod hidden;
 mod kv;
 mod operations;
 mod overrides;

@@ -30,11 +30,20 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
             System::Registry => {
                 problems.extend(unreadable("registry.cluster.key_file", &config.registry.cluster.key_file));
             }
-            System::Balancer => problems.extend(seawall_balancer::check_files(&config.balancer)),
+            System::Balancer => {
+                problems.extend(seawall_balancer::check_files(&config.balancer));
+                problems.extend(access_log(config));
+            }
             System::Links | System::Chat | System::Graph | System::Feed => {}
         }
     }
     problems
+}
+
+/// The problem of an access log whose directory is missing.
+fn access_log(config: &Config) -> Option<String> {
+    let directory = config.balancer.access_log.path.parent().filter(|dir| is_set(dir) && !dir.is_dir())?;
+    Some(format!("balancer.access_log.path: there is no directory {}; create it", directory.display()))
 }
 
 const FILE_ADVICE: &str = "correct the path or the file, or remove the key";

@@ -79,6 +79,11 @@ impl Up {
         let config = self.load(&systems)?;
         logging::init(&config.log)?;
         log_warnings(&config);
+        if !self.shortcut.to.is_empty()
+            && let Some(file) = crate::config::file_with_routes(self.source.file.as_deref())
+        {
+            tracing::warn!(file, "--to replaces the routes of the configuration file");
+        }
         limits::raise_open_files();
         let failpoints = Failpoints::new(&self.failpoint).map_err(Failure::Usage)?;
         for failpoint in &self.failpoint {
@@ -97,6 +102,7 @@ impl Up {
             seed,
             failpoints,
             workers: config.up.workers,
+            file_problems: watch::Sender::new(Vec::new()),
         });
         let predecessor = Predecessor::inherit(&shared.listeners).map_err(Failure::Failed)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -193,7 +199,7 @@ impl Up {
                 },
                 signal = signals.next() => match signal {
                     SignalAction::Stop => break,
-                    SignalAction::Reload => self.reload(&systems, &live_config),
+                    SignalAction::Reload => self.reload(&systems, &live_config, &shared),
                     SignalAction::Upgrade if upgrading.is_terminated() => is_upgrade_requested = true,
                     SignalAction::Upgrade => tracing::warn!("an upgrade is already in progress"),
                 },
@@ -242,7 +248,7 @@ impl Up {
 
     /// Reloads the configuration. An invalid one is rejected entirely, and the last valid one stays in
     /// effect.
-    fn reload(&self, systems: &[System], live_config: &watch::Sender<Arc<Config>>) {
+    fn reload(&self, systems: &[System], live_config: &watch::Sender<Arc<Config>>, shared: &Shared) {
         match self.load(systems) {
             Ok(config) => {
                 log_warnings(&config);
@@ -250,10 +256,15 @@ impl Up {
                     "configuration reloaded; the balancer's routes and policies apply now, all other \
                          keys at the next start"
                 );
+                shared.file_problems.send_replace(Vec::new());
                 live_config.send_replace(Arc::new(config));
             }
             Err(error) => {
-                tracing::error!(problems = %error, "configuration rejected, keeping the last valid one")
+                tracing::error!(problems = %error, "configuration rejected, keeping the last valid one");
+                shared.file_problems.send_replace(match error {
+                    Failure::Config(problems) => problems,
+                    other => vec![other.to_string()],
+                });
             }
         }
     }

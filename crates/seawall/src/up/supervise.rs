@@ -33,6 +33,8 @@ pub(super) struct Shared {
     pub(super) seed: u64,
     pub(super) failpoints: Failpoints,
     pub(super) workers: usize,
+    /// Why the last reload of the file was rejected; empty if it was not.
+    pub(super) file_problems: watch::Sender<Vec<String>>,
 }
 
 /// An event from a supervisor to the main thread.

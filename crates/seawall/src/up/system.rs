@@ -85,7 +85,8 @@ impl System {
             }
             System::Balancer => {
                 let deps = deps(self, host, shared, live_config, |c| c.balancer.clone());
-                seawall_balancer::start(current.balancer.clone(), deps).await
+                let problems = shared.file_problems.subscribe();
+                seawall_balancer::start_with_file_problems(current.balancer.clone(), deps, problems).await
             }
             System::Links => {
                 let deps = deps(self, host, shared, live_config, |c| c.links.clone());

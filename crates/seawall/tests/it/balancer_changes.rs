@@ -192,4 +192,18 @@ fn drain_waits_for_requests_and_outlasts_a_restart() {
     hang_up();
     eventually("the file is applied again", || status(&site)["version"]["number"] == 4);
     assert!(serves(&site, "new"));
+
+    let traffic = site.balancer.to_string();
+    assert_exit(&cli(&site, &["backends", "--addr", &traffic]), 1, &["not a balancer's admin API"]);
+
+    // A file that does not parse counts as rejected until a valid one is loaded.
+    let valid = std::fs::read_to_string(&file).unwrap();
+    let is_rejected = || status(&site)["file_problems"][0].is_string();
+    write(&site, "seawall.toml", "[balancer");
+    hang_up();
+    eventually("the file is rejected", is_rejected);
+    assert_contains(&stdout_of(&cli(&site, &["config", "audit"])), &["reject", "seawall.toml:1"]);
+    write(&site, "seawall.toml", &valid);
+    hang_up();
+    eventually("the file is accepted", || !is_rejected());
 }

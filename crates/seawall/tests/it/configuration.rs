@@ -89,6 +89,13 @@ fn config_check_reports_exposed_addresses_of_the_named_systems() {
 }
 
 #[test]
+fn config_check_reports_a_missing_access_log_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let set = format!("balancer.access_log.path={}", dir.path().join("missing/access.log").display());
+    assert_exit(&seawall(&["config", "check", "--set", &set]), 78, &["there is no directory"]);
+}
+
+#[test]
 fn config_explain_covers_keys_without_a_default() {
     for (key, parts) in [
         ("balancer.pool.x.algorithm", ["round-robin", "now     \"p2c\""]),

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use http::Method;
-use seawall_balancer::api::{Backend, Backends};
+use seawall_balancer::api::{Backend, Backends, Pool};
 use seawall_balancer::live::api::{Affected, Drain, Weight};
 use seawall_policy::duration;
 
 use super::table;
 use crate::cmd::http::ApiClient;
+use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,18 +53,34 @@ pub(super) struct WeightArgs {
 
 pub(super) async fn list(admin: &ApiClient) -> Result<(), Failure> {
     let backends: Backends = admin.get("/backends").await?;
-    let mut rows = Vec::new();
+    let (mut rows, mut notes) = (Vec::new(), Vec::new());
     for pool in &backends.pools {
-        for Backend { address, health, weight, in_flight, why_not, .. } in &pool.backends {
+        for Backend { address, health, weight, in_flight, why_not, breaker, .. } in &pool.backends {
+            let health =
+                &if breaker == "closed" { health.clone() } else { format!("{health}, breaker {breaker}") };
             let why_not = why_not.as_deref().unwrap_or_default();
             let (weight, in_flight) = (weight.to_string(), in_flight.to_string());
             rows.push([&*pool.name, address, health, &weight, &in_flight, why_not].map(str::to_owned));
         }
+        notes.extend(pool_notes(pool).map(|note| format!("\npool {}: {note}", escape(&pool.name))));
         if pool.backends.is_empty() {
             rows.push([&*pool.name, "-", "-", "-", "-", "the pool has no backends"].map(str::to_owned));
         }
     }
-    admin.print(&backends, || table(["pool", "address", "health", "weight", "in flight", "why not"], rows))
+    admin.print(&backends, || {
+        table(["pool", "address", "health", "weight", "in flight", "why not"], rows) + &notes.concat()
+    })
+}
+
+/// Why backends that look unusable get requests.
+fn pool_notes(pool: &Pool) -> impl Iterator<Item = &'static str> {
+    let ignores_breakers = pool.backends.iter().any(|backend| backend.eligible && backend.breaker == "open");
+    let notes = [
+        (pool.mode == "panic", "panic mode: too few backends are up (panic_threshold), so health is ignored"),
+        (pool.mode == "unchecked", "no health check has completed yet, so health is ignored"),
+        (ignores_breakers, "every usable backend's breaker is open, so the breakers are ignored"),
+    ];
+    notes.into_iter().filter_map(|(holds, note)| holds.then_some(note))
 }
 
 pub(super) async fn drain(admin: &ApiClient, args: DrainArgs) -> Result<(), Failure> {

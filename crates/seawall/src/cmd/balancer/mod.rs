@@ -10,14 +10,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use http::Method;
+use seawall_balancer::api::Routes;
 
-use super::http::{ApiClient, bearer_from_file, block_on};
+use super::http::{ApiClient, bearer_from_file, block_on, decode};
 use super::terminal::escape;
 use crate::cli::ConfigSource;
 use crate::exit::Failure;
 
 /// Above the admin port's own deadline, so that its error arrives first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Limits on the request that finds out, after a failure, whether the address is an admin API.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+const IDENTIFY_BODY_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Args)]
 pub(crate) struct BalancerArgs {
@@ -67,15 +72,32 @@ pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
     block_on(REQUEST_TIMEOUT, async |http| {
         let token = token_file.as_deref().map(bearer_from_file).transpose()?;
         let admin = ApiClient::new(http, addr, token, json);
-        match verb {
+        let result = match verb {
             Verb::Backends => backends::list(&admin).await,
             Verb::Explain(args) => explain::run(&admin, args).await,
             Verb::Drain(args) => backends::drain(&admin, args).await,
             Verb::Weight(args) => backends::weight(&admin, args).await,
             Verb::Config(verb) => config::run(&admin, verb, &source).await,
+        };
+        if matches!(result, Err(Failure::Failed(_))) && is_another_server(&admin).await {
+            return Err(Failure::Failed(format!(
+                "{addr} is not a balancer's admin API; pass --addr with the address of balancer.admin.listen \
+                 (127.0.0.1:8081 by default), not a traffic port"
+            )));
         }
+        result
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether the address responds to `GET /routes` as no admin API does.
+async fn is_another_server(admin: &ApiClient) -> bool {
+    let admin = admin.with_token(None).with_limits(IDENTIFY_TIMEOUT, IDENTIFY_BODY_MAX);
+    let Ok(response) = admin.send(Method::GET, "/routes", None, None).await else { return false };
+    match response.status().as_u16() {
+        200..300 => decode::<Routes>(&response).is_err(),
+        status => matches!(status, 300..400 | 404 | 502),
+    }
 }
 
 /// Aligns the columns, and escapes the cells.
