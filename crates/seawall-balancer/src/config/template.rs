@@ -25,6 +25,36 @@ const VARIABLES: [(&str, Variable); 5] = [
     ("client_ip", Variable::ClientIp),
 ];
 
+/// Variables of nginx, which would otherwise be sent as text, each with what to write instead.
+const NGINX_VARIABLES: [(&str, &str); 10] = [
+    ("scheme", "{scheme}"),
+    ("host", "{host}"),
+    ("http_host", "{host}"),
+    ("server_name", "{host}"),
+    ("request_uri", "{path}{query}"),
+    ("uri", "{path}"),
+    ("args", "{query}, which includes the ?"),
+    ("query_string", "{query}, which includes the ?"),
+    ("remote_addr", "{client_ip}"),
+    ("proxy_add_x_forwarded_for", "no such header: the balancer sets X-Forwarded-For itself"),
+];
+
+/// The error for the first `$name` or `${name}` in `source` that is a variable of nginx.
+fn nginx_variable(source: &str) -> Option<String> {
+    source.split('$').skip(1).find_map(|rest| {
+        let rest = rest.strip_prefix('{').unwrap_or(rest);
+        let name = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next()?;
+        let fix = match NGINX_VARIABLES.iter().find(|(known, _)| *known == name) {
+            Some((_, ours)) => format!("use {ours}"),
+            None if name.starts_with("http_") => {
+                "request headers are forwarded as they are, and have no placeholder".to_owned()
+            }
+            None => return None,
+        };
+        Some(format!("${name} in {source:?} is an nginx variable; {fix}"))
+    })
+}
+
 /// A valid header value in which `{name}` stands for a [`Variable`]. Other braces, as in JSON, are text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -68,6 +98,9 @@ impl TryFrom<String> for Template {
                 "invalid value {source:?}; remove control characters and surrounding spaces"
             ));
         }
+        if let Some(error) = nginx_variable(&source) {
+            return Err(error);
+        }
         let mut pieces = source.split('{');
         let (mut parts, mut tail) = (Vec::new(), pieces.next().unwrap_or_default().to_owned());
         for piece in pieces {
@@ -107,5 +140,18 @@ mod tests {
         assert_eq!(render(r#"{"a":{"b":"{client_ip}"}}{}{"#).unwrap(), r#"{"a":{"b":"<ClientIp>"}}{}{"#);
         assert!(render("{uri}").unwrap_err().contains("unknown placeholder {uri}"));
         assert!(render("a\r\nb: c").is_err());
+    }
+
+    #[test]
+    fn nginx_variables_are_errors_that_name_the_placeholder() {
+        for (text, fix) in [
+            ("https://$host$request_uri", "use {host}"),
+            ("https://a.test$request_uri", "use {path}{query}"),
+            ("${scheme}", "use {scheme}"),
+            ("$http_upgrade", "no placeholder"),
+        ] {
+            assert!(Template::try_from(text.to_owned()).unwrap_err().ends_with(fix), "{text}");
+        }
+        assert!(Template::try_from("/$metadata?price=$5&$hostile".to_owned()).is_ok());
     }
 }
