@@ -55,7 +55,11 @@ impl Client {
         let name = ServerName::try_from(host.to_owned())?;
         let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await?;
         stream.set_nodelay(true)?;
-        let stream = TlsConnector::from(self.tls).connect(name, stream).await?;
+        let stream = TlsConnector::from(self.tls).connect(name, stream).await.map_err(|error| {
+            format!(
+                "TLS handshake failed: {error}; for a private CA, set ca_file in [balancer.acme] to its root"
+            )
+        })?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let exchange = async {
             let (parts, body) = sender.send_request(request).await?.into_parts();
@@ -141,6 +145,7 @@ mod tests {
     async fn unusable_responses_are_errors_with_url_and_cause() {
         for (name, status, body, cause) in [
             ("other.test", "200 OK", "{}".to_owned(), "not valid for name"),
+            ("other.test", "200 OK", "{}".to_owned(), "set ca_file"),
             ("127.0.0.1", "200 OK", " ".repeat(RESPONSE_BYTES_MAX + 1), "length limit"),
             ("127.0.0.1", "502 Bad Gateway", "<html>".to_owned(), "status 502"),
         ] {

@@ -25,7 +25,7 @@ use self::challenge::Responder;
 use self::order::{Failure, Issuer};
 use self::schedule::Schedule;
 use self::store::Store;
-use crate::config::{Challenge, Config};
+use crate::config::{Acme, Challenge, Config};
 
 /// Orders in progress at once. Each sends a few requests a second, and CAs limit those per address.
 const ORDERS_MAX: usize = 4;
@@ -38,9 +38,11 @@ pub(crate) struct Manager {
     registration: Arc<Semaphore>,
     /// `None` without `[balancer.acme]`.
     issuer: Option<Arc<Issuer>>,
+    /// The last `[balancer.acme]`, without its domains.
+    settings: Option<Acme>,
     challenges: Vec<Challenge>,
     /// By directory URL and name. A domain that is no longer configured stays until its backoff has passed, so
-    /// that no sequence of configurations resets it.
+    /// that removing and adding it does not reset that.
     domains: HashMap<(String, String), Domain>,
     failures: Counter,
     missing: Gauge,
@@ -68,6 +70,7 @@ impl Manager {
             responder: Responder { tokens, certificates },
             registration: Arc::new(Semaphore::new(1)),
             issuer: None,
+            settings: None,
             challenges: Vec::new(),
             domains: HashMap::new(),
             failures: host.metrics.counter("acme_failures", "ACME orders that failed"),
@@ -78,6 +81,12 @@ impl Manager {
     /// Follows `config`, and loads the stored certificates of its new domains. It does not contact the CA.
     pub(crate) async fn configure(&mut self, config: &Config, tls: Option<Arc<ClientConfig>>) {
         self.domains.values_mut().for_each(|domain| domain.is_configured = false);
+        // New settings may repair what failed. Another list of domains does not.
+        let settings = config.acme.clone().map(|acme| Acme { domains: Vec::new(), ..acme });
+        if settings.is_some() && settings != self.settings {
+            self.settings = settings;
+            self.domains.values_mut().for_each(|domain| domain.schedule.end_backoff());
+        }
         self.challenges = config.acme_challenges();
         self.issuer = config.acme.clone().zip(tls).map(|(config, tls)| {
             Arc::new(Issuer {

@@ -26,6 +26,8 @@ pub(super) fn renewal_time(certificate: &Certificate) -> Wall {
 pub(super) struct Schedule {
     backoff: restart::Core,
     retry_at: Mono,
+    /// The part of the wait that protects the CA's rate limits, whatever the configuration.
+    limited_until: Mono,
     /// Consecutive failures.
     failures: usize,
     /// Advances with each failure, so a renewal starts with the challenge that last worked.
@@ -34,7 +36,13 @@ pub(super) struct Schedule {
 
 impl Default for Schedule {
     fn default() -> Schedule {
-        Schedule { backoff: restart::Core::new(BACKOFF), retry_at: Mono(0), failures: 0, turn: 0 }
+        Schedule {
+            backoff: restart::Core::new(BACKOFF),
+            retry_at: Mono(0),
+            limited_until: Mono(0),
+            failures: 0,
+            turn: 0,
+        }
     }
 }
 
@@ -59,7 +67,14 @@ impl Schedule {
         let backoff = if self.failures < choices { Duration::ZERO } else { self.backoff.ended(now) };
         let delay = backoff.max(retry_after.min(RETRY_AFTER_MAX));
         self.retry_at = now + delay;
+        self.limited_until = now + retry_after.min(RETRY_AFTER_MAX);
         delay
+    }
+
+    /// Forgets the failures, whose cause may be gone. A `Retry-After` still holds.
+    pub(super) fn end_backoff(&mut self) {
+        let Schedule { limited_until, turn, .. } = *self;
+        *self = Schedule { retry_at: limited_until, limited_until, turn, ..Schedule::default() };
     }
 
     /// Returns false, and backs off, if the new certificate is itself due for renewal. A clock that is far ahead
@@ -70,6 +85,7 @@ impl Schedule {
             *self = Schedule { turn: self.turn, ..Schedule::default() };
         } else {
             self.retry_at = now + BACKOFF.max;
+            self.limited_until = self.retry_at;
         }
         is_fresh
     }
@@ -122,5 +138,15 @@ mod tests {
         let mut schedule = Schedule::default();
         assert!(!schedule.succeeded(Wall(5), Mono(0), Wall(9)));
         assert!(!schedule.is_due(Some(Wall(5)), Mono(1), Wall(9)));
+    }
+
+    #[test]
+    fn ending_the_backoff_keeps_retry_after() {
+        for (retry_after, is_due) in [(0, true), (60, false)] {
+            let mut schedule = Schedule::default();
+            schedule.failed(1, Duration::from_secs(retry_after), Mono(0));
+            schedule.end_backoff();
+            assert_eq!(schedule.is_due(None, Mono(1), Wall(0)), is_due);
+        }
     }
 }

@@ -83,13 +83,18 @@ fn domains_change_live_and_a_failing_one_keeps_its_backoff() {
 
     fixture.reload_toml(&config(&["a.test"], "one@a.test"));
     eventually_blocking("the name is removed", || metric(&fixture, "acme_certificates_missing") == 0);
-    fixture.reload_toml(&config(&[BLOCKED, "b.test"], "two@a.test"));
+    fixture.reload_toml(&config(&[BLOCKED, "b.test"], "one@a.test"));
     wait_until_trusted(&fixture, &pebble, "b.test", &[]);
     assert!(curl(pebble.https, &pebble.root, "a.test", "/", &[]).is_err());
     assert_eq!(
         [metric(&fixture, "acme_failures_total"), metric(&fixture, "acme_certificates_missing")],
         [1, 1]
     );
+
+    // Other settings end the backoff.
+    fixture.reload_toml(&config(&[BLOCKED, "c.test"], "two@a.test"));
+    wait_until_trusted(&fixture, &pebble, "c.test", &[]);
+    eventually_blocking("the name is tried again", || metric(&fixture, "acme_failures_total") == 2);
 }
 
 #[test]
