@@ -86,7 +86,7 @@ fn get_that_meets_the_close_of_an_idle_connection_is_sent_again() {
     backend.head();
     backend.respond("");
     assert_eq!(client.status(), 200);
-    assert!(!script.fixture.metrics().contains("backend_failures_total{"));
+    assert!(!script.fixture.metrics().contains("balancer_backend_failures_total{"));
 }
 
 #[test]

@@ -145,7 +145,7 @@ fn idle_timeout_is_per_route_and_a_silent_stream_is_no_failure() {
     assert_eq!(short.0.rest(), "", "cut off, without a last chunk");
     long.1.send("4\r\nlate\r\n");
     long.0.read_to("late");
-    assert!(!script.fixture.metrics().contains("backend_failures_total{"));
+    assert!(!script.fixture.metrics().contains("balancer_backend_failures_total{"));
 
     let mut unanswered = script.forward("GET /short", "");
     let mut unfinished = script.forward("POST /short", "content-length: 4\r\n");

@@ -124,7 +124,7 @@ fn config_keys_in_messages_and_docs_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut config = json_of(&seawall(&["config", "show", "--json"]));
     // These are shown only when they are set.
-    for section in ["listener", "certificate", "pool"] {
+    for section in ["listener", "certificate", "pool", "acme"] {
         config["balancer"][section] = Value::Array(Vec::new());
     }
     let mut files = tree(&root.join("docs"));
