@@ -245,7 +245,7 @@ impl Controller {
         self.view.status.file_problems = result.err().unwrap_or_else(|| self.load_problems.borrow().clone());
     }
 
-    /// Records a file that did not parse or validate. Whoever loaded it has logged the problems.
+    /// Records a file that did not parse or validate. The loader has logged the problems.
     async fn take_load_problems(&mut self) {
         let problems = self.load_problems.borrow_and_update().clone();
         if !problems.is_empty() {

@@ -1,6 +1,6 @@
 //! Configurations as text: the document in registry KV, and the rendering that versions store.
 //!
-//! Whoever writes the key decides where traffic goes, but gets no access to the machine: a document cannot make
+//! A writer of the key decides where traffic goes, but gets no access to the machine: a document cannot make
 //! the balancer write a file, read one that is not PEM, or connect to a Unix socket, unless the file says so too.
 
 use std::collections::BTreeSet;

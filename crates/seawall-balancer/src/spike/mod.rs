@@ -1,7 +1,7 @@
 //! Traffic spikes: raises the signal, and tightens the limits per client while one lasts.
 //!
 //! A spike alone rejects nothing. It may be a welcome crowd, and one address may be a whole office or a proxy
-//! that nobody listed as trusted. The tighter limits apply only while requests also pile up in the balancer,
+//! that is not listed as trusted. The tighter limits apply only while requests also pile up in the balancer,
 //! which means that the backends have more than they can do: rejecting the heaviest clients then costs no
 //! throughput, and keeps the permits for the others.
 

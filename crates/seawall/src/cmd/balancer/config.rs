@@ -44,7 +44,7 @@ pub(super) enum Verb {
     },
     /// Validate a document, write it to config_key, and wait until this balancer has applied it
     Apply {
-        /// TOML with a [balancer] section
+        /// TOML with a `[balancer]` section
         file: PathBuf,
         /// Fail unless this is the version in use
         #[arg(long, value_name = "VERSION")]
