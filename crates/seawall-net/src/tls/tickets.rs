@@ -2,7 +2,7 @@
 //!
 //! A ticket is its issue time, a random nonce, and the session under AES-256-GCM. The key derives by HKDF from
 //! the secret and the hour of issue, so nodes agree on it without communicating and no key sees enough nonces
-//! for a collision. Whoever has the secret can derive past keys: rotate it to limit that exposure.
+//! for a collision. A holder of the secret can derive past keys: rotate it to limit that exposure.
 
 use std::fmt;
 use std::path::Path;

@@ -27,7 +27,7 @@ pub trait Flow: 'static {
     /// Bytes were relayed: `received` from the client, and `sent` to it.
     fn on_transfer(&mut self, received: usize, sent: usize);
 
-    /// Whether a UDP session should start anew at another backend. Asked for each of the client's datagrams.
+    /// Whether a UDP session should restart at another backend. Asked for each of the client's datagrams.
     fn should_move(&self, now: Mono) -> bool;
 
     fn on_end(&mut self, end: FlowEnd, now: Mono);

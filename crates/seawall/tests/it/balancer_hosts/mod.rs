@@ -1,4 +1,4 @@
-//! The balancer on several hosts, some of which go silent: their packets are dropped, and nobody gets an error.
+//! The balancer on several hosts, some of which go silent: their packets are dropped, and no error is reported.
 
 mod fixture;
 
