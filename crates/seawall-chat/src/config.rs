@@ -95,12 +95,6 @@ impl Config {
             }
         };
         require(
-            !self.listener.listen.ip().is_unspecified(),
-            "listen",
-            "use the address at which other hosts reach this process; it is advertised to the registry \
-                 and to clients",
-        );
-        require(
             is_gateway_url(&self.gateway_url),
             "gateway_url",
             "use ws:// or wss:// and a host without a trailing slash, or leave it empty to use the \
@@ -180,7 +174,6 @@ mod tests {
     fn check_reports_every_error_with_advice() {
         let config = Config {
             listener: ListenerConfig {
-                listen: SocketAddr::from(([0, 0, 0, 0], 1)),
                 in_flight_max: 0,
                 deadline: Duration::ZERO,
                 ..Config::default().listener
@@ -198,7 +191,7 @@ mod tests {
             ..Config::default()
         };
         let errors = config.check();
-        assert_eq!(errors.len(), 13, "{errors:#?}");
+        assert_eq!(errors.len(), 12, "{errors:#?}");
         assert!(errors.contains(&"chat.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
     }
 

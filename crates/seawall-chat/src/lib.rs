@@ -71,7 +71,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let host = deps.host;
     // Every write needs a chat token; the admin routes check the `[exposure]` tokens themselves.
     let bound = host.listeners.tcp("chat.listen", config.listener.listen, Purpose::Proxy)?;
-    let addr = bound.addr;
+    let addr = host.node().advertised(bound.addr);
     let admission = config.listener.admission(&host);
     let degradation = Degradation::new(config.degradation.clone(), host.clock.now(), &host.metrics);
     let states = degradation.state();

@@ -110,10 +110,6 @@ impl Config {
                 errors.push(format!("feed.{key}: {advice}"));
             }
         };
-        for (key, addr) in [("listen", self.listener.listen), ("ranker_listen", self.ranker_listen)] {
-            let advice = "use an address that clients can reach; the registry advertises it";
-            require(!addr.ip().is_unspecified(), key, advice);
-        }
         require(
             self.listener.listen != self.ranker_listen || self.listener.listen.port() == 0,
             "ranker_listen",
@@ -168,15 +164,15 @@ mod tests {
 
     #[test]
     fn check_reports_all_errors_at_once() {
-        let unspecified = SocketAddr::from(([0, 0, 0, 0], 7040));
+        let addr = SocketAddr::from(([127, 0, 0, 1], 7040));
         let invalid = Config {
             listener: ListenerConfig {
-                listen: unspecified,
+                listen: addr,
                 in_flight_max: 0,
                 deadline: Duration::ZERO,
                 ..Config::default().listener
             },
-            ranker_listen: unspecified,
+            ranker_listen: addr,
             shards: 0,
             cache: 0,
             fresh_for: Duration::ZERO,
@@ -190,7 +186,7 @@ mod tests {
             heartbeat_ttl: Duration::ZERO,
             ..Config::default()
         };
-        assert_eq!(invalid.check().len(), 16, "{:#?}", invalid.check());
+        assert_eq!(invalid.check().len(), 14, "{:#?}", invalid.check());
         let short = Config { stale_max: Duration::from_secs(1), ..Config::default() };
         assert_eq!(short.check().len(), 1);
     }

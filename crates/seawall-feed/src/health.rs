@@ -91,7 +91,7 @@ impl HealthMonitor {
             metrics,
             graphs: discovery.watch(GRAPH_SERVICE),
             has_graph,
-            client: Client::new(host.clock.clone(), host.tasks.clone()),
+            client: Client::for_peers(host),
             graph_last_seen: host.clock.now(),
             clock: host.clock.clone(),
             hit_ratio: Share::feed_cache_hits(),

@@ -91,7 +91,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     // themselves.
     let bound = host.listeners.tcp("feed.listen", config.listener.listen, Purpose::Proxy)?;
     let ranker_bound = host.listeners.tcp("feed.ranker_listen", config.ranker_listen, Purpose::Proxy)?;
-    let (addr, ranker_addr) = (bound.addr, ranker_bound.addr);
+    let (addr, ranker_addr) = (host.node().advertised(bound.addr), host.node().advertised(ranker_bound.addr));
     let storage = Storage::open(deps.files, config.shards, &host).await?;
     let discovery = Discovery::start(deps.discovery, &host);
     let metrics = Metrics::new(&host.metrics);

@@ -94,16 +94,6 @@ impl Config {
             }
         };
         require(
-            !self.listener.listen.ip().is_unspecified(),
-            "listen",
-            "use a specific address that clients can reach; the registry advertises it",
-        );
-        require(
-            !self.resp_listen.ip().is_unspecified(),
-            "resp_listen",
-            "use a specific address that clients can reach; the registry advertises it",
-        );
-        require(
             self.listener.listen != self.resp_listen || self.listener.listen.port() == 0,
             "resp_listen",
             "use a different address from graph.listen; RESP and HTTP need separate ports",
@@ -155,7 +145,7 @@ mod tests {
 
     #[test]
     fn check_reports_every_problem_with_a_fix() {
-        let addr = SocketAddr::from(([0, 0, 0, 0], 7030));
+        let addr = SocketAddr::from(([127, 0, 0, 1], 7030));
         let config = Config {
             listener: ListenerConfig {
                 listen: addr,
@@ -176,7 +166,7 @@ mod tests {
             ..Config::default()
         };
         let errors = config.check();
-        assert_eq!(errors.len(), 14, "{errors:#?}");
+        assert_eq!(errors.len(), 12, "{errors:#?}");
         assert!(errors.contains(&"graph.in_flight_max: use 1 or more; 0 sheds every request".to_owned()));
     }
 

@@ -90,7 +90,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let host = deps.host;
     let http = host.listeners.tcp("graph.listen", config.listener.listen, Purpose::Api)?;
     let resp = host.listeners.tcp("graph.resp_listen", config.resp_listen, Purpose::Api)?;
-    let (http_addr, resp_addr) = (http.addr, resp.addr);
+    let (http_addr, resp_addr) = (host.node().advertised(http.addr), host.node().advertised(resp.addr));
     let Components { service, leader, degradation, .. } =
         build(&config, &host, deps.files, http_addr.to_string()).await?;
     let state = degradation.state();

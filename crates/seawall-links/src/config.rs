@@ -108,11 +108,6 @@ impl Config {
             "public_url",
             "use a full URL without path or query, such as \"http://links.localhost:8080\"",
         );
-        require(
-            !self.listener.listen.ip().is_unspecified(),
-            "listen",
-            "use an address that others can reach; it is advertised through the registry",
-        );
         for domain in &self.domains {
             let message = format!("{domain:?} is not a host name; write it like \"links.example.org\"");
             require(safety::canonical(domain).is_some(), "domains", &message);

@@ -84,7 +84,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         public_url: config.public_url.trim_end_matches('/').to_owned(),
         body_max: config.body_max,
     };
-    let addr = bound.addr;
+    let addr = host.node().advertised(bound.addr);
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks));

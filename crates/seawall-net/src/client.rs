@@ -29,11 +29,12 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use seawall_policy::{Clock, Mono, Outcome};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::host::Host;
 use crate::idempotency;
 use crate::tasks::Tasks;
+use crate::transport::Connector;
 
 /// Idle connections kept per address; more are closed.
 const IDLE_PER_ADDR_MAX: usize = 256;
@@ -53,6 +54,7 @@ pub struct Client(Arc<Inner>);
 struct Inner {
     clock: Arc<dyn Clock>,
     tasks: Tasks,
+    connector: Connector,
     idle: Mutex<Pool>,
 }
 
@@ -116,10 +118,22 @@ impl Payload {
 }
 
 impl Client {
-    /// A client whose connections are driven by `tasks`.
+    /// A client without TLS, whose connections are driven by `tasks`.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, tasks: Tasks) -> Client {
-        Client(Arc::new(Inner { clock, tasks, idle: Mutex::default() }))
+        Client::with_connector(clock, tasks, Connector::default())
+    }
+
+    /// A client for calls to other Seawall processes; see [`Connector::peers`].
+    #[must_use]
+    pub fn for_peers(host: &Host) -> Client {
+        Client::with_connector(host.clock.clone(), host.tasks.clone(), host.node().connector())
+    }
+
+    /// A client that opens its connections with `connector`.
+    #[must_use]
+    pub fn with_connector(clock: Arc<dyn Clock>, tasks: Tasks, connector: Connector) -> Client {
+        Client(Arc::new(Inner { clock, tasks, connector, idle: Mutex::default() }))
     }
 
     /// Sends a request and reads the whole response.
@@ -231,15 +245,13 @@ impl Client {
         connect_timeout: Duration,
     ) -> Result<SendRequest<Body>, ClientError> {
         let unreachable = |message| ClientError::new(Outcome::Unreachable, false, message);
-        let stream = match timeout(connect_timeout, TcpStream::connect(addr)).await {
+        let stream = match timeout(connect_timeout, self.0.connector.connect(addr)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(e)) => {
                 return Err(ClientError { source: Some(e.into()), ..unreachable("cannot connect") });
             }
             Err(_) => return Err(ClientError::new(Outcome::Timeout, false, "timed out connecting")),
         };
-        // A request is one write, so Nagle's algorithm would only delay it.
-        drop(stream.set_nodelay(true));
         let (sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|_| unreachable("the connection failed during the handshake"))?;

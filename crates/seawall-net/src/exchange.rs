@@ -152,6 +152,14 @@ pub struct Upgraded {
     pub connected: Connected,
 }
 
+impl Upgraded {
+    /// Takes the TLS session, on a port that has TLS. All further bytes of `stream` must then pass through it, and it
+    /// may already hold input that follows `unread`.
+    pub fn take_tls(&mut self) -> Option<Box<rustls::ServerConnection>> {
+        self.connected.tls.take()
+    }
+}
+
 /// A backend and the timeouts for one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {

@@ -14,6 +14,7 @@ use seawall_policy::Clock;
 use tokio::sync::watch;
 
 use crate::listeners::{BindError, GroupError, Listeners};
+use crate::node::Node;
 use crate::tasks::Tasks;
 use crate::telemetry::Scope;
 
@@ -36,6 +37,14 @@ pub struct Host {
     pub life: RestartHistory,
     /// Failpoints enabled for tests and drills; empty in production.
     pub plants: Failpoints,
+}
+
+impl Host {
+    /// The process's certificate, tokens and advertised address.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        self.listeners.node()
+    }
 }
 
 /// What a system's `start` returns.

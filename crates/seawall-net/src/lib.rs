@@ -6,6 +6,7 @@
 
 #![warn(missing_docs)]
 
+pub mod access;
 pub mod admission;
 pub mod auth;
 pub mod body;
@@ -19,6 +20,7 @@ pub mod layer;
 pub mod listener_config;
 pub mod listeners;
 pub mod load;
+pub mod node;
 pub mod openapi;
 pub mod operator;
 pub mod ops;
@@ -32,4 +34,5 @@ pub mod server;
 pub mod tasks;
 pub mod telemetry;
 pub mod tls;
+pub mod transport;
 pub mod ws;

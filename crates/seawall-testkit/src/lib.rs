@@ -7,7 +7,7 @@
 //! * [`http`]: a byte-level HTTP/1.1 client, which can also send malformed requests.
 //! * [`host`], [`host_on`]: the environment that a system starts in.
 //! * [`hosts`]: several hosts on a private network, which can go silent.
-//! * [`tls`]: a certificate authority.
+//! * [`tls`], [`node`]: a certificate authority, and the certificate of a Seawall process.
 //! * [`wait`]: polling with a timeout.
 
 pub mod clock;
@@ -15,6 +15,7 @@ mod error;
 mod fixtures;
 pub mod hosts;
 pub mod http;
+pub mod node;
 pub mod servers;
 pub mod tls;
 pub mod wait;

@@ -6,6 +6,7 @@
 
 mod advice;
 pub(crate) mod examples;
+mod node;
 pub(crate) mod policies;
 mod preflight;
 pub(crate) mod renamed;
@@ -14,12 +15,12 @@ mod source;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use seawall_net::listeners::Exposure;
 use seawall_policy::file;
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::{Table, Value};
 use tracing_subscriber::EnvFilter;
 
+use self::node::{ExposureSection, Tls};
 use self::source::Source;
 use crate::exit::Failure;
 use crate::up::System;
@@ -35,6 +36,7 @@ const DEFAULT_FILE: &str = "seawall.toml";
 pub(crate) struct Config {
     pub(crate) up: Up,
     pub(crate) log: Log,
+    pub(crate) tls: Tls,
     pub(crate) exposure: ExposureSection,
     pub(crate) store: Store,
     pub(crate) discovery: seawall_cluster::discovery::Config,
@@ -64,6 +66,8 @@ pub(crate) struct Config {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Up {
+    /// The host name or IP address at which other machines reach this one.
+    pub(crate) advertise: String,
     /// Worker threads in each system's runtime. A RESP port gets the same number again.
     pub(crate) workers: usize,
     /// Time allowed for in-flight work to finish after SIGTERM.
@@ -81,6 +85,7 @@ pub(crate) struct Up {
 impl Default for Up {
     fn default() -> Up {
         Up {
+            advertise: String::new(),
             workers: 1,
             drain: Duration::from_secs(10),
             upgrade_timeout: Duration::from_secs(30),
@@ -112,15 +117,6 @@ pub(crate) enum LogFormat {
     Text,
     /// For log collectors.
     Json,
-}
-
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct ExposureSection {
-    /// Allow unencrypted listeners on addresses that other machines can reach.
-    pub(crate) insecure: bool,
-    /// File with one token per line. Writes through a non-loopback address require one of them.
-    pub(crate) token_file: PathBuf,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -262,6 +258,7 @@ impl Config {
             problems.push(format!("log.level: {e}; use error, warn, info, debug or trace"));
         }
         problems.extend(self.store.databases(None).err());
+        problems.extend(self.tls.check());
         problems.extend(self.discovery.check());
         problems.extend(systems.iter().flat_map(|system| match system {
             System::Registry => self.registry.check(),
@@ -272,18 +269,6 @@ impl Config {
             System::Feed => self.feed.check(),
         }));
         problems
-    }
-
-    /// Returns the bind and authentication settings, reading the token file.
-    ///
-    /// # Errors
-    /// The token file is unreadable or contains no token.
-    pub(crate) fn exposure(&self) -> Result<Exposure, Failure> {
-        let tokens = match tokens(&self.exposure.token_file) {
-            Ok(tokens) => tokens,
-            Err(error) => return Err(Failure::Failed(format!("exposure.token_file: {error}"))),
-        };
-        Ok(Exposure { insecure: self.exposure.insecure, tokens: tokens.into() })
     }
 }
 

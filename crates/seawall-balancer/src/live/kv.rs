@@ -53,7 +53,7 @@ pub(super) struct Key {
 
 impl Key {
     pub(super) fn new(name: String, settings: Settings, host: &Host) -> Key {
-        let client = Client::new(host.clock.clone(), host.tasks.clone());
+        let client = Client::for_peers(host);
         Key { name, settings, client, turn: AtomicUsize::new(0) }
     }
 

@@ -167,7 +167,7 @@ pub async fn start(
         election.run().await;
         election.watch().await;
     });
-    let http = Http::new(host.clock.clone(), host.tasks.clone());
+    let http = Http::for_peers(host);
     Ok(Client(Arc::new(Shared { host: host.clone(), http, owner_state: state_rx, release })))
 }
 

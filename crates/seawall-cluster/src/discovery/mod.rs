@@ -174,7 +174,7 @@ impl Discovery {
     /// Creates a client. It sends no requests until a service is watched or registered.
     #[must_use]
     pub fn start(settings: Settings, host: &Host) -> Discovery {
-        let client = Client::new(host.clock.clone(), host.tasks.clone());
+        let client = Client::for_peers(host);
         let registries = Pool::new(breaker::Policy::ratio_or_consecutive());
         registries.set(settings.config.registry.iter().copied());
         let (host, watched) = (host.clone(), Mutex::default());

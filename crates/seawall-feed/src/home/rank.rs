@@ -58,7 +58,7 @@ impl RankerClient {
         host: &Host,
     ) -> RankerClient {
         RankerClient {
-            client: Client::new(host.clock.clone(), host.tasks.clone()),
+            client: Client::for_peers(host),
             rankers: discovery.watch(SERVICE),
             local_addr,
             next_index: AtomicU64::new(0),

@@ -8,8 +8,8 @@
 //!
 //! ## Non-loopback addresses
 //!
-//! Binding an address that other machines can reach requires `exposure.insecure = true`, because these ports
-//! are not encrypted. An API on such an address requires a token for every write. An API on a loopback
+//! Binding an address that other machines can reach requires TLS ([`Node::tls`]) or `exposure.insecure = true`.
+//! An API on such an address requires a token for every write. An API on a loopback
 //! address requires one from remote callers behind a proxy: see [`auth`].
 //!
 //! ## Waiting for a predecessor
@@ -29,7 +29,9 @@ use std::sync::Arc;
 
 use tokio::net::TcpListener;
 
+use crate::access::TokenFile;
 use crate::auth;
+use crate::node::Node;
 pub use group::{Group, GroupError};
 use socket::Protocol;
 use table::{Request, Table};
@@ -142,6 +144,7 @@ pub struct Listeners(Arc<Inner>);
 
 struct Inner {
     exposure: Exposure,
+    node: Node,
     table: Table,
 }
 
@@ -149,7 +152,21 @@ impl Listeners {
     /// Creates an empty set of listeners with these settings.
     #[must_use]
     pub fn new(exposure: Exposure) -> Listeners {
-        Listeners(Arc::new(Inner { exposure, table: Table::new() }))
+        let node = Node::default();
+        node.tokens.set_file(TokenFile::in_clear(&exposure.tokens));
+        Listeners::for_node(exposure, node)
+    }
+
+    /// Like [`Listeners::new`], with TLS and scoped tokens. `node.tokens` must include `exposure.tokens`.
+    #[must_use]
+    pub fn for_node(exposure: Exposure, node: Node) -> Listeners {
+        Listeners(Arc::new(Inner { exposure, node, table: Table::new() }))
+    }
+
+    /// The process's certificate, tokens and advertised address.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.0.node
     }
 
     /// The bind and authentication settings.
@@ -162,12 +179,14 @@ impl Listeners {
     pub fn tcp(&self, key: &'static str, addr: SocketAddr, purpose: Purpose) -> Result<Bound, BindError> {
         let refused = |source| BindError::Refused { key, addr, source };
         let Exposure { insecure, tokens } = &self.0.exposure;
-        let writes = match needs_token(*insecure, !tokens.is_empty(), addr, purpose) {
-            Ok(false) => WriteAccess::Open,
-            Ok(true) => WriteAccess::Token(tokens.clone()),
-            Err(Violation::Unencrypted) => return Err(BindError::Exposed { key, addr }),
-            Err(Violation::NoTokens) => return Err(BindError::NoTokens { key, addr }),
-        };
+        let node = self.node();
+        let writes =
+            match needs_token(*insecure || node.tls.is_some(), !node.tokens.is_empty(), addr, purpose) {
+                Ok(false) => WriteAccess::Open,
+                Ok(true) => WriteAccess::Token(tokens.clone()),
+                Err(Violation::Unencrypted) => return Err(BindError::Exposed { key, addr }),
+                Err(Violation::NoTokens) => return Err(BindError::NoTokens { key, addr }),
+            };
         let request = Request { protocol: Protocol::Tcp, name: key, addr, purpose, group_size: None };
         let mut claimed = self.0.table.claim(&request).map_err(|source| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::Taken { key, addr, holder: socket::describe_holder(addr) },

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use rustls::ServerConnection;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 #[derive(Debug)]
@@ -32,20 +33,24 @@ impl Connections {
 
 /// A guard for one connection. Until dropped, it counts towards `connections_max` and draining waits for it.
 #[derive(Debug)]
-pub struct Connected(Arc<Connections>);
+pub struct Connected {
+    connections: Arc<Connections>,
+    /// Carried here because `Upgraded` cannot gain a field without breaking its users.
+    pub(crate) tls: Option<Box<ServerConnection>>,
+}
 
 impl Connected {
     pub(super) fn new(connections: &Arc<Connections>, permit: SemaphorePermit<'_>) -> Connected {
         // Storing the permit would take three words instead of one, and there may be 100,000 of these.
         permit.forget();
         connections.open.fetch_add(1, Ordering::Relaxed);
-        Connected(connections.clone())
+        Connected { connections: connections.clone(), tls: None }
     }
 }
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
-        self.0.permits.add_permits(1);
+        self.connections.open.fetch_sub(1, Ordering::Relaxed);
+        self.connections.permits.add_permits(1);
     }
 }

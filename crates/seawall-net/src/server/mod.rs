@@ -8,6 +8,7 @@ mod body;
 mod connected;
 mod forward;
 mod guard;
+mod handshake;
 mod head;
 mod metrics;
 mod parse_errors;
@@ -42,12 +43,15 @@ use crate::client::Client;
 use crate::exchange::{Exchange, InlineResponse, Next};
 use crate::host::{Drained, Host};
 use crate::listeners::Bound;
+use crate::node::Node;
 use crate::ops::Ops;
 use crate::problem::Problem;
 use crate::tasks::Tasks;
+use crate::transport::Stream;
 pub use connected::Connected;
 use connected::Connections;
 use guard::WriteGuard;
+use handshake::Remote;
 pub use metrics::RequestMetrics;
 use metrics::Untimed;
 use parse_errors::ParseErrorStream;
@@ -92,6 +96,11 @@ const LAME_DUCK_MAX: Duration = Duration::from_secs(1);
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
+/// A request extension: the connection presented a node's certificate. The request may still be a client's that a
+/// balancer forwards.
+#[derive(Debug, Clone, Copy)]
+pub struct FromPeer;
+
 /// One HTTP port.
 pub struct Server<E> {
     /// The system's request callbacks.
@@ -110,6 +119,7 @@ struct Port<E> {
     server: Server<E>,
     clock: Arc<dyn Clock>,
     client: Client,
+    node: Node,
     write_guard: WriteGuard,
     tasks: Tasks,
     connections: Arc<Connections>,
@@ -127,6 +137,7 @@ impl<E: Exchange> Server<E> {
             server: self,
             clock: host.clock.clone(),
             client: Client::new(host.clock.clone(), host.tasks.clone()),
+            node: host.node().clone(),
             write_guard: WriteGuard::new(&bound, &host.listeners),
             tasks: host.tasks.clone(),
             draining: watch::Sender::new(false),
@@ -175,8 +186,23 @@ async fn connection<E: Exchange>(
     peer: SocketAddr,
     connected: Connected,
 ) {
+    drop(stream.set_nodelay(true));
+    // Nothing else disconnects a peer that stops reading, whose response would hold buffers and a permit.
+    drop(socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT)));
+    let (stream, is_peer) = match &port.node.tls {
+        None => (Stream::Plain(stream), false),
+        Some(tls) => {
+            // Boxed, so that the task of a connection without TLS stays small.
+            let accepting = Box::pin(handshake::accept(stream, tls));
+            let accepted = tokio::time::timeout(port.server.limits.head_timeout, accepting).await;
+            match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(accepted) => accepted,
+                Err(error) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
+            }
+        }
+    };
     let upgrade = Mutex::new(None);
-    if let Err(e) = serve_http(&port, stream, peer, &upgrade).await {
+    if let Err(e) = serve_http(&port, stream, Remote { addr: peer, is_peer }, &upgrade).await {
         tracing::debug!(%peer, error = %e, "connection ended early");
     }
     // An upgraded connection may outlive the port and must not keep it alive.
@@ -190,19 +216,16 @@ async fn connection<E: Exchange>(
 /// Serves requests until the connection closes or is upgraded.
 async fn serve_http<E: Exchange>(
     port: &Arc<Port<E>>,
-    stream: TcpStream,
-    peer: SocketAddr,
+    stream: Stream,
+    remote: Remote,
     upgrade: &Mutex<Option<PendingUpgrade>>,
 ) -> hyper::Result<()> {
-    drop(stream.set_nodelay(true));
-    // Nothing else disconnects a peer that stops reading, whose response would hold buffers and a permit.
-    drop(socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT)));
     let limits = &port.server.limits;
     let has_request = Arc::new(AtomicBool::new(false));
     let service = service_fn(|request| {
         has_request.store(true, Ordering::Release);
         let port = port.clone();
-        async move { Ok::<_, Infallible>(port.handle(request, peer, upgrade).await) }
+        async move { Ok::<_, Infallible>(port.handle(request, remote, upgrade).await) }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
@@ -229,11 +252,11 @@ impl<E: Exchange> Port<E> {
     async fn handle(
         self: Arc<Self>,
         request: Request<Incoming>,
-        peer: SocketAddr,
+        remote: Remote,
         upgrade: &Mutex<Option<PendingUpgrade>>,
     ) -> Response<Body> {
         let start = self.clock.now();
-        let mut response = match self.clone().dispatch(request, start, peer, upgrade).await {
+        let mut response = match self.clone().dispatch(request, start, remote, upgrade).await {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
@@ -248,9 +271,10 @@ impl<E: Exchange> Port<E> {
         self: Arc<Self>,
         mut request: Request<Incoming>,
         now: Mono,
-        peer: SocketAddr,
+        remote: Remote,
         upgrade: &Mutex<Option<PendingUpgrade>>,
     ) -> Result<Response<Body>, Problem> {
+        let peer = remote.addr;
         // First reject requests that no legitimate client sends.
         head::check(&request, self.server.limits.headers_max)?;
         // The operational endpoints stay available when everything else is shed.
@@ -292,6 +316,9 @@ impl<E: Exchange> Port<E> {
                 request.extensions_mut().insert(admitted.clone());
                 request.extensions_mut().insert(deadline);
                 request.extensions_mut().insert(ConnectInfo(peer));
+                if remote.is_peer {
+                    request.extensions_mut().insert(FromPeer);
+                }
                 let Ok(mut response) = self.server.general.clone().oneshot(request).await;
                 if admitted.is_released() {
                     response.extensions_mut().insert(Untimed);

@@ -20,17 +20,17 @@ use std::time::Duration;
 
 use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
 use crate::problem::Problem;
+use crate::transport::Stream;
 
 /// How long, and how many bytes, a rejected client may keep sending before the connection is closed.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct ParseErrorStream {
-    stream: TcpStream,
+    stream: Stream,
     /// Set by the service when the first request is parsed, before any response is written.
     has_request: Arc<AtomicBool>,
     /// The part of the replacement response that is not written yet.
@@ -46,11 +46,11 @@ struct Linger {
 }
 
 impl ParseErrorStream {
-    pub(super) fn new(stream: TcpStream, has_request: Arc<AtomicBool>) -> ParseErrorStream {
+    pub(super) fn new(stream: Stream, has_request: Arc<AtomicBool>) -> ParseErrorStream {
         ParseErrorStream { stream, has_request, pending: Vec::new(), linger: None }
     }
 
-    pub(super) fn into_stream(self) -> TcpStream {
+    pub(super) fn into_stream(self) -> Stream {
         self.stream
     }
 
@@ -161,7 +161,12 @@ fn json_error(written: &[u8]) -> Option<Vec<u8>> {
         StatusCode::URI_TOO_LONG => ("target_too_long", "the request target is too long"),
         _ => ("bad_request", "the request head is malformed"),
     };
-    let body = Problem::new(status, code, message).body();
+    Some(closing_response(status, &Problem::new(status, code, message)))
+}
+
+/// Encodes a complete error response that ends the connection.
+pub(super) fn closing_response(status: StatusCode, problem: &Problem) -> Vec<u8> {
+    let body = problem.body();
     let reason = status.canonical_reason().unwrap_or_default();
     let mut response = format!(
         "HTTP/1.1 {} {reason}\r\nserver: seawall\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
@@ -170,7 +175,7 @@ fn json_error(written: &[u8]) -> Option<Vec<u8>> {
     )
     .into_bytes();
     response.extend_from_slice(&body);
-    Some(response)
+    response
 }
 
 #[cfg(test)]

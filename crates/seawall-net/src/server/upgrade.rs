@@ -8,12 +8,14 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use tokio_rustls::TlsStream;
 
 use super::Connected;
 use super::parse_errors::ParseErrorStream;
 use crate::admission::AdmissionPermit;
 use crate::exchange::Upgraded;
 use crate::problem::Problem;
+use crate::transport::Stream;
 
 /// An accepted upgrade, completed once the 101 response is sent.
 pub(super) struct PendingUpgrade {
@@ -42,7 +44,7 @@ impl PendingUpgrade {
 
     /// Call after HTTP has finished on the connection. Does not wait: the response has been sent or never
     /// will be.
-    pub(super) async fn finish(self, peer: SocketAddr, connected: Connected) {
+    pub(super) async fn finish(self, peer: SocketAddr, mut connected: Connected) {
         let upgraded = self.upgraded.await;
         drop(self.permit);
         let parts = match upgraded.map(hyper::upgrade::Upgraded::downcast::<TokioIo<ParseErrorStream>>) {
@@ -53,7 +55,17 @@ impl PendingUpgrade {
                 return;
             }
         };
-        let stream = parts.io.into_inner().into_stream();
+        let stream = match parts.io.into_inner().into_stream() {
+            Stream::Plain(tcp) => tcp,
+            Stream::Tls(tls) => {
+                let TlsStream::Server(tls) = *tls else {
+                    unreachable!("the server accepted this connection")
+                };
+                let (tcp, session) = tls.into_inner();
+                connected.tls = Some(Box::new(session));
+                tcp
+            }
+        };
         // Copy, because even an empty slice would keep hyper's whole read buffer alive.
         let unread = Bytes::copy_from_slice(&parts.read_buf);
         drop(parts.read_buf);

@@ -1,16 +1,19 @@
 //! TLS 1.2 and 1.3 configuration for listeners and outbound connections, on rustls with the ring provider.
 //!
 //! A listener passes [`Certificates`] and [`TicketKeys`] to [`server_config`]; an outbound connection uses
-//! [`client_config`]. Functions that take a path block while they read it.
+//! [`client_config`]. [`NodeTls`] holds both for calls between Seawall's processes. Functions that take a path block
+//! while they read it.
 
 mod certificate;
 mod client;
 mod error;
+mod node;
 mod pem;
 mod resolver;
 mod server;
 mod subject;
 mod tickets;
+mod verify;
 
 use std::sync::{Arc, LazyLock};
 
@@ -20,10 +23,12 @@ use rustls::crypto::CryptoProvider;
 pub use certificate::Certificate;
 pub use client::{ClientOptions, client_config};
 pub use error::TlsError;
+pub use node::{NodeFiles, NodeTls, PEER_NAME};
 pub use resolver::{ACME_ALPN, Certificates};
 pub use server::{ClientAuth, ServerOptions, server_config};
 pub use subject::subject;
 pub use tickets::TicketKeys;
+pub use verify::explain;
 
 /// ring's algorithms with AES-128-GCM first: it has fewer rounds than AES-256, and its key schedule uses
 /// SHA-256, which CPUs accelerate, instead of SHA-384.

@@ -8,6 +8,7 @@ mod forward;
 mod frames;
 mod host;
 mod listeners;
+mod node;
 mod probe;
 mod resp;
 mod server;
@@ -79,7 +80,14 @@ impl TestServer {
         limits: Limits,
         make_admission: impl FnOnce(&Host) -> Arc<Admission>,
     ) -> TestServer {
-        let host = host();
+        TestServer::on_host(host(), limits, make_admission)
+    }
+
+    pub(crate) fn on_host(
+        host: Host,
+        limits: Limits,
+        make_admission: impl FnOnce(&Host) -> Arc<Admission>,
+    ) -> TestServer {
         let admission = make_admission(&host);
         let bound =
             host.listeners.tcp("test.listen", SocketAddr::from(([127, 0, 0, 1], 0)), Purpose::Api).unwrap();

@@ -5,9 +5,13 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
+use seawall_net::clock::SystemClock;
 use seawall_net::listeners::{Purpose, check_exposure};
+use seawall_net::tls::NodeTls;
 
+use super::node::is_set;
 use super::{Config, tokens};
 use crate::up::System;
 
@@ -15,16 +19,21 @@ use crate::up::System;
 pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
     let mut problems = Vec::new();
     for (key, file) in [
-        ("exposure.token_file", &config.exposure.token_file),
         ("discovery.token_file", &config.discovery.token_file),
         ("store.password_file", &config.store.password_file),
     ] {
         problems.extend(tokens(file).err().map(|error| format!("{key}: {error}; {FILE_ADVICE}")));
     }
+    problems.extend(config.exposure.tokens().err().map(|error| format!("{error}; {FILE_ADVICE}")));
+    let tls = config.tls.files().map(|files| NodeTls::load(files, Arc::new(SystemClock::new())));
+    problems.extend(tls.iter().filter_map(|tls| Some(format!("tls: {}", tls.as_ref().err()?))));
     let has_tokens = is_set(&config.exposure.token_file);
     for system in systems {
         for (key, addr, purpose) in listeners(config, *system) {
-            problems.extend(check_exposure(config.exposure.insecure, has_tokens, &key, addr, purpose).err());
+            // The balancer's traffic listeners and Raft have their own encryption settings.
+            let uses_node_tls = purpose == Purpose::Api || matches!(system, System::Chat | System::Feed);
+            let may_expose = config.exposure.insecure || (uses_node_tls && tls.is_some());
+            problems.extend(check_exposure(may_expose, has_tokens, &key, addr, purpose).err());
         }
         match system {
             System::Registry => {
@@ -47,10 +56,6 @@ fn access_log(config: &Config) -> Option<String> {
 }
 
 const FILE_ADVICE: &str = "correct the path or the file, or remove the key";
-
-fn is_set(file: &Path) -> bool {
-    !file.as_os_str().is_empty()
-}
 
 fn unreadable(key: &str, file: &Path) -> Option<String> {
     let error = std::fs::File::open(file).err().filter(|_| is_set(file))?;

@@ -9,10 +9,12 @@
 //! ```
 //! State that survives a restart lives on the left; anything tied to a runtime is dropped on the right.
 
+mod advertise;
 mod data;
 mod limits;
 mod logging;
 mod main_pid;
+mod node;
 mod shortcut;
 mod supervise;
 mod system;
@@ -29,7 +31,6 @@ use clap::Args;
 use futures_util::future::{Fuse, FusedFuture, FutureExt};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{Endpoint, Failpoints};
-use seawall_net::listeners::Listeners;
 use seawall_policy::Clock;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -96,7 +97,7 @@ impl Up {
         let storage = data::storage(&self.data, clock.clone(), seed, &failpoints, &config.store, &discovery);
         let shared = Arc::new(Shared {
             storage: storage.map_err(Failure::Failed)?,
-            listeners: Listeners::new(config.exposure()?),
+            listeners: node::listeners(&config, &systems, &clock).map_err(Failure::Failed)?,
             discovery,
             clock,
             seed,
@@ -142,7 +143,9 @@ impl Up {
         // Other systems may share the data directory with the balancer's process, and keep their process id.
         let pid_file = systems.contains(&System::Balancer).then(|| PidFile::new(&self.data));
         let (events_tx, mut events) = mpsc::channel(EVENTS_MAX);
-        let live_config = watch::Sender::new(Arc::new(config));
+        let config = Arc::new(config);
+        let mut watching = Box::pin(node::watch_files(config.clone(), shared.listeners.node().clone()));
+        let live_config = watch::Sender::new(config.clone());
         let mut threads = BTreeMap::new();
         for system in &systems {
             let failed = |e| Failure::Failed(format!("cannot start a thread for {}: {e}", system.name()));
@@ -199,10 +202,14 @@ impl Up {
                 },
                 signal = signals.next() => match signal {
                     SignalAction::Stop => break,
-                    SignalAction::Reload => self.reload(&systems, &live_config, &shared),
+                    SignalAction::Reload => {
+                        node::reload(&config, shared.listeners.node());
+                        self.reload(&systems, &live_config, &shared);
+                    }
                     SignalAction::Upgrade if upgrading.is_terminated() => is_upgrade_requested = true,
                     SignalAction::Upgrade => tracing::warn!("an upgrade is already in progress"),
                 },
+                never = &mut watching => match never {},
                 upgraded = &mut upgrading => match upgraded {
                     Ok(successor) => {
                         main_pid::notify(successor);
@@ -253,8 +260,8 @@ impl Up {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(
-                    "configuration reloaded; the balancer's routes and policies apply now, all other \
-                         keys at the next start"
+                    "configuration reloaded; certificates, tokens and the balancer's routes and policies apply \
+                     now, all other keys at the next start"
                 );
                 shared.file_problems.send_replace(Vec::new());
                 live_config.send_replace(Arc::new(config));

@@ -1,0 +1,139 @@
+//! The stored form of a token, and the file that lists tokens.
+
+use std::fmt::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::{Level, Resource, Scope};
+use crate::host::Fault;
+
+/// Starts every generated token, so that secret scanners can recognise one.
+const PREFIX: &str = "sw_";
+
+/// A token without its secret. Stored as one line of JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Token {
+    /// Identifies the token in lists, logs and errors.
+    pub name: String,
+    /// The SHA-256 of the secret, in lower-case hexadecimal.
+    pub sha256: String,
+    /// What the token may do.
+    pub scopes: Vec<Scope>,
+    /// A revoked token is kept, so that its holder is told why it is refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revoked: bool,
+}
+
+impl Token {
+    /// The stored form of `secret`.
+    #[must_use]
+    pub fn new(name: &str, secret: &str, scopes: Vec<Scope>) -> Token {
+        Token { name: name.to_owned(), sha256: hash(secret.as_bytes()), scopes, revoked: false }
+    }
+
+    /// Creates a random secret and returns it with its stored form.
+    ///
+    /// # Errors
+    /// The operating system provides no random bytes.
+    pub fn generate(name: &str, scopes: Vec<Scope>) -> Result<(String, Token), Fault> {
+        let secret = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(crate::random::bytes::<32>()?));
+        let token = Token::new(name, &secret, scopes);
+        Ok((secret, token))
+    }
+
+    /// Whether one of the scopes grants `level` on all of `resource`.
+    #[must_use]
+    pub fn allows(&self, system: &str, level: Level, resource: Resource<'_>) -> bool {
+        self.scopes.iter().any(|scope| scope.allows(system, level, resource))
+    }
+
+    /// The token as a line of a token file, with its line end.
+    #[must_use]
+    pub fn to_line(&self) -> String {
+        // Strings and booleans always serialise.
+        serde_json::to_string(self).unwrap_or_default() + "\n"
+    }
+}
+
+pub(super) fn hash(secret: &[u8]) -> String {
+    digest(&SHA256, secret).as_ref().iter().fold(String::with_capacity(64), |mut text, byte| {
+        // Writing to a string cannot fail.
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// The contents of a token file. A line is a [`Token`] in JSON, or a secret in clear, which has every scope.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TokenFile {
+    /// Every token. One in clear is named after its line, as `line-3`.
+    pub tokens: Vec<Token>,
+    /// The secrets that are stored in clear.
+    pub clear: Vec<String>,
+}
+
+impl TokenFile {
+    /// A file with these secrets in clear.
+    pub(crate) fn in_clear(secrets: &[String]) -> TokenFile {
+        let mut file = TokenFile::default();
+        (1..).zip(secrets).for_each(|(number, secret)| file.push_clear(number, secret));
+        file
+    }
+
+    fn push_clear(&mut self, line: usize, secret: &str) {
+        self.tokens.push(Token::new(&format!("line-{line}"), secret, vec![Scope::EVERYTHING]));
+        self.clear.push(secret.to_owned());
+    }
+
+    /// Parses a token file.
+    ///
+    /// # Errors
+    /// A line holds a damaged record. It must not pass as a secret in clear, which would turn a hash into a token.
+    pub fn parse(text: &str) -> Result<TokenFile, String> {
+        let mut file = TokenFile::default();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty()) {
+            if line.starts_with("{\"") || line.contains("\"sha256\"") {
+                let token = serde_json::from_str(line).map_err(|error| format!("line {number}: {error}"))?;
+                file.tokens.push(token);
+            } else {
+                file.push_clear(number, line);
+            }
+        }
+        Ok(file)
+    }
+}
+
+impl std::fmt::Debug for TokenFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TokenFile").field("tokens", &self.tokens).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_holds_records_and_secrets_in_clear() {
+        let (secret, token) = Token::generate("ci", vec!["links:write".parse().unwrap()]).unwrap();
+        let text = format!("{}\n s3cret \n", token.to_line());
+        assert!(!text.contains(&secret));
+        let file = TokenFile::parse(&text).unwrap();
+        assert_eq!(file.tokens, [token, Token::new("line-3", "s3cret", vec![Scope::EVERYTHING])]);
+        assert_eq!(file.clear, ["s3cret"]);
+    }
+
+    #[test]
+    fn damaged_record_does_not_become_a_secret() {
+        let line = Token::new("ci", "s3cret", Vec::new()).to_line();
+        for damaged in [&line[..20], &line[1..], &format!("# {line}")] {
+            assert!(TokenFile::parse(damaged).unwrap_err().starts_with("line 1: "), "{damaged}");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! This process as a member of a cluster: its certificate, the tokens it accepts and presents, and its address.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use crate::access::Tokens;
+use crate::tls::NodeTls;
+use crate::transport::Connector;
+
+/// Settings that all systems of a process share. The default has no TLS and no tokens.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Node {
+    /// If set, every HTTP and RESP port of a system speaks TLS, and so does every call to another system.
+    pub tls: Option<Arc<NodeTls>>,
+    /// The tokens that this process accepts, and the one that it presents.
+    pub tokens: Arc<Tokens>,
+    /// Whether callers on other machines may read without a token.
+    pub anonymous_reads: bool,
+    /// The address at which other machines reach this one.
+    pub advertise: Option<IpAddr>,
+}
+
+impl Default for Node {
+    fn default() -> Node {
+        Node { tls: None, tokens: Arc::default(), anonymous_reads: true, advertise: None }
+    }
+}
+
+impl Node {
+    /// Opens connections to other Seawall processes.
+    #[must_use]
+    pub fn connector(&self) -> Connector {
+        Connector::peers(self.tls.clone())
+    }
+
+    /// The URL scheme of this process's HTTP ports.
+    #[must_use]
+    pub fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
+    /// The address to give other processes for a port that is bound to `bound`.
+    #[must_use]
+    pub fn advertised(&self, bound: SocketAddr) -> SocketAddr {
+        match self.advertise {
+            Some(ip) if !bound.ip().is_loopback() => SocketAddr::new(ip, bound.port()),
+            _ => bound,
+        }
+    }
+}

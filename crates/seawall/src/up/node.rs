@@ -1,0 +1,79 @@
+//! Loads the process's certificate and tokens, and reloads them when their files change.
+
+use std::convert::Infallible;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_net::access::{Scope, Token};
+use seawall_net::listeners::{Exposure, Listeners};
+use seawall_net::node::Node;
+use seawall_net::tls::NodeTls;
+use seawall_policy::Clock;
+
+use super::System;
+use crate::config::{self, Config};
+
+/// How often the files are checked. Kubernetes and certificate renewers replace them without sending a signal.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Creates the process's listeners, with its certificate and tokens.
+pub(super) fn listeners(
+    config: &Config,
+    systems: &[System],
+    clock: &Arc<dyn Clock>,
+) -> Result<Listeners, String> {
+    let mut node = Node::default();
+    let tls = config.tls.files().map(|files| NodeTls::load(files, clock.clone()));
+    node.tls = tls.transpose().map_err(|error| format!("tls: {error}"))?;
+    node.anonymous_reads = config.exposure.anonymous_reads.unwrap_or(node.tls.is_none());
+    node.advertise = super::advertise::address(config, systems)?;
+    load_tokens(config, &node)?;
+    if !node.tokens.is_empty() {
+        let (secret, token) =
+            Token::generate("process", vec![Scope::EVERYTHING]).map_err(|e| e.to_string())?;
+        node.tokens.set_process_token(secret, token);
+    }
+    let exposure =
+        Exposure { insecure: config.exposure.insecure, tokens: config.exposure.tokens()?.clear.into() };
+    Ok(Listeners::for_node(exposure, node))
+}
+
+fn load_tokens(config: &Config, node: &Node) -> Result<(), String> {
+    node.tokens.set_file(config.exposure.tokens()?);
+    let own =
+        config::tokens(&config.discovery.token_file).map_err(|e| format!("discovery.token_file: {e}"))?;
+    node.tokens.set_configured(own.into_iter().next());
+    Ok(())
+}
+
+/// Reads the files of the start-up configuration again. What is invalid keeps its last valid contents.
+pub(super) fn reload(config: &Config, node: &Node) {
+    if let Some(Err(error)) = node.tls.as_ref().map(|tls| tls.reload()) {
+        tracing::error!(%error, "certificate rejected, keeping the last valid one");
+    }
+    if let Err(error) = load_tokens(config, node) {
+        tracing::error!(error, "tokens rejected, keeping the last valid ones");
+    }
+}
+
+/// Calls [`reload`] whenever one of the files has changed.
+pub(super) async fn watch_files(config: Arc<Config>, node: Node) -> Infallible {
+    let Config { tls, exposure, discovery, .. } = &*config;
+    let files = [&tls.cert_file, &tls.key_file, &tls.ca_file, &exposure.token_file, &discovery.token_file];
+    // Starts as "no file exists", so that a change between the first load and now is not missed.
+    let mut seen = [None; 5];
+    loop {
+        let current = files.map(|file| version(file));
+        if std::mem::replace(&mut seen, current) != current {
+            reload(&config, &node);
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Differs after a file was written or replaced.
+fn version(file: &Path) -> Option<(u64, u64, i64, i64)> {
+    file.metadata().ok().map(|meta| (meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()))
+}
