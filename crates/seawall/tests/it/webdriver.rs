@@ -15,6 +15,11 @@ pub(crate) const ENTER: &str = "\u{E007}";
 /// The JSON key of an element id in responses (WebDriver, section 12).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
+/// Notes in the page that it is about to be replaced. A form's navigation starts only after the `submit` event.
+const WATCH_NAVIGATION: &str = "window.isLeaving = false;
+    navigation.onnavigate = event => { window.isLeaving ||= !event.destination.sameDocument };
+    window.onsubmit = event => { window.isLeaving ||= !event.defaultPrevented && event.target.method !== 'dialog' }";
+
 /// A running chromedriver. Its windows must be closed before it is.
 pub(crate) struct Driver {
     _process: Process,
@@ -85,13 +90,25 @@ impl Window<'_> {
 
     /// Types into the element that matches `selector`.
     pub(crate) fn type_text(&self, selector: &str, text: &str) {
-        let element = self.find(selector);
-        self.call("POST", &format!("/element/{element}/value"), &json!({ "text": text }));
+        self.act(selector, "value", &json!({ "text": text }));
     }
 
     pub(crate) fn click(&self, selector: &str) {
+        self.act(selector, "click", &json!({}));
+    }
+
+    /// Acts on an element, and waits for the page that this loads, if any. chromedriver waits only if the navigation
+    /// has begun by the time it looks, so the next command could reach the old page or half of the new one.
+    fn act(&self, selector: &str, action: &str, body: &Value) {
         let element = self.find(selector);
-        self.call("POST", &format!("/element/{element}/click"), &json!({}));
+        self.script(WATCH_NAVIGATION);
+        self.call("POST", &format!("/element/{element}/{action}"), body);
+        let script =
+            json!({"script": "return !window.isLeaving && document.readyState === 'complete'", "args": []});
+        // A script fails while its page is being replaced.
+        eventually(&format!("the page has loaded after the {action} of {selector}"), || {
+            self.driver.call("POST", &format!("/session/{}/execute/sync", self.id), &script) == true
+        });
     }
 
     /// Runs a JavaScript function body and returns its result.
