@@ -1,4 +1,4 @@
-//! Process metrics (CPU, memory, disk, network), under the standard Prometheus names where those exist.
+//! Process metrics (version, CPU, memory, open files, disk, network), under the standard Prometheus names where those exist.
 //!
 //! They are read from `/proc` on each scrape and cost nothing otherwise. Values that the kernel does not
 //! provide are omitted.
@@ -13,14 +13,19 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use rustix::process::{Resource, getrlimit};
 
 use crate::load::cpu_seconds;
+use crate::telemetry::{Family, Gauge};
 
 /// The process metrics. Add them to a system's `/metrics` with
 /// [`Scope::attach`](crate::telemetry::Scope::attach).
 #[must_use]
 pub fn metrics() -> Registry {
     let mut registry = Registry::default();
+    let build = Family::<[(&str, &str); 1], Gauge>::default();
+    build.get_or_create(&[("version", env!("CARGO_PKG_VERSION"))]).set(1);
+    registry.register("seawall_build_info", "Always 1, with the version as a label", build);
     registry.register_collector(Box::new(Process));
     registry
 }
@@ -44,6 +49,12 @@ impl Collector for Process {
             let help = "Memory available to the process: its cgroup limit, or physical memory";
             put("process_memory_max_bytes", help, &ConstGauge::new(limit))?;
         }
+        if let Some(open) = open_files() {
+            put("process_open_fds", "Open file descriptors", &ConstGauge::new(open))?;
+        }
+        if let Some(limit) = getrlimit(Resource::Nofile).current {
+            put("process_max_fds", "Limit on open file descriptors", &ConstGauge::new(limit))?;
+        }
         let io = read("/proc/self/io");
         for (key, name, help) in [
             ("read_bytes:", "process_disk_read_bytes", "Bytes fetched from disks"),
@@ -59,6 +70,15 @@ impl Collector for Process {
             put("process_network_transmit_bytes", "Bytes sent over the network", &ConstCounter::new(sent))?;
         }
         Ok(())
+    }
+}
+
+/// Since Linux 6.2 the directory's size is the count, which saves listing 100,000 sockets.
+fn open_files() -> Option<u64> {
+    const DIRECTORY: &str = "/proc/self/fd";
+    match fs::metadata(DIRECTORY).ok()?.len() {
+        0 => Some(fs::read_dir(DIRECTORY).ok()?.count() as u64),
+        count => Some(count),
     }
 }
 
@@ -108,6 +128,8 @@ mod tests {
         for name in [
             "process_cpu_seconds_total",
             "process_cpu_cores",
+            "process_open_fds",
+            "process_max_fds",
             "process_resident_memory_bytes",
             "process_memory_max_bytes",
             "process_network_receive_bytes_total",

@@ -5,7 +5,7 @@
 //! supplies the first two parts.
 
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -128,6 +128,23 @@ impl Scope {
             Err(_) => String::new(),
         }
     }
+
+    /// All metrics in Prometheus's older text format, for clients that do not ask for OpenMetrics. The samples are the
+    /// same, but a counter is declared with its suffix.
+    #[must_use]
+    pub fn encode_text(&self) -> String {
+        let page = self.encode();
+        let counters: HashSet<&str> =
+            page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
+        let convert = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+            ["#", "EOF"] => String::new(),
+            ["#", keyword, name, rest] if counters.contains(name) => {
+                format!("# {keyword} {name}_total {rest}\n")
+            }
+            _ => format!("{line}\n"),
+        };
+        page.lines().map(convert).collect()
+    }
 }
 
 #[doc(hidden)]
@@ -160,6 +177,16 @@ mod tests {
         assert!(text.contains("seawall_links_redirects_total 2"), "{text}");
         assert!(text.contains("# HELP seawall_links_redirects Redirects answered.\n"), "{text}");
         assert!(text.ends_with("# EOF\n"));
+    }
+
+    #[test]
+    fn text_format_declares_counters_with_their_suffix() {
+        let scope = Scope::new("a");
+        scope.counter("hits", "All hits").inc();
+        scope.gauge("size", "Size").set(2);
+        let expected = "# HELP seawall_a_hits_total All hits.\n# TYPE seawall_a_hits_total counter\nseawall_a_hits_total 1\n\
+                        # HELP seawall_a_size Size.\n# TYPE seawall_a_size gauge\nseawall_a_size 2\n";
+        assert_eq!(scope.encode_text(), expected);
     }
 
     #[test]
