@@ -1,15 +1,22 @@
 //! The configuration of outbound TLS connections.
 
+mod database;
+
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use rustls::client::WantsClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, WantsVerifier,
+};
 
 use super::{Certificate, PROVIDER, TlsError, pem};
+
+pub use database::{database_client_config, handshake_advice, install_default_provider, server_end_point};
 
 /// The input of [`client_config`].
 #[derive(Default, Clone, PartialEq, Debug)]
@@ -29,9 +36,7 @@ pub struct ClientOptions {
 /// # Errors
 /// A file is unreadable or invalid, or the system's roots are needed and there are none.
 pub fn client_config(options: &ClientOptions) -> Result<Arc<ClientConfig>, TlsError> {
-    let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| TlsError::new("TLS versions", error))?;
+    let builder = builder()?;
     let builder = if options.insecure_skip_verify {
         builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate))
     } else if let Some(file) = &options.ca_file {
@@ -39,6 +44,20 @@ pub fn client_config(options: &ClientOptions) -> Result<Arc<ClientConfig>, TlsEr
     } else {
         builder.with_root_certificates(system_roots()?)
     };
+    finish(builder, options).map(Arc::new)
+}
+
+fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, TlsError> {
+    ClientConfig::builder_with_provider(PROVIDER.clone())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| TlsError::new("TLS versions", error))
+}
+
+/// Adds the client's certificate and the application protocols.
+fn finish(
+    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+    options: &ClientOptions,
+) -> Result<ClientConfig, TlsError> {
     let mut config = match &options.identity {
         Some((chain, key)) => {
             let identity = SingleCertAndKey::from(Certificate::load(chain, key)?.certified);
@@ -47,7 +66,7 @@ pub fn client_config(options: &ClientOptions) -> Result<Arc<ClientConfig>, TlsEr
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols.clone_from(&options.alpn);
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
 /// A failure is not cached, so a reload succeeds once the roots are installed.
