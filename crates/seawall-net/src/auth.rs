@@ -99,15 +99,12 @@ pub(crate) fn is_local_host(authority: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost") || is_loopback(&host)
 }
 
-/// Replaces passwords in a message with `***`: those of `scheme://user:password@host` and of `password=…`.
+/// Replaces passwords in a message with `***`: those of `scheme://user:password@host` and of `password=…`, also with
+/// libpq's spaces, quotes and backslashes. Where the end of a password is in doubt, more is replaced.
 #[must_use]
 pub fn redact(text: &str) -> String {
-    const KEY: &str = "password=";
-    let redact_word = |word: &str| {
+    let redact_url = |word: &str| {
         let mut word = word.to_owned();
-        if let Some(start) = word.to_ascii_lowercase().find(KEY).map(|at| at + KEY.len()) {
-            word.replace_range(start..word.trim_end().len(), "***");
-        }
         // Use the last `@`, because passwords are often pasted unescaped.
         if let (Some(user), Some(host)) = (word.find("://").map(|at| at + 3), word.rfind('@'))
             && let Some(colon) = word.get(user..host).and_then(|credentials| credentials.find(':'))
@@ -116,7 +113,42 @@ pub fn redact(text: &str) -> String {
         }
         word
     };
-    text.split_inclusive(char::is_whitespace).map(redact_word).collect()
+    let (mut masked, mut rest) = (String::new(), text);
+    while let Some(value) = password_value(rest) {
+        masked.extend([&rest[..value.start], "***"]);
+        rest = &rest[value.end..];
+    }
+    masked.push_str(rest);
+    // A text that is one URL may have an unescaped space in its password, which then looks like a bad port.
+    let authority = masked
+        .split_once("://")
+        .filter(|(scheme, _)| !scheme.contains(' '))
+        .and_then(|(_, rest)| rest.split(['/', ' ']).next());
+    if authority
+        .and_then(|a| a.split_once(':'))
+        .is_some_and(|(_, port)| !port.contains('@') && port.parse::<u16>().is_err())
+    {
+        return redact_url(&masked);
+    }
+    masked.split_inclusive(char::is_whitespace).map(redact_url).collect()
+}
+
+/// The position of the first value of a `password = VALUE`.
+fn password_value(text: &str) -> Option<std::ops::Range<usize>> {
+    let lower = text.to_ascii_lowercase();
+    let value = lower.match_indices("password").find_map(|(at, key)| {
+        Some(text[at + key.len()..].trim_ascii_start().strip_prefix('=')?.trim_ascii_start())
+    })?;
+    // A message may have escaped the string again, so the closing quote is taken to be the last one.
+    let quoted = if value.starts_with('\'') {
+        value.rfind('\'').filter(|at| *at > 0).unwrap_or(value.len())
+    } else {
+        0
+    };
+    let ends_value =
+        |&(at, c): &(usize, char)| at >= quoted && c.is_ascii_whitespace() && !value[..at].ends_with('\\');
+    let start = text.len() - value.len();
+    Some(start..start + value.char_indices().find(ends_value).map_or(value.len(), |(at, _)| at))
 }
 
 #[cfg(test)]
@@ -171,6 +203,14 @@ mod tests {
             ("postgres://u@db/d?Password=a@b:c&x=1\nnext", "postgres://u@db/d?Password=***\nnext"),
             ("host=db password=secret user=u", "host=db password=*** user=u"),
             ("postgres://USER@HOST:PORT/DATABASE", "postgres://USER@HOST:PORT/DATABASE"),
+            ("host=db password = 'a \\' b' user=u", "host=db password = *** user=u"),
+            ("password=a\\ b user=u sslpassword= c", "password=*** user=u sslpassword= ***"),
+            ("password='a b", "password=***"),
+            (
+                "rediss-sentinel://u:a/b@s/m?sentinel_password=c",
+                "rediss-sentinel://u:***@s/m?sentinel_password=***",
+            ),
+            ("set store.password_file = x", "set store.password_file = x"),
             ("a@b://c", "a@b://c"),
         ] {
             assert_eq!(redact(text), redacted);
