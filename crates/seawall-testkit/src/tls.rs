@@ -52,7 +52,24 @@ impl Authority {
     /// also the common name.
     #[must_use]
     pub fn issue(&self, names: &[&str]) -> Issued {
+        self.sign(params(names.first().expect("at least one name"), names))
+    }
+
+    /// Like [`Authority::issue`], for a certificate that expired in 2001.
+    #[must_use]
+    pub fn issue_expired(&self, names: &[&str]) -> Issued {
         let mut params = params(names.first().expect("at least one name"), names);
+        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        self.sign(params)
+    }
+
+    /// Issues a certificate that has a common name and no alternative names.
+    #[must_use]
+    pub fn issue_common_name(&self, name: &str) -> Issued {
+        self.sign(params(name, &[]))
+    }
+
+    fn sign(&self, mut params: CertificateParams) -> Issued {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -3,6 +3,7 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use seawall_drill::fault::process::{Process, Spec, free_ports};
@@ -13,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::super::program::{REDIS, REDIS_CLI};
 use super::super::{POLL_INTERVAL, READY_TIMEOUT, free_address, spec, temp_dir, wait_until, write};
 use crate::ServerError;
+use crate::tls::Issued;
 
 /// The master's name in the Sentinel configuration.
 pub const MASTER: &str = "main";
@@ -24,6 +26,8 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 pub struct Node {
     address: SocketAddr,
     spec: Spec,
+    /// What `redis-cli` needs besides the port.
+    cli_args: Vec<String>,
     // Field order matters: the process must exit before its directory is removed.
     process: Process,
     _dir: TempDir,
@@ -33,6 +37,27 @@ impl Node {
     /// Starts a server without persistence.
     pub async fn start() -> Result<Node, ServerError> {
         Node::start_with_args("redis", free_address()?, &["--save", "", "--appendonly", "no"]).await
+    }
+
+    /// Starts a server, or with the argument `--sentinel` a sentinel, that speaks only TLS, also to other nodes. It
+    /// requires a client certificate from `ca_file` unless `config` says otherwise.
+    pub async fn start_tls(
+        ca_file: &Path,
+        issued: &Issued,
+        config: &str,
+        args: &[&str],
+    ) -> Result<Node, ServerError> {
+        let address = free_address()?;
+        let [ca, cert, key] = [ca_file, &issued.cert, &issued.key].map(|file| file.display().to_string());
+        let config = format!(
+            "tls-port {}\ntls-ca-cert-file {ca}\ntls-cert-file {cert}\ntls-key-file {key}\n\
+             tls-replication yes\ntls-cluster yes\n{config}",
+            address.port()
+        );
+        let mut node =
+            Node::start_with_config("redis", address, &config, &[args, &["--port", "0"]].concat()).await?;
+        node.cli_args = ["--tls", "--insecure", "--cert", &cert, "--key", &key].map(str::to_owned).into();
+        Ok(node)
     }
 
     async fn start_with_args(name: &str, address: SocketAddr, args: &[&str]) -> Result<Node, ServerError> {
@@ -52,7 +77,8 @@ impl Node {
         write(&path, &format!("{config}\nbind 127.0.0.1\nport {port}\ndir {dir_name}\n"))?;
         let args = std::iter::once(OsString::from(path)).chain(args.iter().map(OsString::from)).collect();
         let spec = spec(name, (REDIS.find()?, args), dir.path());
-        let mut node = Node { address, process: Process::start(&spec)?, spec, _dir: dir };
+        let mut node =
+            Node { address, process: Process::start(&spec)?, spec, cli_args: Vec::new(), _dir: dir };
         node.wait_until_listening().await?;
         Ok(node)
     }
@@ -86,7 +112,8 @@ impl Node {
     /// Runs a command with `redis-cli` and returns its output.
     pub async fn cli(&self, args: &[&str]) -> Result<String, ServerError> {
         let port = self.address.port().to_string();
-        cli(&[&["-p", &port], args].concat()).await
+        let own: Vec<&str> = self.cli_args.iter().map(String::as_str).collect();
+        cli(&[&["-p", &port], &own[..], args].concat()).await
     }
 
     /// Repeats a command until its output contains `expected`, or times out.
