@@ -22,6 +22,7 @@ use rustls::crypto::CryptoProvider;
 
 pub use certificate::Certificate;
 pub use client::{ClientOptions, client_config};
+pub use client::{database_client_config, handshake_advice, install_default_provider, server_end_point};
 pub use error::TlsError;
 pub use node::{NodeFiles, NodeTls, PEER_NAME};
 pub use resolver::{ACME_ALPN, Certificates};

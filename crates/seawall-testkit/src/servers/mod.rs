@@ -8,6 +8,7 @@ pub mod nats;
 pub mod nchan;
 pub mod nginx;
 pub mod postgres;
+pub mod postgres_tls;
 pub mod program;
 pub mod proxies;
 pub mod redis;
