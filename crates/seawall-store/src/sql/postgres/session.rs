@@ -15,11 +15,10 @@ use futures_util::TryStreamExt;
 use seawall_policy::{Clock, Mono};
 use tokio::runtime::Runtime;
 use tokio_postgres::error::{DbError, Severity};
-use tokio_postgres::tls::NoTlsStream;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Connection, Socket, Statement};
+use tokio_postgres::{AsyncMessage, Client, Statement};
 
-use super::server::{Server, ServerError};
+use super::server::{Connection, Server, ServerError};
 use super::transaction::Abort;
 use super::{Failure, values};
 use crate::limits;
@@ -83,7 +82,7 @@ pub(super) struct Session {
 /// Drives the connection's I/O.
 struct Driver {
     /// `None` once the connection has closed.
-    connection: Option<Connection<Socket, NoTlsStream>>,
+    connection: Option<Connection>,
     clock: Arc<dyn Clock>,
     /// The shard, for logs.
     name: String,
@@ -256,7 +255,7 @@ impl Driver {
 
 /// Drives pending I/O. Drops a closed connection, so that its pending queries fail.
 fn poll_connection(
-    connection: &mut Option<Connection<Socket, NoTlsStream>>,
+    connection: &mut Option<Connection>,
     cx: &mut Context<'_>,
     mut on_notice: impl FnMut(&DbError),
 ) {
