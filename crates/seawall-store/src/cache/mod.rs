@@ -26,7 +26,6 @@ mod metrics;
 mod shared;
 
 use std::fmt;
-use std::fs;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -138,12 +137,10 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
         metrics.entries_max.set(entries_max as i64);
         let mut shared = None;
         if !redis.url.is_empty() {
-            let password = password(&redis)?;
             // A new epoch means a different database, whose positions may repeat those of the previous one.
             let name = |shard: &Shard| format!("{name}:{}.{}", shard.index(), shard.epoch().0);
             let names = shards.iter().map(name).collect();
-            let tier = SharedCache::new(&redis, password, names, host.clock.clone(), metrics.clone());
-            let tier = Arc::new(tier.map_err(CacheError::Url)?);
+            let tier = Arc::new(SharedCache::new(&redis, names, host.clock.clone(), metrics.clone())?);
             host.tasks.critical("cache-redis", tier.clone().keep_connected(host.tasks.clone()));
             shared = Some(tier);
         }
@@ -289,6 +286,14 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
 }
 
 impl<E> Cache<E> {
+    /// Calls `observer` with the cause whenever Redis becomes unusable or the cause changes, and with `None` when it
+    /// works. A result that is already known is passed at once. Replaces the previous observer.
+    pub fn observe_redis(&self, observer: impl Fn(Option<String>) + Send + Sync + 'static) {
+        if let Some(shared) = &self.shared {
+            shared.observe(Box::new(observer));
+        }
+    }
+
     /// Invalidates in-process values of `key` that were read before position `at`.
     pub fn invalidate(&self, shard: u32, key: &str, at: Position) {
         self.local.invalidate(shard, key, at);
@@ -336,14 +341,6 @@ impl<E> Cache<E> {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
-}
-
-fn password(redis: &Redis) -> Result<Option<String>, CacheError> {
-    if redis.password_file.as_os_str().is_empty() {
-        return Ok(None);
-    }
-    let text = fs::read_to_string(&redis.password_file).map_err(CacheError::Password)?;
-    Ok(Some(text.trim_end().to_owned()))
 }
 
 #[doc(hidden)]

@@ -1,23 +1,23 @@
-//! Configuration of the Redis tier, and parsing of its URL.
+//! Configuration of the Redis tier.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisConnectionInfo};
+use seawall_net::auth::redact;
 use seawall_policy::{breaker, duration};
 use serde::{Deserialize, Serialize};
 
-/// Default ports of Redis and Redis Sentinel.
-const PORT: u16 = 6379;
-const SENTINEL_PORT: u16 = 26379;
+use super::url::Url;
 
 /// Settings of the Redis tier. An empty `url` disables it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// `redis://HOST:PORT`, `redis-sentinel://HOST:PORT,HOST:PORT/NAME` or `redis-cluster://HOST:PORT,HOST:PORT`.
+    /// `redis://HOST:PORT`, `redis-sentinel://HOST:PORT,HOST:PORT/NAME` or `redis-cluster://HOST:PORT,HOST:PORT`,
+    /// with `rediss` for TLS and an optional `USER:PASSWORD@`.
     pub url: String,
-    /// File with the password. Empty means no password.
+    /// File with the password, read for each connection. Empty means the URL's password, or none.
     pub password_file: PathBuf,
     /// TTL of entries, 24 hours by default. Only a backstop: invalidations arrive within milliseconds.
     #[serde(with = "duration")]
@@ -27,30 +27,60 @@ pub struct Config {
     pub timeout: Duration,
     /// Maximum concurrent calls. Further requests go to the source.
     pub in_flight_max: usize,
-    /// The circuit breaker. By default it opens for a minute after 5 consecutive failures.
+    /// The circuit breaker. By default it opens for a second after 5 consecutive failures.
     pub breaker: breaker::Policy,
 }
 
 impl Default for Config {
     fn default() -> Config {
+        // A probe costs one request at most `timeout`, while every second without Redis loads the source.
+        let mut breaker = breaker::Policy::consecutive_failures();
+        (breaker.open.for_, breaker.open.growth) = (Duration::from_secs(1), 1.0);
         Config {
             url: String::new(),
             password_file: PathBuf::new(),
             ttl: Duration::from_secs(24 * 3600),
             timeout: Duration::from_millis(100),
             in_flight_max: 256,
-            breaker: breaker::Policy::consecutive_failures(),
+            breaker,
         }
     }
 }
 
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Config { url, password_file, ttl, timeout, in_flight_max, breaker } = self;
+        f.debug_struct("Config")
+            .field("url", &redact(url))
+            .field("password_file", password_file)
+            .field("ttl", ttl)
+            .field("timeout", timeout)
+            .field("in_flight_max", in_flight_max)
+            .field("breaker", breaker)
+            .finish()
+    }
+}
+
 impl Config {
+    pub(super) fn parse_url(&self) -> Result<Url, &'static str> {
+        let url = Url::parse(&self.url)?;
+        match (&url.login.user, &url.login.password, self.password_file.as_os_str().is_empty()) {
+            (_, Some(_), false) => Err("there is a password both here and in password_file; keep one"),
+            // redis-cli reads a lone word before the @ as the password, and most libraries as the user.
+            (Some(_), None, true) => {
+                Err("the user has no password; set password_file, or write redis://USER:PASSWORD@HOST or \
+                     redis://:PASSWORD@HOST")
+            }
+            _ => Ok(url),
+        }
+    }
+
     /// Validates the settings. Returns one message per problem, with the key and a fix.
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if !self.url.is_empty()
-            && let Err(advice) = Topology::parse(&self.url)
+            && let Err(advice) = self.parse_url()
         {
             problems.push(format!("url: {advice}"));
         }
@@ -67,101 +97,42 @@ impl Config {
     }
 }
 
-/// The Redis deployment that the URL describes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Topology {
-    /// One server.
-    Single(Host),
-    /// The master that the sentinels report for `name`.
-    Sentinel { sentinels: Vec<Host>, name: String },
-    /// Seed nodes of a Redis Cluster; any of them reports the others.
-    Cluster(Vec<Host>),
-}
-
-/// A name or address, and a port.
-pub(super) type Host = (String, u16);
-
-impl Topology {
-    /// # Errors
-    /// A message with the fix, if the URL is invalid.
-    pub(super) fn parse(url: &str) -> Result<Topology, &'static str> {
-        const USAGE: &str = "write \"redis://HOST:PORT\", \"redis-sentinel://HOST:PORT,HOST:PORT/NAME\" or \
-                             \"redis-cluster://HOST:PORT,HOST:PORT\"";
-        let (scheme, rest) = url.split_once("://").ok_or(USAGE)?;
-        let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
-        if hosts.contains('@') {
-            return Err("do not put the password in the URL; use password_file");
-        }
-        let port = if scheme == "redis-sentinel" { SENTINEL_PORT } else { PORT };
-        let mut hosts =
-            hosts.split(',').map(|text| host(text, port)).collect::<Option<Vec<_>>>().ok_or(USAGE)?;
-        match (scheme, path) {
-            ("redis", "") if hosts.len() == 1 => Ok(Topology::Single(hosts.remove(0))),
-            ("redis-sentinel", name) if !name.is_empty() => {
-                Ok(Topology::Sentinel { sentinels: hosts, name: name.to_owned() })
-            }
-            ("redis-cluster", "") => Ok(Topology::Cluster(hosts)),
-            ("rediss", _) => Err("TLS to Redis is not built in; use a private network or a tunnel"),
-            _ => Err(USAGE),
-        }
-    }
-}
-
-/// `HOST`, `HOST:PORT`, `[::1]` or `[::1]:PORT`.
-fn host(text: &str, port: u16) -> Option<Host> {
-    let (name, rest) = match text.strip_prefix('[') {
-        Some(v6) => v6.split_once(']')?,
-        None => text.split_at(text.find(':').unwrap_or(text.len())),
-    };
-    let port = if rest.is_empty() { port } else { rest.strip_prefix(':')?.parse().ok()? };
-    (!name.is_empty()).then(|| (name.to_owned(), port))
-}
-
-/// Connection settings for one server.
-pub(super) fn connection(host: &Host, settings: &RedisConnectionInfo) -> redis::RedisResult<ConnectionInfo> {
-    let address = ConnectionAddr::Tcp(host.0.clone(), host.1);
-    Ok(address.into_connection_info()?.set_redis_settings(settings.clone()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(name: &str, port: u16) -> Host {
-        (name.to_owned(), port)
-    }
-
     #[test]
-    fn parses_single_sentinel_and_cluster_urls() {
-        let sentinels = vec![at("a", 26379), at("10.0.0.2", 7)];
-        for (url, topology) in [
-            ("redis://cache.example", Topology::Single(at("cache.example", 6379))),
-            ("redis://127.0.0.1:7000/", Topology::Single(at("127.0.0.1", 7000))),
-            ("redis://[::1]:7000", Topology::Single(at("::1", 7000))),
-            ("redis-sentinel://a,10.0.0.2:7/main", Topology::Sentinel { sentinels, name: "main".to_owned() }),
-            ("redis-cluster://a:1,b:2", Topology::Cluster(vec![at("a", 1), at("b", 2)])),
-        ] {
-            assert_eq!(Topology::parse(url), Ok(topology), "{url}");
-        }
-    }
-
-    #[test]
-    fn invalid_url_is_reported_with_a_fix() {
+    fn invalid_url_is_reported_with_a_fix_and_without_the_password() {
         for (url, expected) in [
             ("127.0.0.1:6379", "redis://HOST:PORT"),
             ("redis://", "redis://HOST:PORT"),
             ("redis://a,b", "redis-cluster://"),
             ("redis://a:port", "redis://HOST:PORT"),
+            ("redis://:hunter2?x@a", "redis://HOST:PORT"),
+            ("redis://:hunter2 x@a", "%20"),
             ("redis-sentinel://a", "/NAME"),
-            ("redis://user:secret@a", "password_file"),
-            ("rediss://a", "TLS"),
+            ("redis://hunter2@a", "redis://:PASSWORD@HOST"),
+            ("redis://:hunter2@a/x", "the database is a number"),
+            ("redis-cluster://a/1", "only database 0"),
+            ("redis://a?ssl_ca_certs=ca.pem", "need a rediss URL"),
+            ("rediss://a?ssl_certfile=a.pem", "both ssl_certfile and ssl_keyfile"),
+            ("rediss://a?ssl_cert_reqs=none&ssl_ca_certs=ca.pem", "remove one"),
+            ("redis://a?sentinel_password=hunter2", "unknown parameter"),
         ] {
             let problems = Config { url: url.to_owned(), ..Config::default() }.check();
-            assert!(
-                problems.len() == 1 && problems[0].starts_with("url: ") && problems[0].contains(expected),
-                "{url}: {problems:?}"
-            );
+            let [problem] = &problems[..] else { panic!("{url}: {problems:?}") };
+            assert!(problem.starts_with("url: ") && problem.contains(expected), "{url}: {problem}");
+            assert!(!problem.contains("hunter2"));
         }
         assert_eq!(Config::default().check(), [""; 0]);
+    }
+
+    #[test]
+    fn password_has_one_source_and_is_not_in_debug_output() {
+        let mut config = Config { url: "redis://u:hunter2@a".to_owned(), ..Config::default() };
+        assert_eq!(config.check(), [""; 0]);
+        assert!(format!("{config:?}").contains("redis://u:***@a"));
+        config.password_file = "password".into();
+        assert!(config.check()[0].contains("keep one"));
     }
 }

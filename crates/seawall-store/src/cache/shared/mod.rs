@@ -27,11 +27,14 @@
 //! ## When Redis is down
 //!
 //! No request waits for a connection, calls have a timeout and a concurrency limit, and five consecutive
-//! failures open the breaker for a minute. Requests then go to the source, up to three in four at once, and
-//! only its own concurrency limit protects it. `hk` is the shard-key hash.
+//! failures open the breaker for a second. Requests then go to the source, up to three in four at once, and
+//! only its own concurrency limit protects it. A health check ([`CHECK`]) finds the cause. `hk` is the shard-key hash.
 
 mod config;
+mod connect;
 mod link;
+mod problem;
+mod url;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +49,9 @@ use seawall_policy::placement::hash;
 use seawall_policy::priority::Priority;
 use seawall_policy::{Clock, Outcome, Rng, cache};
 
-use self::config::Topology;
-use self::link::{Link, needs_reconnect};
+use self::link::{Link, Observer, needs_reconnect};
+use self::url::Topology;
+use super::CacheError;
 use super::metrics::{CallOutcome, Metrics};
 use crate::types::Position;
 
@@ -104,6 +108,13 @@ if tonumber(applied) < to then applied = ARGV[2] end
 redis.call('SET', KEYS[1], base .. ' ' .. applied, 'PX', ARGV[4])
 return applied";
 
+/// KEYS: a key of its own. Runs every command that the other scripts use, so that it fails if any of them would.
+const CHECK: &str = "
+redis.call('SET', KEYS[1], '', 'PX', 1000)
+redis.call('GET', KEYS[1])
+redis.call('MGET', KEYS[1])
+return redis.call('DEL', KEYS[1])";
+
 pub(super) struct SharedCache {
     link: Link,
     admission: Chain,
@@ -133,29 +144,37 @@ impl SharedCache {
     /// this cache.
     ///
     /// # Errors
-    /// A message with the fix, if the URL is invalid.
+    /// The URL is invalid, or the password file is unreadable.
     pub(super) fn new(
         config: &Config,
-        password: Option<String>,
         prefixes: Box<[String]>,
         clock: Arc<dyn Clock>,
         metrics: Metrics,
-    ) -> Result<SharedCache, &'static str> {
-        let topology = Topology::parse(&config.url)?;
-        let slots = if matches!(topology, Topology::Cluster(_)) { SLOTS } else { 1 };
+    ) -> Result<SharedCache, CacheError> {
+        let url = config.parse_url().map_err(CacheError::Url)?;
+        connect::read_password(&config.password_file).map_err(CacheError::Password)?;
+        let slots = if matches!(url.topology, Topology::Cluster(_)) { SLOTS } else { 1 };
         let admission = Chain::new(Parts {
             places: ConcurrencyLimit::Fixed(Limit::new(config.in_flight_max)),
             breaker: Some(Breaker::new(config.breaker.clone())),
             ..Parts::default()
         });
-        let link = Link::new(topology, password);
+        let link = Link::new(url, config.password_file.clone());
         let Config { ttl, timeout, .. } = *config;
         Ok(SharedCache { link, admission, clock, metrics, ttl, timeout, prefixes, slots })
     }
 
     /// Maintains the connection until shutdown.
     pub(super) async fn keep_connected(self: Arc<SharedCache>, tasks: Tasks) {
-        self.link.maintain(&tasks).await;
+        // Each master of a cluster has its own ACL rules.
+        let check =
+            |slot| script(CHECK, &[format!("{}:check", self.slot_prefix(0, slot))], |command| command);
+        let checks: Vec<Cmd> = (0..self.slots).map(check).collect();
+        self.link.maintain(&checks, self.timeout, &tasks).await;
+    }
+
+    pub(super) fn observe(&self, observer: Observer) {
+        self.link.observe(observer);
     }
 
     /// Returns the key's value if it is valid up to at least `floor`, with the position it is valid up to.

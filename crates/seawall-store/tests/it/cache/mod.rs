@@ -1,5 +1,6 @@
 //! Cache integration tests: processes with their own in-process caches, one database, and a real Redis.
 
+mod access;
 mod faults;
 mod postgres;
 mod shared;
@@ -92,8 +93,17 @@ struct Process {
 }
 
 impl Process {
+    /// Starts a process and waits until it uses Redis, if it has one.
     async fn start(fixture: &Fixture, redis: Redis) -> Process {
         let has_redis = !redis.url.is_empty();
+        let process = Process::open(fixture, redis).await;
+        if has_redis {
+            process.until_shared().await;
+        }
+        process
+    }
+
+    async fn open(fixture: &Fixture, redis: Redis) -> Process {
         let host = Host { clock: fixture.clock.clone(), ..seawall_testkit::host("test") };
         let files = files_on(fixture.url.as_deref(), fixture.data.path(), &fixture.clock, Default::default());
         let set = files.open("cache", 1, FACTS).unwrap();
@@ -102,17 +112,14 @@ impl Process {
             ttl: Duration::from_secs(300),
             absent_ttl: Duration::from_secs(10),
             redis,
-            name: "test".to_owned(),
+            // Fixtures that share a Redis are separate installations.
+            name: format!("test{}", fixture.data.path().file_name().unwrap().display()),
         };
         let cache = Cache::open(settings, &set, &host).unwrap();
         let shard = set.get(0);
         let from = shard.read(Freshness::Primary, &GET, vec![0.into(), "".into()]).await.unwrap().at;
         cache.follow(shard, from, |_| {});
-        let process = Process { set, cache, source: Arc::default(), host, _files: files };
-        if has_redis {
-            process.until_shared().await;
-        }
-        process
+        Process { set, cache, source: Arc::default(), host, _files: files }
     }
 
     fn shard(&self) -> &Shard {
@@ -211,7 +218,7 @@ impl Drop for Process {
 /// Shorter than the tests pause Redis for, and longer than a call takes on a busy machine.
 const REDIS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A breaker with a short open period: with the default minute, tests would never see Redis recover.
+/// A breaker with a short open period, so that tests need not wait for it.
 fn fast_breaker() -> breaker::Policy {
     let mut policy = breaker::Policy::consecutive_failures();
     policy.open.for_ = Duration::from_millis(100);

@@ -230,9 +230,10 @@ async fn ttls_are_jittered_and_short_for_negative_entries() {
 }
 
 #[tokio::test]
-async fn five_failures_open_the_breaker_for_a_minute() {
+async fn five_failures_open_a_configured_breaker_for_its_minute() {
     let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
-    let p = Process::start(&fixture, long_timeout(&redis)).await;
+    let breaker = seawall_policy::breaker::Policy::consecutive_failures();
+    let p = Process::start(&fixture, Redis { breaker, ..long_timeout(&redis) }).await;
     // Use errors that keep the connection: without one, calls would be skipped whatever the breaker's state.
     redis.cli(&["acl", "setuser", "default", "-eval"]).await.unwrap();
     for i in 0..20 {
