@@ -3,6 +3,7 @@
 //! | lost | redirects | create, delete, list | `/-/ready` |
 //! |---|---|---|---|
 //! | nothing | from the cache, else the store | served | ready |
+//! | Redis | from the in-process cache, else the store | served | degraded, with the cause |
 //! | a shard's change stream | from the store, else the cache | served | degraded |
 //! | writes to a shard | unaffected | 503 with Retry-After for that shard | degraded |
 //! | reads of a shard | from the cache, however stale; else 503 | 503 with Retry-After for that shard | degraded |
@@ -47,6 +48,8 @@ pub struct Degradation(Arc<Inner>);
 struct Inner {
     state: watch::Sender<State>,
     lost: Mutex<BTreeSet<(Capability, u32)>>,
+    /// Why Redis is unusable. Locked after `lost`.
+    redis_problem: Mutex<Option<String>>,
     /// Whether each shard's change stream is connected. Atomic because every request reads it.
     stream_connected: Box<[AtomicBool]>,
 }
@@ -58,6 +61,7 @@ impl Degradation {
         Degradation(Arc::new(Inner {
             state: watch::Sender::new(State::Starting("opening the store")),
             lost: Mutex::default(),
+            redis_problem: Mutex::default(),
             stream_connected: (0..shards).map(|_| AtomicBool::new(true)).collect(),
         }))
     }
@@ -87,6 +91,18 @@ impl Degradation {
         }
     }
 
+    /// Returns the observer of the shared cache, which takes the reason why Redis is unusable or `None`.
+    pub fn redis_observer(&self) -> impl Fn(Option<String>) + Send + Sync + use<> {
+        let degradation = self.clone();
+        move |problem| {
+            degradation.update(|_| {
+                *degradation.0.redis_problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+                // Degraded counts as ready, which a process that is still starting is not.
+                !matches!(*degradation.0.state.borrow(), State::Starting(_))
+            });
+        }
+    }
+
     /// Whether the shard's cache entries may be served without reading the store.
     #[must_use]
     pub fn trusts_cache(&self, shard: u32) -> bool {
@@ -103,13 +119,14 @@ impl Degradation {
         let mut lost = self.0.lost.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = apply(&mut lost);
         if changed {
-            self.0.state.send_replace(readiness(&lost));
+            let redis_problem = self.0.redis_problem.lock().unwrap_or_else(PoisonError::into_inner);
+            self.0.state.send_replace(readiness(&lost, redis_problem.as_deref()));
         }
         changed
     }
 }
 
-fn readiness(lost: &BTreeSet<(Capability, u32)>) -> State {
+fn readiness(lost: &BTreeSet<(Capability, u32)>, redis_problem: Option<&str>) -> State {
     let mut reasons = Vec::new();
     for capability in [Capability::ChangeStream, Capability::Writes, Capability::Reads] {
         let shards: Vec<_> =
@@ -118,6 +135,7 @@ fn readiness(lost: &BTreeSet<(Capability, u32)>) -> State {
             reasons.push(format!("{} (shard {})", capability.impact(), shards.join(", ")));
         }
     }
+    reasons.extend(redis_problem.map(|problem| format!("cannot use Redis: {problem}")));
     if reasons.is_empty() { State::Ready } else { State::Degraded(reasons.join("; ").into()) }
 }
 
@@ -144,6 +162,21 @@ mod tests {
         degradation.mark_restored(Capability::ChangeStream, 0);
         degradation.mark_restored(Capability::ChangeStream, 2);
         degradation.mark_restored(Capability::Writes, 2);
+        assert_eq!(*degradation.state().borrow(), State::Ready);
+    }
+
+    #[test]
+    fn redis_problem_shows_from_the_start_until_it_ends() {
+        let degradation = Degradation::new(1);
+        let observe = degradation.redis_observer();
+        observe(Some("it requires a password".to_owned()));
+        assert!(!degradation.state().borrow().is_ready());
+        degradation.mark_started();
+        assert_eq!(
+            degradation.state().borrow().to_string(),
+            "degraded: cannot use Redis: it requires a password"
+        );
+        observe(None);
         assert_eq!(*degradation.state().borrow(), State::Ready);
     }
 
