@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use seawall_net::auth::redact;
 use serde_json::json;
 use toml::{Table, Value};
 
@@ -30,7 +31,7 @@ pub(crate) fn check(systems: &[System], source: &ConfigSource, json: bool) -> Re
 }
 
 pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
-    let config = source.load()?;
+    let config = load_redacted(source)?;
     if json {
         let mut shown = json!(config);
         config::renamed::add_old_names(&mut shown);
@@ -43,7 +44,7 @@ pub(crate) fn show(source: &ConfigSource, json: bool) -> Result<ExitCode, Failur
 
 pub(crate) fn explain(key: &str, source: &ConfigSource, json: bool) -> Result<ExitCode, Failure> {
     let name = config::renamed::current_key(key).replace(".degradation.rung", ".degradation.level");
-    let current = table(&source.load()?)?;
+    let current = table(&load_redacted(source)?)?;
     let default = table(&Config::default())?;
     let value = look_up(&current, &name);
     // What a list of routes happens to contain by default is not the default of a route's key.
@@ -85,6 +86,15 @@ fn explain_without_default(key: &str, value: Option<&Value>, json: bool) -> Resu
         println!("  now     {value}");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Loads the configuration for display, with the passwords in its URLs masked.
+fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
+    let mut config = source.load()?;
+    for url in config.store.url.iter_mut().chain([&mut config.links.redis.url]) {
+        *url = redact(url);
+    }
+    Ok(config)
 }
 
 fn table(config: &Config) -> Result<Table, Failure> {
