@@ -203,7 +203,7 @@ impl Config {
         if let Some(source) = source {
             source.locate(&mut problems, set);
         }
-        Err(Failure::Config(problems))
+        Err(Failure::Config(problems.iter().map(|problem| seawall_net::auth::redact(problem)).collect()))
     }
 
     /// Deserializes the file and the overrides, without validating the values.
@@ -279,7 +279,8 @@ impl Config {
 /// A URL is invalid, or the password file is unreadable.
 pub(crate) fn databases(store: &Store) -> Result<Vec<seawall_store::Server>, String> {
     let password = tokens(&store.password_file).map_err(|error| format!("store.password_file: {error}"))?;
-    store.databases(password.first().map(String::as_str))
+    let servers = store.databases(password.first().map(String::as_str))?;
+    Ok(servers.into_iter().map(|server| server.with_password_file(&store.password_file)).collect())
 }
 
 /// Reads one token per line. An empty path gives no tokens.

@@ -136,7 +136,8 @@ pub(super) fn reactivate(path: &Path, switch: i64) -> Result<(), OpenError> {
 /// Parses a server URL, with the password from a file.
 pub(super) fn server(url: &str, password_file: Option<&Path>) -> Result<Server, String> {
     let password = password_file.map(password).transpose()?;
-    Server::parse(url, password.as_deref()).map_err(|error| error.to_string())
+    let server = Server::parse(url, password.as_deref()).map_err(|error| error.to_string())?;
+    Ok(server.with_password_file(password_file.unwrap_or(Path::new(""))))
 }
 
 /// Reads the first non-empty line.

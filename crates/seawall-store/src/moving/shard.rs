@@ -32,6 +32,11 @@ impl Move {
     /// Lists the data directory's shards, with the state recorded in their SQLite files.
     pub(super) fn shards(&self) -> Result<Vec<MovingShard<'_>>, MoveError> {
         let server = forward::server(&self.to, self.password_file.as_deref());
+        // The URL is written to the shards' files and shown in errors.
+        let server = server.and_then(|server| match server.has_inline_password() {
+            true => Err(crate::UrlError::Password.to_string()),
+            false => Ok(server),
+        });
         let server = server.map_err(|reason| MoveError::Place { to: redact(&self.to), why: reason })?;
         let mut shards = Vec::new();
         for (set, migrations) in &self.sets {

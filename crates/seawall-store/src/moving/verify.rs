@@ -96,7 +96,7 @@ pub fn verify(
         }
     }
     let is_empty = report.tables.is_empty() && report.wrong.is_empty();
-    if is_empty { Err(MoveError::Nothing { path: location.into() }) } else { Ok(report) }
+    if is_empty { Err(MoveError::Nothing { path: redact(location).into() }) } else { Ok(report) }
 }
 
 /// Verifies one file, and returns the shard set's shard count as recorded in it.

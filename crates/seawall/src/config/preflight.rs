@@ -27,6 +27,9 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
     problems.extend(config.exposure.tokens().err().map(|error| format!("{error}; {FILE_ADVICE}")));
     let tls = config.tls.files().map(|files| NodeTls::load(files, Arc::new(SystemClock::new())));
     problems.extend(tls.iter().filter_map(|tls| Some(format!("tls: {}", tls.as_ref().err()?))));
+    let servers = config.store.databases(None).unwrap_or_default();
+    let unusable = servers.iter().filter_map(|server| server.check_certificates().err());
+    problems.extend(unusable.map(|error| format!("store.url: {}", error.source)));
     let has_tokens = is_set(&config.exposure.token_file);
     for system in systems {
         for (key, addr, purpose) in listeners(config, *system) {

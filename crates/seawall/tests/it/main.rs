@@ -16,6 +16,7 @@ mod chat_page;
 mod chat_server;
 mod compat;
 mod configuration;
+mod connection_urls;
 mod consul_clients;
 mod crash;
 mod discord_clients;
