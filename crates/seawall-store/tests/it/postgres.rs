@@ -348,9 +348,7 @@ fn open_error(url: &str, password: Option<&str>) -> String {
 fn invalid_url_reports_the_reason() {
     for (url, expected) in [
         ("mysql://x@localhost/x", "use postgres://USER@HOST:PORT/DATABASE"),
-        ("postgres://x:secret@localhost/x", "put the password in store.password_file"),
-        ("postgres://x@localhost/x?sslmode=require", "does not support for PostgreSQL"),
-        ("postgres://x@db.example:5432/x", "db.example is another machine and traffic would be unencrypted"),
+        ("postgres://x@localhost/x?sslcrl=list.pem", "sslcrl: not supported"),
         (
             "postgres://x@localhost/x?target_session_attrs=read-only",
             "target_session_attrs can only be read-write",

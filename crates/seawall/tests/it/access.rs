@@ -105,13 +105,14 @@ fn data_directory_is_private_even_after_upgrade() {
 
 #[test]
 fn errors_redact_passwords() {
-    let url = "postgres://app:hunter2@127.0.0.1:1/db";
+    // Refused before any connection, by an error that repeats the URL.
+    let url = "postgres://app:hunter2@127.0.0.1:0/db";
     for args in [
         &["store", "verify", url][..],
-        &["store", "verify", "postgres://app@127.0.0.1:1/db?password=hunter2"],
-        &["store", "verify", "host=127.0.0.1 password=hunter2"],
+        &["store", "verify", "postgres://app@127.0.0.1:0/db?password=hunter2"],
+        &["store", "verify", "host=127.0.0.1 port=0 password=hunter2"],
         &["store", "verify", url, url, url],
-        &["store", "move", "--from", "sqlite://.", "--to", url],
+        &["store", "move", "--from", "sqlite://.", "--to", "postgres://app:hunter2@127.0.0.1:1/db"],
     ] {
         let output = seawall(args);
         let error = String::from_utf8_lossy(&output.stderr);

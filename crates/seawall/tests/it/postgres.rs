@@ -171,8 +171,8 @@ fn shard_locations_persist_and_wrong_database_is_rejected() {
 #[test]
 fn unusable_server_is_reported_in_one_line() {
     let site = Site::temporary();
-    let output = site.run(&["config", "check", "--set", "store.url=postgres://x@db.example/x"]);
-    assert_exit(&output, 78, &["store.url: db.example is another machine and traffic would be unencrypted"]);
+    let output = site.run(&["config", "check", "--set", "store.url=postgres://x@db.example/x?service=a"]);
+    assert_exit(&output, 78, &["store.url: service: not supported"]);
     let mut up = site.up(&["links", "--set", "store.url=postgres://x@127.0.0.1:1/x"]);
     assert_eq!(up.wait_exit(), Some(1));
     assert!(up.log().contains("cannot use PostgreSQL at 127.0.0.1:1/x: no response"), "{}", up.log());
