@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use seawall_net::transport::Connector;
 use tokio::task::JoinSet;
 
 /// Largest response body accepted; a longer one is an error. Seawall's responses are far smaller.
@@ -43,6 +43,7 @@ pub enum CallError {
 #[derive(Debug)]
 pub struct Client {
     addr: SocketAddr,
+    connector: Connector,
     connect_timeout: Duration,
     connection: Option<Connection>,
 }
@@ -58,7 +59,13 @@ impl Client {
     /// Creates a client for `addr`. It connects on the first request.
     #[must_use]
     pub fn new(addr: SocketAddr, connect_timeout: Duration) -> Client {
-        Client { addr, connect_timeout, connection: None }
+        Client { addr, connector: Connector::default(), connect_timeout, connection: None }
+    }
+
+    /// Opens connections with `connector`, for example by TLS.
+    #[must_use]
+    pub fn with_connector(self, connector: Connector) -> Client {
+        Client { connector, ..self }
     }
 
     #[must_use]
@@ -95,7 +102,8 @@ impl Client {
                 },
             }
         }
-        let connection = self.connection.insert(connect(self.addr, self.connect_timeout).await?);
+        let connection =
+            self.connection.insert(connect(&self.connector, self.addr, self.connect_timeout).await?);
         match connection.sender.try_send_request(request).await {
             Ok(response) => read_response(response).await,
             Err(error) => Err(CallError::Broken(Box::new(error.into_error()))),
@@ -103,14 +111,16 @@ impl Client {
     }
 }
 
-async fn connect(addr: SocketAddr, timeout: Duration) -> Result<Connection, CallError> {
+async fn connect(
+    connector: &Connector,
+    addr: SocketAddr,
+    timeout: Duration,
+) -> Result<Connection, CallError> {
     let connect_error = |source| CallError::Connect { addr, source };
-    let stream = tokio::time::timeout(timeout, TcpStream::connect(addr))
+    let stream = tokio::time::timeout(timeout, connector.connect(addr))
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         .map_err(connect_error)?;
-    // A request is one small write; Nagle's delay would be measured as server latency.
-    stream.set_nodelay(true).map_err(connect_error)?;
     let (sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| CallError::Broken(Box::new(error)))?;
     let mut driver = JoinSet::new();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Request, Uri, header};
 use http_body_util::Full;
+use seawall_net::transport::Connector;
 use seawall_policy::Clock;
 
 use super::{Call, CallFuture, Failure, Operation, Plan, Report, Schedule, Stop, Workload};
@@ -15,6 +16,7 @@ use crate::client::Client;
 #[derive(Debug, Clone)]
 pub struct RepeatedRequest {
     pub target: SocketAddr,
+    pub connector: Connector,
     request: Request<()>,
     body: Bytes,
     timeout: Duration,
@@ -68,13 +70,17 @@ impl RepeatedRequest {
         for (name, value) in headers {
             request.headers_mut().insert(name, value);
         }
-        Ok(RepeatedRequest { target, request, body, timeout })
+        Ok(RepeatedRequest { target, connector: Connector::default(), request, body, timeout })
     }
 }
 
 impl Workload for RepeatedRequest {
     fn operations(&self) -> Vec<Operation> {
         vec![Operation { name: "request", weight: 1 }]
+    }
+
+    fn connector(&self) -> Connector {
+        self.connector.clone()
     }
 
     fn call<'a>(&'a self, _operation: usize, _call: Call, client: &'a mut Client) -> CallFuture<'a> {

@@ -23,6 +23,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_net::transport::Connector;
 use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -36,6 +37,11 @@ pub use schedule::{Arrival, Arrivals, PER_SECOND_MAX, Schedule, ScheduleError, S
 pub trait Workload: Send + Sync + 'static {
     /// The operations, in a fixed order. Weights are relative.
     fn operations(&self) -> Vec<Operation>;
+
+    /// How connections to the target are opened.
+    fn connector(&self) -> Connector {
+        Connector::default()
+    }
 
     /// Runs the operation with this index on `client`, which is reused afterwards. All randomness must come
     /// from `call`, so that a seed reproduces the run.
@@ -166,8 +172,8 @@ pub async fn run(plan: &Plan, workload: Arc<dyn Workload>, clock: Arc<dyn Clock>
     let operations = workload.operations();
     let started = clock.now();
     let mut recorder = Recorder::new(&operations, started);
-    let mut idle_clients: Vec<Client> =
-        (0..plan.in_flight_max).map(|_| Client::new(plan.target, plan.connect_timeout)).collect();
+    let new_client = || Client::new(plan.target, plan.connect_timeout).with_connector(workload.connector());
+    let mut idle_clients: Vec<Client> = (0..plan.in_flight_max).map(|_| new_client()).collect();
     let mut in_flight: JoinSet<CompletedCall> = JoinSet::new();
     let mut arrivals = plan.schedule.arrivals();
     let mut next = arrivals.next();
@@ -201,7 +207,7 @@ pub async fn run(plan: &Plan, workload: Arc<dyn Workload>, clock: Arc<dyn Clock>
                 Err(error) => {
                     tracing::error!(%error, "workload call panicked");
                     recorder.panicked();
-                    idle_clients.push(Client::new(plan.target, plan.connect_timeout));
+                    idle_clients.push(new_client());
                 }
             },
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
