@@ -1,20 +1,24 @@
 //! HTTP client for commands: sets up a runtime and connection pool, decodes JSON responses, and turns errors
 //! into one-line messages.
 
-use std::net::SocketAddr;
+mod address;
+mod server;
+
+use std::error::Error as _;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use http::{HeaderValue, Method, Request, Response};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use seawall_net::client::Client;
+use seawall_net::client::{Client, ClientError};
 use seawall_net::clock::SystemClock;
-use seawall_net::host::chain;
 use seawall_net::idempotency;
 use seawall_net::tasks::Tasks;
+use seawall_policy::Outcome;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
@@ -22,6 +26,9 @@ use tokio::runtime::Builder;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 use crate::input::read_text;
+pub(super) use address::Address;
+use server::AttemptError;
+pub(super) use server::{Server, ServerArgs};
 
 /// Default limit on the size of a response body.
 const BODY_MAX: usize = 16 * 1024 * 1024;
@@ -41,27 +48,54 @@ pub(super) fn block_on<T>(
         .build()
         .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
     let tasks = Tasks::new(runtime.handle().clone());
-    let client = Client::new(Arc::new(SystemClock::new()), tasks);
-    runtime.block_on(command(HttpClient { client, timeout, body_max: BODY_MAX }))
+    runtime.block_on(command(HttpClient { tasks, timeout, body_max: BODY_MAX }))
 }
 
 /// An HTTP client with a timeout and a response size limit.
 #[derive(Clone)]
 pub(super) struct HttpClient {
-    client: Client,
+    tasks: Tasks,
     timeout: Duration,
     body_max: usize,
 }
 
+/// Marks the response to a request that carried a token.
+#[derive(Clone)]
+struct TokenSent;
+
 impl HttpClient {
-    /// Sends a request and returns the response, whatever its status.
+    /// Sends a request with the server's `Host` header and returns the response, whatever its status.
     pub(super) async fn call(
         &self,
-        addr: SocketAddr,
-        request: Request<Bytes>,
+        server: &Server,
+        mut request: Request<Bytes>,
     ) -> Result<Response<Bytes>, Failure> {
-        let response = self.client.call(addr, request, self.timeout, self.body_max).await;
-        response.map_err(|e| Failure::Failed(format!("{addr}: {}; is `seawall up` running?", chain(&e))))
+        request.headers_mut().insert(HOST, server.address.authority().try_into().map_err(Failure::internal)?);
+        let client = server.pool.get_or_init(|| {
+            Client::with_connector(Arc::new(SystemClock::new()), self.tasks.clone(), server.connector.clone())
+        });
+        let request = &request;
+        let send = |addr| async move {
+            let response = client.call(addr, request.clone(), self.timeout, self.body_max).await;
+            response.map_err(|error| attempt_error(server, &error))
+        };
+        let mut response = server.try_addresses(send).await?;
+        server.check_scheme(response.status(), response.body())?;
+        if request.headers().contains_key(AUTHORIZATION) {
+            response.extensions_mut().insert(TokenSent);
+        }
+        Ok(response)
+    }
+}
+
+fn attempt_error(server: &Server, error: &ClientError) -> AttemptError {
+    match (error.source().and_then(|source| source.downcast_ref()), error.outcome, error.reached) {
+        (Some(cause), _, false) => server.connect_error(cause),
+        (_, Outcome::Timeout, false) => server.connect_error(&io::ErrorKind::TimedOut.into()),
+        (_, Outcome::Timeout, true) => {
+            AttemptError::Sent(server.failure(&error.to_string(), "check `seawall status`"))
+        }
+        _ => AttemptError::Sent(server.exchange_error(error)),
     }
 }
 
@@ -69,14 +103,14 @@ impl HttpClient {
 #[derive(Clone)]
 pub(super) struct ApiClient {
     http: HttpClient,
-    pub(super) addr: SocketAddr,
+    pub(super) server: Server,
     token: Option<HeaderValue>,
     pub(super) json: bool,
 }
 
 impl ApiClient {
-    pub(super) fn new(http: HttpClient, addr: SocketAddr, token: Option<HeaderValue>, json: bool) -> Self {
-        Self { http, addr, token, json }
+    pub(super) fn new(http: HttpClient, server: Server, token: Option<HeaderValue>, json: bool) -> Self {
+        Self { http, server, token, json }
     }
 
     /// Returns a copy that authenticates with `token`.
@@ -97,7 +131,7 @@ impl ApiClient {
         key: Option<&str>,
         body: Option<(&'static str, Bytes)>,
     ) -> Result<Response<Bytes>, Failure> {
-        let mut request = Request::builder().method(method).uri(path).header(HOST, self.addr.to_string());
+        let mut request = Request::builder().method(method).uri(path);
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token);
         }
@@ -110,7 +144,7 @@ impl ApiClient {
         }
         let request = request.body(body.unwrap_or_default());
         let request = request.map_err(|e| Failure::Usage(format!("invalid request: {e}")))?;
-        self.http.call(self.addr, request).await
+        self.http.call(&self.server, request).await
     }
 
     /// Sends a JSON request. A non-2xx status is an error.
@@ -157,7 +191,16 @@ pub(super) fn decode<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<
 }
 
 pub(super) fn response_error(response: &Response<Bytes>) -> Failure {
-    Failure::Failed(escape(&error_message(response)))
+    Failure::Failed(escape(&error_message(response)) + token_advice(response))
+}
+
+/// What to append to the server's message if it asks for a token or refuses one. The server names the cause.
+pub(super) fn token_advice(response: &Response<Bytes>) -> &'static str {
+    match (response.status(), response.extensions().get::<TokenSent>()) {
+        (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, None) => "; pass a token with --token-file",
+        (StatusCode::UNAUTHORIZED, Some(_)) => "; pass a valid token with --token-file",
+        _ => "",
+    }
 }
 
 /// Builds the `Authorization` header. `origin` names the token's source in errors.

@@ -15,5 +15,5 @@ fn load_sends_requested_rate_and_counts_every_response() {
     let missing = format!("http://{}/v1/no-such-page", site.registry);
     let output = seawall(&["load", "--rate", "50", "--for", "500ms", &missing]);
     assert!(String::from_utf8_lossy(&output.stdout).contains("status 404"), "{output:?}");
-    assert_eq!(seawall(&["load", "https://127.0.0.1/"]).status.code(), Some(2));
+    assert_eq!(seawall(&["load", "ftp://127.0.0.1/"]).status.code(), Some(2));
 }

@@ -47,6 +47,7 @@ mod python;
 mod real_input;
 mod real_peers;
 mod registry_cli;
+mod remote_cli;
 mod store_move;
 mod upgrade;
 mod webdriver;

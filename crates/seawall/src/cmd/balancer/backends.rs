@@ -129,7 +129,7 @@ fn print_affected(admin: &ApiClient, affected: &Vec<Affected>) -> Result<(), Fai
         let rows = table(["pool", "address", "weight", "state"], affected.iter().map(row));
         format!(
             "{rows}\nthis applies only to the balancer at {}, and outlasts reloads and restarts",
-            admin.addr
+            admin.server
         )
     })
 }

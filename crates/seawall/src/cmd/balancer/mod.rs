@@ -4,8 +4,6 @@ mod backends;
 mod config;
 mod explain;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,7 +11,7 @@ use clap::{Args, Subcommand};
 use http::Method;
 use seawall_balancer::api::Routes;
 
-use super::http::{ApiClient, bearer_from_file, block_on, decode};
+use super::http::{ApiClient, ServerArgs, block_on, decode};
 use super::terminal::escape;
 use crate::cli::ConfigSource;
 use crate::exit::Failure;
@@ -25,13 +23,10 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 const IDENTIFY_BODY_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Args)]
+#[command(after_help = "--addr is the address of the admin API, balancer.admin.listen.")]
 pub(crate) struct BalancerArgs {
-    /// Address of the balancer's admin API (default: from the configuration)
-    #[arg(long, value_name = "ADDR", global = true)]
-    addr: Option<SocketAddr>,
-    /// File containing a token from the server's exposure.token_file
-    #[arg(long, value_name = "FILE", global = true)]
-    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    remote: ServerArgs,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -64,14 +59,10 @@ enum Verb {
 }
 
 pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
-    let BalancerArgs { addr, token_file, json, source, verb } = args;
-    let addr = match addr {
-        Some(addr) => addr,
-        None => source.load()?.balancer.admin.listen,
-    };
+    let BalancerArgs { remote, json, source, verb } = args;
+    let server = remote.server(&source, |config| config.balancer.admin.listen)?;
     block_on(REQUEST_TIMEOUT, async |http| {
-        let token = token_file.as_deref().map(bearer_from_file).transpose()?;
-        let admin = ApiClient::new(http, addr, token, json);
+        let admin = ApiClient::new(http, server, remote.token()?, json);
         let result = match verb {
             Verb::Backends => backends::list(&admin).await,
             Verb::Explain(args) => explain::run(&admin, args).await,
@@ -81,8 +72,9 @@ pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
         };
         if matches!(result, Err(Failure::Failed(_))) && is_another_server(&admin).await {
             return Err(Failure::Failed(format!(
-                "{addr} is not a balancer's admin API; pass --addr with the address of balancer.admin.listen \
-                 (127.0.0.1:8081 by default), not a traffic port"
+                "{} is not a balancer's admin API; pass --addr with the address of balancer.admin.listen \
+                 (127.0.0.1:8081 by default), not a traffic port",
+                admin.server
             )));
         }
         result

@@ -1,15 +1,14 @@
 //! REST client for the chat server: authenticates, waits out rate limits, and formats API errors as one line.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use serde_json::Value;
 
-use crate::cmd::http::HttpClient;
+use crate::cmd::http::{HttpClient, Server, ServerArgs, token_advice};
 use crate::cmd::terminal;
 use crate::exit::Failure;
 
@@ -23,14 +22,14 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 /// A chat server's address, the token to use and the output format.
 pub(super) struct ChatClient {
     http: HttpClient,
-    pub(super) addr: SocketAddr,
-    token_file: Option<PathBuf>,
+    pub(super) server: Server,
+    remote: ServerArgs,
     pub(super) json: bool,
 }
 
 impl ChatClient {
-    pub(super) fn new(http: HttpClient, addr: SocketAddr, token_file: Option<PathBuf>, json: bool) -> Self {
-        Self { http, addr, token_file, json }
+    pub(super) fn new(http: HttpClient, server: Server, remote: ServerArgs, json: bool) -> Self {
+        Self { http, server, remote, json }
     }
 
     /// Prints `value` as JSON with `--json`, otherwise as formatted by `text`.
@@ -45,11 +44,8 @@ impl ChatClient {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, Failure> {
-        // Ignore the environment variable: it holds a user's token, not the operator's.
-        let token = match &self.token_file {
-            Some(_) => Some(format!("Bearer {}", self.token()?)),
-            None => None,
-        };
+        let token = self.remote.api_token_file().as_deref().map(read_token).transpose()?;
+        let token = token.map(|token| format!("Bearer {token}"));
         self.call(method, &format!("/api/admin{path}"), token.as_deref(), body).await
     }
 
@@ -67,22 +63,13 @@ impl ChatClient {
     /// Reads the token. There is no flag for the token itself, because other local users can read process
     /// arguments.
     pub(super) fn token(&self) -> Result<String, Failure> {
-        let (token, origin) = match &self.token_file {
-            Some(file) => (crate::input::read_text(file)?, file.display().to_string()),
-            None => {
-                let text = std::env::var(TOKEN_VARIABLE).map_err(|_| {
-                    Failure::Usage(format!("no user token: pass --token-file FILE or set {TOKEN_VARIABLE}"))
-                })?;
-                (text, TOKEN_VARIABLE.to_owned())
-            }
-        };
-        let token = token.trim();
-        let is_valid = !token.is_empty() && token.bytes().all(|b| b.is_ascii_graphic() || b == b' ');
-        if is_valid {
-            Ok(token.to_owned())
-        } else {
-            Err(Failure::Failed(format!("{origin} contains no valid token")))
+        if let Some(file) = &self.remote.token_file {
+            return read_token(file);
         }
+        let text = std::env::var(TOKEN_VARIABLE).map_err(|_| {
+            Failure::Usage(format!("no user token: pass --token-file FILE or set {TOKEN_VARIABLE}"))
+        })?;
+        parse_token(&text, TOKEN_VARIABLE)
     }
 
     async fn call(
@@ -103,10 +90,13 @@ impl ChatClient {
                 Some(wait) if response.status() == StatusCode::TOO_MANY_REQUESTS && wait <= WAIT_MAX => {
                     tokio::time::sleep(wait).await;
                 }
-                _ => return Err(Failure::Failed(error_message(response.status(), &payload))),
+                _ => {
+                    let advice = if token.is_none() { token_advice(&response) } else { "" };
+                    return Err(Failure::Failed(error_message(response.status(), &payload) + advice));
+                }
             }
         }
-        Err(Failure::Failed(format!("{}: still rate limited after {WAITS_MAX} waits", self.addr)))
+        Err(Failure::Failed(format!("{}: still rate limited after {WAITS_MAX} waits", self.server)))
     }
 
     async fn send_once(
@@ -116,7 +106,7 @@ impl ChatClient {
         token: Option<&str>,
         body: Option<&Value>,
     ) -> Result<Response<Bytes>, Failure> {
-        let mut request = Request::builder().method(method).uri(path).header(HOST, self.addr.to_string());
+        let mut request = Request::builder().method(method).uri(path);
         if let Some(token) = token {
             let mut value = HeaderValue::from_str(token).map_err(Failure::internal)?;
             value.set_sensitive(true);
@@ -127,8 +117,20 @@ impl ChatClient {
         }
         let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
         let request = request.body(bytes).map_err(Failure::internal)?;
-        self.http.call(self.addr, request).await
+        self.http.call(&self.server, request).await
     }
+}
+
+fn read_token(file: &Path) -> Result<String, Failure> {
+    parse_token(&crate::input::read_text(file)?, &file.display().to_string())
+}
+
+fn parse_token(text: &str, origin: &str) -> Result<String, Failure> {
+    let token = text.trim();
+    let is_valid = !token.is_empty() && token.bytes().all(|b| b.is_ascii_graphic() || b == b' ');
+    is_valid
+        .then(|| token.to_owned())
+        .ok_or_else(|| Failure::Failed(format!("{origin} contains no valid token")))
 }
 
 /// A string field, escaped for a terminal; `-` if it is absent.
@@ -142,7 +144,7 @@ pub(super) fn as_list(response: &Value) -> Result<&Vec<Value>, Failure> {
 
 /// Formats an API error as one line: `content: Must be 2000 or fewer in length. (code 50035)`.
 fn error_message(status: StatusCode, payload: &Value) -> String {
-    let Some(message) = payload["message"].as_str() else {
+    let Some(message) = payload["message"].as_str().or(payload["error"]["message"].as_str()) else {
         return format!("the server responded with {status}; is it a Seawall chat server?");
     };
     let mut field_errors = Vec::new();

@@ -10,7 +10,6 @@ mod session;
 mod tail;
 mod user;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use clap::{Args, Subcommand};
 use seawall_policy::duration;
 
 use crate::cli::ConfigSource;
+use crate::cmd::http::ServerArgs;
 use crate::exit::Failure;
 use client::ChatClient;
 
@@ -27,19 +27,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const AUTH_HELP: &str = "Authentication: commands act as the user or bot whose token is in --token-file or \
      SEAWALL_CHAT_TOKEN.\nOperator commands (user, bot, guild create|add, sessions, kick) need no token on \
      the server's own machine.\nFrom another machine, or if the server sets exposure.token_file, pass one \
-     of its tokens with --token-file.";
+     of its tokens with --token-file or SEAWALL_TOKEN_FILE.";
 
 #[derive(Args)]
 #[command(after_help = AUTH_HELP)]
+#[command(mut_arg("token_file", |file| file.help("File containing the token to authenticate with")))]
 pub(crate) struct ChatArgs {
-    /// Address of the chat server (default: from the configuration)
-    #[arg(long, value_name = "ADDR", global = true)]
-    addr: Option<SocketAddr>,
+    #[command(flatten)]
+    remote: ServerArgs,
     #[command(flatten)]
     source: ConfigSource,
-    /// File containing the token to authenticate with
-    #[arg(long, value_name = "FILE", global = true)]
-    token_file: Option<PathBuf>,
     /// Print JSON, one object per line
     #[arg(long, global = true)]
     json: bool,
@@ -218,13 +215,10 @@ struct KickArgs {
 }
 
 pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
-    let ChatArgs { addr, source, token_file, json, verb } = args;
-    let addr = match addr {
-        Some(addr) => addr,
-        None => source.load()?.chat.listener.listen,
-    };
+    let ChatArgs { remote, source, json, verb } = args;
+    let server = remote.server(&source, |config| config.chat.listener.listen)?;
     super::http::block_on(REQUEST_TIMEOUT, async |http| {
-        let chat = ChatClient::new(http, addr, token_file, json);
+        let chat = ChatClient::new(http, server, remote, json);
         match verb {
             Verb::User(verb) => operator::account(&chat, verb, false).await?,
             Verb::Bot(verb) => operator::account(&chat, verb, true).await?,

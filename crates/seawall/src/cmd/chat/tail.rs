@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use seawall_net::clock::SystemClock;
+use seawall_net::transport::Stream;
 use seawall_policy::retry::{self, Backoff};
 use seawall_policy::{Clock, Outcome, Rng};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::client::ChatClient;
 use super::session::{Action, Session, SessionTracker};
@@ -31,7 +31,7 @@ const CLOSE_RESUMABLE: u16 = 4000;
 /// Maximum number of cached channel names. Other channels are shown by id.
 const NAMES_MAX: usize = 10_000;
 
-type Socket = WebSocketStream<TcpStream>;
+type Socket = WebSocketStream<Stream>;
 
 pub(super) async fn run(chat: &ChatClient, args: TailArgs) -> Result<(), Failure> {
     let mut tracker = SessionTracker::default();
@@ -103,20 +103,21 @@ impl Tail<'_> {
     }
 
     async fn connect(&self) -> Result<Socket, Failure> {
-        let addr = self.chat.addr;
-        let failed = |error: &dyn std::fmt::Display| {
-            Failure::Failed(format!(
-                "{addr}: cannot connect to the gateway: {error}; is `seawall up chat` running?"
-            ))
-        };
+        let server = &self.chat.server;
         let path = self.tracker.session.as_ref().map_or("/", |session| &session.path);
-        let url = format!("ws://{addr}{path}?v=10&encoding=json");
-        let handshake = async {
-            let stream = TcpStream::connect(addr).await.map_err(|e| failed(&e))?;
-            tokio_tungstenite::client_async(url, stream).await.map_err(|e| failed(&e))
-        };
-        let (socket, _) = timeout(REQUEST_TIMEOUT, handshake).await.map_err(|_| failed(&"timed out"))??;
-        Ok(socket)
+        let scheme = if server.is_tls() { "wss" } else { "ws" };
+        let url = format!("{scheme}://{}{path}?v=10&encoding=json", server.address.authority());
+        let (stream, _) = server.connect().await?;
+        match timeout(REQUEST_TIMEOUT, tokio_tungstenite::client_async(url, stream)).await {
+            Ok(Ok((socket, _))) => Ok(socket),
+            Ok(Err(tungstenite::Error::Http(response))) => {
+                server.check_scheme(response.status(), response.body().as_deref().unwrap_or_default())?;
+                let cause = format!("the gateway responded with {}", response.status());
+                Err(server.failure(&cause, "check that this is the address of a running chat server"))
+            }
+            Ok(Err(error)) => Err(server.exchange_error(&error)),
+            Err(_) => Err(server.failure("timed out waiting for the gateway", "check `seawall status`")),
+        }
     }
 
     /// Runs one connection, from HELLO until it ends.

@@ -1,13 +1,13 @@
 //! HTTP client for the feed API. Selects the token for each request.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::cmd::http::{ApiClient, bearer, bearer_from_file, decode};
+use crate::cmd::http::{ApiClient, ServerArgs, bearer, bearer_from_file, decode};
 use crate::exit::Failure;
 
 /// Environment variable with a user's token, used when no flag gives one.
@@ -21,7 +21,7 @@ pub(super) enum Auth {
     /// Send a user token if one is available.
     OptionalUser,
     User,
-    /// Send the token from the flags, if any.
+    /// Send the token from the flags or the API token, if any.
     Operator,
 }
 
@@ -30,16 +30,17 @@ pub(super) struct FeedClient {
     /// The client without a token.
     pub(super) api: ApiClient,
     flag_token: Option<HeaderValue>,
+    api_token_file: Option<PathBuf>,
 }
 
 impl FeedClient {
-    pub(super) fn new(api: ApiClient, token: Option<&str>, file: Option<&Path>) -> Result<Self, Failure> {
-        let flag_token = match (token, file) {
+    pub(super) fn new(api: ApiClient, token: Option<&str>, remote: &ServerArgs) -> Result<Self, Failure> {
+        let flag_token = match (token, &remote.token_file) {
             (Some(token), _) => Some(bearer(token, "--token")?),
             (None, Some(file)) => Some(bearer_from_file(file)?),
             (None, None) => None,
         };
-        Ok(FeedClient { api, flag_token })
+        Ok(FeedClient { api, flag_token, api_token_file: remote.api_token_file() })
     }
 
     /// Sends a JSON request and decodes the JSON response.
@@ -82,8 +83,8 @@ impl FeedClient {
         let flag_token = self.flag_token.clone();
         match auth {
             Auth::Anonymous => Ok(None),
-            // Ignore the environment variable: it holds a user's token, not the operator's.
-            Auth::Operator => Ok(flag_token),
+            Auth::Operator if flag_token.is_some() => Ok(flag_token),
+            Auth::Operator => self.api_token_file.as_deref().map(bearer_from_file).transpose(),
             Auth::OptionalUser => flag_token.map_or_else(from_env, |token| Ok(Some(token))),
             Auth::User => match self.token(Auth::OptionalUser)? {
                 None => Err(Failure::Usage(format!(

@@ -3,12 +3,13 @@
 //! The follower distribution is skewed, as in real networks. The load is open-loop: requests start at a fixed
 //! rate regardless of responses ([`seawall_drill::load`]).
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method};
 use seawall_drill::client::Client;
 use seawall_drill::load::http::RepeatedRequest;
@@ -17,6 +18,7 @@ use seawall_feed::api::{NewPost, NewUser, ReactRequest, SignUpResponse};
 use seawall_feed::model::{Item, Reaction};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
+use seawall_net::transport::Connector;
 use seawall_policy::{Clock, Rng};
 use serde::Serialize;
 use serde_json::Value;
@@ -55,9 +57,9 @@ pub(super) async fn run(feed: &FeedClient, args: &LoadArgs) -> Result<(), Failur
     let schedule = Schedule::constant(args.rate, Duration::from_secs(args.seconds), args.seed);
     let schedule = schedule.map_err(|e| Failure::Usage(chain(&e)))?;
     let clock = Arc::new(SystemClock::new());
-    let workload = FeedWorkload::set_up(feed, args, clock.wall().0).await?;
-    let plan =
-        Plan { schedule, target: feed.api.addr, in_flight_max: IN_FLIGHT, connect_timeout: REQUEST_TIMEOUT };
+    let (_, target) = feed.api.server.connect().await?;
+    let workload = FeedWorkload::set_up(feed, target, args, clock.wall().0).await?;
+    let plan = Plan { schedule, target, in_flight_max: IN_FLIGHT, connect_timeout: REQUEST_TIMEOUT };
     let report = load::run(&plan, Arc::new(workload), clock, Stop::never()).await;
     feed.api.print(&report, || report.table().trim_end().to_owned())
 }
@@ -69,11 +71,19 @@ struct SimulatedUser {
     post: String,
 }
 
-/// All prepared requests, grouped by operation.
-struct FeedWorkload([Vec<RepeatedRequest>; OPERATIONS.len()]);
+struct FeedWorkload {
+    /// All prepared requests, grouped by operation.
+    requests: [Vec<RepeatedRequest>; OPERATIONS.len()],
+    connector: Connector,
+}
 
 impl FeedWorkload {
-    async fn set_up(feed: &FeedClient, args: &LoadArgs, now: i64) -> Result<FeedWorkload, Failure> {
+    async fn set_up(
+        feed: &FeedClient,
+        target: SocketAddr,
+        args: &LoadArgs,
+        now: i64,
+    ) -> Result<FeedWorkload, Failure> {
         // Handles cannot be reused, so each run includes its start time in them.
         let sign_up = |n: u32| sign_up(feed, format!("load_{now:x}_{n}"));
         let users: Vec<SimulatedUser> =
@@ -100,7 +110,7 @@ impl FeedWorkload {
         following.try_collect::<()>().await?;
 
         let for_all_users = |method: &Method, path: &str, body: &Value| {
-            let for_user = |user: &SimulatedUser| request(feed, user, method.clone(), path, body);
+            let for_user = |user: &SimulatedUser| request(feed, target, user, method.clone(), path, body);
             users.iter().map(for_user).collect::<Result<Vec<_>, _>>()
         };
         let new_post = json(&NewPost { text: "Somebody is playing.".to_owned(), url: None })?;
@@ -110,10 +120,27 @@ impl FeedWorkload {
         let (mut reactions, mut shares) = (Vec::new(), Vec::new());
         for (follower, followee) in pairs {
             let (follower, post) = (&users[follower], &users[followee].post);
-            reactions.push(request(feed, follower, Method::PUT, &format!("/posts/{post}/reaction"), &like)?);
-            shares.push(request(feed, follower, Method::PUT, &format!("/posts/{post}/share"), &Value::Null)?);
+            reactions.push(request(
+                feed,
+                target,
+                follower,
+                Method::PUT,
+                &format!("/posts/{post}/reaction"),
+                &like,
+            )?);
+            shares.push(request(
+                feed,
+                target,
+                follower,
+                Method::PUT,
+                &format!("/posts/{post}/share"),
+                &Value::Null,
+            )?);
         }
-        Ok(FeedWorkload([home, posts, reactions, shares]))
+        Ok(FeedWorkload {
+            requests: [home, posts, reactions, shares],
+            connector: feed.api.server.connector.clone(),
+        })
     }
 }
 
@@ -131,13 +158,15 @@ async fn sign_up(feed: &FeedClient, handle: String) -> Result<SimulatedUser, Fai
 
 fn request(
     feed: &FeedClient,
+    target: SocketAddr,
     user: &SimulatedUser,
     method: Method,
     path: &str,
     body: &Value,
 ) -> Result<RepeatedRequest, Failure> {
-    let url = format!("http://{}/api/v1{path}", feed.api.addr);
+    let url = format!("http://{target}/api/v1{path}");
     let headers = vec![
+        (HOST, feed.api.server.address.authority().try_into().map_err(Failure::internal)?),
         (AUTHORIZATION, user.token.clone()),
         (CONTENT_TYPE, HeaderValue::from_static("application/json")),
     ];
@@ -156,11 +185,15 @@ impl Workload for FeedWorkload {
         let operation = |(&(name, weight), requests): (&(&'static str, u32), &Vec<RepeatedRequest>)| {
             Operation { name, weight: if requests.is_empty() { 0 } else { weight } }
         };
-        OPERATIONS.iter().zip(&self.0).map(operation).collect()
+        OPERATIONS.iter().zip(&self.requests).map(operation).collect()
+    }
+
+    fn connector(&self) -> Connector {
+        self.connector.clone()
     }
 
     fn call<'a>(&'a self, operation: usize, mut call: Call, client: &'a mut Client) -> CallFuture<'a> {
-        let requests = &self.0[operation];
+        let requests = &self.requests[operation];
         let index = call.rng.below(requests.len() as u64) as usize;
         requests[index].call(0, call, client)
     }

@@ -10,15 +10,13 @@ mod operator;
 mod train;
 mod user;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use crate::cli::ConfigSource;
-use crate::cmd::http::{ApiClient, block_on};
+use crate::cmd::http::{ApiClient, ServerArgs, block_on};
 use crate::exit::Failure;
 use client::FeedClient;
 
@@ -26,22 +24,20 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user whose token is in --token, --token-file or \
      SEAWALL_FEED_TOKEN.\nOperator commands (level, model) need no token on the server's own machine.\nFrom \
-     another machine, or if the server sets exposure.token_file, pass one of its tokens with --token-file.";
+     another machine, or if the server sets exposure.token_file, pass one of its tokens with --token-file \
+     or SEAWALL_TOKEN_FILE.";
 
 #[derive(Args)]
 #[command(after_help = AUTH_HELP)]
+#[command(mut_arg("token_file", |file| file.help("File containing the token to authenticate with")))]
 pub(crate) struct FeedArgs {
-    /// Address of the feed server (default: from the configuration)
-    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
-    addr: Option<SocketAddr>,
+    #[command(flatten)]
+    remote: ServerArgs,
     #[command(flatten)]
     source: ConfigSource,
     /// Token to authenticate with; visible to other users of this machine
     #[arg(long, value_name = "TOKEN", global = true, conflicts_with = "token_file")]
     token: Option<String>,
-    /// File containing the token to authenticate with
-    #[arg(long, value_name = "FILE", global = true)]
-    token_file: Option<PathBuf>,
     /// Print JSON, one object per line
     #[arg(long, global = true)]
     json: bool,
@@ -110,17 +106,14 @@ enum Verb {
 }
 
 pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
-    let FeedArgs { addr, source, token, token_file, json, verb } = args;
+    let FeedArgs { remote, source, token, json, verb } = args;
     if let Verb::Train(args) = &verb {
         return train::run(args, json);
     }
-    let addr = match addr {
-        Some(addr) => addr,
-        None => source.load()?.feed.listener.listen,
-    };
+    let server = remote.server(&source, |config| config.feed.listener.listen)?;
     block_on(REQUEST_TIMEOUT, async |http| {
-        let api = ApiClient::new(http, addr, None, json);
-        let feed = FeedClient::new(api, token.as_deref(), token_file.as_deref())?;
+        let api = ApiClient::new(http, server, None, json);
+        let feed = FeedClient::new(api, token.as_deref(), &remote)?;
         match verb {
             Verb::User(verb) => user::run(&feed, verb).await,
             Verb::Post { text, url } => user::post(&feed, text, url).await,

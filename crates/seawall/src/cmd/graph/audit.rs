@@ -318,7 +318,7 @@ impl Report {
         let Report { changes, sampled, missed, failed_requests, .. } = self;
         let mut out = format!(
             "audit of {}, {} s: {changes} changes received, {sampled} keys sampled\n\n{:<10} {:>7}  {:>9}  {:>9}  {:>12}\n",
-            graph.addr, args.seconds, "tier", "after", "checked", "not held", "inconsistent"
+            graph.server, args.seconds, "tier", "after", "checked", "not held", "inconsistent"
         );
         for TierResult { after_seconds, tier, checked, absent, inconsistent } in &self.tier_results {
             out +=

@@ -10,7 +10,6 @@ mod common;
 mod obj;
 mod schema;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,7 +18,7 @@ use clap::{Args, Subcommand};
 use seawall_graph::id::Id;
 
 use crate::cli::ConfigSource;
-use crate::cmd::http::{ApiClient, bearer_from_file, block_on};
+use crate::cmd::http::{ApiClient, ServerArgs, block_on};
 use crate::exit::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,14 +29,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
          that other machines can reach require --token-file."
 )]
 pub(crate) struct GraphArgs {
-    /// Address of the graph server (default: from the configuration)
-    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
-    addr: Option<SocketAddr>,
+    #[command(flatten)]
+    remote: ServerArgs,
     #[command(flatten)]
     source: ConfigSource,
-    /// File containing a token from the server's exposure.token_file
-    #[arg(long, value_name = "FILE", global = true)]
-    token_file: Option<PathBuf>,
     /// Print JSON, one object per line
     #[arg(long, global = true)]
     json: bool,
@@ -85,14 +80,10 @@ enum Verb {
 }
 
 pub(crate) fn run(args: GraphArgs) -> Result<ExitCode, Failure> {
-    let GraphArgs { addr, source, token_file, json, verb } = args;
-    let addr = match addr {
-        Some(addr) => addr,
-        None => source.load()?.graph.listener.listen,
-    };
+    let GraphArgs { remote, source, json, verb } = args;
+    let server = remote.server(&source, |config| config.graph.listener.listen)?;
     block_on(REQUEST_TIMEOUT, async |http| {
-        let graph =
-            ApiClient::new(http, addr, token_file.as_deref().map(bearer_from_file).transpose()?, json);
+        let graph = ApiClient::new(http, server, remote.token()?, json);
         match verb {
             Verb::Obj(verb) => obj::run(&graph, verb).await,
             Verb::Assoc(verb) => assoc::run(&graph, verb).await,

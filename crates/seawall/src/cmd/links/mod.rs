@@ -3,8 +3,6 @@
 mod import;
 
 use std::io::{ErrorKind, Write};
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -14,7 +12,7 @@ use http::{Method, Response};
 use seawall_links::api::{CreateLink, Link, ListPage};
 
 use super::backoff::RetryBackoff;
-use super::http::{ApiClient, bearer_from_file, block_on, decode};
+use super::http::{ApiClient, ServerArgs, block_on, decode};
 use crate::cli::ConfigSource;
 use crate::cmd::http::encode_segment;
 use crate::exit::Failure;
@@ -25,12 +23,8 @@ const PAGE_SIZE: usize = 1000;
 
 #[derive(Args)]
 pub(crate) struct LinksArgs {
-    /// Address of the links API (default: from the configuration)
-    #[arg(long, alias = "server", value_name = "ADDR", global = true)]
-    addr: Option<SocketAddr>,
-    /// File containing a token from the server's exposure.token_file
-    #[arg(long, value_name = "FILE", global = true)]
-    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    remote: ServerArgs,
     #[command(flatten)]
     source: ConfigSource,
     #[command(subcommand)]
@@ -75,14 +69,10 @@ enum Verb {
 }
 
 pub(crate) fn run(args: LinksArgs) -> Result<ExitCode, Failure> {
-    let LinksArgs { addr, token_file, source, verb } = args;
-    let addr = match addr {
-        Some(addr) => addr,
-        None => source.load()?.links.listener.listen,
-    };
+    let LinksArgs { remote, source, verb } = args;
+    let server = remote.server(&source, |config| config.links.listener.listen)?;
     block_on(REQUEST_TIMEOUT, async |http| {
-        let token = token_file.as_deref().map(bearer_from_file).transpose()?;
-        let links = ApiClient::new(http, addr, token, false);
+        let links = ApiClient::new(http, server, remote.token()?, false);
         match verb {
             Verb::Shorten { url, alias, json } => shorten(&links, &CreateLink { url, alias }, json).await,
             Verb::Ls { limit, json } => list(&links, limit, json).await,

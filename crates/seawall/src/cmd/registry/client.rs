@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use serde_json::Value;
 
-use crate::cmd::http::{ApiClient, decode as read_json, response_error as json_error};
+use crate::cmd::http::{ApiClient, decode as read_json, response_error as json_error, token_advice};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 
@@ -57,6 +57,11 @@ pub(super) fn response_error(response: &Response<Bytes>) -> Failure {
     match text.trim() {
         // Errors from the listener's middleware are JSON.
         text if text.is_empty() || text.starts_with('{') => json_error(response),
-        text => Failure::Failed(format!("{} ({})", escape(text), response.status().as_u16())),
+        text => Failure::Failed(format!(
+            "{} ({}){}",
+            escape(text),
+            response.status().as_u16(),
+            token_advice(response)
+        )),
     }
 }

@@ -10,7 +10,6 @@ mod kv;
 mod lock;
 mod members;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::cli::ConfigSource;
-use crate::cmd::http::{self, ApiClient};
+use crate::cmd::http::{self, ApiClient, ServerArgs};
 use crate::exit::Failure;
 use client::RegistryClient;
 
@@ -27,15 +26,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Args)]
 #[command(after_help = "Writes to an address that other machines can reach require --token-file.")]
+#[command(mut_arg("addr", |addr| addr.alias("registry")))]
 pub(crate) struct RegistryArgs {
-    /// Address of the registry (default: from the configuration)
-    #[arg(long, alias = "registry", value_name = "ADDR", global = true)]
-    addr: Option<SocketAddr>,
+    #[command(flatten)]
+    remote: ServerArgs,
     #[command(flatten)]
     source: ConfigSource,
-    /// File containing a token from the server's exposure.token_file
-    #[arg(long, value_name = "FILE", global = true)]
-    token_file: Option<PathBuf>,
     /// Print JSON, one value per line
     #[arg(long, global = true)]
     json: bool,
@@ -108,7 +104,7 @@ enum Verb {
 }
 
 pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
-    let RegistryArgs { addr, source, token_file, json, verb } = args;
+    let RegistryArgs { remote, source, json, verb } = args;
     let config = || source.load().map(|config| config.registry);
     match verb {
         Verb::Recover { data } => return backup::recover(&data, &config()?, json),
@@ -119,13 +115,9 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
         Verb::Snapshot(backup::Verb::Inspect { file }) => return backup::inspect(&file, json),
         _ => {}
     }
-    let addr = match addr {
-        Some(addr) => addr,
-        None => config()?.listen,
-    };
+    let server = remote.server(&source, |config| config.registry.listen)?;
     http::block_on(REQUEST_TIMEOUT, async |client| {
-        let token = token_file.as_deref().map(http::bearer_from_file).transpose()?;
-        let registry = RegistryClient(ApiClient::new(client, addr, token, json));
+        let registry = RegistryClient(ApiClient::new(client, server, remote.token()?, json));
         match verb {
             Verb::Members => members::list(&registry).await,
             Verb::Join { addresses } => members::join(&registry, &addresses).await,
