@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
-use http::header::HOST;
 use seawall_net::ops::Ready;
 use serde_json::json;
 
-use super::http::{HttpClient, block_on};
+use super::http::{HttpClient, Server, block_on};
 use crate::cli::ConfigSource;
 use crate::exit::Failure;
 use crate::up::System;
@@ -25,7 +24,11 @@ pub(crate) fn run(systems: &[System], source: &ConfigSource, json: bool) -> Resu
         let mut rows = Vec::new();
         for system in systems {
             let addr = system.ops_addr(&config);
-            rows.push((*system, addr, fetch_readiness(&http, addr).await));
+            rows.push((
+                *system,
+                addr,
+                fetch_readiness(&http, &Server::configured(&config, addr, None)?).await,
+            ));
         }
         Ok(rows)
     })?;
@@ -57,12 +60,9 @@ fn print_row(system: System, addr: SocketAddr, result: &Result<Ready, String>) {
     }
 }
 
-async fn fetch_readiness(http: &HttpClient, addr: SocketAddr) -> Result<Ready, String> {
-    let request = Request::get("/-/ready")
-        .header(HOST, addr.to_string())
-        .body(Bytes::new())
-        .map_err(|e| e.to_string())?;
-    let response = http.call(addr, request).await.map_err(|e| e.to_string())?;
+async fn fetch_readiness(http: &HttpClient, server: &Server) -> Result<Ready, String> {
+    let request = Request::get("/-/ready").body(Bytes::new()).map_err(|e| e.to_string())?;
+    let response = http.call(server, request).await.map_err(|e| e.to_string())?;
     serde_json::from_slice(response.body())
         .map_err(|_| "unexpected response; another program is listening on this address".into())
 }
