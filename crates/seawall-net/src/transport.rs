@@ -1,5 +1,7 @@
 //! TCP connections with or without TLS, and how outbound ones are opened.
 
+mod session;
+
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -15,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::tls::{NodeTls, explain};
+pub use session::TlsSession;
 
 /// A connection to a peer fails once the peer's kernel has acknowledged nothing for this long. It equals the
 /// lease TTL, and spans four retransmissions.

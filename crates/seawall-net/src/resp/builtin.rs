@@ -12,6 +12,7 @@ use super::number::parse_int;
 use super::server::{Commands, Port};
 use super::session::{Session, parse_name};
 use super::transaction::Transaction;
+use crate::access::Level;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Builtin {
@@ -93,7 +94,7 @@ pub(super) const SPECS: &[Spec] = &[
     },
     Spec {
         name: "auth",
-        summary: "Authenticates with a token, which writes on an exposed port require",
+        summary: "Authenticates with a token",
         arity: -2,
         order: Order::Alone,
         arguments: &[Argument { is_optional: true, ..USERNAME }, PASSWORD],
@@ -243,6 +244,12 @@ impl Builtin {
         }
     }
 
+    /// The level that it needs. As in Redis, only the commands that set up or end a connection need none.
+    pub(super) fn level(self) -> Option<Level> {
+        use Builtin::{Auth, Hello, HttpRequest, Quit, Reset};
+        (!matches!(self, Auth | Hello | Quit | Reset | HttpRequest)).then_some(Level::Read)
+    }
+
     /// Whether it takes effect between `MULTI` and `EXEC`.
     pub(super) fn runs_in_multi(self) -> bool {
         use Builtin::{Discard, Exec, HttpRequest, Multi, Quit, Reset};
@@ -283,7 +290,7 @@ impl<C: Commands> BuiltinContext<'_, C> {
                 // The client library does not change on `RESET`.
                 self.port.commands.set_library(&self.session.client.attributes().library, self.state);
                 self.session.in_multi = false;
-                self.session.is_authenticated = self.port.is_auth_disabled();
+                self.session.identity = self.port.access.anonymous();
                 self.session.client.update(|attributes| attributes.name.clear());
                 self.set_protocol(Protocol::Two, reply);
                 reply.simple("RESET");
@@ -331,8 +338,8 @@ impl<C: Commands> BuiltinContext<'_, C> {
             let mut rest = options.clone();
             match (rest.next(), rest.next()) {
                 (Some(user), Some(token)) if is_word(option, "auth") => {
-                    if !self.authenticate(Some(user), token) {
-                        return reply.error(WRONG_PASSWORD);
+                    if !self.authenticate(Some(user), token, reply) {
+                        return;
                     }
                     options.nth(1);
                 }
@@ -347,6 +354,10 @@ impl<C: Commands> BuiltinContext<'_, C> {
                     return reply.error([prefix, until_nul(option), b"'"].concat());
                 }
             }
+        }
+        let identity = &self.session.identity;
+        if !identity.allows(Level::Read) && (!identity.is_authenticated() || identity.is_revoked()) {
+            return reply.error(HELLO_WITHOUT_AUTH);
         }
         self.set_protocol(protocol, reply);
         let (server, version) = self.port.commands.name();
@@ -364,22 +375,23 @@ impl<C: Commands> BuiltinContext<'_, C> {
     fn auth(&mut self, command: &Command<'_>, reply: &mut Reply<'_>) {
         match (command.get(1), command.get(2)) {
             _ if command.len() > 3 => reply.error("ERR syntax error"),
-            (Some(_), None) if self.port.is_auth_disabled() => reply.error(
+            (Some(_), None) if self.port.access.is_open() => reply.error(
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?",
             ),
-            (Some(user), Some(token)) if self.authenticate(Some(user), token) => reply.ok(),
-            (Some(token), None) if self.authenticate(None, token) => reply.ok(),
-            _ => reply.error(WRONG_PASSWORD),
+            (first, second) => {
+                let (user, token) = if second.is_some() { (first, second) } else { (None, first) };
+                if self.authenticate(user, token.unwrap_or_default(), reply) {
+                    reply.ok();
+                }
+            }
         }
     }
 
-    /// Checks the credentials and, if they are valid, marks the session as authenticated.
-    fn authenticate(&mut self, user: Option<&[u8]>, token: &[u8]) -> bool {
-        let is_default = user.is_none_or(|user| user == b"default");
-        let is_valid = is_default && self.port.allows(token);
-        self.session.is_authenticated |= is_valid;
-        is_valid
+    /// Returns false after writing an error reply. The connection then keeps its identity, as in Redis.
+    fn authenticate(&mut self, user: Option<&[u8]>, token: &[u8], reply: &mut Reply<'_>) -> bool {
+        let identity = self.port.access.authenticate(user, token);
+        identity.map(|identity| self.session.identity = identity).map_err(|error| reply.error(error)).is_ok()
     }
 
     /// Returns false after writing an error reply.
@@ -406,6 +418,10 @@ impl<C: Commands> BuiltinContext<'_, C> {
                 reply.verbatim(&line);
             }
             "list" => {
+                let needed = self.port.access.client_list_level();
+                if !self.session.identity.allows(needed) {
+                    return self.port.access.deny(&self.session.identity, "client|list", needed, reply);
+                }
                 let is_by_id = command.get(2).is_some_and(|word| is_word(word, "id")) && command.len() > 3;
                 if command.len() > 2 && !is_by_id {
                     return reply.error("ERR syntax error");
@@ -490,7 +506,9 @@ impl<C: Commands> BuiltinContext<'_, C> {
     }
 }
 
-const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+const HELLO_WITHOUT_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
+     HELLO AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
+     the same time";
 
 /// Parameters that Redis tools query. In Redis's terms: no periodic snapshots, and every write is synced.
 const PARAMETERS: &[(&str, &str)] =

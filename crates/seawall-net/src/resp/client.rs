@@ -23,15 +23,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::number::{Digits, push_int};
 use super::parser::{Replies, ReplyScanner};
 use crate::tasks::Tasks;
+use crate::transport::{Connector, Stream};
 
 /// Pipelines queued for sending on one connection. Further callers wait.
 const QUEUE_MAX: usize = 1_024;
@@ -42,6 +41,8 @@ const READ_CAPACITY: usize = 16 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the replies to one pipeline.
 const REPLY_MAX: usize = 64 << 20;
+/// Maximum length of the reply to `AUTH` or `PING`.
+const STATUS_LINE_MAX: usize = 1024;
 
 /// Commands that are sent together.
 #[derive(Debug, Clone, Default)]
@@ -148,19 +149,60 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects within `connect_timeout`.
+    /// Connects within `connect_timeout`, without TLS or a token.
     ///
     /// # Errors
     /// The connection failed or timed out.
     pub async fn open(addr: SocketAddr, connect_timeout: Duration, tasks: &Tasks) -> io::Result<Connection> {
-        let stream = timeout(connect_timeout, TcpStream::connect(addr)).await??;
-        // A pipeline is one write, so Nagle's algorithm would only delay it.
-        stream.set_nodelay(true)?;
-        let (read, write) = stream.into_split();
+        let stream = timeout(connect_timeout, Connector::default().connect(addr)).await??;
+        Ok(Connection::start(stream, addr, tasks))
+    }
+
+    /// Connects, authenticates with `token` and checks that the server accepts reads, all within `connect_timeout`.
+    /// A server that needs no password accepts any token.
+    ///
+    /// # Errors
+    /// The connection failed or timed out. The kind is `PermissionDenied` if the server refused the token or requires
+    /// one, and the message then includes its reply.
+    pub async fn connect(
+        connector: &Connector,
+        addr: SocketAddr,
+        token: Option<&str>,
+        connect_timeout: Duration,
+        tasks: &Tasks,
+    ) -> io::Result<Connection> {
+        let connect = async {
+            let mut stream = connector.connect(addr).await?;
+            authenticate(&mut stream, token).await.map(|()| stream)
+        };
+        Ok(Connection::start(timeout(connect_timeout, connect).await??, addr, tasks))
+    }
+
+    fn start(stream: Stream, addr: SocketAddr, tasks: &Tasks) -> Connection {
+        match stream {
+            // These halves need no lock.
+            Stream::Plain(tcp) => Connection::spawn(tcp.into_split(), addr, tasks),
+            tls => Connection::spawn(tokio::io::split(tls), addr, tasks),
+        }
+    }
+
+    fn spawn(
+        (read, mut write): (
+            impl AsyncRead + Unpin + Send + 'static,
+            impl AsyncWrite + Unpin + Send + 'static,
+        ),
+        addr: SocketAddr,
+        tasks: &Tasks,
+    ) -> Connection {
         let (queue, queue_rx) = mpsc::channel(QUEUE_MAX);
         let (pending, is_closed) = (PendingReplies::default(), Arc::new(AtomicBool::new(false)));
         let (reader_pending, reader_closed) = (pending.clone(), is_closed.clone());
-        tasks.connection("resp-client-write", write_loop(write, queue_rx, pending, is_closed.clone()));
+        let writer_closed = is_closed.clone();
+        tasks.connection("resp-client-write", async move {
+            write_loop(&mut write, queue_rx, pending, writer_closed).await;
+            // The server then closes its side, which ends the reader.
+            drop(timeout(READ_TIMEOUT, write.shutdown()).await);
+        });
         tasks.connection("resp-client-read", async move {
             if let Err(error) = read_loop(read, &reader_pending, READ_TIMEOUT).await {
                 tracing::debug!(%addr, %error, "connection to a RESP server closed");
@@ -169,7 +211,7 @@ impl Connection {
             // Dropping the senders fails the pending callers.
             lock(&reader_pending).clear();
         });
-        Ok(Connection { queue, is_closed })
+        Connection { queue, is_closed }
     }
 
     /// Whether the connection has failed or was closed.
@@ -196,9 +238,46 @@ impl Connection {
     }
 }
 
+/// Sends `AUTH` and `PING` in one round trip.
+async fn authenticate(stream: &mut Stream, token: Option<&str>) -> io::Result<()> {
+    let mut pipeline = Pipeline::new();
+    if let Some(token) = token {
+        // With the user name, a server without a password replies OK instead of an error.
+        pipeline.command(3).arg("AUTH").arg("default").arg(token);
+    }
+    pipeline.command(1).arg("PING");
+    stream.write_all(&pipeline.bytes).await?;
+    stream.flush().await?;
+    for _ in 0..pipeline.commands {
+        let line = read_status_line(stream).await?;
+        if line.starts_with('+') {
+            continue;
+        }
+        let reply = line.trim_start_matches('-');
+        // A server that does not know `AUTH` quotes its arguments.
+        let reply = reply.split(", with args").next().unwrap_or_default().replace(char::is_control, " ");
+        let denied = |cause| io::Error::new(io::ErrorKind::PermissionDenied, format!("{cause}: {reply}"));
+        return Err(match line.split(' ').next() {
+            Some("-WRONGPASS" | "-NOPERM") => denied("the server refused the token"),
+            Some("-NOAUTH") => denied("the server requires a token"),
+            _ => io::Error::other(format!("the server refused the connection: {reply}")),
+        });
+    }
+    Ok(())
+}
+
+/// Reads byte by byte, so that nothing after the line is consumed.
+async fn read_status_line(stream: &mut Stream) -> io::Result<String> {
+    let mut line = Vec::new();
+    while !line.ends_with(b"\r\n") && line.len() < STATUS_LINE_MAX {
+        line.push(stream.read_u8().await?);
+    }
+    Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
+}
+
 /// Batches the queued pipelines into writes.
 async fn write_loop(
-    mut writer: OwnedWriteHalf,
+    writer: &mut (impl AsyncWrite + Unpin),
     mut queue_rx: mpsc::Receiver<QueuedPipeline>,
     pending: PendingReplies,
     is_closed: Arc<AtomicBool>,
@@ -221,8 +300,9 @@ async fn write_loop(
                 next = queue_rx.try_recv().ok();
             }
         }
+        let is_sent = writer.write_all(&bytes).await.is_ok() && writer.flush().await.is_ok();
         // Once the reader has exited, a caller registered since then would wait forever.
-        if writer.write_all(&bytes).await.is_err() || is_closed.load(Ordering::Acquire) {
+        if !is_sent || is_closed.load(Ordering::Acquire) {
             is_closed.store(true, Ordering::Release);
             lock(&pending).clear();
             return;
@@ -232,7 +312,7 @@ async fn write_loop(
 
 /// Delivers replies to the pending callers until the connection ends.
 async fn read_loop(
-    mut reader: OwnedReadHalf,
+    mut reader: impl AsyncRead + Unpin,
     pending: &PendingReplies,
     read_timeout: Duration,
 ) -> io::Result<()> {
@@ -314,7 +394,7 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::super::parser::Value;
     use super::*;

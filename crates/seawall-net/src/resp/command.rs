@@ -39,7 +39,7 @@ pub enum Order {
     /// Starts only after all earlier commands have completed: it depends on their effects, or they must not
     /// see its own.
     Alone,
-    /// Like `Alone`, and modifies shared data. On an exposed port it requires authentication.
+    /// Like `Alone`, and modifies shared data. Where tokens are required, it needs the system's `write` scope.
     Write,
 }
 

@@ -35,14 +35,15 @@ use seawall_policy::shed::Decision;
 use tokio::time::{Instant, Sleep};
 
 use super::builtin::{Builtin, BuiltinContext, ConnectionAction, unknown_command, wrong_arity};
+use super::channel::Channel;
 use super::command::Order;
 use super::decoder::Decoder;
 use super::encoder::{Protocol, Reply};
 use super::join_all::JoinAll;
 use super::server::{Commands, DisconnectReason, Next, Port};
 use super::session::{ClientInfo, Session};
-use super::stream::Stream;
 use super::transaction::NOT_QUEUED;
+use crate::access::Level;
 
 /// Bytes per read. A short read shows that the socket is drained, which saves a system call.
 const READ_SIZE: usize = 64 * 1024;
@@ -77,7 +78,7 @@ struct Buffers {
 
 pub(super) struct Connection<C: Commands> {
     port: Arc<Port<C>>,
-    stream: Stream,
+    stream: Channel,
     decoder: Decoder,
     session: Session,
     state: C::Memory,
@@ -127,14 +128,14 @@ enum ServeOutcome<L> {
 }
 
 impl<C: Commands> Connection<C> {
-    pub(super) fn new(port: Arc<Port<C>>, stream: Stream, client: Arc<ClientInfo>) -> Connection<C> {
-        let is_authenticated = port.is_auth_disabled();
+    pub(super) fn new(port: Arc<Port<C>>, stream: Channel, client: Arc<ClientInfo>) -> Connection<C> {
+        let identity = port.access.anonymous();
         let mut decoder = Decoder::new(port.limits.request);
-        decoder.set_unauthenticated(!is_authenticated);
+        decoder.set_unauthenticated(!identity.is_authenticated());
         Connection {
             idle: Box::pin(tokio::time::sleep(port.limits.idle_max)),
             draining: Some(Box::pin(port.draining())),
-            session: Session { client, protocol: Protocol::default(), is_authenticated, in_multi: false },
+            session: Session { client, protocol: Protocol::default(), identity, in_multi: false },
             port,
             stream,
             decoder,
@@ -257,6 +258,7 @@ impl<C: Commands> Connection<C> {
         // Up to a tick behind: precise enough for a deadline, at a tenth of the cost.
         let now = port.clock.coarse();
         let batch_context = port.commands.moment(now, port.deadline(now));
+        port.access.refresh(&mut session.identity);
         let mut deferred = Vec::new();
         let (mut consumed, mut commands) = (0, 0);
         let mut reply = Reply::new(output, session.protocol);
@@ -307,12 +309,23 @@ impl<C: Commands> Connection<C> {
                 wrong_arity(spec.name, &mut reply);
                 continue;
             }
-            if session.in_multi && !verb.is_err_and(Builtin::runs_in_multi) {
-                reply.error(NOT_QUEUED);
+            let needed = match verb {
+                Ok(_) if spec.order == Order::Write => Some(Level::Write),
+                Ok(_) => Some(Level::Read),
+                Err(builtin) => builtin.level(),
+            };
+            if let Some(needed) = needed.filter(|needed| !session.identity.allows(*needed)) {
+                port.access.deny(&session.identity, spec.name, needed, &mut reply);
+                // As Redis does for a deleted user. A pool then reconnects with its current token.
+                if session.identity.is_revoked() {
+                    port.metrics.record_disconnect(DisconnectReason::Revoked);
+                    *is_closing = true;
+                    break;
+                }
                 continue;
             }
-            if spec.order == Order::Write && !session.is_authenticated {
-                reply.error("NOAUTH Authentication required.");
+            if session.in_multi && !verb.is_err_and(Builtin::runs_in_multi) {
+                reply.error(NOT_QUEUED);
                 continue;
             }
             // P0 is never shed, so skip the check.
@@ -346,7 +359,9 @@ impl<C: Commands> Connection<C> {
                 Err(builtin) => {
                     let mut context = BuiltinContext { port: &**port, session, state, now };
                     match context.execute(builtin, &command, &mut reply) {
-                        ConnectionAction::KeepOpen => decoder.set_unauthenticated(!session.is_authenticated),
+                        ConnectionAction::KeepOpen => {
+                            decoder.set_unauthenticated(!session.identity.is_authenticated())
+                        }
                         ConnectionAction::Close => {
                             *is_closing = true;
                             break;
@@ -466,7 +481,7 @@ impl<C: Commands> Connection<C> {
 
     /// Whether closing now would lose no reply. Flushes the round's buffered writes to find out. If input has
     /// just arrived, its readiness event is still to come.
-    fn can_close(&self) -> bool {
+    fn can_close(&mut self) -> bool {
         self.unsent.is_empty()
             && self.stream.flush().is_ready()
             && (self.is_closing || self.stream.has_no_input())

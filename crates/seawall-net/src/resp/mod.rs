@@ -8,7 +8,8 @@
 //! ```
 //!
 //! [`decoder`] and [`encoder`] do no I/O. [`server`] accepts connections, and `connection` drives each on an
-//! `event_loop`. [`command`] describes each command once, for both argument checks and introspection.
+//! `event_loop`, with TLS from `channel` and tokens from `access`.
+//! [`command`] describes each command once, for both argument checks and introspection.
 //! [`client`] is for calls between systems.
 //!
 //! ## Why a custom implementation
@@ -29,7 +30,9 @@
 //! Subscriptions, blocking commands, multiple databases and transactions: nothing between `MULTI` and `EXEC`
 //! is run.
 
+mod access;
 mod builtin;
+mod channel;
 pub mod client;
 pub mod command;
 mod connection;

@@ -12,10 +12,13 @@ use std::time::Duration;
 use prometheus_client::encoding::EncodeLabelSet;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
 
+use super::access::PortAccess;
+use super::channel::Channel;
 use super::command::Spec;
 use super::connection::Connection;
 use super::decoder::{self, Command};
@@ -25,10 +28,11 @@ use super::session::ClientList;
 use super::stream::Stream;
 use crate::admission::Admission;
 use crate::host::{Drained, End, Fault, Host};
-use crate::listeners::{Bound, WriteAccess};
+use crate::listeners::Bound;
 use crate::load::{self, WaitWindow};
 use crate::tasks::Tasks;
 use crate::telemetry::{Counter, Gauge, Histogram};
+use crate::tls::NodeTls;
 
 /// A system's RESP commands, in addition to the built-in ones.
 pub trait Commands: Send + Sync + 'static {
@@ -43,6 +47,10 @@ pub trait Commands: Send + Sync + 'static {
 
     /// The server's name and version, for `HELLO` and `INFO`.
     fn name(&self) -> (&'static str, &'static str);
+    /// The system whose scopes grant its commands, as `graph` in `graph:read`.
+    fn system(&self) -> &'static str {
+        "all"
+    }
     /// All of the system's commands, for `COMMAND`.
     fn specs(&self) -> &'static [Spec];
     /// Looks up a command by name, ignoring case.
@@ -124,8 +132,10 @@ impl Default for Limits {
     }
 }
 
-/// TCP keepalive time, for detecting dead peers. Same as Redis's `tcp-keepalive`.
-const KEEPALIVE: Duration = Duration::from_secs(300);
+/// TCP keepalive time. With it, [`SEND_TIMEOUT`] also applies to an idle client whose machine has vanished.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+/// Time for a TLS handshake, unless `idle_max` is shorter.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// `TCP_USER_TIMEOUT`: disconnects a client that accepts no data for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// After a stop is requested, the port keeps serving normally for this long.
@@ -154,7 +164,8 @@ pub(super) struct Port<C> {
     pub(super) metrics: PortMetrics,
     /// Bytes of unsent replies, over all connections.
     pub(super) unsent: AtomicUsize,
-    writes: WriteAccess,
+    pub(super) access: PortAccess,
+    tls: Option<Arc<NodeTls>>,
     tasks: Tasks,
     started_at: Mono,
     open: AtomicUsize,
@@ -179,10 +190,13 @@ pub(super) enum DisconnectReason {
     Unsent,
     Idle,
     Full,
+    /// The TLS handshake failed or timed out.
+    Tls,
+    Revoked,
 }
 
 impl DisconnectReason {
-    const ALL: [&str; 4] = ["protocol", "unsent", "idle", "full"];
+    const ALL: [&str; 6] = ["protocol", "unsent", "idle", "full", "tls", "revoked"];
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -224,6 +238,8 @@ impl<C: Commands> Server<C> {
             }
         };
         let port = Arc::new(Port {
+            access: PortAccess::new(self.commands.system(), &bound.writes, host),
+            tls: host.node().tls.clone(),
             commands: self.commands,
             admission: self.admission,
             limits: self.limits,
@@ -231,7 +247,6 @@ impl<C: Commands> Server<C> {
             clients: ClientList::default(),
             metrics: PortMetrics::new(host),
             unsent: AtomicUsize::new(0),
-            writes: bound.writes,
             tasks: host.tasks.clone(),
             started_at: host.clock.now(),
             open: AtomicUsize::new(0),
@@ -274,7 +289,7 @@ async fn accept<C: Commands>(
                 }
                 None => {
                     port.metrics.record_disconnect(DisconnectReason::Full);
-                    port.tasks.connection("resp-full", reject(stream));
+                    port.tasks.connection("resp-full", reject(stream, port.tls.clone()));
                 }
             },
             Err(e) => {
@@ -297,10 +312,20 @@ async fn report_queue_wait<C: Commands>(port: &Port<C>, loops: &EventLoops) -> I
     }
 }
 
-/// Sends Redis's exact error text, which clients recognize.
-async fn reject(mut stream: TcpStream) {
-    let write = stream.write_all(b"-ERR max number of clients reached\r\n");
-    drop(tokio::time::timeout(REJECT_TIMEOUT, write).await);
+/// Turns away a client over the connection limit.
+async fn reject(stream: TcpStream, tls: Option<Arc<NodeTls>>) {
+    /// Redis's exact text, which clients recognize.
+    async fn send(mut stream: impl AsyncWrite + Unpin) -> io::Result<()> {
+        stream.write_all(b"-ERR max number of clients reached\r\n").await?;
+        stream.shutdown().await
+    }
+    let sent = async {
+        match tls {
+            None => send(stream).await,
+            Some(tls) => send(TlsAcceptor::from(tls.server()).accept(stream).await?).await,
+        }
+    };
+    drop(tokio::time::timeout(REJECT_TIMEOUT, sent).await);
 }
 
 /// Moves a connection from the runtime to an event loop.
@@ -330,10 +355,34 @@ async fn connection<C: Commands>(
     peer: SocketAddr,
     local: SocketAddr,
 ) {
+    let channel = match &permit.0.tls {
+        None => Some(Channel::plain(stream)),
+        // Boxed, so that connections do not carry this future's size.
+        Some(tls) => Box::pin(handshake(&permit.0, tls, stream, peer)).await,
+    };
+    let Some(channel) = channel else { return };
     let client = permit.0.clients.add(peer, local, permit.0.clock.now());
     let guard = ClientGuard { port: permit.0.clone(), id: client.id };
-    Connection::new(permit.0.clone(), stream, client).run().await;
+    Connection::new(permit.0.clone(), channel, client).run().await;
     drop(guard);
+}
+
+async fn handshake<C: Commands>(
+    port: &Port<C>,
+    tls: &NodeTls,
+    stream: Stream,
+    peer: SocketAddr,
+) -> Option<Channel> {
+    let limit = HANDSHAKE_TIMEOUT.min(port.limits.idle_max);
+    let accepted = tokio::select! {
+        accepted = tokio::time::timeout(limit, Channel::accept(stream, tls.server())) => accepted,
+        () = port.draining() => return None,
+    };
+    let failed = |error: &io::Error| {
+        tracing::debug!(%peer, %error, "TLS handshake failed");
+        port.metrics.record_disconnect(DisconnectReason::Tls);
+    };
+    accepted.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(failed).ok()
 }
 
 /// Removes the connection from the client list, even if its task is dropped.
@@ -384,14 +433,6 @@ impl<C: Commands> Port<C> {
     pub(super) fn draining(&self) -> impl Future<Output = ()> + Send + use<C> {
         let mut draining = self.draining.subscribe();
         async move { drop(draining.wait_for(|draining| *draining).await) }
-    }
-
-    pub(super) fn is_auth_disabled(&self) -> bool {
-        matches!(self.writes, WriteAccess::Open)
-    }
-
-    pub(super) fn allows(&self, token: &[u8]) -> bool {
-        self.writes.allows(Some(token))
     }
 
     pub(super) fn deadline(&self, now: Mono) -> Deadline {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seawall_policy::Mono;
 
+use super::access::Identity;
 use super::encoder::Protocol;
 
 /// Maximum length of a client name, library name or library version. Redis has no limit.
@@ -19,8 +20,7 @@ pub struct Session {
     pub(super) client: Arc<ClientInfo>,
     /// The protocol version in use.
     pub protocol: Protocol,
-    /// The client has presented a token, or none is required.
-    pub(super) is_authenticated: bool,
+    pub(super) identity: Identity,
     /// Between `MULTI` and `EXEC` or `DISCARD`, where commands are rejected.
     pub(super) in_multi: bool,
 }

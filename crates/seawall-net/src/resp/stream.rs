@@ -196,6 +196,11 @@ impl Stream {
     pub(super) fn flush(&self) -> Poll<io::Result<()>> {
         self.0.flush()
     }
+
+    /// Ends the output, after a [`Stream::flush`].
+    pub(super) fn shutdown_write(&self) -> io::Result<()> {
+        self.0.tcp.shutdown(Shutdown::Write)
+    }
 }
 
 impl Drop for Stream {

@@ -108,6 +108,10 @@ impl Commands for GraphCommands {
         ("seawall", env!("CARGO_PKG_VERSION"))
     }
 
+    fn system(&self) -> &'static str {
+        "graph"
+    }
+
     fn specs(&self) -> &'static [Spec] {
         SPECS
     }

@@ -3,6 +3,7 @@
 mod codec;
 mod differential;
 mod redis;
+mod secure;
 mod server;
 
 use std::net::SocketAddr;
@@ -63,6 +64,10 @@ impl Commands for TestCommands {
 
     fn name(&self) -> (&'static str, &'static str) {
         ("shelf", "1")
+    }
+
+    fn system(&self) -> &'static str {
+        "graph"
     }
 
     fn specs(&self) -> &'static [Spec] {
@@ -154,7 +159,10 @@ impl TestServer {
     }
 
     pub(crate) async fn with(limits: Limits, writes: WriteAccess, in_flight_max: usize) -> TestServer {
-        let host = host();
+        TestServer::on_host(host(), limits, writes, in_flight_max).await
+    }
+
+    async fn on_host(host: Host, limits: Limits, writes: WriteAccess, in_flight_max: usize) -> TestServer {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let release = Arc::new(Semaphore::new(0));
