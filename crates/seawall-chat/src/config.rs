@@ -149,6 +149,12 @@ impl Config {
     pub fn gateway_url(&self, listen_addr: SocketAddr) -> String {
         if self.gateway_url.is_empty() { format!("ws://{listen_addr}") } else { self.gateway_url.clone() }
     }
+
+    /// Like [`Config::gateway_url`], with `wss` if the process has TLS.
+    pub(crate) fn gateway_url_on(&self, listen_addr: SocketAddr, node: &seawall_net::node::Node) -> String {
+        let is_wss = self.gateway_url.is_empty() && node.tls.is_some();
+        if is_wss { format!("wss://{listen_addr}") } else { self.gateway_url(listen_addr) }
+    }
 }
 
 fn is_gateway_url(url: &str) -> bool {

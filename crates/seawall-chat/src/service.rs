@@ -48,7 +48,7 @@ impl Service {
         let search = Search::start(storage.clone(), owner.clone(), &data_dir, host);
         let parts = HubParts {
             config: config.clone(),
-            url: config.gateway_url(listen_addr),
+            url: config.gateway_url_on(listen_addr, host.node()),
             data_dir,
             storage: storage.clone(),
             owner: owner.clone(),

@@ -97,7 +97,7 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
         degradation: service.degradation.clone(),
         sessions: Some(sessions),
         hub: Some(service.hub.clone()),
-        gateway_url: config.gateway_url(listen_addr),
+        gateway_url: config.gateway_url_on(listen_addr, host.node()),
         identify_max: config.identify_max,
         body_max: config.body_max,
         rates: config.rates.clone(),
