@@ -3,12 +3,16 @@
 //! Bytes that the socket does not accept are buffered, and the connection's own task writes them when it
 //! becomes writable. Meanwhile dispatches stay in the ring, so the buffer holds at most one write of
 //! dispatches and the responses to the client's few events.
+//!
+//! With TLS, the session holds one more write, encrypted, which counts as buffered output. Reads go through the
+//! same session, so they take the write lock.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seawall_net::exchange::Upgraded;
 use seawall_net::server::Connected;
+use seawall_net::transport::TlsSession;
 use seawall_net::ws::{Opcode, close_frame, header};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -45,6 +49,7 @@ struct WriteState {
     buffer: Vec<u8>,
     offset: usize,
     phase: Phase,
+    tls: Option<TlsSession>,
 }
 
 /// Exclusive access to the write half.
@@ -56,19 +61,35 @@ pub(super) struct WriteGuard<'a> {
 impl Connection {
     /// Takes over an upgraded connection. Also returns the bytes that the client sent before the upgrade
     /// completed.
-    pub(super) fn new(upgraded: Upgraded, codec: Codec) -> (Connection, bytes::Bytes) {
+    pub(super) fn new(mut upgraded: Upgraded, codec: Codec) -> (Connection, bytes::Bytes) {
+        let tls = upgraded.take_tls().map(TlsSession::new);
         let Upgraded { stream, unread, connected, .. } = upgraded;
-        (Connection::from_stream(stream, codec, Some(connected)), unread)
+        let conn = Connection::from_stream(stream, codec, Some(connected));
+        conn.writer().state.tls = tls;
+        (conn, unread)
     }
 
     /// Wraps a stream. `connected` keeps it counted toward the server's connection limit.
     pub(super) fn from_stream(stream: TcpStream, codec: Codec, connected: Option<Connected>) -> Connection {
-        let state = WriteState { codec, buffer: Vec::new(), offset: 0, phase: Phase::Open };
+        let state = WriteState { codec, buffer: Vec::new(), offset: 0, phase: Phase::Open, tls: None };
         Connection { stream, state: Mutex::new(state), wake: Notify::new(), _connected: connected }
     }
 
     pub(super) fn writer(&self) -> WriteGuard<'_> {
         WriteGuard { conn: self, state: self.state.lock().unwrap_or_else(PoisonError::into_inner) }
+    }
+
+    /// Reads the available input without waiting. 0 means end of stream.
+    pub(super) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Some(tls) = &mut self.writer().state.tls {
+            return tls.read(&mut Socket(&self.stream), buffer);
+        }
+        self.stream.try_read(buffer)
+    }
+
+    /// Whether the TLS session holds input, for which the socket will not become readable.
+    pub(super) fn has_input(&self) -> bool {
+        self.writer().state.tls.as_ref().is_some_and(TlsSession::has_input)
     }
 
     /// Sends a payload that is not from the ring.
@@ -154,6 +175,12 @@ impl Connection {
     /// Writes as much buffered output as the socket accepts.
     pub(super) fn write_buffered(&self) {
         let mut writer = self.writer();
+        if let Some(tls) = &mut writer.state.tls
+            && tls.flush(&mut Socket(&self.stream)).is_err_and(|e| e.kind() != io::ErrorKind::WouldBlock)
+        {
+            drop(writer);
+            return self.abort();
+        }
         let buffer = std::mem::take(&mut writer.state.buffer);
         let offset = std::mem::take(&mut writer.state.offset);
         if let Some(rest) = buffer.get(offset..).filter(|rest| !rest.is_empty()) {
@@ -176,13 +203,24 @@ impl Connection {
     }
 }
 
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        if let (Some(tls), Phase::Closing(_)) = (&mut state.tls, state.phase) {
+            tls.close(&mut Socket(&self.stream));
+        }
+    }
+}
+
 impl WriteGuard<'_> {
     pub(super) fn codec(&mut self) -> &mut Codec {
         &mut self.state.codec
     }
 
     pub(super) fn has_buffered(&self) -> bool {
-        self.state.offset < self.state.buffer.len()
+        let WriteState { buffer, offset, phase, tls, .. } = &*self.state;
+        *offset < buffer.len()
+            || (*phase != Phase::Broken && tls.as_ref().is_some_and(TlsSession::has_output))
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -194,14 +232,14 @@ impl WriteGuard<'_> {
         if self.state.phase != Phase::Open {
             return;
         }
-        let written = if self.has_buffered() { 0 } else { self.try_write(frames) };
-        let Some(rest) = frames.get(written..).filter(|rest| !rest.is_empty()) else { return };
-        if self.state.phase == Phase::Broken {
+        let buffered = self.state.buffer.len() - self.state.offset;
+        let written = if buffered > 0 { 0 } else { self.try_write(frames) };
+        let rest = &frames[written..];
+        if self.state.phase == Phase::Broken || (rest.is_empty() && !self.has_buffered()) {
             return;
         }
         // The limit does not apply to a write into an empty buffer, so a single frame may have any size.
-        if self.has_buffered() && self.state.buffer.len() - self.state.offset + rest.len() > BUFFER_BYTES_MAX
-        {
+        if buffered > 0 && buffered + rest.len() > BUFFER_BYTES_MAX {
             self.state.phase = Phase::Broken;
             self.state.buffer = Vec::new();
         } else {
@@ -210,11 +248,15 @@ impl WriteGuard<'_> {
         self.conn.wake.notify_one();
     }
 
-    /// Returns the number of bytes that the socket accepted.
+    /// Returns the number of bytes that the socket or the TLS session accepted.
     fn try_write(&mut self, bytes: &[u8]) -> usize {
         let mut written = 0;
         while written < bytes.len() {
-            match self.conn.stream.try_write(&bytes[written..]) {
+            let accepted = match &mut self.state.tls {
+                None => self.conn.stream.try_write(&bytes[written..]),
+                Some(tls) => tls.write(&mut Socket(&self.conn.stream), &bytes[written..]),
+            };
+            match accepted {
                 Ok(n) => written += n,
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -226,5 +268,28 @@ impl WriteGuard<'_> {
             }
         }
         written
+    }
+}
+
+/// A socket as the TLS session expects it.
+struct Socket<'a>(&'a TcpStream);
+
+impl io::Read for Socket<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.try_read(buffer)
+    }
+}
+
+impl io::Write for Socket<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(records)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -260,6 +260,9 @@ impl ConnectionHandler {
         if conn.phase() != Phase::Open {
             return false;
         }
+        if conn.has_input() {
+            return self.read_available(conn, reader, inbound);
+        }
         let interest =
             if conn.has_buffered() { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
         let ready = tokio::select! {
@@ -282,7 +285,7 @@ impl ConnectionHandler {
         inbound: &mut VecDeque<Inbound>,
     ) -> bool {
         let mut buffer = [0; READ_BYTES];
-        match conn.stream.try_read(&mut buffer) {
+        match conn.try_read(&mut buffer) {
             Ok(0) => false,
             Ok(n) => {
                 self.decode_bytes(conn, reader, &mut buffer[..n], inbound);
@@ -387,14 +390,14 @@ async fn finish_close(conn: &Connection, cause: CloseCause) {
     if matches!(cause, CloseCause::ByClient(_)) {
         return;
     }
-    while conn.stream.readable().await.is_ok() && discard_input(conn) {}
+    while (conn.has_input() || conn.stream.readable().await.is_ok()) && discard_input(conn) {}
 }
 
 /// Discards input. Returns false once the peer has closed. Not `async`, so that the buffer stays out of the
 /// future.
 fn discard_input(conn: &Connection) -> bool {
     let mut buffer = [0; READ_BYTES];
-    match conn.stream.try_read(&mut buffer) {
+    match conn.try_read(&mut buffer) {
         Ok(0) => false,
         // Detect a close frame by its first byte. A decoder is not worth it: EOF follows anyway.
         Ok(n) => buffer[..n].first().is_none_or(|first_byte| first_byte & 0x0f != 0x08),

@@ -9,16 +9,20 @@ use futures_util::StreamExt;
 use seawall_net::admission::Admission;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upgraded, Upstream};
 use seawall_net::host::Host;
-use seawall_net::listeners::Purpose;
+use seawall_net::listeners::{Exposure, Listeners, Purpose};
+use seawall_net::node::Node;
 use seawall_net::server::{Limits, Server};
+use seawall_net::tls::NodeTls;
+use seawall_net::transport::Stream;
 use seawall_net::ws;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Mono, Wall};
 use seawall_store::{Batch, Files, Op, Options, Position};
+use seawall_testkit::tls::Authority;
 use seawall_testkit::wait::HANG;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -67,7 +71,7 @@ impl Exchange for UpgradeCollector {
     }
 }
 
-type Socket = WebSocketStream<TcpStream>;
+type Socket = WebSocketStream<Stream>;
 
 struct Fixture {
     hub: TestHub,
@@ -88,8 +92,11 @@ impl Drop for Fixture {
 impl Fixture {
     /// Makes Ann a member of `guilds`, each given with its channels' sizes in KiB.
     async fn new(config: Config, guilds: &[(Id, &[usize])]) -> Fixture {
+        Fixture::on_host(seawall_testkit::host("chat"), config, guilds).await
+    }
+
+    async fn on_host(host: Host, config: Config, guilds: &[(Id, &[usize])]) -> Fixture {
         let data = tempfile::tempdir().unwrap();
-        let host = seawall_testkit::host("chat");
         let clock = host.clock.clone();
         let files =
             Files::new(Options { data: data.path().to_owned(), clock, seed: 7, plants: Default::default() });
@@ -164,11 +171,15 @@ impl Fixture {
         }
     }
 
-    /// Returns both ends of a connection whose client has a small receive buffer.
+    /// Returns both ends of a connection whose client, without TLS, has a small receive buffer.
     async fn connect(&mut self) -> (Socket, Arc<Connection>) {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_recv_buffer_size(4096).unwrap();
-        let stream = socket.connect(self.addr).await.unwrap();
+        let stream = if self.host.node().tls.is_some() {
+            self.host.node().connector().connect(self.addr).await.unwrap()
+        } else {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.set_recv_buffer_size(4096).unwrap();
+            Stream::Plain(socket.connect(self.addr).await.unwrap())
+        };
         let url = format!("ws://{}/", self.addr);
         let client = tokio_tungstenite::client_async(url, stream);
         let (client, upgraded) = tokio::join!(client, self.upgrades.recv());
@@ -253,8 +264,19 @@ async fn lagged_session_does_not_skip_entries() {
 
 #[tokio::test]
 async fn large_guilds_reach_a_slow_client() {
+    send_large_guilds(seawall_testkit::host("chat")).await;
+}
+
+#[tokio::test]
+async fn large_guilds_reach_a_client_over_tls() {
+    let (host, ca, mut node) = (seawall_testkit::host("chat"), Authority::new(), Node::default());
+    node.tls = Some(NodeTls::load(seawall_testkit::node::files(&ca), host.clock.clone()).unwrap());
+    send_large_guilds(Host { listeners: Listeners::for_node(Exposure::default(), node), ..host }).await;
+}
+
+async fn send_large_guilds(host: Host) {
     let guilds = [1, 2, 3, 4, 5, 6].map(|id| (Id(id), &[900, 900, 900][..]));
-    let mut fixture = Fixture::new(Config::default(), &guilds).await;
+    let mut fixture = Fixture::on_host(host, Config::default(), &guilds).await;
     let (mut client, conn) = fixture.connect().await;
     let request = fixture.identify_request(intents::GUILDS);
     let reads = async {

@@ -14,15 +14,21 @@ use seawall_cluster::{Deps, Settings};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::{Failpoints, Host, Running};
 use seawall_net::listener_config::ListenerConfig;
+use seawall_net::listeners::{Exposure, Listeners};
+use seawall_net::node::Node;
+use seawall_net::tls::NodeTls;
+use seawall_net::transport::Stream;
 use seawall_policy::Clock;
 use seawall_policy::rate::{Per, Policy, Rate};
 use seawall_policy::shed::Step;
 use seawall_policy::{degradation, shed};
 use seawall_store::{Files, Options};
-use seawall_testkit::http::request;
+use seawall_testkit::http::{Response, encode, request};
+use seawall_testkit::tls::Authority;
 pub(crate) use seawall_testkit::wait::HANG;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -83,16 +89,31 @@ impl Process {
         process
     }
 
+    /// Like [`Process::standalone`], on a TLS port.
+    pub(crate) async fn with_tls(config: Config) -> Process {
+        let (data, ca, mut node) = (tempfile::tempdir().unwrap(), Authority::new(), Node::default());
+        node.tls =
+            Some(NodeTls::load(seawall_testkit::node::files(&ca), Arc::new(SystemClock::new())).unwrap());
+        let mut process = Process::start_node(data.path(), config, &[], node).await;
+        process.data = Some(data);
+        process
+    }
+
     pub(crate) async fn start(data: &Path) -> Process {
         Process::start_with(data, config(), &[]).await
     }
 
     pub(crate) async fn start_with(data: &Path, config: Config, failpoints: &[&str]) -> Process {
+        Process::start_node(data, config, failpoints, Node::default()).await
+    }
+
+    async fn start_node(data: &Path, config: Config, failpoints: &[&str], node: Node) -> Process {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let failpoints: Vec<String> = failpoints.iter().map(|p| (*p).to_owned()).collect();
         let host = Host {
             clock: clock.clone(),
+            listeners: Listeners::for_node(Exposure::default(), node),
             workers: 2,
             seed: random_seed(),
             plants: Failpoints::new(&failpoints).unwrap(),
@@ -140,7 +161,18 @@ impl Process {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let auth = if token.is_empty() { String::new() } else { format!("Authorization: Bot {token}\r\n") };
         let headers = format!("{auth}Content-Type: application/json\r\n");
-        let response = request(self.addr, method, &format!("/api/{path}"), &headers, body.as_bytes()).await;
+        let path = format!("/api/{path}");
+        let response = if self.host.node().tls.is_some() {
+            let mut stream = self.host.node().connector().connect(self.addr).await.unwrap();
+            let bytes = encode(method, &path, &format!("Connection: close\r\n{headers}"), body.as_bytes());
+            stream.write_all(&bytes).await.unwrap();
+            stream.flush().await.unwrap();
+            let mut received = Vec::new();
+            timeout(HANG, stream.read_to_end(&mut received)).await.unwrap().unwrap();
+            Response::parse(&received).unwrap()
+        } else {
+            request(self.addr, method, &path, &headers, body.as_bytes()).await
+        };
         (response.status, response.json())
     }
 
@@ -259,7 +291,7 @@ impl Decompressor {
 }
 
 pub(crate) struct Client {
-    socket: WebSocketStream<TcpStream>,
+    socket: WebSocketStream<Stream>,
     decompressor: Decompressor,
     /// The last sequence number received.
     pub(crate) seq: u64,
@@ -276,21 +308,22 @@ impl Client {
     }
 
     pub(crate) async fn connect_raw(addr: SocketAddr, query: &str) -> Client {
-        Client::from_stream(TcpStream::connect(addr).await.unwrap(), addr, query).await
+        Client::from_stream(Stream::Plain(TcpStream::connect(addr).await.unwrap()), addr, query).await
     }
 
     /// Opens a session over a socket with a small receive buffer.
     pub(crate) async fn with_small_buffer(addr: SocketAddr, user: &TestUser, intents: u64) -> Client {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(4096).unwrap();
-        let mut client = Client::from_stream(socket.connect(addr).await.unwrap(), addr, "?v=10").await;
+        let mut client =
+            Client::from_stream(Stream::Plain(socket.connect(addr).await.unwrap()), addr, "?v=10").await;
         client.next().await;
         client.identify(user, intents).await;
         client.next_dispatch("GUILD_CREATE").await;
         client
     }
 
-    async fn from_stream(stream: TcpStream, addr: SocketAddr, query: &str) -> Client {
+    pub(crate) async fn from_stream(stream: Stream, addr: SocketAddr, query: &str) -> Client {
         let url = format!("ws://{addr}/{query}");
         let (socket, _) = tokio_tungstenite::client_async(url, stream).await.unwrap();
         let decompressor = if query.contains("zlib") {
@@ -440,6 +473,11 @@ impl Client {
 
     /// The raw socket, for tests that violate the protocol.
     pub(crate) fn into_socket(self) -> TcpStream {
+        let Stream::Plain(tcp) = self.into_stream() else { panic!("the connection is encrypted") };
+        tcp
+    }
+
+    pub(crate) fn into_stream(self) -> Stream {
         self.socket.into_inner()
     }
 }

@@ -11,6 +11,7 @@ mod gateway_payloads;
 mod gateway_resume;
 mod gateway_rules;
 mod gateway_support;
+mod gateway_tls;
 mod owner_failover;
 mod owner_guilds;
 mod owner_permissions;
