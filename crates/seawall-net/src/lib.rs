@@ -28,6 +28,7 @@ pub mod probe;
 pub mod problem;
 pub mod process;
 pub mod random;
+pub mod resolve;
 pub mod resp;
 pub mod routes;
 pub mod server;

@@ -1,5 +1,6 @@
 //! This process as a member of a cluster: its certificate, the tokens it accepts and presents, and its address.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -19,11 +20,22 @@ pub struct Node {
     pub anonymous_reads: bool,
     /// The address at which other machines reach this one.
     pub advertise: Option<IpAddr>,
+    /// The registries as `host:port`. Unless empty, they replace the IP addresses in the discovery settings.
+    pub registries: Vec<String>,
+    /// The same for each service's static addresses.
+    pub static_services: BTreeMap<String, Vec<String>>,
 }
 
 impl Default for Node {
     fn default() -> Node {
-        Node { tls: None, tokens: Arc::default(), anonymous_reads: true, advertise: None }
+        Node {
+            tls: None,
+            tokens: Arc::default(),
+            anonymous_reads: true,
+            advertise: None,
+            registries: Vec::new(),
+            static_services: BTreeMap::new(),
+        }
     }
 }
 
