@@ -6,32 +6,25 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::Method;
 use seawall_net::client::Client;
-use seawall_net::host::chain;
+use seawall_net::node::Node;
 use seawall_net::tasks::Tasks;
-use seawall_policy::{Clock, Rng};
+use seawall_policy::Clock;
 use seawall_store::{ShardMap, ShardMapStore};
-use serde::Deserialize;
 
-use crate::discovery::{Settings, back_off, write_json_atomically};
+use crate::discovery::registries::{Cursor, RegistryList};
+use crate::discovery::{KeyValue, Registries, Settings, write_json_atomically};
 
 /// Prefix of the registry keys; the set's name follows.
 pub const PREFIX: &str = "seawall/shards/";
 
-/// Timeout of one registry request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Largest response body read. A map of 1,024 shards is about 100 KiB.
-const BODY_MAX: usize = 1024 * 1024;
 /// Compare-and-set attempts per update. Each lost race brings the stored map closer to ours.
 const CAS_ATTEMPTS_MAX: usize = 16;
 
@@ -42,7 +35,19 @@ const BACKGROUND_PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Returns the registry-backed shard map store for this installation. Calls to it block.
 #[must_use]
 pub fn maps(settings: Settings, clock: Arc<dyn Clock>, seed: u64) -> Box<ShardMapStore> {
-    let registry = Arc::new(Registry { settings, clock, seed });
+    maps_for_node(settings, &Node::default(), clock, seed)
+}
+
+/// Like [`maps`], with the certificate, tokens and registries of `node`.
+#[must_use]
+pub fn maps_for_node(
+    settings: Settings,
+    node: &Node,
+    clock: Arc<dyn Clock>,
+    seed: u64,
+) -> Box<ShardMapStore> {
+    let list = RegistryList::new(&settings, node, clock, seed);
+    let registry = Arc::new(Registry { list, cache_dir: settings.cache_dir });
     Box::new(move |set, update, timeout| registry.sync(set, update, timeout))
 }
 
@@ -71,17 +76,8 @@ fn read_cache(file: &Path) -> Option<ShardMap> {
 
 /// A client for any of the configured registries.
 struct Registry {
-    settings: Settings,
-    clock: Arc<dyn Clock>,
-    seed: u64,
-}
-
-/// A key-value entry in Consul's API format.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Entry {
-    value: Option<String>,
-    modify_index: u64,
+    list: Arc<RegistryList>,
+    cache_dir: PathBuf,
 }
 
 impl Registry {
@@ -91,7 +87,7 @@ impl Registry {
         update: Option<&ShardMap>,
         timeout: Duration,
     ) -> Result<Option<ShardMap>, String> {
-        let file = self.settings.cache_dir.join(format!("shards-{set}.json"));
+        let file = self.cache_dir.join(format!("shards-{set}.json"));
         let cached = read_cache(&file);
         let map = match self.publish(set, cached.as_ref(), update, timeout) {
             Ok(map) => map,
@@ -106,7 +102,7 @@ impl Registry {
         };
         if map != cached
             && let Some(map) = &map
-            && let Err(error) = write_json_atomically(&self.settings.cache_dir, &file, map)
+            && let Err(error) = write_json_atomically(&self.cache_dir, &file, map)
         {
             tracing::warn!(set, %error, "cannot cache the shard map for starting without a registry");
         }
@@ -124,23 +120,21 @@ impl Registry {
     ) -> Result<Option<ShardMap>, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
-        let client = Client::new(self.clock.clone(), Tasks::new(runtime.handle().clone()));
+        let (clock, tasks) = (&self.list.clock, Tasks::new(runtime.handle().clone()));
+        let client = Client::with_connector(clock.clone(), tasks, self.list.node.connector());
+        let registries = Registries::new(self.list.clone(), client);
         runtime.block_on(async {
-            let (deadline, mut rng) = (self.clock.now() + timeout, Rng::new(self.seed));
-            let mut failures = 0;
+            let (deadline, mut cursor) = (clock.now() + timeout, Cursor::default());
             loop {
-                let mut reason = "no registry is configured".to_owned();
-                for addr in &self.settings.config.registry {
-                    match self.merge_with_cas(&client, *addr, set, cached, update).await {
-                        Ok(map) => return Ok(map),
-                        Err(error) => reason = format!("{addr}: {error}"),
-                    }
-                }
-                if self.clock.now() >= deadline {
+                let reason = match merge_with_cas(&registries, &mut cursor, set, cached, update).await {
+                    Ok(map) => return Ok(map),
+                    Err(reason) => reason,
+                };
+                let pause = registries.advance(&mut cursor);
+                if registries.has_tried_all(&cursor) && clock.now() >= deadline {
                     return Err(reason);
                 }
-                failures += 1;
-                tokio::time::sleep(back_off(failures, &mut rng)).await;
+                tokio::time::sleep(pause).await;
             }
         })
     }
@@ -165,69 +159,29 @@ impl Registry {
             tracing::warn!(set, %error, "cannot publish the shard map; the next start will retry");
         }
     }
-
-    async fn merge_with_cas(
-        &self,
-        client: &Client,
-        addr: SocketAddr,
-        set: &str,
-        cached: Option<&ShardMap>,
-        update: Option<&ShardMap>,
-    ) -> Result<Option<ShardMap>, String> {
-        for _ in 0..CAS_ATTEMPTS_MAX {
-            let (stored, index) = self.get(client, addr, set).await?;
-            let map = merge(stored.clone().or_else(|| cached.cloned()), update);
-            let Some(text) = map.as_ref().filter(|_| map != stored) else { return Ok(map) };
-            let text = serde_json::to_vec(text).map_err(|error| error.to_string())?;
-            let path = format!("{PREFIX}{set}?cas={index}");
-            let response = self.call(client, addr, Method::PUT, &path, text.into()).await?;
-            match response.status() {
-                StatusCode::OK if response.body().starts_with(b"true") => return Ok(map),
-                StatusCode::OK => {}
-                status => return Err(format!("registry returned {status}")),
-            }
-        }
-        Err("too many concurrent updates to the key".to_owned())
-    }
-
-    /// Returns the stored map and the index to use for compare-and-set.
-    async fn get(
-        &self,
-        client: &Client,
-        addr: SocketAddr,
-        set: &str,
-    ) -> Result<(Option<ShardMap>, u64), String> {
-        let path = format!("{PREFIX}{set}?consistent");
-        let response = self.call(client, addr, Method::GET, &path, Bytes::new()).await?;
-        match response.status() {
-            StatusCode::NOT_FOUND => Ok((None, 0)),
-            StatusCode::OK => {
-                let map = parse_entry(response.body());
-                let (map, index) =
-                    map.map_err(|reason| format!("key {PREFIX}{set} is not a shard map: {reason}"))?;
-                Ok((Some(map), index))
-            }
-            status => Err(format!("registry returned {status}")),
-        }
-    }
-
-    async fn call(
-        &self,
-        client: &Client,
-        addr: SocketAddr,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Response<Bytes>, String> {
-        let request = self.settings.request(method, addr, &format!("/v1/kv/{path}"));
-        let request = request.body(body).map_err(|error| error.to_string())?;
-        client.call(addr, request, REQUEST_TIMEOUT, BODY_MAX).await.map_err(|error| chain(&error))
-    }
 }
 
-/// Parses a `/v1/kv/KEY` response into the map and the key's modify index.
-fn parse_entry(body: &[u8]) -> Result<(ShardMap, u64), Box<dyn std::error::Error>> {
-    let [entry] = serde_json::from_slice::<[Entry; 1]>(body)?;
-    let map = serde_json::from_slice(&STANDARD.decode(entry.value.unwrap_or_default())?)?;
-    Ok((map, entry.modify_index))
+async fn merge_with_cas(
+    registries: &Registries,
+    cursor: &mut Cursor,
+    set: &str,
+    cached: Option<&ShardMap>,
+    update: Option<&ShardMap>,
+) -> Result<Option<ShardMap>, String> {
+    let path = KeyValue::path(&format!("{PREFIX}{set}"));
+    for _ in 0..CAS_ATTEMPTS_MAX {
+        let response =
+            registries.attempt(cursor, Method::GET, &format!("{path}?consistent"), Bytes::new()).await?;
+        let entry = KeyValue::parse(&response)?.pop();
+        let stored = entry.as_ref().map(|entry| serde_json::from_slice::<ShardMap>(&entry.value)).transpose();
+        let stored = stored.map_err(|error| format!("key {PREFIX}{set} is not a shard map: {error}"))?;
+        let map = merge(stored.clone().or_else(|| cached.cloned()), update);
+        let Some(text) = map.as_ref().filter(|_| map != stored) else { return Ok(map) };
+        let text = serde_json::to_vec(text).map_err(|error| error.to_string())?;
+        let path = format!("{path}?cas={}", entry.map_or(0, |entry| entry.modify_index));
+        if registries.attempt(cursor, Method::PUT, &path, text.into()).await?.body().starts_with(b"true") {
+            return Ok(map);
+        }
+    }
+    Err("too many concurrent updates to the key".to_owned())
 }

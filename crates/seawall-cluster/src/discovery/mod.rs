@@ -9,11 +9,14 @@
 //!
 //! ## Not covered
 //!
-//! Picking instances and tracking their health is the job of a [`Pool`] or a balancer. The registries
-//! themselves are in a pool, so all watches in this process stop calling one that does not respond.
+//! Picking instances and tracking their health is the job of a [`Pool`](crate::pool::Pool) or a balancer.
 
 mod cache;
+mod keys;
 mod register;
+pub(crate) mod registries;
+mod same_store;
+mod section;
 mod watch_loop;
 mod wire;
 
@@ -23,19 +26,22 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, HOST};
-use http::{Method, Request, request};
 use seawall_net::client::Client;
 use seawall_net::host::Host;
-use seawall_policy::{Wall, breaker};
+use seawall_net::resolve::Resolver;
+use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::pool::Pool;
 use cache::CachedInstances;
 pub(crate) use cache::write_json_atomically;
-pub use register::Registration;
-pub(crate) use watch_loop::back_off;
+pub use keys::{KeyValue, Keys};
+pub use register::{PEER_TLS_KEY, Registration};
+pub use registries::Registries;
+use registries::RegistryList;
+use same_store::StoreGuard;
+pub use section::Section;
+use wire::Listed;
 
 /// Services one client can watch. Further watches get the static list and log a warning.
 const SERVICES_MAX: usize = 1_024;
@@ -160,13 +166,17 @@ pub enum Freshness {
 
 /// The discovery client of a system, created at each start. Cheap to clone.
 #[derive(Clone)]
-pub struct Discovery(Arc<Inner>);
+pub struct Discovery {
+    inner: Arc<Inner>,
+    /// Set by [`Discovery::for_store`].
+    store: Option<Arc<StoreGuard>>,
+}
 
 struct Inner {
     settings: Settings,
     host: Host,
-    client: Client,
-    registries: Pool,
+    registries: Registries,
+    resolver: Resolver,
     watched: Mutex<HashMap<String, watch::Receiver<Snapshot>>>,
 }
 
@@ -174,21 +184,26 @@ impl Discovery {
     /// Creates a client. It sends no requests until a service is watched or registered.
     #[must_use]
     pub fn start(settings: Settings, host: &Host) -> Discovery {
-        let client = Client::for_peers(host);
-        let registries = Pool::new(breaker::Policy::ratio_or_consecutive());
-        registries.set(settings.config.registry.iter().copied());
+        let list = RegistryList::new(&settings, host.node(), host.clock.clone(), host.seed);
+        let (resolver, registries) = (list.resolver.clone(), Registries::new(list, Client::for_peers(host)));
         let (host, watched) = (host.clone(), Mutex::default());
-        Discovery(Arc::new(Inner { settings, host, client, registries, watched }))
+        Discovery { inner: Arc::new(Inner { settings, host, registries, resolver, watched }), store: None }
+    }
+
+    /// The client for any other request or blocking query.
+    #[must_use]
+    pub fn registries(&self) -> &Registries {
+        &self.inner.registries
     }
 
     /// Watches the instances of `service`. Callers that watch the same service share one watch.
     #[must_use]
     pub fn watch(&self, service: &str) -> watch::Receiver<Snapshot> {
-        let mut watched = self.0.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.inner.watched.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(existing) = watched.get(service) {
             return existing.clone();
         }
-        let (sender, receiver) = watch::channel(self.0.settings.fallback(service));
+        let (sender, receiver) = watch::channel(self.inner.settings.fallback(service));
         if watched.len() >= SERVICES_MAX {
             tracing::warn!(service, SERVICES_MAX, "too many services watched, using the static list");
             return receiver;
@@ -196,7 +211,10 @@ impl Discovery {
         watched.insert(service.to_owned(), receiver.clone());
         let this = self.clone();
         let service = service.to_owned();
-        self.0.host.tasks.critical("discovery-watch", async move { this.run_watch(service, sender).await });
+        self.inner
+            .host
+            .tasks
+            .critical("discovery-watch", async move { this.run_watch(service, sender).await });
         receiver
     }
 
@@ -204,23 +222,22 @@ impl Discovery {
     pub fn register(&self, registration: Registration) {
         let this = self.clone();
         let task = async move { this.keep_registered(registration).await };
-        self.0.host.tasks.critical("discovery-register", task);
+        self.inner.host.tasks.critical("discovery-register", task);
     }
 }
 
-impl Settings {
-    /// Starts a request to a registry. Every request carries the token, because a registry may require one for reads.
-    pub(crate) fn request(&self, method: Method, registry: SocketAddr, path: &str) -> request::Builder {
-        let request = Request::builder().method(method).uri(path).header(HOST, registry.to_string());
-        match &self.token {
-            Some(token) => request.header(AUTHORIZATION, format!("Bearer {token}")),
-            None => request,
-        }
-    }
+/// Wakes the receivers only if the value differs, and returns whether it did.
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, next: T) -> bool {
+    sender.send_if_modified(|current| {
+        let changed = *current != next;
+        *current = next;
+        changed
+    })
+}
 
+impl Settings {
     /// The snapshot to publish while no registry responds.
-    fn without_registry(&self, service: &str, cached: Option<&CachedInstances>, now: Wall) -> Snapshot {
-        let Some(cached) = cached else { return self.fallback(service) };
+    fn without_registry(&self, cached: &CachedInstances, now: Wall) -> Snapshot {
         let age_ms = u128::try_from(now.0.saturating_sub(cached.since)).unwrap_or(0);
         let is_too_old = age_ms > self.config.stale_max.as_millis();
         if is_too_old && self.config.when_unreachable == WhenUnreachable::FailClosed {
@@ -234,18 +251,14 @@ impl Settings {
 
     /// The snapshot to publish until a registry has responded for the first time.
     fn fallback(&self, service: &str) -> Snapshot {
-        let Some(addrs) = self.config.fixed.get(service) else {
-            return Snapshot { instances: Arc::default(), freshness: Freshness::Unknown };
-        };
-        let instance = |addr: &SocketAddr| Instance {
-            id: format!("{service}-{addr}"),
-            addr: *addr,
-            weight: 1,
-            tags: Vec::new(),
-            meta: BTreeMap::new(),
-        };
-        Snapshot { instances: addrs.iter().map(instance).collect(), freshness: Freshness::Static }
+        let addrs = self.config.fixed.get(service).into_iter().flatten();
+        static_snapshot(addrs.map(|addr| Listed::fixed(service, addr.to_string()).at(*addr)).collect())
     }
+}
+
+fn static_snapshot(instances: Vec<Instance>) -> Snapshot {
+    let freshness = if instances.is_empty() { Freshness::Unknown } else { Freshness::Static };
+    Snapshot { instances: instances.into(), freshness }
 }
 
 #[cfg(test)]
@@ -294,10 +307,10 @@ mod tests {
         ] {
             let config = Config { when_unreachable, ..Config::default() };
             let settings = Settings { config, token: None, cache_dir: PathBuf::new() };
-            let snapshot = settings.without_registry("web", Some(&entry), Wall(age_ms));
+            let snapshot = settings.without_registry(&entry, Wall(age_ms));
             let found = (snapshot.instances.len(), snapshot.freshness);
             assert_eq!(found, (instances, freshness), "after {age_ms} ms");
-            assert_eq!(settings.without_registry("web", None, Wall(0)).freshness, Freshness::Unknown);
+            assert_eq!(settings.fallback("web").freshness, Freshness::Unknown);
         }
     }
 }

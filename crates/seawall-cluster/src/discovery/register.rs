@@ -11,17 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use seawall_net::host::chain;
-use seawall_policy::Rng;
 use serde_json::json;
+use tokio::sync::watch;
 
-use super::Discovery;
-use super::watch_loop::back_off;
+use super::registries::Cursor;
+use super::{Discovery, same_store};
 
-/// Timeout of one registry request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Largest response body read. Responses are empty or one sentence.
-const BODY_MAX: usize = 64 * 1024;
+/// An instance has this key in its metadata if its port speaks TLS with a node's certificate.
+pub const PEER_TLS_KEY: &str = "seawall-peer-tls";
+const REGISTER_PATH: &str = "/v1/agent/service/register";
 /// Two heartbeats may be lost before the instance is considered dead.
 const HEARTBEATS_PER_TTL: u32 = 3;
 /// The registry deregisters a critical instance after this time, the minimum that Consul's API allows.
@@ -71,76 +69,81 @@ impl Registration {
 }
 
 impl Discovery {
-    pub(super) async fn keep_registered(&self, registration: Registration) {
-        let tasks = &self.0.host.tasks;
-        let mut rng = Rng::new(self.0.host.seed);
-        let mut failures: u32 = 0;
-        // Stick to a registry that responds; move to the next only after a failure.
-        let mut registry_index: usize = 0;
-        let mut registered = false;
-        let id = utf8_percent_encode(&registration.id, NON_ALPHANUMERIC);
-        let pass = format!("/v1/agent/check/pass/service%3A{id}");
-        let deregister = format!("/v1/agent/service/deregister/{id}");
-        while !tasks.is_stopping() {
-            let result = if registered {
-                self.put(&mut registry_index, &pass, Bytes::new()).await
-            } else {
-                self.put(&mut registry_index, "/v1/agent/service/register", registration.body()).await
-            };
-            let pause = match result {
-                Ok(StatusCode::OK) => {
-                    if !registered {
-                        tracing::info!(service = registration.service, id = registration.id, "registered");
-                    }
-                    (registered, failures) = (true, 0);
-                    registration.ttl / HEARTBEATS_PER_TTL
-                }
-                // The registry does not know this instance: register again immediately.
-                Ok(StatusCode::NOT_FOUND) if registered => {
-                    registered = false;
-                    Duration::ZERO
-                }
-                failure => {
-                    let reason = failure.map_or_else(|e| e, |status| format!("registry returned {status}"));
-                    registry_index += 1;
-                    failures += 1;
-                    if failures == 1 {
-                        let id = &registration.id;
-                        tracing::warn!(id, reason, "registry unreachable, continuing unregistered");
-                    }
-                    // A longer pause could let the TTL expire.
-                    back_off(failures, &mut rng).min(registration.ttl / HEARTBEATS_PER_TTL)
-                }
-            };
-            tasks.sleep(pause).await;
+    pub(super) async fn keep_registered(&self, mut registration: Registration) {
+        let host = &self.inner.host;
+        if host.node().tls.is_some() {
+            registration.meta.insert(PEER_TLS_KEY.to_owned(), "true".to_owned());
         }
-        if registered {
-            match self.put(&mut registry_index, &deregister, Bytes::new()).await {
-                Ok(_) => tracing::info!(service = registration.service, id = registration.id, "deregistered"),
-                Err(reason) => tracing::warn!(
-                    id = registration.id,
-                    reason,
-                    "cannot deregister; the registration will expire"
-                ),
+        let (_always, mut is_admitted) = watch::channel(Some(true));
+        if let Some(store) = &self.store {
+            registration.meta.insert(same_store::META_KEY.to_owned(), store.id.clone());
+            is_admitted = store.is_admitted.clone();
+        }
+        let mut cursor = Cursor::default();
+        while !host.tasks.is_stopping() {
+            if *is_admitted.borrow_and_update() != Some(true) {
+                tokio::select! {
+                    Ok(()) = is_admitted.changed() => {}
+                    _ = host.tasks.stopping() => {}
+                }
+            } else if self.send_heartbeats(&registration, &mut cursor, &mut is_admitted).await {
+                self.deregister(&registration, &mut cursor).await;
             }
         }
     }
 
-    /// Sends a PUT to the registry at `registry_index`, or to the next one whose breaker admits it, and
-    /// updates the index.
-    async fn put(&self, registry_index: &mut usize, path: &str, body: Bytes) -> Result<StatusCode, String> {
-        let settings = &self.0.settings;
-        let selection = self.0.registries.choose_from(*registry_index, self.0.host.clock.coarse());
-        let (index, selection) = selection.ok_or("no registry is configured")?;
-        *registry_index = index;
-        let registry = selection.addr();
-        let request = settings
-            .request(Method::PUT, registry, path)
-            .header(http::header::CONTENT_TYPE, "application/json");
-        let request = request.body(body).map_err(|e| e.to_string())?;
-        let response = self.0.client.call(registry, request, REQUEST_TIMEOUT, BODY_MAX).await;
-        let is_success = response.as_ref().is_ok_and(|response| !response.status().is_server_error());
-        self.report_outcome(selection, is_success);
-        Ok(response.map_err(|e| chain(&e))?.status())
+    /// Runs until the system stops or may no longer be registered. Returns whether it ever was.
+    async fn send_heartbeats(
+        &self,
+        registration: &Registration,
+        cursor: &mut Cursor,
+        is_admitted: &mut watch::Receiver<Option<bool>>,
+    ) -> bool {
+        let (tasks, registries) = (&self.inner.host.tasks, self.registries());
+        let id = utf8_percent_encode(&registration.id, NON_ALPHANUMERIC);
+        let (pass, interval) =
+            (format!("/v1/agent/check/pass/service%3A{id}"), registration.ttl / HEARTBEATS_PER_TTL);
+        let (mut is_registered, mut was_registered) = (false, false);
+        while !tasks.is_stopping() && *is_admitted.borrow_and_update() == Some(true) {
+            let (path, body) =
+                if is_registered { (&*pass, Bytes::new()) } else { (REGISTER_PATH, registration.body()) };
+            let reason = match registries.attempt(cursor, Method::PUT, path, body).await {
+                Ok(response) if response.status() == StatusCode::OK => {
+                    cursor.on_success(path);
+                    if !is_registered {
+                        tracing::info!(service = registration.service, id = registration.id, "registered");
+                    }
+                    (is_registered, was_registered) = (true, true);
+                    tokio::select! {
+                        _ = tasks.sleep(interval) => continue,
+                        Ok(()) = is_admitted.changed() => continue,
+                        // An instance on that registry's own node fails with it, before the next heartbeat.
+                        reason = registries.lost(cursor) => reason,
+                    }
+                }
+                // The registry does not know this instance: register again immediately.
+                Ok(_) if is_registered => {
+                    is_registered = false;
+                    continue;
+                }
+                Ok(response) => format!("registry returned {}", response.status()),
+                Err(reason) => reason,
+            };
+            // A longer pause could let the TTL expire.
+            tasks.sleep(registries.on_failure(cursor, path, &reason).min(interval)).await;
+        }
+        was_registered
+    }
+
+    async fn deregister(&self, Registration { service, id, .. }: &Registration, cursor: &mut Cursor) {
+        let path = format!("/v1/agent/service/deregister/{}", utf8_percent_encode(id, NON_ALPHANUMERIC));
+        let registries = self.registries();
+        while let Err(reason) = registries.attempt(cursor, Method::PUT, &path, Bytes::new()).await {
+            registries.advance(cursor);
+            if registries.has_tried_all(cursor) {
+                return tracing::warn!(id, reason, "cannot deregister; the registration will expire");
+            }
+        }
+        tracing::info!(service, id, "deregistered");
     }
 }

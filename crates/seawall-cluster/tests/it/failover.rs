@@ -144,7 +144,7 @@ fn broken() -> (SocketAddr, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn all_watches_skip_registry_after_five_consecutive_failures() {
+async fn new_watches_skip_a_failed_registry() {
     let ((broken, calls), alive) = (broken(), FakeRegistry::start());
     let cache = tempfile::tempdir().unwrap();
     let (discovery, _tasks) = client(vec![broken, alive.addr], cache.path());
@@ -154,5 +154,20 @@ async fn all_watches_skip_registry_after_five_consecutive_failures() {
         alive.wait_for_request(&format!("/s{service}?")).await;
     }
     let calls = calls.load(Ordering::Relaxed);
-    assert_eq!(calls, 5, "each watch queried the first registry until its breaker opened");
+    assert_eq!(calls, 1, "only the first watch queried the first registry");
+}
+
+#[tokio::test]
+async fn all_clients_leave_a_registry_that_accepts_and_never_responds() {
+    // Like a stopped process: the kernel completes each handshake.
+    let (stopped, alive) = (TcpListener::bind("127.0.0.1:0").unwrap(), FakeRegistry::start());
+    let cache = tempfile::tempdir().unwrap();
+    let (discovery, _tasks) = client(vec![stopped.local_addr().unwrap(), alive.addr], cache.path());
+    let (_web, mut keys) = (discovery.watch("web"), discovery.watch_keys("a/"));
+    discovery.register(registration("web-1"));
+    assert!(keys.borrow().is_none());
+    for path in ["/v1/health/service/web?", "/v1/kv/a/?recurse&index=7", "/v1/agent/check/pass/"] {
+        alive.wait_for_request(path).await;
+    }
+    assert!(keys.wait_for(Option::is_some).await.unwrap().as_ref().unwrap().is_empty());
 }

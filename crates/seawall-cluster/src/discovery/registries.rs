@@ -1,0 +1,342 @@
+//! Requests and blocking queries against the registries, with failover.
+//!
+//! A caller stays with one registry and moves to the next after a failure. A failed registry is skipped while
+//! another is not known to have failed. There is no open period: when all have failed they are tried in turn, so
+//! the first that returns is used at once.
+//!
+//! ## Noticing a lost registry
+//!
+//! A blocking query is silent by design, and TCP keep-alive reveals neither a stopped process nor a registry
+//! without a quorum. Short waits would, but each would transfer the whole result again. So while callers wait on
+//! a registry, one of them sends it a small consistent read every second, and its failure ends all their waits.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{Method, Request, Response, StatusCode};
+use seawall_net::client::Client;
+use seawall_net::host::chain;
+use seawall_net::node::Node;
+use seawall_net::resolve::Resolver;
+use seawall_policy::{Clock, Rng};
+use tokio::sync::{Mutex, watch};
+
+use super::Settings;
+
+/// How long the registry may hold a blocking query. It adds up to 1/16 as jitter.
+const WAIT: Duration = Duration::from_secs(60);
+/// Timeout of a blocking query: `WAIT`, the jitter and time for the response.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(70);
+/// Timeout of any other request, including the connect.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A lost registry is noticed within the sum of these two. The timeout spans several elections.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A service that nothing registers. Reading it takes a quorum, and the response is `[]`.
+const PROBE_PATH: &str = "/v1/health/service/seawall-probe?consistent";
+/// Largest response body read: 100,000 instances of about 1 KiB.
+const BODY_MAX: usize = 128 * 1024 * 1024;
+/// Characters of an error response that are reported.
+const EXCERPT_MAX: usize = 200;
+/// Minimum time between queries, so that a registry that always responds immediately is not hammered.
+const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// Polling interval for a registry that returns no index and so does not support blocking queries.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pauses after each round in which every registry failed, before jitter. The last one repeats.
+const BACKOFF_MS: [u64; 3] = [100, 500, 1_000];
+/// Different causes that are logged during one outage.
+const CAUSES_MAX: usize = 16;
+
+/// A client for whichever of the configured registries responds. Cheap to clone.
+///
+/// It uses the node's certificate, and reads the token anew for each request.
+#[derive(Clone)]
+pub struct Registries {
+    list: Arc<RegistryList>,
+    client: Client,
+}
+
+/// The state that outlives a runtime.
+pub(crate) struct RegistryList {
+    registries: Vec<Registry>,
+    pub(crate) node: Node,
+    token: Option<String>,
+    pub(super) resolver: Resolver,
+    pub(crate) clock: Arc<dyn Clock>,
+    seed: u64,
+}
+
+struct Registry {
+    /// `host:port`.
+    address: String,
+    /// Selects one of the name's addresses.
+    turn: AtomicUsize,
+    has_failed: AtomicBool,
+    /// Held by the caller that probes on behalf of all.
+    prober: Mutex<()>,
+    /// The cause of the last failed probe.
+    lost: watch::Sender<String>,
+}
+
+/// One caller's position in the list of registries, and its failures since the last success.
+#[derive(Default)]
+pub(crate) struct Cursor {
+    position: usize,
+    failures: usize,
+    logged: Vec<String>,
+}
+
+struct Failure {
+    reason: String,
+    /// False if the registry cannot have acted on the request.
+    reached: bool,
+}
+
+impl RegistryList {
+    pub(crate) fn new(
+        settings: &Settings,
+        node: &Node,
+        clock: Arc<dyn Clock>,
+        seed: u64,
+    ) -> Arc<RegistryList> {
+        let addresses = match node.registries.is_empty() {
+            true => settings.config.registry.iter().map(SocketAddr::to_string).collect(),
+            false => node.registries.clone(),
+        };
+        let registry = |address| Registry {
+            address,
+            turn: AtomicUsize::new(0),
+            has_failed: AtomicBool::new(false),
+            prober: Mutex::default(),
+            lost: watch::Sender::default(),
+        };
+        Arc::new(RegistryList {
+            registries: addresses.into_iter().map(registry).collect(),
+            node: node.clone(),
+            token: settings.token.clone(),
+            resolver: Resolver::new(clock.clone()),
+            clock,
+            seed,
+        })
+    }
+
+    /// A credential that is not meant for the registry goes there only if even reads would fail without it.
+    fn token(&self) -> Option<String> {
+        let Node { tokens, anonymous_reads, .. } = &self.node;
+        let configured = tokens.configured().or_else(|| self.token.clone());
+        configured.or_else(|| tokens.credential().filter(|_| !anonymous_reads))
+    }
+}
+
+impl Registries {
+    pub(crate) fn new(list: Arc<RegistryList>, client: Client) -> Registries {
+        Registries { list, client }
+    }
+
+    /// Follows a resource by blocking queries, until the future is dropped. `path` may have a query string.
+    ///
+    /// `parse` gets each response with status 200 or 404. `publish` gets each result, changed or not, and an error
+    /// whenever the last result can no longer be taken as current.
+    pub async fn follow<T>(
+        &self,
+        path: &str,
+        parse: impl Fn(&Response<Bytes>) -> Result<T, String>,
+        mut publish: impl FnMut(Result<T, String>),
+    ) -> Infallible {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let (mut cursor, mut index, mut failing_since) = (Cursor::default(), 0, None);
+        loop {
+            let position = cursor.position;
+            self.choose(&mut cursor);
+            // Another registry may belong to another cluster, whose indexes are unrelated.
+            index = if cursor.position == position { index } else { 0 };
+            let query = format!("{path}{separator}index={index}&wait={}s", WAIT.as_secs());
+            let response = tokio::select! {
+                sent = self.send(&cursor, Method::GET, &query, Bytes::new(), QUERY_TIMEOUT) => {
+                    sent.map_err(|failure| failure.reason)
+                }
+                reason = self.lost(&cursor) => Err(reason),
+            };
+            let pause = match response.and_then(|response| Ok((index_of(&response), parse(&response)?))) {
+                Ok((next, value)) => {
+                    cursor.on_success(path);
+                    // An index that goes backwards means that the registry was restored.
+                    (index, failing_since) = (if next < index { 0 } else { next }, None);
+                    publish(Ok(value));
+                    if next == 0 { POLL_INTERVAL } else { QUERY_INTERVAL_MIN }
+                }
+                Err(reason) => {
+                    index = 0;
+                    let (pause, now) = (self.on_failure(&mut cursor, path, &reason), self.list.clock.now());
+                    // A failover is not an outage, but going through several silent registries takes too long.
+                    let is_slow = now.since(*failing_since.get_or_insert(now)) >= PROBE_TIMEOUT;
+                    if is_slow || self.has_tried_all(&cursor) {
+                        publish(Err(reason));
+                    }
+                    pause
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Sends a request at most once: it goes to another registry only if it has not reached the previous one.
+    /// Returns a response with status 200 or 404.
+    ///
+    /// # Errors
+    /// The cause of the last failure. A write may or may not have been applied.
+    pub async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Bytes>, String> {
+        let mut cursor = Cursor::default();
+        loop {
+            self.choose(&mut cursor);
+            let failure = match self.send(&cursor, method.clone(), path, body.clone(), REQUEST_TIMEOUT).await
+            {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            self.advance(&mut cursor);
+            if failure.reached || self.has_tried_all(&cursor) {
+                return Err(failure.reason);
+            }
+        }
+    }
+
+    /// Sends one request to the cursor's registry, or to the next that is not known to have failed.
+    pub(crate) async fn attempt(
+        &self,
+        cursor: &mut Cursor,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, String> {
+        self.choose(cursor);
+        self.send(cursor, method, path, body, REQUEST_TIMEOUT).await.map_err(|failure| failure.reason)
+    }
+
+    /// Waits until the cursor's registry stops responding or loses its quorum, and returns the cause.
+    pub(super) async fn lost(&self, cursor: &Cursor) -> String {
+        let Some(registry) = self.list.registries.get(cursor.position) else {
+            return std::future::pending().await;
+        };
+        let mut lost = registry.lost.subscribe();
+        let probe = async {
+            let _prober = registry.prober.lock().await;
+            loop {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                let result = self.send(cursor, Method::GET, PROBE_PATH, Bytes::new(), PROBE_TIMEOUT).await;
+                // A token that may not read this service says nothing against the registry.
+                if let Some(failure) = result.err().filter(|_| registry.has_failed.load(Ordering::Relaxed)) {
+                    return drop(registry.lost.send_replace(failure.reason));
+                }
+            }
+        };
+        tokio::select! {
+            () = probe => {}
+            _ = lost.changed() => {}
+        }
+        lost.borrow().clone()
+    }
+
+    /// Logs a cause once per outage, then acts like [`Registries::advance`].
+    pub(super) fn on_failure(&self, cursor: &mut Cursor, path: &str, reason: &str) -> Duration {
+        if cursor.logged.len() < CAUSES_MAX && !cursor.logged.iter().any(|logged| logged == reason) {
+            tracing::warn!(path, reason, "registry request failed, retrying");
+            cursor.logged.push(reason.to_owned());
+        }
+        self.advance(cursor)
+    }
+
+    /// Moves on after a failure. Returns the pause before the next attempt.
+    pub(crate) fn advance(&self, cursor: &mut Cursor) -> Duration {
+        let count = self.list.registries.len().max(1);
+        cursor.position = (cursor.position + 1) % count;
+        cursor.failures = cursor.failures.saturating_add(1);
+        if !cursor.failures.is_multiple_of(count) {
+            return Duration::ZERO;
+        }
+        let step = BACKOFF_MS[(cursor.failures / count).min(BACKOFF_MS.len()) - 1];
+        // Full jitter, so that a fleet does not reconnect all at once.
+        let jittered = Rng::new(self.list.seed ^ self.list.clock.now().0).below(step);
+        Duration::from_millis(jittered).max(QUERY_INTERVAL_MIN)
+    }
+
+    pub(crate) fn has_tried_all(&self, cursor: &Cursor) -> bool {
+        cursor.failures >= self.list.registries.len()
+    }
+
+    /// Skips failed registries, but only at a caller's first attempt: its retries visit each in turn, or one that
+    /// has returned would never be found.
+    fn choose(&self, cursor: &mut Cursor) {
+        let all = &self.list.registries;
+        let mut order = (cursor.position..all.len()).chain(0..cursor.position);
+        if cursor.failures == 0
+            && let Some(position) = order.find(|at| !all[*at].has_failed.load(Ordering::Relaxed))
+        {
+            cursor.position = position;
+        }
+    }
+
+    async fn send(
+        &self,
+        cursor: &Cursor,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, Failure> {
+        let unsent = |reason: String| Failure { reason, reached: false };
+        let registry = self.list.registries.get(cursor.position);
+        let registry = registry.ok_or_else(|| unsent("no registry is configured".to_owned()))?;
+        let address = &registry.address;
+        let mut request = Request::builder().method(method).uri(path).header(HOST, address);
+        if let Some(token) = self.list.token() {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        if !body.is_empty() {
+            request = request.header(CONTENT_TYPE, "application/json");
+        }
+        let request = request.body(body).map_err(|error| unsent(format!("invalid request: {error}")))?;
+        let turn = registry.turn.load(Ordering::Relaxed);
+        let result = match self.list.resolver.resolve(address).await {
+            Ok(addrs) => {
+                let result = self.client.call(addrs[turn % addrs.len()], request, timeout, BODY_MAX).await;
+                result.map_err(|error| Failure {
+                    reason: format!("registry {address}: {}", chain(&error)),
+                    reached: error.reached,
+                })
+            }
+            Err(reason) => Err(unsent(reason)),
+        };
+        // A registry without a leader returns 500. Other statuses concern the request.
+        let has_failed = !result.as_ref().is_ok_and(|ok| ok.status() != StatusCode::INTERNAL_SERVER_ERROR);
+        registry.has_failed.store(has_failed, Ordering::Relaxed);
+        if has_failed {
+            registry.turn.fetch_max(turn + 1, Ordering::Relaxed);
+        }
+        let response = result?;
+        if matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND) {
+            return Ok(response);
+        }
+        let (status, body) = (response.status(), String::from_utf8_lossy(response.body()));
+        let excerpt: String = body.chars().filter(|c| !c.is_control()).take(EXCERPT_MAX).collect();
+        Err(Failure { reason: format!("registry {address} returned {status}: {excerpt}"), reached: true })
+    }
+}
+
+impl Cursor {
+    pub(super) fn on_success(&mut self, path: &str) {
+        if !std::mem::take(&mut self.logged).is_empty() {
+            tracing::info!(path, "registry reachable again");
+        }
+        self.failures = 0;
+    }
+}
+
+fn index_of(response: &Response<Bytes>) -> u64 {
+    response.headers().get("x-consul-index").and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0)
+}
