@@ -103,34 +103,47 @@ impl Discovery {
         let id = utf8_percent_encode(&registration.id, NON_ALPHANUMERIC);
         let (pass, interval) =
             (format!("/v1/agent/check/pass/service%3A{id}"), registration.ttl / HEARTBEATS_PER_TTL);
-        let (mut is_registered, mut was_registered) = (false, false);
-        while !tasks.is_stopping() && *is_admitted.borrow_and_update() == Some(true) {
+        let (mut is_registered, mut was_registered, mut pause) = (false, false, Duration::ZERO);
+        loop {
             let (path, body) =
                 if is_registered { (&*pass, Bytes::new()) } else { (REGISTER_PATH, registration.body()) };
-            let reason = match registries.attempt(cursor, Method::PUT, path, body).await {
+            let lost = registries.lost(cursor.position);
+            let next = async {
+                tokio::select! {
+                    biased;
+                    _ = tasks.stopping() => return None,
+                    Ok(()) = is_admitted.changed() => return None,
+                    () = tokio::time::sleep(pause) => {}
+                }
+                Some(registries.attempt(cursor, Method::PUT, path, body).await)
+            };
+            let result = tokio::select! {
+                result = next => result,
+                // An instance on that registry's own node would fail with it before the next heartbeat.
+                reason = lost, if is_registered => Some(Err(reason)),
+            };
+            let Some(result) = result else { break };
+            pause = match result {
                 Ok(response) if response.status() == StatusCode::OK => {
                     cursor.on_success(path);
                     if !is_registered {
                         tracing::info!(service = registration.service, id = registration.id, "registered");
                     }
                     (is_registered, was_registered) = (true, true);
-                    tokio::select! {
-                        _ = tasks.sleep(interval) => continue,
-                        Ok(()) = is_admitted.changed() => continue,
-                        // An instance on that registry's own node fails with it, before the next heartbeat.
-                        reason = registries.lost(cursor) => reason,
-                    }
+                    interval
                 }
                 // The registry does not know this instance: register again immediately.
                 Ok(_) if is_registered => {
                     is_registered = false;
-                    continue;
+                    Duration::ZERO
                 }
-                Ok(response) => format!("registry returned {}", response.status()),
-                Err(reason) => reason,
+                failure => {
+                    let reason = failure
+                        .map_or_else(|e| e, |response| format!("registry returned {}", response.status()));
+                    // A longer pause could let the TTL expire.
+                    registries.on_failure(cursor, path, &reason).min(interval)
+                }
             };
-            // A longer pause could let the TTL expire.
-            tasks.sleep(registries.on_failure(cursor, path, &reason).min(interval)).await;
         }
         was_registered
     }

@@ -13,7 +13,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use seawall_net::client::Client;
 use seawall_net::host::chain;
 use seawall_net::node::Node;
 use seawall_net::resolve::Resolver;
-use seawall_policy::{Clock, Rng};
+use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::{Mutex, watch};
 
 use super::Settings;
@@ -37,6 +37,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A lost registry is noticed within the sum of these two. The timeout spans several elections.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// For a probe that starts late, because the caller that was probing has left or this process was paused.
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// A service that nothing registers. Reading it takes a quorum, and the response is `[]`.
 const PROBE_PATH: &str = "/v1/health/service/seawall-probe?consistent";
 /// Largest response body read: 100,000 instances of about 1 KiB.
@@ -77,6 +79,8 @@ struct Registry {
     /// Selects one of the name's addresses.
     turn: AtomicUsize,
     has_failed: AtomicBool,
+    /// When it last responded, in monotonic nanoseconds.
+    responded_at: AtomicU64,
     /// Held by the caller that probes on behalf of all.
     prober: Mutex<()>,
     /// The cause of the last failed probe.
@@ -86,7 +90,7 @@ struct Registry {
 /// One caller's position in the list of registries, and its failures since the last success.
 #[derive(Default)]
 pub(crate) struct Cursor {
-    position: usize,
+    pub(super) position: usize,
     failures: usize,
     logged: Vec<String>,
 }
@@ -112,6 +116,7 @@ impl RegistryList {
             address,
             turn: AtomicUsize::new(0),
             has_failed: AtomicBool::new(false),
+            responded_at: AtomicU64::new(0),
             prober: Mutex::default(),
             lost: watch::Sender::default(),
         };
@@ -157,10 +162,10 @@ impl Registries {
             index = if cursor.position == position { index } else { 0 };
             let query = format!("{path}{separator}index={index}&wait={}s", WAIT.as_secs());
             let response = tokio::select! {
-                sent = self.send(&cursor, Method::GET, &query, Bytes::new(), QUERY_TIMEOUT) => {
+                sent = self.send(cursor.position, Method::GET, &query, Bytes::new(), QUERY_TIMEOUT) => {
                     sent.map_err(|failure| failure.reason)
                 }
-                reason = self.lost(&cursor) => Err(reason),
+                reason = self.lost(cursor.position) => Err(reason),
             };
             let pause = match response.and_then(|response| Ok((index_of(&response), parse(&response)?))) {
                 Ok((next, value)) => {
@@ -194,11 +199,11 @@ impl Registries {
         let mut cursor = Cursor::default();
         loop {
             self.choose(&mut cursor);
-            let failure = match self.send(&cursor, method.clone(), path, body.clone(), REQUEST_TIMEOUT).await
-            {
-                Ok(response) => return Ok(response),
-                Err(failure) => failure,
-            };
+            let failure =
+                match self.send(cursor.position, method.clone(), path, body.clone(), REQUEST_TIMEOUT).await {
+                    Ok(response) => return Ok(response),
+                    Err(failure) => failure,
+                };
             self.advance(&mut cursor);
             if failure.reached || self.has_tried_all(&cursor) {
                 return Err(failure.reason);
@@ -215,20 +220,25 @@ impl Registries {
         body: Bytes,
     ) -> Result<Response<Bytes>, String> {
         self.choose(cursor);
-        self.send(cursor, method, path, body, REQUEST_TIMEOUT).await.map_err(|failure| failure.reason)
+        self.send(cursor.position, method, path, body, REQUEST_TIMEOUT)
+            .await
+            .map_err(|failure| failure.reason)
     }
 
-    /// Waits until the cursor's registry stops responding or loses its quorum, and returns the cause.
-    pub(super) async fn lost(&self, cursor: &Cursor) -> String {
-        let Some(registry) = self.list.registries.get(cursor.position) else {
+    /// Waits until the registry at `position` stops responding or loses its quorum, and returns the cause.
+    pub(super) async fn lost(&self, position: usize) -> String {
+        let Some(registry) = self.list.registries.get(position) else {
             return std::future::pending().await;
         };
-        let mut lost = registry.lost.subscribe();
+        let (mut lost, started) = (registry.lost.subscribe(), self.list.clock.now());
         let probe = async {
             let _prober = registry.prober.lock().await;
             loop {
-                tokio::time::sleep(PROBE_INTERVAL).await;
-                let result = self.send(cursor, Method::GET, PROBE_PATH, Bytes::new(), PROBE_TIMEOUT).await;
+                let due = Mono(registry.responded_at.load(Ordering::Relaxed)).max(started) + PROBE_INTERVAL;
+                let now = self.list.clock.now();
+                tokio::time::sleep(due.since(now)).await;
+                let timeout = PROBE_TIMEOUT.saturating_sub(now.since(due)).max(PROBE_TIMEOUT_MIN);
+                let result = self.send(position, Method::GET, PROBE_PATH, Bytes::new(), timeout).await;
                 // A token that may not read this service says nothing against the registry.
                 if let Some(failure) = result.err().filter(|_| registry.has_failed.load(Ordering::Relaxed)) {
                     return drop(registry.lost.send_replace(failure.reason));
@@ -283,14 +293,14 @@ impl Registries {
 
     async fn send(
         &self,
-        cursor: &Cursor,
+        position: usize,
         method: Method,
         path: &str,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, Failure> {
         let unsent = |reason: String| Failure { reason, reached: false };
-        let registry = self.list.registries.get(cursor.position);
+        let registry = self.list.registries.get(position);
         let registry = registry.ok_or_else(|| unsent("no registry is configured".to_owned()))?;
         let address = &registry.address;
         let mut request = Request::builder().method(method).uri(path).header(HOST, address);
@@ -300,7 +310,10 @@ impl Registries {
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
-        let request = request.body(body).map_err(|error| unsent(format!("invalid request: {error}")))?;
+        let request = request.body(body).map_err(|error| {
+            registry.has_failed.store(true, Ordering::Relaxed);
+            unsent(format!("invalid request; check the token for control characters: {error}"))
+        })?;
         let turn = registry.turn.load(Ordering::Relaxed);
         let result = match self.list.resolver.resolve(address).await {
             Ok(addrs) => {
@@ -317,6 +330,8 @@ impl Registries {
         registry.has_failed.store(has_failed, Ordering::Relaxed);
         if has_failed {
             registry.turn.fetch_max(turn + 1, Ordering::Relaxed);
+        } else {
+            registry.responded_at.store(self.list.clock.now().0, Ordering::Relaxed);
         }
         let response = result?;
         if matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND) {
