@@ -49,6 +49,12 @@ impl Members {
         self.0.iter().find(|member| member.id == id)
     }
 
+    /// The name of `id` for logs; the id itself if it is not a voter.
+    #[must_use]
+    pub fn name_of(&self, id: NodeId) -> String {
+        self.get(id).map_or_else(|| id.to_string(), |member| member.name.clone())
+    }
+
     /// The size of a majority: floor(n / 2) + 1.
     #[must_use]
     pub fn quorum(&self) -> usize {

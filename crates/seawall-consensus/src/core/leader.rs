@@ -80,8 +80,14 @@ impl Core {
     pub fn transfer_leadership(&mut self, now: Mono, to: Option<NodeId>) -> Result<(), Rejection> {
         let deadline = now + self.timing.election * 2;
         let state = self.leader_state()?;
-        let most_up_to_date =
-            || state.voters.iter().max_by_key(|(_, voter)| voter.match_index).map(|(id, _)| *id);
+        // In an idle cluster, a voter that is down is as up to date as the others.
+        let most_up_to_date = || {
+            state
+                .voters
+                .iter()
+                .max_by_key(|(_, voter)| (voter.match_index, voter.last_seen))
+                .map(|(id, _)| *id)
+        };
         let target = to
             .or_else(most_up_to_date)
             .filter(|id| state.voters.contains_key(id))
@@ -209,7 +215,7 @@ impl Core {
                     .is_some_and(|progress| progress.on_conflict(rejected_index, common_index))
                 {
                     tracing::warn!(
-                        node = %from,
+                        node = self.members().name_of(from),
                         from = common_index + 1,
                         to = rejected_index,
                         "registry node has lost entries that it had acknowledged; resending them"

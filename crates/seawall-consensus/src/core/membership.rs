@@ -106,7 +106,10 @@ impl Core {
         let voters = &self.leader_state()?.voters;
         let is_alive = id == me || voters.get(&id).is_some_and(|voter| now < voter.last_seen + timeout);
         if is_alive {
-            tracing::warn!(node = %id, "not replacing a voter that is still responding; another node has the same address");
+            tracing::warn!(
+                node = self.members().name_of(id),
+                "not replacing a voter that is still responding; another node has the same address"
+            );
             return Err(Rejection::StillAlive);
         }
         self.remove_voter(now, id)

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use seawall_net::host::{End, Fault, Host};
+use seawall_net::resolve::Resolver;
 use seawall_policy::{Clock, Mono};
 use seawall_store::log::Directory;
 use tokio::net::TcpListener;
@@ -176,7 +177,13 @@ pub async fn start<M: StateMachine>(
     let (hello_tx, me) = watch::channel(hello);
     let (sender, inputs) = mpsc::channel();
     let inbox = Inbox { sender, gauges: Arc::default() };
-    let peers = Peers::new(me, secret, Arc::new(inbox.clone()), host.tasks.clone());
+    let peers = Peers::new(
+        me,
+        secret,
+        Arc::new(inbox.clone()),
+        host.tasks.clone(),
+        Resolver::new(host.clock.clone()),
+    );
     host.tasks.critical("registry peers", peers.clone().accept(listener));
     let (calls, incoming_calls) = tokio::sync::mpsc::channel(QUEUED_INPUTS_MAX);
     let reply_inbox = inbox.clone();

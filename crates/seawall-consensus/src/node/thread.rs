@@ -63,11 +63,13 @@ pub(super) struct RaftThread<M: StateMachine> {
 impl<M: StateMachine> RaftThread<M> {
     pub(super) fn new(
         replica: Replica<M, Directory>,
-        config: NodeConfig,
+        mut config: NodeConfig,
         handles: Handles,
         host: &Host,
     ) -> RaftThread<M> {
         let core = replica.core();
+        // All nodes may have the same list. This one's own address is never dialed, so it would never respond.
+        config.seeds.retain(|seed| *seed != config.address);
         // Also dial the stored members: the configured seeds may be gone.
         let members = core.members().0.iter().map(|member| &member.address);
         config.seeds.iter().chain(members).for_each(|address| handles.peers.dial(address));
@@ -196,7 +198,7 @@ impl<M: StateMachine> RaftThread<M> {
             Input::TransferLeadership(to, done) => drop(done.send(self.replica.transfer_leadership(now, to))),
             Input::Backup(done) => drop(done.send(self.replica.backup())),
             Input::AddSeed(address) => {
-                if !self.config.seeds.contains(&address) {
+                if address != self.config.address && !self.config.seeds.contains(&address) {
                     self.handles.peers.dial(&address);
                     self.config.seeds.push(address);
                 }
@@ -243,7 +245,7 @@ impl<M: StateMachine> RaftThread<M> {
             BootstrapAction::Wait => return Ok(()),
             BootstrapAction::Bootstrap => {
                 let cluster = new_cluster_id(&me.address);
-                tracing::info!(cluster = format!("{cluster:016x}"), "bootstrapped a new registry cluster");
+                tracing::info!(node = me.name, "bootstrapped a new registry cluster");
                 return self.replica.bootstrap(now, cluster, &me.name, &me.address);
             }
             // Any node with the log will do; see `choose_upstream`.
@@ -313,9 +315,20 @@ impl<M: StateMachine> RaftThread<M> {
             if has_new_members {
                 core.members().0.iter().for_each(|member| self.handles.peers.dial(&member.address));
                 status.members = Arc::new(core.members().clone());
+                let voters: Vec<&str> = core.members().0.iter().map(|member| member.name.as_str()).collect();
+                tracing::info!(voters = voters.join(","), "registry voters changed");
             }
-            if leader != status.leader {
-                tracing::info!(term, leader = leader.map(|id| id.to_string()), "registry leader changed");
+            match leader {
+                _ if leader == status.leader => {}
+                None => tracing::info!(term, "registry has no leader, waiting for an election"),
+                Some(id) if id == core.me() => tracing::info!(term, "this node is the registry's leader"),
+                Some(id) => {
+                    // A node that is joining does not know the members yet.
+                    let peer =
+                        self.peer_info.values().find(|info| info.id == id && !core.members().contains(id));
+                    let leader = peer.map_or_else(|| core.members().name_of(id), |info| info.address.clone());
+                    tracing::info!(leader, term, "registry leader elected");
+                }
             }
             (status.cluster, status.leader, status.is_active_leader, status.term) =
                 (cluster, leader, is_active_leader, term);

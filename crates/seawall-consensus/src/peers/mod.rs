@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use seawall_net::resolve::Resolver;
 use seawall_net::tasks::Tasks;
 use seawall_policy::retry::{self, Backoff, Jitter};
 use seawall_policy::{Outcome, Rng};
@@ -94,6 +95,7 @@ pub struct Peers {
     pub secret: Option<Secret>,
     pub handler: Arc<dyn PeerEventHandler>,
     pub tasks: Tasks,
+    resolver: Resolver,
     /// The addresses being dialed. Notifying one cuts its reconnect delay short.
     dialed: Mutex<BTreeMap<String, Arc<Notify>>>,
     /// The advertised address of the peer on each inbound connection.
@@ -109,12 +111,14 @@ impl Peers {
         secret: Option<Secret>,
         handler: Arc<dyn PeerEventHandler>,
         tasks: Tasks,
+        resolver: Resolver,
     ) -> Arc<Peers> {
         Arc::new(Peers {
             me,
             secret,
             handler,
             tasks,
+            resolver,
             dialed: Mutex::default(),
             inbound: Mutex::default(),
             handshakes: Mutex::default(),
@@ -256,7 +260,7 @@ impl Peers {
     async fn reconnect_loop(self: Arc<Self>, address: String, retry_now: Arc<Notify>) {
         let policy = reconnect_policy();
         let mut rng = Rng::new(self.me.borrow().id.0);
-        let mut failures = 0;
+        let (mut failures, mut logged) = (0, String::new());
         // If the address was removed and added again, a newer task dials it.
         let is_current = |entry: &Arc<Notify>| Arc::ptr_eq(entry, &retry_now);
         while self.dialed().get(&address).is_some_and(is_current) && !self.tasks.is_stopping() {
@@ -265,11 +269,11 @@ impl Peers {
                 return;
             }
             if was_connected {
-                failures = 0;
+                (failures, logged) = (0, String::new());
             } else {
                 failures += 1;
-                // Log only the first failure. `Status::unreachable` reports voters that stay down.
-                if failures == 1 {
+                // Log each cause once. `Status::unreachable` reports voters that stay down.
+                if std::mem::replace(&mut logged, error.to_string()) != logged {
                     tracing::info!(address, %error, "registry peer is unreachable");
                 }
             }
@@ -337,8 +341,15 @@ impl Peers {
     }
 
     async fn connect(&self, address: &str) -> Result<Channel, ConnectionError> {
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-        let stream = stream.map_err(|_| ConnectionError::Timeout)??;
+        let mut stream = Err(ConnectionError::Timeout);
+        for addr in self.resolver.resolve(address).await.map_err(std::io::Error::other)? {
+            let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await;
+            stream = connected.map_or(Err(ConnectionError::Timeout), |connected| Ok(connected?));
+            if stream.is_ok() {
+                break;
+            }
+        }
+        let stream = stream?;
         set_socket_options(&stream);
         let mut channel = Channel::connect(stream, self.secret.as_ref()).await?;
         let me = self.me.borrow().clone();

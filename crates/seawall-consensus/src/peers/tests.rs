@@ -73,7 +73,13 @@ async fn start_node(id: u64, cluster: Option<u64>, secret: Option<&str>) -> Test
     let (hello_tx, me) =
         watch::channel(Hello::new(NodeId(id), &format!("n{id}"), &addr.to_string(), cluster, true));
     let (events, tasks) = (Arc::new(EventLog::default()), Tasks::new(Handle::current()));
-    let peers = Peers::new(me, secret.map(Secret::new), events.clone(), tasks.clone());
+    let peers = Peers::new(
+        me,
+        secret.map(Secret::new),
+        events.clone(),
+        tasks.clone(),
+        Resolver::new(Arc::new(SystemClock::new())),
+    );
     tasks.critical("accept", peers.clone().accept(listener));
     TestNode { peers, events, hello_tx, addr }
 }
@@ -149,7 +155,13 @@ async fn redial_delay() -> Duration {
     let started = clock.now();
     let (_hello_tx, me) = watch::channel(Hello::new(NodeId(2), "n2", &address, None, true));
     let tasks = Tasks::new(Handle::current());
-    let b = Peers::new(me, None, Arc::new(EventLog::default()), tasks.clone());
+    let b = Peers::new(
+        me,
+        None,
+        Arc::new(EventLog::default()),
+        tasks.clone(),
+        Resolver::new(Arc::new(SystemClock::new())),
+    );
     tasks.critical("accept", b.clone().accept(listener));
     b.dial(&a.addr.to_string());
     assert_eq!(a.events.connected().await.0.id, NodeId(2));

@@ -147,6 +147,8 @@ pub struct Replica<M: StateMachine, D: Disk> {
     incoming_snapshot: Option<IncomingSnapshot>,
     /// The last known leader.
     leader: Option<NodeId>,
+    /// The leader before it, and until when its responses are awaited.
+    previous_leader: Option<(NodeId, Mono)>,
     /// The node to replicate from as a learner.
     upstream: Option<NodeId>,
     last_follow_sent: Mono,
@@ -180,6 +182,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
             snapshot_sender: SnapshotSender::default(),
             incoming_snapshot: None,
             leader: None,
+            previous_leader: None,
             upstream: None,
             last_follow_sent: Mono::default(),
         })
@@ -237,7 +240,7 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         on_outcome: &mut impl FnMut(u64, Outcome<M::Reply>),
     ) -> Result<()> {
         self.core.tick(now);
-        self.detect_leader_change();
+        self.detect_leader_change(now);
         self.dispatch_requests(now, transport);
         let output = self.core.take_output();
         // A node without a cluster has no log to append to yet.
@@ -355,12 +358,17 @@ impl<M: StateMachine, D: Disk> Replica<M, D> {
         self.core.last_contact(now)
     }
 
-    /// When the leader changes, stops waiting for responses from the previous one.
-    fn detect_leader_change(&mut self) {
+    /// When the leader changes, stops waiting for responses from the previous one. After a transfer that node is
+    /// alive and about to respond, so it gets one election timeout before the outcomes become unknown.
+    fn detect_leader_change(&mut self, now: Mono) {
         let leader = self.core.leader();
-        if leader.is_some() && leader != self.leader {
-            let previous = std::mem::replace(&mut self.leader, leader);
-            previous.into_iter().for_each(|node| self.pending.disconnected(node));
+        let has_changed = leader.is_some() && leader != self.leader;
+        if let Some((node, _)) = self.previous_leader.take_if(|(_, until)| has_changed || now >= *until) {
+            self.pending.disconnected(node);
+        }
+        if has_changed && let Some(previous) = std::mem::replace(&mut self.leader, leader) {
+            self.pending.retry_reads(previous);
+            self.previous_leader = Some((previous, now + self.settings.timing.election));
         }
     }
 

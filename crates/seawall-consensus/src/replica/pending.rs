@@ -192,6 +192,10 @@ impl<R> PendingRequests<R> {
     fn handle_response(&mut self, retry_at: Mono, id: u64, response: Response, applied: u64) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
         match response {
+            // A late response from an earlier leader; see `retry_lost_proposals`.
+            Response::Proposed(log_id) if log_id.index > applied && log_id.term < self.term => {
+                self.requeue(id)
+            }
             Response::Proposed(log_id) | Response::MembershipProposed(log_id) if log_id.index > applied => {
                 pending.stage = Stage::Proposed(log_id);
                 self.proposals.insert(log_id.index, id);
@@ -269,15 +273,21 @@ impl<R> PendingRequests<R> {
 
     /// Handles a closed connection. Reads sent to `node` are retried; other requests have an unknown outcome.
     pub(super) fn disconnected(&mut self, node: NodeId) {
+        self.retry_reads(node);
+        for id in self.ids_where(|pending| pending.stage == Stage::Sent(node)) {
+            self.finish(id, Outcome::Unknown);
+        }
+    }
+
+    /// Queues the reads that were sent to `node` again.
+    pub(super) fn retry_reads(&mut self, node: NodeId) {
         if let Some(lost) = self.read_batch.take_if(|batch| batch.leader == node) {
             lost.reads.into_iter().for_each(|id| self.requeue(id));
         }
-        for id in self.ids_where(|pending| pending.stage == Stage::Sent(node)) {
-            match self.requests.get(&id).map(|pending| &pending.request) {
-                Some(Request::ReadIndex) => self.requeue(id),
-                _ => self.finish(id, Outcome::Unknown),
-            }
-        }
+        let is_read = |pending: &PendingRequest| {
+            pending.stage == Stage::Sent(node) && pending.request == Request::ReadIndex
+        };
+        self.ids_where(is_read).into_iter().for_each(|id| self.requeue(id));
     }
 
     /// Fails the requests whose deadline has passed.
