@@ -30,6 +30,13 @@ const CONTACT_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
 /// Timeout of a read barrier that should not wait out an election.
 const SHORT_BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a forwarded request is repeated while the node that gets it has just stopped being the leader.
+const REDIRECT_TIMEOUT: Duration = Duration::from_secs(2);
+const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
+/// How long a stopping leader tries to hand over, and how often.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
+const HAND_OVER_INTERVAL: Duration = Duration::from_millis(300);
+
 /// The leader's response to a forwarded request; only [`ForwardedRequest::Lock`] has a reply.
 type ForwardedResult = Result<Option<Reply>>;
 
@@ -117,9 +124,18 @@ impl Registry {
 
     /// Sends a request to the leader. The outer error means that no response came.
     pub(crate) async fn call_leader(&self, request: &ForwardedRequest) -> Result<ForwardedResult, RaftError> {
-        let body = serde_json::to_vec(request).map_err(|_| RaftError::OutcomeUnknown)?;
-        let response = self.log.node.call(body.into()).await?;
-        serde_json::from_slice(&response).map_err(|_| RaftError::OutcomeUnknown)
+        let body = Bytes::from(serde_json::to_vec(request).map_err(|_| RaftError::OutcomeUnknown)?);
+        let deadline = self.now() + REDIRECT_TIMEOUT;
+        loop {
+            let response = self.log.node.call(body.clone()).await?;
+            match serde_json::from_slice(&response).map_err(|_| RaftError::OutcomeUnknown)? {
+                // The request had no effect.
+                Err(RegistryError::Raft(RaftError::NoLeader)) if self.now() < deadline => {
+                    tokio::time::sleep(REDIRECT_PAUSE).await;
+                }
+                result => return Ok(result),
+            }
+        }
     }
 
     /// Returns whether this node is the leader. On the first call in a new term it resets every TTL, because
@@ -177,7 +193,7 @@ impl Registry {
         }
     }
 
-    /// Publishes readiness as the Raft status changes, and transfers leadership on shutdown. `is_single_node`
+    /// Publishes readiness as the Raft status changes. `is_single_node`
     /// means that start-up already caught up and registered this server; `wants_vote` that it is configured
     /// as a voter.
     pub(crate) async fn track_readiness(
@@ -187,6 +203,7 @@ impl Registry {
         wants_vote: bool,
     ) {
         let mut status = self.log.node.status.clone();
+        let mut leader_lost = self.leader_lost.subscribe();
         let mut has_caught_up = is_single_node;
         // Stays true if the vote is removed later: the node does not ask for it again.
         let mut has_joined = !wants_vote;
@@ -203,6 +220,9 @@ impl Registry {
                 // A rolling restart waits for readiness before stopping the next node. Reporting ready before
                 // this node can vote would lose the quorum.
                 _ if !has_caught_up => Readiness::Starting("catching up with the other registry nodes"),
+                _ if *leader_lost.borrow_and_update() => {
+                    Readiness::Starting("no leader; waiting for a majority of the registry nodes")
+                }
                 Some(_) => Readiness::Ready,
                 None => Readiness::Degraded("no leader: writes are blocked, reads may be stale".into()),
             };
@@ -211,16 +231,51 @@ impl Registry {
             });
             tokio::select! {
                 changed = status.changed() => if changed.is_err() { return },
+                _ = leader_lost.changed() => {}
                 () = self.retry_delay(has_caught_up) => {}
                 _ = self.tasks.stopping() => break,
             }
         }
-        if self.log.node.leader_term().is_some() {
-            // Fails if there is no suitable voter; the others then hold an election.
-            let _rejected = self.log.node.transfer_leadership(None).await;
-        }
         // Dropping the sender would mark this system's state as unknown.
         ready.closed().await;
+    }
+
+    /// Waits for shutdown, then hands leadership to another voter, so that no request waits for an election.
+    pub(crate) async fn hand_over_on_stop(&self) {
+        self.tasks.stopping().await;
+        let mut status = self.log.node.status.clone();
+        let has_successor = |status: &RaftStatus| status.leader.is_some_and(|leader| leader != status.me);
+        let hand_over = async {
+            // Fails if this node does not lead, or is the only voter.
+            while self.log.node.transfer_leadership(None).await.is_ok() {
+                if tokio::time::timeout(HAND_OVER_INTERVAL, status.wait_for(has_successor)).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        if tokio::time::timeout(HAND_OVER_TIMEOUT, hand_over).await.is_err() {
+            tracing::warn!(
+                "cannot hand over the registry's leadership; the other nodes will hold an election"
+            );
+        }
+    }
+
+    /// Exports this node's view of the quorum.
+    pub(crate) fn report_quorum(&self, is_leader: bool) {
+        let (RaftStatus { members, unreachable, .. }, records) = (self.cluster(), self.server_records());
+        // A stopped process keeps its connections, and only its heartbeats end.
+        let is_healthy = |member: &&Member| {
+            let id = member.id.to_string();
+            !unreachable.contains(&member.id)
+                && records.iter().all(|record| record.is_alive || record.server.id != id)
+        };
+        let (healthy, has_leader) = (members.0.iter().filter(is_healthy).count(), !self.has_lost_leader());
+        let tolerance = if has_leader { healthy.saturating_sub(members.quorum()) } else { 0 };
+        self.metrics.has_leader.set(has_leader.into());
+        self.metrics.is_leader.set(is_leader.into());
+        self.metrics.voters.set(members.0.len() as i64);
+        self.metrics.healthy_voters.set(healthy as i64);
+        self.metrics.failure_tolerance.set(tolerance as i64);
     }
 
     /// Sleeps until the next attempt, or forever if `is_done`.

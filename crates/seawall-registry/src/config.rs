@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_consensus::Timing;
+use seawall_net::resolve::{is_host_and_port, is_host_name, with_port};
 use seawall_policy::{duration, size};
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +20,9 @@ const KV_VALUE_MAX: u64 = 512 << 10;
 pub struct Config {
     /// HTTP API address; Consul's port by default.
     pub listen: SocketAddr,
-    /// The address given to clients for services registered without one.
-    pub advertise: IpAddr,
+    /// The address given to clients for services registered without one: a host name or an IP address.
+    /// Empty means the address at which other machines reach `listen`.
+    pub advertise: String,
     /// This server's node name in the catalog. Servers with the same name share that node.
     pub node_name: String,
     /// The datacenter name; a `?dc=` with any other is rejected.
@@ -70,11 +72,12 @@ impl Default for BackupConfig {
 pub struct ClusterConfig {
     /// Address for Raft peer traffic; Consul's server port by default.
     pub listen: SocketAddr,
-    /// Other nodes as `host:port`. They bootstrap a cluster together, or this node joins their existing one.
+    /// Nodes as `host:port`, with or without this one. They bootstrap a cluster together, or this node joins their existing one.
     pub join: Vec<String>,
-    /// `host:port` advertised to peers; empty means `registry.advertise` with the port of `listen`.
+    /// `host:port` advertised to peers; empty means `registry.advertise` or else `up.advertise`, with the port of
+    /// `listen`.
     pub address: String,
-    /// This node's member name; empty means its address.
+    /// This node's member name; empty means `up.advertise`, or else its address.
     pub name: String,
     /// Whether this node is a voter. A learner only replicates: for read capacity, a remote site or an extra
     /// copy.
@@ -114,7 +117,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 8500)),
-            advertise: Ipv4Addr::LOCALHOST.into(),
+            advertise: String::new(),
             node_name: "registry-1".into(),
             datacenter: "dc1".into(),
             in_flight_max: 1024,
@@ -129,11 +132,38 @@ impl Default for Config {
 }
 
 impl Config {
-    /// This node's member name and advertised peer address, given the peer `port`.
-    pub(crate) fn member_identity(&self, port: u16) -> (String, String) {
+    /// Fills in the Raft address and the member name from `up.advertise`. A host name stays a name, so that peers
+    /// resolve it again.
+    #[must_use]
+    pub fn on_host(mut self, host: &str) -> Config {
+        let ClusterConfig { listen, address, name, .. } = &mut self.cluster;
+        // Nodes that share a machine would share the name too.
+        if host.is_empty() || listen.ip().is_loopback() {
+            return self;
+        }
+        if address.is_empty() && self.advertise.is_empty() && listen.port() != 0 {
+            *address = with_port(host, listen.port());
+        }
+        if name.is_empty() {
+            host.clone_into(name);
+        }
+        self
+    }
+
+    /// The host to publish for a port that other machines reach at `addr`.
+    pub(crate) fn advertised_host(&self, addr: SocketAddr) -> String {
+        match addr.ip() {
+            _ if !self.advertise.is_empty() => self.advertise.clone(),
+            ip if ip.is_unspecified() => Ipv4Addr::LOCALHOST.to_string(),
+            ip => ip.to_string(),
+        }
+    }
+
+    /// This node's member name and advertised peer address, given where other machines reach its peer port.
+    pub(crate) fn member_identity(&self, addr: SocketAddr) -> (String, String) {
         let or_default =
             |text: &str, default: String| if text.is_empty() { default } else { text.to_owned() };
-        let address = or_default(&self.cluster.address, SocketAddr::new(self.advertise, port).to_string());
+        let address = or_default(&self.cluster.address, with_port(&self.advertised_host(addr), addr.port()));
         (or_default(&self.cluster.name, address.clone()), address)
     }
 
@@ -141,14 +171,28 @@ impl Config {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let is_valid_name = |name: &str| !name.is_empty() && name.len() <= NAME_MAX;
+        let (advertise, ClusterConfig { join, address, .. }) =
+            (self.advertise.parse::<IpAddr>().ok(), &self.cluster);
         let rules = [
             (
-                self.listen.ip().is_loopback() || !self.advertise.is_loopback(),
+                self.advertise.is_empty() || advertise.is_some() || is_host_name(&self.advertise),
+                "registry.advertise: use a host name or an IP address, without a port",
+            ),
+            (
+                join.iter().all(|address| is_host_and_port(address)),
+                "registry.cluster.join: use \"HOST:PORT\" for each node, such as \"host-1:8300\"",
+            ),
+            (
+                address.is_empty() || is_host_and_port(address),
+                "registry.cluster.address: use \"HOST:PORT\", such as \"host-1:8300\"",
+            ),
+            (
+                self.listen.ip().is_loopback() || !advertise.is_some_and(|ip| ip.is_loopback()),
                 "registry.advertise: other machines can reach registry.listen but not this loopback address; \
                  use an address they can reach",
             ),
             (
-                !self.advertise.is_unspecified(),
+                !advertise.is_some_and(|ip| ip.is_unspecified()),
                 "registry.advertise: 0.0.0.0 is not routable; use an address clients can reach",
             ),
             (
@@ -203,6 +247,7 @@ mod tests {
     fn check_reports_all_problems_at_once() {
         let bad = Config {
             listen: "0.0.0.0:8500".parse().unwrap(),
+            advertise: "127.0.0.1".into(),
             node_name: String::new(),
             datacenter: "x".repeat(256),
             in_flight_max: 0,
@@ -212,15 +257,15 @@ mod tests {
             kv_total_max: 1,
             cluster: ClusterConfig {
                 votes: false,
+                address: "no-port".into(),
                 heartbeat: Duration::ZERO,
                 log_max: 0,
                 ..ClusterConfig::default()
             },
             backup: BackupConfig { every: Duration::ZERO, ..BackupConfig::default() },
-            ..Config::default()
         };
         let problems = bad.check();
-        assert_eq!(problems.len(), 12, "{problems:#?}");
+        assert_eq!(problems.len(), 13, "{problems:#?}");
         assert!(problems.iter().all(|p| p.starts_with("registry.") && p.contains("use ")), "{problems:#?}");
     }
 }

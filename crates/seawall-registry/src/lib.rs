@@ -35,7 +35,7 @@ pub mod watch;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_cluster::Deps;
+use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_consensus::{NodeConfig, Secret, Timing};
 use seawall_net::host::{End, Endpoint, Host, Running, Starting, State};
 use seawall_net::listeners::{BindError, Bound, Purpose};
@@ -46,6 +46,11 @@ pub use config::Config;
 use machine::Machine;
 use metrics::Metrics;
 use service::{CapacityLimits, Registry, RegistryError};
+
+/// The service under which the HTTP API is registered, for routes of the balancer.
+const NAME: &str = "registry";
+/// The TTL of that registration, as for the other systems.
+const HEARTBEAT_TTL: Duration = Duration::from_secs(10);
 
 /// Minimum length of the cluster secret.
 const KEY_BYTES_MIN: usize = 16;
@@ -60,7 +65,7 @@ pub enum StartError {
     Bind(#[from] BindError),
     #[error(transparent)]
     Storage(#[from] storage::OpenError),
-    /// The cluster key file is unreadable or too short.
+    /// The cluster key file is missing, unreadable or too short.
     #[error("registry.cluster.key_file: {0}")]
     Key(String),
     /// A single-node cluster could not catch up with its own log.
@@ -74,10 +79,10 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
 }
 
 async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
-    let Deps { host, files, .. } = deps;
+    let Deps { host, files, discovery, .. } = deps;
     // Bind first: a second process must fail on the port before it touches the data directory.
     let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;
-    let addr = bound.addr;
+    let addr = host.node().advertised(bound.addr);
     let metrics = Metrics::new(&host.metrics);
     let hub = watch::WatchHub::new(config.watchers_max, host.plants.has("forget-watchers"));
     let state = state::State::new(Machine::new(), hub, host.clock.clone());
@@ -89,7 +94,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Sta
         node_name: config.node_name.clone(),
         member_name,
         peer_address,
-        address: config.advertise.to_string(),
+        address: config.advertised_host(addr),
         port: addr.port(),
         datacenter: config.datacenter.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -117,19 +122,26 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Sta
         registry.clone().track_readiness(ready, is_single_node, config.cluster.votes),
     );
 
+    // Otherwise the catalog starts as Consul's does, and `consul` is the only name for the API.
+    if host.node().advertise.is_some() || host.node().tls.is_some() {
+        let mut registration = Registration::new(NAME, addr, HEARTBEAT_TTL);
+        registration.meta.insert(servers::ID.to_owned(), registry.me.id.clone());
+        Discovery::start(discovery, &host).register(registration);
+    }
+
     let node = registry.clone();
     let parse_options =
         ParseOptions { datacenter: config.datacenter.clone(), kv_value_max: config.kv_value_max as usize };
     let server = stack::server(&config, api::Api::new(registry, parse_options), readiness.clone(), &host);
     let serving = host.clone();
     host.tasks.critical("registry http", async move {
-        let drained = server.serve(bound, &serving).await;
+        let (drained, ()) = tokio::join!(server.serve(bound, &serving), node.hand_over_on_stop());
         // Stop Raft last and wait for it, so the next process can lock the data directory.
         drop(stop_tx);
         node.stopped().await;
         serving.tasks.finish(End::Stopped(drained));
     });
-    let try_it = format!("curl http://{addr}/v1/catalog/services");
+    let try_it = format!("curl {}://{addr}/v1/catalog/services", host.node().scheme());
     let endpoints = vec![Endpoint { what: "Consul HTTP API", addr, try_it }];
     Ok(Running::new(endpoints, readiness, &host.tasks))
 }
@@ -144,9 +156,16 @@ async fn prepare_raft(
         true => None,
         false => Some(read_secret(&cluster.key_file, host).await.map_err(StartError::Key)?),
     };
+    // `[tls]` admits other ports without `exposure.insecure`, but does not protect this one.
+    let is_exposed = !cluster.listen.ip().is_loopback() && !host.listeners.exposure().insecure;
+    if secret.is_none() && is_exposed && host.node().tls.is_some() {
+        let advice =
+            "set it, because other machines can reach registry.cluster.listen and [tls] does not cover Raft";
+        return Err(StartError::Key(advice.to_owned()));
+    }
     let purpose = if secret.is_some() { Purpose::Sealed } else { Purpose::Proxy };
     let bound = host.listeners.tcp("registry.cluster.listen", cluster.listen, purpose)?;
-    let (name, address) = config.member_identity(bound.addr.port());
+    let (name, address) = config.member_identity(host.node().advertised(bound.addr));
     let raft_config = NodeConfig {
         name,
         address,

@@ -20,6 +20,11 @@ pub struct Metrics {
     pub watchers: Gauge,
     pub watchers_rejected: Counter,
     pub learners: Gauge,
+    pub has_leader: Gauge,
+    pub is_leader: Gauge,
+    pub voters: Gauge,
+    pub healthy_voters: Gauge,
+    pub failure_tolerance: Gauge,
     pub instances: Gauge,
     pub sessions: Gauge,
     pub propose_seconds: Histogram,
@@ -50,6 +55,12 @@ impl Metrics {
             learners: scope
                 .alias("learners", "followers")
                 .gauge("learners", "Learners (non-voters) replicating from this node"),
+            has_leader: scope.gauge("has_leader", "1 while this node is in contact with a leader"),
+            is_leader: scope.gauge("is_leader", "1 while this node is the leader"),
+            voters: scope.gauge("voters", "Voting members of the cluster"),
+            healthy_voters: scope.gauge("healthy_voters", "Voters that are connected and send heartbeats"),
+            failure_tolerance: scope
+                .gauge("failure_tolerance", "Further voters that can fail without losing the quorum"),
             instances: scope.gauge("instances", "Service instances registered"),
             sessions: scope.gauge("sessions", "Active sessions"),
             propose_seconds: scope.seconds("propose_seconds", "Time until a change is durable and applied"),

@@ -68,7 +68,7 @@ pub(crate) fn parse_backup(backup: &[u8]) -> Result<(BackupSummary, &[u8]), Repl
 /// Nothing is written unless the backup is valid.
 pub fn restore(data: &Path, backup: &[u8], config: &Config) -> Result<BackupSummary, ReplicaError> {
     let summary = verify(backup)?;
-    let (name, address) = config.member_identity(config.cluster.listen.port());
+    let (name, address) = config.member_identity(config.cluster.listen);
     let machine = OfflineMachine::default();
     recovery::restore(open_dir(data)?, machine, backup, new_cluster_id(data), (&name, &address))?;
     Ok(summary)
@@ -83,7 +83,7 @@ pub fn force_new_cluster(data: &Path, config: &Config) -> Result<BackupSummary, 
     if !data.join(RAFT_DIR).exists() {
         return Err(ReplicaError::NoState);
     }
-    let (name, address) = config.member_identity(config.cluster.listen.port());
+    let (name, address) = config.member_identity(config.cluster.listen);
     let (disk, machine) = (open_dir(data)?, OfflineMachine::default());
     let (point, offline) =
         recovery::force_new_cluster(disk, machine, new_cluster_id(data), (&name, &address))?;

@@ -26,7 +26,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const MISSED_MAX: u32 = 5;
 
 /// Keys in the `Meta` of the service `consul`.
-const ID: &str = "seawall-id";
+pub(crate) const ID: &str = "seawall-id";
 const NODE_NAME: &str = "seawall-node-name";
 const MEMBER_NAME: &str = "seawall-member-name";
 const PEER_ADDRESS: &str = "seawall-peer-address";

@@ -93,7 +93,7 @@ pub struct Registry {
     /// Whether this server has caught up with a leader since it started.
     pub(crate) has_caught_up: AtomicBool,
     /// True while there has been no leader contact for longer than an election should take.
-    leader_lost: watch::Sender<bool>,
+    pub(crate) leader_lost: watch::Sender<bool>,
     pub me: ServerInfo,
     pub metrics: Metrics,
 }
@@ -274,6 +274,7 @@ impl Registry {
             let is_lost =
                 !is_leader && self.log.node.last_contact().is_none_or(|elapsed| elapsed > leader_timeout);
             self.leader_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
+            self.report_quorum(is_leader);
             self.metrics.watchers.set(self.state.hub.watcher_count() as i64);
             self.metrics.learners.set(self.log.node.learner_count() as i64);
             let total = self.log.node.snapshots();

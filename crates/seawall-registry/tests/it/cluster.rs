@@ -1,5 +1,6 @@
 //! Multi-node clusters: replication, failover and membership.
 
+use std::cell::Cell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,6 +118,31 @@ async fn cluster_survives_leader_stop_and_restart() {
     assert_eq!(nodes[1].get("/v1/kv/a?consistent&raw").await.text(), "2");
     let restarted = fixture.start(leader).await;
     assert_eq!(restarted.get("/v1/kv/a?consistent&raw").await.text(), "2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_leader_hands_over_without_a_failed_request() {
+    let (fixture, mut nodes) = start_cluster(3).await;
+    nodes[0].register_web("w1", "1m").await;
+    let leader = nodes[0].get("/v1/status/leader").await.json();
+    let leader =
+        nodes.remove(fixture.ports.iter().position(|port| json!(port.to_string()) == leader).unwrap());
+    let has_stopped = Cell::new(false);
+    let repeat = async |node: &TestRegistry, path: &str| {
+        while !has_stopped.get() {
+            node.put_ok(path, "").await;
+        }
+    };
+    let load =
+        async |node| tokio::join!(repeat(node, "/v1/kv/a"), repeat(node, "/v1/agent/check/pass/service:w1"));
+    let stop = async {
+        leader.put_ok("/v1/kv/a", "").await;
+        leader.stop().await;
+        has_stopped.set(true);
+    };
+    tokio::join!(load(&nodes[0]), load(&nodes[1]), stop);
+    eventually("the loss is reported", async || nodes[0].metric("healthy_voters") == 2).await;
+    assert_eq!(["has_leader", "voters", "failure_tolerance"].map(|name| nodes[0].metric(name)), [1, 3, 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ use crate::harness::{ConsulResponse, TestRegistry, registry, registry_in};
 
 /// Server `i` advertises 10.0.0.`i`; nothing connects to that address.
 async fn start(fixture: &TestCluster, i: usize) -> TestRegistry {
-    let config = Config { advertise: Ipv4Addr::new(10, 0, 0, i as u8).into(), ..fixture.config(i) };
+    let config = Config { advertise: Ipv4Addr::new(10, 0, 0, i as u8).to_string(), ..fixture.config(i) };
     registry_in(fixture.dirs[i].path(), config).await.unwrap()
 }
 

@@ -20,6 +20,7 @@ pub(super) fn address(config: &Config, systems: &[System]) -> Result<Option<IpAd
 
 fn listens_everywhere(config: &Config, systems: &[System]) -> bool {
     let registered = systems.iter().flat_map(|system| match system {
+        System::Registry if config.registry.advertise.is_empty() => vec![config.registry.listen],
         System::Registry | System::Balancer => vec![],
         System::Links | System::Chat => vec![system.ops_addr(config)],
         System::Graph => vec![system.ops_addr(config), config.graph.resp_listen],

@@ -79,7 +79,7 @@ impl System {
         match self {
             System::Registry => {
                 let deps = deps(self, host, shared, live_config, |c| c.registry.clone());
-                seawall_registry::start(current.registry.clone(), deps)
+                seawall_registry::start(current.registry.clone().on_host(&current.up.advertise), deps)
                     .await
                     .map_err(|e| Fault::new(chain(&e)))
             }
