@@ -23,7 +23,7 @@ use arc_swap::ArcSwap;
 use seawall_policy::breaker::{self, Breaker, Permit, Transition};
 use seawall_policy::probe::{self, CheckResult, HealthChange};
 use seawall_policy::{Mono, Outcome};
-use seawall_proxy::Address;
+use seawall_proxy::{Abort, Address};
 
 use crate::latency::Latency;
 
@@ -79,6 +79,9 @@ pub struct Backend {
     is_removed: AtomicBool,
     /// The weight that an operator has set, or [`NO_OVERRIDE`].
     weight_override: AtomicU32,
+    /// Whether a request has succeeded since the last check that timed out.
+    has_responded: AtomicBool,
+    pub(crate) abort: Arc<Abort>,
     pub(crate) latency: Latency,
     breaker: ArcSwap<Breaker>,
     cold: Mutex<ColdState>,
@@ -95,6 +98,8 @@ struct ColdState {
     last_error: Option<String>,
     /// Ejections since a request last succeeded or a check passed.
     ejections: u32,
+    /// Checks in a row that timed out, with no successful request between them.
+    silent_checks: u32,
 }
 
 /// State changes caused by a finished attempt; the caller logs each.
@@ -122,6 +127,8 @@ impl Backend {
             is_drained: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             weight_override: AtomicU32::new(NO_OVERRIDE),
+            has_responded: AtomicBool::new(false),
+            abort: Arc::default(),
             latency: Latency::default(),
             breaker: ArcSwap::from_pointee(Breaker::new(policy.clone())),
             cold: Mutex::default(),
@@ -271,8 +278,24 @@ impl Backend {
             }
         }?;
         let health = if changed == HealthChange::Up { Health::Up } else { Health::Down };
-        self.health.store(health as u8, Ordering::Relaxed);
+        let was_down = self.health.swap(health as u8, Ordering::Relaxed) == Health::Down as u8;
+        if was_down && health == Health::Up {
+            // What opened the breaker belongs to the outage that has just ended.
+            self.breaker.store(Arc::new(Breaker::new(self.breaker.load().policy().clone())));
+        }
         Some(changed)
+    }
+
+    /// Records whether a check timed out. After `fall` of them without any response, aborts the requests in flight.
+    pub(crate) fn record_silence(&self, has_timed_out: bool, fall: u32) {
+        let mut cold = self.cold();
+        if !has_timed_out || self.has_responded.swap(false, Ordering::Relaxed) {
+            cold.silent_checks = 0;
+        }
+        cold.silent_checks = cold.silent_checks.saturating_add(has_timed_out.into());
+        if cold.silent_checks >= fall {
+            self.abort.abort_all();
+        }
     }
 
     /// Starts an attempt. `permit` is `None` when the breaker is bypassed; the outcome is then not reported
@@ -288,6 +311,9 @@ impl Backend {
     }
 
     fn record_success(&self) {
+        if !self.has_responded.load(Ordering::Relaxed) {
+            self.has_responded.store(true, Ordering::Relaxed);
+        }
         // Load before storing: the cache line is shared by all requests to this backend, and the value is
         // nearly always zero.
         if self.ejected_until.load(Ordering::Relaxed) != 0 {
@@ -483,7 +509,21 @@ mod tests {
     }
 
     #[test]
-    fn breaker_resets_only_when_policy_changes() {
+    fn breaker_closes_when_the_backend_comes_back_up() {
+        let (fast, b, now) = (probe::Policy::fast(), backend(), Mono(SECOND));
+        b.record_check(&fast, Ok(()));
+        for _ in 0..20 {
+            b.begin(b.admit(now), now).end(Outcome::Failed, false, now);
+        }
+        let states = [Ok(()), fail(), fail(), fail(), Ok(()), Ok(())].map(|result| {
+            b.record_check(&fast, result);
+            b.breaker_state(now).as_str()
+        });
+        assert_eq!(states, ["open", "open", "open", "open", "open", "closed"]);
+    }
+
+    #[test]
+    fn breaker_resets_when_policy_changes() {
         let b = backend();
         let now = Mono(SECOND);
         for _ in 0..20 {

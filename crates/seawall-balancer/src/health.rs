@@ -117,6 +117,13 @@ impl HealthChecker {
             let started = clock.now();
             let timed = timeout(probe.timeout, check(&member.endpoint, probe)).await;
             let was_paused = clock.now().since(started) > probe.timeout * 2;
+            let mut policy = probe.policy();
+            if pool.settings.trusts_probe && !was_paused {
+                member.backend.record_silence(timed.is_err(), probe.fall);
+                if matches!(&timed, Ok(Err(failure)) if failure.is_unavailable()) {
+                    policy.fall = 1;
+                }
+            }
             let result = match timed {
                 Ok(result) => result.map_err(|failure| (failure.result, failure.reason)),
                 Err(_) if was_paused => Err((CheckResult::Unknown, "the checker was paused".to_owned())),
@@ -124,7 +131,7 @@ impl HealthChecker {
             };
             let reason = result.as_ref().err().map(|(_, reason)| reason.clone());
             let backend = member.backend.address();
-            match member.backend.record_check(&probe.policy(), result) {
+            match member.backend.record_check(&policy, result) {
                 Some(HealthChange::Up) => {
                     member.backend.set_up_since(clock.now());
                     tracing::info!(pool = %pool.id, %backend, "backend is up");

@@ -30,6 +30,7 @@ mod health;
 mod latency;
 pub mod live;
 pub mod metrics;
+mod own_services;
 pub mod pick;
 pub mod pool;
 mod resolver;
@@ -110,15 +111,15 @@ async fn start_system(
 
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);
     let table_changed = Arc::new(Notify::new());
+    let discovery = Discovery::start(deps.discovery, &host);
     let mut controller = Controller::new(
         config.clone(),
         deps.config,
         file_problems,
-        deps.discovery.clone(),
+        discovery.registries().clone(),
         deps.files.data_dir(),
         &host,
     );
-    let discovery = Discovery::start(deps.discovery, &host);
     let acme_dir = deps.files.data_dir().join("balancer/acme");
     let mut updater =
         Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone(), acme_dir);

@@ -55,6 +55,8 @@ pub struct Settings {
     pub panic_threshold: f64,
     pub zone: String,
     pub probe: Probe,
+    /// Whether the probe is the readiness check of one of Seawall's own services.
+    pub trusts_probe: bool,
     pub breaker: Arc<breaker::Policy>,
     pub retry: retry::Policy,
     pub retry_connect: retry::Policy,
@@ -72,6 +74,7 @@ impl Settings {
             panic_threshold: own.panic_threshold.unwrap_or(config.panic_threshold),
             zone: config.zone.clone(),
             probe: config.probe.for_pool(&own.probe, own.service.as_deref()),
+            trusts_probe: false,
             breaker: Arc::new(own.breaker.as_ref().unwrap_or(&config.breaker).clone()),
             retry: own.retry.as_ref().unwrap_or(&config.retry).clone(),
             retry_connect: own.retry_connect.as_ref().unwrap_or(&config.retry_connect).clone(),
@@ -86,6 +89,8 @@ impl Settings {
 pub struct Member {
     pub backend: Arc<Backend>,
     pub endpoint: Arc<Endpoint>,
+    /// For layer 4 flows. It lacks the node's TLS, which would admit clients that have not encrypted anything.
+    pub flow_endpoint: Arc<Endpoint>,
     /// As configured or registered.
     pub weight: u32,
     pub zone: Option<String>,
@@ -109,6 +114,7 @@ impl Member {
         let sticky_id = format!("{:016x}", hash::of(backend.address().to_string().as_bytes()));
         Member {
             backend,
+            flow_endpoint: endpoint.clone(),
             endpoint,
             weight,
             zone,

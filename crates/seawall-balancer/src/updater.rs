@@ -149,7 +149,13 @@ impl Updater {
         addresses.is_some_and(|addresses| self.builder.update_host(&name, &addresses))
     }
 
+    /// Returns whether the node's certificate has been reloaded.
+    fn record_peer_tls(&mut self) -> bool {
+        self.host.node().tls.as_ref().is_some_and(|tls| self.builder.update_peer_tls(tls))
+    }
+
     fn rebuild(&mut self) {
+        self.record_peer_tls();
         for (name, snapshots) in &mut self.services {
             self.builder.update_service(name, &snapshots.borrow_and_update());
         }
@@ -210,6 +216,9 @@ impl Updater {
                     self.balancer.observe_traffic(self.host.seed, self.host.clock.now(), self.host.clock.wall());
                     backend_metrics.update(&self.table(), self.host.clock.now());
                     self.reload_files().await;
+                    if self.record_peer_tls() {
+                        self.rebuild();
+                    }
                     if self.acme.tick() {
                         self.install_certificates();
                     }

@@ -51,4 +51,5 @@ pub use handler::{Handler, Session};
 pub use listener::{Frontend, Mode};
 pub use message::{BodyLength, Reply, Request, Response};
 pub use stream::Stream;
+pub use upstream::abort::Abort;
 pub use upstream::endpoint::{Address, Endpoint, Protocol, UpstreamTls};

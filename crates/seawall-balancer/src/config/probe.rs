@@ -8,10 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Timeout;
 use super::check::Report;
+use crate::own_services;
 
-/// The registry services that are Seawall's own HTTP systems.
-const OWN_SERVICES: [&str; 5] = ["links", "chat", "graph", "feed", "feed-ranker"];
-/// Their readiness endpoint, and the path of an `http` probe that sets none.
+/// The readiness endpoint of Seawall's own services, and the path of an `http` probe that sets none.
 const READY_PATH: &str = "/-/ready";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +100,7 @@ impl Probe {
     pub fn for_pool(&self, own: &ProbeOverrides, registry_service: Option<&str>) -> Probe {
         let text = |own: &Option<String>, inherited: &String| own.as_ref().unwrap_or(inherited).clone();
         let path = text(&own.path, &self.path);
-        let is_own_service = registry_service.is_some_and(|service| OWN_SERVICES.contains(&service));
+        let is_own_service = registry_service.is_some_and(|service| own_services::NAMES.contains(&service));
         // A pool that sets only a path wants it requested, whatever the inherited kind.
         let kind = match own.kind.unwrap_or(if own.path.is_some() { ProbeKind::Auto } else { self.kind }) {
             ProbeKind::Auto if is_own_service || !path.is_empty() => ProbeKind::Http,
@@ -119,6 +118,11 @@ impl Probe {
             rise: own.rise.unwrap_or(self.rise),
             fall: own.fall.unwrap_or(self.fall),
         }
+    }
+
+    /// Whether a pool's probe requests `/-/ready` from the backend itself.
+    pub(crate) fn asks_readiness(&self) -> bool {
+        self.path == READY_PATH && self.port.is_none()
     }
 
     pub(super) fn check(&self, report: &mut Report<'_>) {

@@ -111,7 +111,7 @@ impl FlowSession {
 
     fn target(&self, delay: Duration) -> Target {
         Target {
-            endpoint: self.pool.members[self.member].endpoint.clone(),
+            endpoint: self.pool.members[self.member].flow_endpoint.clone(),
             delay,
             connect_timeout: self.pool.settings.connect_timeout,
             try_timeout: None,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use seawall_cluster::Settings;
+use seawall_cluster::discovery::Registries;
 use seawall_net::host::{Host, State};
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
@@ -95,12 +95,12 @@ impl Controller {
         file: Arc<Config>,
         reloads: watch::Receiver<Arc<Config>>,
         load_problems: watch::Receiver<Vec<String>>,
-        registry: Settings,
+        registries: Registries,
         data: &Path,
         host: &Host,
     ) -> Controller {
         let name = file.config_key.clone();
-        let key = (!name.is_empty()).then(|| Arc::new(Key::new(name.clone(), registry, host)));
+        let key = (!name.is_empty()).then(|| Arc::new(Key::new(name.clone(), registries)));
         let (sender, readings) = watch::channel(None);
         if let Some(key) = &key {
             host.tasks.critical("balancer-config-key", key.clone().follow(host.clone(), sender));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustls::pki_types::ServerName;
 use seawall_cluster::{Freshness, Instance, Snapshot};
+use seawall_net::tls::NodeTls;
 use seawall_policy::Mono;
 use seawall_proxy::{Address, Endpoint, Protocol, UpstreamTls};
 
@@ -17,6 +18,7 @@ use crate::admission::RouteAdmission;
 use crate::backend::Backend;
 use crate::config::{self, Config, Location, PoolProtocol, Route};
 use crate::files::Files;
+use crate::own_services;
 use crate::pool::{Member, Pool, PoolId, Settings};
 
 /// How long a removed backend's state is kept: long enough for a restart at the same address.
@@ -36,6 +38,8 @@ pub struct TableBuilder {
     services: HashMap<String, Snapshot>,
     hosts: HashMap<String, Vec<IpAddr>>,
     seed: u64,
+    /// For Seawall's own services, if this process has a certificate.
+    peer_tls: Option<UpstreamTls>,
     /// Whether hash tables are outdated although their members are unchanged.
     is_reweighted: bool,
 }
@@ -57,6 +61,7 @@ struct Listed {
     weight: u32,
     zone: Option<String>,
     is_backup: bool,
+    has_peer_tls: bool,
 }
 
 impl TableBuilder {
@@ -76,6 +81,13 @@ impl TableBuilder {
             }
             _ => drop(self.services.insert(service.to_owned(), snapshot.clone())),
         }
+    }
+
+    /// Records the node's current certificate. Returns whether it changed.
+    pub fn update_peer_tls(&mut self, node: &NodeTls) -> bool {
+        let (config, server_name) = (node.client(), node.peer_name().clone());
+        let last = self.peer_tls.replace(UpstreamTls { config: config.clone(), server_name });
+        last.is_none_or(|last| !Arc::ptr_eq(&last.config, &config))
     }
 
     /// Records the addresses of a host name. Returns whether they changed.
@@ -144,16 +156,18 @@ impl TableBuilder {
                 (None, config::Pool { backends: backends.clone(), ..config::Pool::default() })
             }
         };
-        let (mut listed, freshness) = match own.service.as_ref().map(|service| self.services.get(service)) {
-            Some(Some(snapshot)) => (registered(&snapshot.instances), snapshot.freshness),
-            Some(None) => (Vec::new(), Freshness::Unknown),
-            None => {
+        let snapshot = own.service.as_ref().and_then(|service| self.services.get(service));
+        let (mut listed, freshness) = match (&own.service, snapshot) {
+            (Some(service), Some(snapshot)) => (registered(service, snapshot), snapshot.freshness),
+            (Some(_), None) => (Vec::new(), Freshness::Unknown),
+            (None, _) => {
                 (own.backends.iter().flat_map(|backend| self.expand(backend)).collect(), Freshness::Static)
             }
         };
         let mut seen = std::collections::HashSet::new();
         listed.retain(|member| seen.insert(member.address.to_string()));
-        let settings = Settings::new(own, config);
+        let mut settings = Settings::new(own, config);
+        own_services::adjust(&mut settings, snapshot.map_or(&[], |snapshot| &snapshot.instances), config);
         let members: Vec<Member> =
             listed.into_iter().map(|listed| self.member(name, listed, &settings, files, now)).collect();
         let previous = self.pools.get(id);
@@ -195,6 +209,7 @@ impl TableBuilder {
             weight: *weight,
             zone: zone.clone(),
             is_backup: *backup,
+            has_peer_tls: false,
         };
         addresses.into_iter().map(listed).collect()
     }
@@ -207,7 +222,7 @@ impl TableBuilder {
         files: &Files,
         now: Mono,
     ) -> Member {
-        let Listed { address, authority, weight, zone, is_backup } = listed;
+        let Listed { address, authority, weight, zone, is_backup, has_peer_tls } = listed;
         let entry = self.backends.entry((pool.cloned(), address.clone())).or_insert_with(|| BackendEntry {
             backend: Arc::new(Backend::new(address.clone(), &settings.breaker)),
             endpoints: HashMap::new(),
@@ -224,13 +239,25 @@ impl TableBuilder {
             let configured = settings.own.tls.as_ref().and_then(|tls| tls.server_name.as_deref());
             UpstreamTls { config: config.clone(), server_name: server_name(configured, &authority) }
         });
-        let mut fresh = Endpoint::new(address, authority.clone(), protocol, tls, settings.keepalive);
-        fresh.proxy_protocol = settings.own.proxy_protocol.map(Into::into);
+        let new_endpoint = |tls| {
+            let mut new =
+                Endpoint::new(address.clone(), authority.clone(), protocol, tls, settings.keepalive);
+            new.proxy_protocol = settings.own.proxy_protocol.map(Into::into);
+            new.abort = settings.trusts_probe.then(|| entry.backend.abort.clone());
+            new
+        };
+        let peer_tls = self.peer_tls.clone().filter(|_| has_peer_tls && tls.is_none());
+        let without_peer_tls = peer_tls.is_some().then(|| Arc::new(new_endpoint(None)));
+        let fresh = new_endpoint(tls.or(peer_tls));
         let endpoint = match entry.endpoints.get(&authority).filter(|kept| kept.has_same_settings(&fresh)) {
             Some(kept) => kept.clone(),
             None => entry.endpoints.entry(authority).insert_entry(Arc::new(fresh)).get().clone(),
         };
-        Member::new(entry.backend.clone(), endpoint, weight, zone, is_backup)
+        let mut member = Member::new(entry.backend.clone(), endpoint, weight, zone, is_backup);
+        if let Some(endpoint) = without_peer_tls {
+            member.flow_endpoint = endpoint;
+        }
+        member
     }
 
     fn prune(&mut self, config: &Config, now: Mono) {
@@ -263,14 +290,15 @@ fn destinations(route: &Route) -> Vec<(PoolId, u32)> {
     vec![(single, 1)]
 }
 
-fn registered(instances: &[Instance]) -> Vec<Listed> {
-    let listed = |Instance { addr, weight, meta, .. }: &Instance| Listed {
+fn registered(service: &str, Snapshot { instances, freshness }: &Snapshot) -> Vec<Listed> {
+    let listed = |instance @ Instance { addr, weight, meta, .. }: &Instance| Listed {
         address: (*addr).into(),
         authority: addr.to_string(),
         // Consul's own limit, which keeps products of weights and loads within 64 bits.
         weight: (*weight).min(u16::MAX.into()),
         zone: meta.get(ZONE_KEY).cloned(),
         is_backup: false,
+        has_peer_tls: own_services::has_peer_tls(service, instance, *freshness),
     };
     let mut members: Vec<Listed> = instances.iter().map(listed).collect();
     members.sort_by(|a, b| a.address.cmp(&b.address));

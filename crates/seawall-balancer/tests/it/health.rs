@@ -58,6 +58,25 @@ fn panic_mode_ignores_health_and_is_reported() {
 }
 
 #[test]
+fn only_ready_instance_of_an_own_service_gets_all_traffic() {
+    let backends = [Behavior::Respond, Behavior::Respond, Behavior::Respond].map(Backend::start);
+    backends.iter().for_each(|backend| backend.set_ready(false));
+    let fixed = BTreeMap::from([("links".to_owned(), backends.iter().map(|backend| backend.addr).collect())]);
+    let registry = vec![seawall_testkit::free_address().unwrap()];
+    let links = Route { host: "one.test".into(), service: Some("links".into()), ..Route::default() };
+    let config = Config { route: vec![links], ..Config::default() };
+    let fixture =
+        Fixture::start(config, discovery::Config { registry, fixed, ..discovery::Config::default() });
+    fixture.wait_for_pools("none is ready", |pools| pools[0].backends.iter().all(|b| b.health == "down"));
+    assert_eq!(fixture.pools()[0].mode, "panic");
+    backends[1].set_ready(true);
+    fixture.wait_for_pools("one is ready", |pools| pools[0].mode == "normal");
+    for _ in 0..30 {
+        assert_eq!(fixture.get("/").text(), backends[1].addr.port().to_string());
+    }
+}
+
+#[test]
 fn new_backend_waits_for_first_check() {
     let (old, new) = (Backend::start(Behavior::Respond), Backend::start(Behavior::Respond));
     new.set_ready(false);

@@ -84,6 +84,12 @@ impl Failure {
         Failure { result, reason: format!("{context}: {error}") }
     }
 
+    /// Whether an HTTP check got status 503, by which a backend says that it is not ready.
+    #[must_use]
+    pub fn is_unavailable(&self) -> bool {
+        self.reason.ends_with(" returned 503")
+    }
+
     fn new(reason: impl Into<String>) -> Failure {
         Failure { result: CheckResult::Fail, reason: reason.into() }
     }
@@ -117,6 +123,14 @@ fn check_status(path: &str, status: u16) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_status_503_means_unavailable() {
+        assert_eq!(
+            [503, 500].map(|status| check_status("/", status).unwrap_err().is_unavailable()),
+            [true, false]
+        );
+    }
 
     #[test]
     fn local_resource_errors_are_inconclusive() {

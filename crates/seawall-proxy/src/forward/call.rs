@@ -14,6 +14,7 @@ use crate::handler::{Failure, FailureKind, Limits, Target};
 use crate::message::{BodyLength, Request, Response};
 use crate::splice::{self, Splice};
 use crate::timer::NEVER;
+use crate::upstream::abort::AbortWatch;
 use crate::upstream::{CallContext, Connecting, Upstream};
 use crate::worker::Worker;
 
@@ -55,6 +56,7 @@ pub(super) struct Call<A> {
     /// The start of the attempt, or the last progress of the request body.
     active_at: Mono,
     reconnects: u8,
+    pub(super) abort: AbortWatch,
 }
 
 impl<A: AsRef<Target>> Call<A> {
@@ -68,7 +70,19 @@ impl<A: AsRef<Target>> Call<A> {
         };
         let active_at = now + target.delay;
         let (pump, write_error, held) = (Pump::default(), None, None);
-        Call { attempt, link, upstream, pump, splice: None, write_error, held, active_at, reconnects: 0 }
+        let abort = AbortWatch::new(target.endpoint.abort.as_ref(), now);
+        Call {
+            attempt,
+            link,
+            upstream,
+            pump,
+            splice: None,
+            write_error,
+            held,
+            active_at,
+            reconnects: 0,
+            abort,
+        }
     }
 
     /// Whether the attempt is waiting for the client, not for the backend.
@@ -78,6 +92,11 @@ impl<A: AsRef<Target>> Call<A> {
 
     pub(super) fn is_connected(&self) -> bool {
         self.upstream.is_some()
+    }
+
+    /// See [`AbortWatch::poll`].
+    pub(super) fn is_aborted(&mut self, cx: &mut Context<'_>, now: Mono) -> bool {
+        self.abort.poll(cx, self.attempt.as_ref().endpoint.abort.as_ref(), now)
     }
 
     /// When the try timeout passes.

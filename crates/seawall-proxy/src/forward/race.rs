@@ -61,9 +61,11 @@ impl<'a, S: Session> Exchange<'a, S> {
         let polled =
             call.poll(cx, self.worker, self.request, &self.limits, &mut self.upload, self.downstream, now);
         self.active_at = self.active_at.max(call.active_at());
+        let is_aborted = polled.is_pending() && call.is_aborted(cx, now);
         let timeout =
             |kind, detail| Poll::Ready(Event::Failed(Failure::new(kind, call.is_connected(), detail)));
         match polled {
+            Poll::Pending if is_aborted => timeout(FailureKind::Broken, "the backend has stopped responding"),
             Poll::Pending if now >= call.timeout_at() => timeout(FailureKind::Timeout, "try_timeout passed"),
             Poll::Pending if now >= self.idle_at() && !call.waits_for_client() => {
                 timeout(FailureKind::Silent, "idle_timeout passed")
@@ -182,7 +184,11 @@ impl<'a, S: Session> Exchange<'a, S> {
         }
         let stream_at = if waits_for_client { race.stream_at } else { NEVER };
         let own = [deadline, self.idle_at(), stream_at, self.session.hedge_at().unwrap_or(NEVER)];
-        let wake_at = calls.iter().map(|call| call.timeout_at().min(call.release_at())).chain(own).min();
+        let wake_at = calls
+            .iter()
+            .map(|call| call.timeout_at().min(call.release_at()).min(call.abort.subscribe_at))
+            .chain(own)
+            .min();
         if self.timer.expired(cx, wake_at.unwrap_or(NEVER), now) {
             cx.waker().wake_by_ref();
         }

@@ -88,6 +88,9 @@ impl<S: Session> Exchange<'_, S> {
         if !std::mem::replace(&mut relay.is_stream, true) {
             self.session.on_stream(Some(&mut call.attempt), now);
         }
+        if call.is_aborted(cx, NEVER) {
+            return unless_sent(End::Broken);
+        }
         self.active_at = self.active_at.max(call.active_at());
         let is_grpc = self.request.is_grpc();
         let deadline =

@@ -9,6 +9,7 @@ use super::call::Call;
 use crate::duplex::Duplex;
 use crate::handler::{End, Session};
 use crate::l4::FlowEnd;
+use crate::timer::NEVER;
 
 impl<S: Session> Exchange<'_, S> {
     pub(super) async fn tunnel(&mut self, call: &mut Call<S::Attempt>) -> End {
@@ -28,7 +29,9 @@ impl<S: Session> Exchange<'_, S> {
             if duplex.take_written() != [0, 0] {
                 active_at = *now;
             }
-            let is_silent = ended.is_pending() && timer.expired(cx, active_at + limits.idle_timeout, *now);
+            let is_silent = ended.is_pending()
+                && (call.abort.poll(cx, call.attempt.as_ref().endpoint.abort.as_ref(), NEVER)
+                    || timer.expired(cx, active_at + limits.idle_timeout, *now));
             if is_silent { Poll::Ready(FlowEnd::TimedOut) } else { ended }
         })
         .await;

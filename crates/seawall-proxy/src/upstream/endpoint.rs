@@ -18,6 +18,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::abort::Abort;
 use crate::handler::{Failure, FailureKind};
 use crate::proxy_protocol::{self, Addresses, Version};
 use crate::stream::Stream;
@@ -88,6 +89,8 @@ pub struct Endpoint {
     pub keepalive_timeout: Duration,
     /// Starts each connection with a PROXY header. Such a connection names one client, so it is not reused.
     pub proxy_protocol: Option<Version>,
+    /// Lets the handler end the requests in flight.
+    pub abort: Option<Arc<Abort>>,
     /// Monotonic nanoseconds.
     distrusted_until: AtomicU64,
 }
@@ -111,6 +114,7 @@ impl Endpoint {
             tls,
             keepalive_timeout,
             proxy_protocol: None,
+            abort: None,
             distrusted_until: AtomicU64::new(0),
         }
     }
@@ -120,7 +124,8 @@ impl Endpoint {
     pub fn has_same_settings(&self, other: &Endpoint) -> bool {
         let settings = |endpoint: &Endpoint| {
             let tls = endpoint.tls.as_ref().map(|tls| (Arc::as_ptr(&tls.config), tls.server_name.clone()));
-            (endpoint.protocol, endpoint.keepalive_timeout, endpoint.proxy_protocol, tls)
+            let abort = endpoint.abort.as_ref().map(Arc::as_ptr);
+            (endpoint.protocol, endpoint.keepalive_timeout, endpoint.proxy_protocol, tls, abort)
         };
         (&self.address, &self.authority, settings(self))
             == (&other.address, &other.authority, settings(other))

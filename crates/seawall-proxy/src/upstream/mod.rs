@@ -1,5 +1,6 @@
 //! Connections to backends, and each worker's pool of them.
 
+pub(crate) mod abort;
 pub(crate) mod endpoint;
 mod http1;
 mod http2;

@@ -1,0 +1,100 @@
+//! What the balancer may assume about Seawall's own services, and cannot about other backends.
+//!
+//! Their `/-/ready` responds at once however busy they are, and is an instance's own verdict on whether it can
+//! serve. So one such probe decides, a probe that times out means a stopped process, and neither panic mode nor a
+//! long breaker period should overrule it. A key that the operator has changed keeps its value.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_cluster::discovery::PEER_TLS_KEY;
+use seawall_cluster::{Freshness, Instance};
+
+use crate::config::{Config, ProbeKind};
+use crate::pool::Settings;
+
+/// The registry services that are Seawall's own HTTP systems. `registry` is recognised by its metadata instead,
+/// because other software uses that name too.
+pub(crate) const NAMES: [&str; 5] = ["links", "chat", "graph", "feed", "feed-ranker"];
+/// In the metadata of a registry server.
+const SERVER_ID_KEY: &str = "seawall-id";
+/// One probe interval, so that a backend which has recovered does not wait for its breaker.
+const BREAKER_OPEN: Duration = Duration::from_secs(1);
+
+fn is_own(service: &str, instance: &Instance) -> bool {
+    NAMES.contains(&service) || instance.meta.contains_key(SERVER_ID_KEY)
+}
+
+/// Whether `instance` speaks TLS with a node's certificate, given that this process does.
+pub(crate) fn has_peer_tls(service: &str, instance: &Instance, freshness: Freshness) -> bool {
+    let has = |key| instance.meta.contains_key(key);
+    // A static address has no metadata.
+    has(PEER_TLS_KEY) || has(SERVER_ID_KEY) || (freshness == Freshness::Static && NAMES.contains(&service))
+}
+
+/// Changes the defaults of a pool whose `instances` are one of Seawall's own services.
+pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &Config) {
+    let Some(service) = settings.own.service.as_deref() else { return };
+    if instances.is_empty() || !instances.iter().all(|instance| is_own(service, instance)) {
+        return;
+    }
+    let probe = config.probe.for_pool(&settings.own.probe, Some(NAMES[0]));
+    settings.trusts_probe = probe.kind == ProbeKind::Http && probe.asks_readiness();
+    settings.probe = probe;
+    if !settings.trusts_probe {
+        return;
+    }
+    let default = Config::default();
+    if settings.own.probe.rise.is_none() && config.probe.rise == default.probe.rise {
+        settings.probe.rise = 1;
+    }
+    if settings.own.panic_threshold.is_none() && config.panic_threshold == default.panic_threshold {
+        // Only while no instance is ready.
+        settings.panic_threshold = f64::MIN_POSITIVE;
+    }
+    if settings.own.breaker.is_none() && config.breaker.open == default.breaker.open {
+        let open = &mut Arc::make_mut(&mut settings.breaker).open;
+        (open.for_, open.max) = (BREAKER_OPEN, BREAKER_OPEN);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_cluster::Snapshot;
+    use seawall_net::clock::SystemClock;
+    use seawall_net::tls::NodeTls;
+    use seawall_testkit::tls::Authority;
+
+    use super::*;
+    use crate::files::Files;
+    use crate::fixture::{NOW, config};
+    use crate::table::TableBuilder;
+
+    #[test]
+    fn only_own_instances_get_the_current_certificate_and_other_defaults() {
+        let ca = Authority::new();
+        let node = NodeTls::load(seawall_testkit::node::files(&ca), Arc::new(SystemClock::new())).unwrap();
+        for (service, key, is_own) in
+            [("links", PEER_TLS_KEY, true), ("registry", SERVER_ID_KEY, true), ("registry", "zone", false)]
+        {
+            let (addr, meta) = (([127, 0, 0, 1], 1).into(), [(key.to_owned(), "x".to_owned())].into());
+            let instance = Instance { id: "a".into(), addr, weight: 1, tags: Vec::new(), meta };
+            let mut builder = TableBuilder::default();
+            builder.update_service(
+                service,
+                &Snapshot { instances: [instance].into(), freshness: Freshness::Fresh },
+            );
+            let config = config(&format!("[[route]]\nservice = '{service}'"));
+            for _ in 0..2 {
+                node.reload().unwrap();
+                assert!(builder.update_peer_tls(&node) && !builder.update_peer_tls(&node));
+                let pool = builder.build(&config, &Files::default(), NOW).pools.remove(0);
+                let tls = pool.members[0].endpoint.tls.as_ref();
+                assert_eq!(tls.map(|tls| Arc::ptr_eq(&tls.config, &node.client())), is_own.then_some(true));
+                assert!(pool.members[0].flow_endpoint.tls.is_none());
+                assert_eq!(pool.settings.probe.kind == ProbeKind::Http, is_own);
+                assert_eq!(pool.settings.breaker.open.max == BREAKER_OPEN, is_own);
+            }
+        }
+    }
+}
