@@ -39,7 +39,7 @@ pub(crate) struct Config {
     pub(crate) tls: Tls,
     pub(crate) exposure: ExposureSection,
     pub(crate) store: Store,
-    pub(crate) discovery: seawall_cluster::discovery::Config,
+    pub(crate) discovery: seawall_cluster::discovery::Section,
     pub(crate) registry: seawall_registry::Config,
     pub(crate) balancer: seawall_balancer::Config,
     pub(crate) links: seawall_links::Config,

@@ -67,6 +67,7 @@ pub(super) fn storage(
     failpoints: &Failpoints,
     store: &config::Store,
     discovery: &seawall_cluster::Settings,
+    node: &seawall_net::node::Node,
 ) -> Result<Storage, String> {
     let options = || seawall_store::Options {
         data: data.to_owned(),
@@ -80,7 +81,11 @@ pub(super) fn storage(
         local.clone()
     } else {
         tracing::info!(?databases, "links, chat, graph and feed store their data in PostgreSQL");
-        Files::on_servers(options(), databases, shards::maps(discovery.clone(), clock.clone(), seed))
+        Files::on_servers(
+            options(),
+            databases,
+            shards::maps_for_node(discovery.clone(), node, clock.clone(), seed),
+        )
     };
     Ok(Storage { local, store })
 }
@@ -108,7 +113,7 @@ pub(super) fn discovery(config: &Config, data: &Path) -> Result<seawall_cluster:
     let tokens = config::tokens(&config.discovery.token_file)
         .map_err(|error| format!("discovery.token_file: {error}"))?;
     Ok(seawall_cluster::Settings {
-        config: config.discovery.clone(),
+        config: config.discovery.config(),
         token: tokens.into_iter().next(),
         cache_dir: data.join("discovery"),
     })

@@ -94,10 +94,19 @@ impl Up {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let seed = data::random_seed().map_err(Failure::Failed)?;
         let discovery = data::discovery(&config, &self.data).map_err(Failure::Failed)?;
-        let storage = data::storage(&self.data, clock.clone(), seed, &failpoints, &config.store, &discovery);
+        let listeners = node::listeners(&config, &systems, &clock).map_err(Failure::Failed)?;
+        let storage = data::storage(
+            &self.data,
+            clock.clone(),
+            seed,
+            &failpoints,
+            &config.store,
+            &discovery,
+            listeners.node(),
+        );
         let shared = Arc::new(Shared {
             storage: storage.map_err(Failure::Failed)?,
-            listeners: node::listeners(&config, &systems, &clock).map_err(Failure::Failed)?,
+            listeners,
             discovery,
             clock,
             seed,

@@ -29,6 +29,7 @@ pub(super) fn listeners(
     node.tls = tls.transpose().map_err(|error| format!("tls: {error}"))?;
     node.anonymous_reads = config.exposure.anonymous_reads.unwrap_or(node.tls.is_none());
     node.advertise = super::advertise::address(config, systems)?;
+    config.discovery.apply(&mut node, &config.up.advertise);
     load_tokens(config, &node)?;
     if !node.tokens.is_empty() {
         let (secret, token) =
