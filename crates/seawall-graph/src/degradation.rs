@@ -304,7 +304,14 @@ impl Degradation {
 
     fn log(&self, shard: u32, kind: CallKind, outcome: Outcome, change: Transition) {
         let (from, to) = (change.from, change.to);
-        tracing::warn!(shard, ?kind, ?outcome, ?from, ?to, "breaker changed state");
+        tracing::warn!(
+            shard,
+            ?kind,
+            ?outcome,
+            from = from.as_str(),
+            to = to.as_str(),
+            "breaker changed state"
+        );
     }
 
     /// Evaluates the policies periodically until shutdown.

@@ -82,7 +82,7 @@ impl Guard {
 
     fn on_transition(&self, outcome: Outcome, transition: Transition) {
         let (from, to) = (transition.from, transition.to);
-        tracing::warn!(shard = self.shard, capability = ?self.capability, ?outcome, ?from, ?to, "breaker changed state");
+        tracing::warn!(shard = self.shard, capability = ?self.capability, ?outcome, from = from.as_str(), to = to.as_str(), "breaker changed state");
         match to {
             State::Closed => self.degradation.mark_restored(self.capability, self.shard),
             State::Open { .. } | State::HalfOpen => self.degradation.mark_lost(self.capability, self.shard),

@@ -291,7 +291,12 @@ impl Graph {
             other => other,
         };
         if let Some(change) = chosen.report(instance_outcome, self.0.clock.now()) {
-            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "graph circuit breaker changed state");
+            tracing::warn!(
+                from = change.from.as_str(),
+                to = change.to.as_str(),
+                ?outcome,
+                "graph circuit breaker changed state"
+            );
         }
         result
     }

@@ -120,7 +120,12 @@ impl RankerClient {
             lock(&self.latency_window).record(now, elapsed);
         }
         if let Some(change) = self.breaker.report(permit, outcome, now) {
-            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "ranker circuit breaker changed state");
+            tracing::warn!(
+                from = change.from.as_str(),
+                to = change.to.as_str(),
+                ?outcome,
+                "ranker circuit breaker changed state"
+            );
         }
         ranking
     }

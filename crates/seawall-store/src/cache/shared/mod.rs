@@ -297,7 +297,11 @@ impl SharedCache {
         }
         let now = self.clock.now();
         if let Some(change) = permit.report(outcome, now) {
-            tracing::warn!(from = ?change.from, to = ?change.to, "breaker of the shared cache changed state");
+            tracing::warn!(
+                from = change.from.as_str(),
+                to = change.to.as_str(),
+                "breaker of the shared cache changed state"
+            );
         }
         self.metrics.record_call(call);
         self.metrics.redis_seconds.observe(now.since(started).as_secs_f64());
