@@ -15,7 +15,7 @@
 //! ## Invariants
 //!
 //! There are no DNS lookups of targets, no per-link click counts and no locks between processes. The service
-//! registers with the registry but never queries it, so it works the same without one.
+//! asks the registry only whether the other instances use the same store, so it works without one.
 //! `hk` is the shard-key hash.
 
 pub mod allocator;
@@ -76,7 +76,10 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let host = deps.host;
     let bound = host.listeners.tcp("links.listen", config.listener.listen, Purpose::Api)?;
     let service = open(&config, &host, deps.files).await?;
-    let state = service.degradation.state();
+    let addr = host.node().advertised(bound.addr);
+    let discovery = Discovery::start(deps.discovery, &host);
+    let (discovery, state) =
+        discovery.for_store(NAME, addr, service.storage.shards(), service.degradation.state()).await?;
 
     let panic_tasks = host.plants.has("panic").then(|| host.tasks.clone());
     let api = Api {
@@ -84,7 +87,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         public_url: config.public_url.trim_end_matches('/').to_owned(),
         body_max: config.body_max,
     };
-    let addr = host.node().advertised(bound.addr);
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks));
@@ -104,8 +106,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     // Register last: clients must not be sent here before the socket accepts, and nothing above needs the
     // registry.
-    Discovery::start(deps.discovery, &host).register(Registration::new(NAME, addr, config.heartbeat_ttl));
-    Ok(Running::new(vec![endpoint(addr)], state, &host.tasks))
+    discovery.register(Registration::new(NAME, addr, config.heartbeat_ttl));
+    Ok(Running::new(vec![endpoint(host.node().scheme(), addr)], state, &host.tasks))
 }
 
 /// Builds the service that `start` serves, without a socket: opens the store, loads or creates the secret,
@@ -175,10 +177,10 @@ fn storage_fault(error: &StorageError) -> Fault {
     ))
 }
 
-fn endpoint(addr: SocketAddr) -> Endpoint {
+fn endpoint(scheme: &str, addr: SocketAddr) -> Endpoint {
     Endpoint {
         what: "API and redirects",
         addr,
-        try_it: format!("curl -d '{{\"url\":\"https://example.org/\"}}' http://{addr}/api/v1/links"),
+        try_it: format!("curl -d '{{\"url\":\"https://example.org/\"}}' {scheme}://{addr}/api/v1/links"),
     }
 }
