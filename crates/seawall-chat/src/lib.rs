@@ -78,6 +78,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let shedding = ShedContext { admission: admission.clone(), degradation: degradation.clone() };
     let service = Service::open(&config, &host, deps.files, addr, shedding).await?;
 
+    let discovery = Discovery::start(deps.discovery, &host);
+    let (discovery, states) = discovery.for_store(NAME, addr, &service.storage.shards, states).await?;
+
     load::watch(&admission, &host);
     let server = Server {
         exchange: Arc::new(UpgradeHandler::new(service.hub.clone(), &host)),
@@ -100,7 +103,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     // Register last: clients must not be routed here before the socket accepts, and nothing above needs the
     // registry.
-    Discovery::start(deps.discovery, &host).register(Registration::new(NAME, addr, config.heartbeat_ttl));
+    discovery.register(Registration::new(NAME, addr, config.heartbeat_ttl));
     Ok(Running::new(vec![endpoint(addr)], states, &host.tasks))
 }
 

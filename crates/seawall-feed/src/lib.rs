@@ -161,6 +161,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     election.poll().await;
     let has_graph = graph.has_instances();
     let state = publish_state(is_leader.clone(), graph.has_instances(), degradation.clone(), &host);
+    let (discovery, state) = discovery.for_store(NAME, addr, &storage.shards, state).await?;
     host.tasks.critical("feed-lease", async move { election.run().await });
 
     let worker = Arc::new(Worker {

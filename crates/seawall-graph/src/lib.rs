@@ -93,11 +93,14 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let (http_addr, resp_addr) = (host.node().advertised(http.addr), host.node().advertised(resp.addr));
     let Components { service, leader, degradation, .. } =
         build(&config, &host, deps.files, http_addr.to_string()).await?;
-    let state = degradation.state();
+    let discovery = Discovery::start(deps.discovery, &host);
+    let (discovery, state) =
+        discovery.for_store(NAME, http_addr, &leader.storage.set, degradation.state()).await?;
 
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
-    let http_server = stack::http(&service, &config, &admission, &degradation, &host);
+    let mut http_server = stack::http(&service, &config, &admission, &degradation, &host);
+    http_server.ops = Some(seawall_net::ops::Ops::new(NAME, state.clone(), &host));
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {
@@ -111,7 +114,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     // Register last: clients should not be routed here before this process leads, and nothing above needs the
     // registry.
-    let discovery = Discovery::start(deps.discovery, &host);
     let (mut first_ready, tasks) = (state.clone(), host.tasks.clone());
     host.tasks.critical("graph-register", async move {
         tokio::select! {

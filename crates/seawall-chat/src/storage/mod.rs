@@ -63,7 +63,7 @@ const LOCATION_CACHE_CAPACITY: usize = 100_000;
 
 /// The chat database: a set of shards.
 pub struct Storage {
-    shards: ShardSet,
+    pub(crate) shards: ShardSet,
     clock: Arc<dyn Clock>,
     /// Never invalidated, because a channel never moves.
     locations: Cache<Id, ChannelLocation>,

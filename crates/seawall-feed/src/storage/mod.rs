@@ -102,7 +102,7 @@ impl From<StorageError> for FeedError {
 /// Handle to the feed's database shards. Cheap to clone.
 #[derive(Clone)]
 pub struct Storage {
-    shards: Arc<ShardSet>,
+    pub(crate) shards: Arc<ShardSet>,
     clock: Arc<dyn Clock>,
 }
 

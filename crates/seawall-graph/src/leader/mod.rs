@@ -70,7 +70,7 @@ pub struct Upstream(Arc<Leader>);
 
 /// Leads the shards of one data directory, or waits on standby.
 pub struct Leader {
-    storage: Storage,
+    pub(crate) storage: Storage,
     cache: Cache,
     schema: ArcSwap<CurrentSchema>,
     /// Serializes schema changes.

@@ -140,7 +140,7 @@ pub struct Intent {
 /// The graph's shards.
 #[derive(Clone)]
 pub struct Storage {
-    set: ShardSet,
+    pub(crate) set: ShardSet,
     clock: Arc<dyn Clock>,
     /// Counter for generating the keys of cross-shard writes that have no idempotency key.
     key_counter: Arc<AtomicU64>,
