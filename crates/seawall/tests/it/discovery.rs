@@ -9,9 +9,10 @@ use std::time::Duration;
 use seawall_cluster::discovery::{Config, WhenUnreachable};
 use seawall_cluster::{Discovery, Freshness, Registration, Settings, Snapshot};
 use seawall_net::host::Host;
+use seawall_testkit::tls::Authority;
 use tokio::time::timeout;
 
-use crate::harness::{HANG, Site};
+use crate::harness::{HANG, Site, assert_contains, eventually, http_get, request};
 
 fn host() -> Host {
     Host { seed: 7, ..seawall_testkit::host("test") }
@@ -158,4 +159,78 @@ async fn instance_registers_again_after_registry_loses_its_data() {
     let mut restarted = start();
     wait_until(&mut web, "the instance is registered again", has_one_fresh_instance).await;
     restarted.process.kill().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_watch_follows_its_prefix_and_keeps_the_keys_without_a_registry() {
+    let site = Site::temporary();
+    let mut up = std::thread::scope(|s| s.spawn(|| site.start(&["registry"])).join().unwrap());
+    let discovery = start_client(&site, &host());
+    let (mut keys, mut web) = (discovery.watch_keys("a b/"), discovery.watch("web"));
+    for (method, key, expected) in
+        [("PUT", "other", 0), ("PUT", "a%20b/1", 1), ("PUT", "a%20b/2", 2), ("DELETE", "a%20b/1", 1)]
+    {
+        assert_eq!(request(site.registry, method, &format!("/v1/kv/{key}"), "x", &[], b"\xff").status, 200);
+        let has_all = keys.wait_for(|keys| keys.as_ref().is_some_and(|keys| keys.len() == expected));
+        timeout(HANG, has_all).await.unwrap().unwrap();
+    }
+    wait_until(&mut web, "the registry responds", |s| s.freshness == Freshness::Fresh).await;
+    up.process.kill().unwrap();
+    wait_until(&mut web, "the list is marked as cached", is_cached).await;
+    assert_eq!(keys.borrow().as_deref(), Some(&BTreeMap::from([("a b/2".to_owned(), vec![0xff])])));
+}
+
+#[test]
+fn process_with_another_store_stays_out_of_the_service() {
+    let site = Site::temporary();
+    let sites = ["a", "b"].map(|name| Site { links: Site::temporary().links, ..site.in_subdirectory(name) });
+    let mut processes = sites.each_ref().map(|site| site.start(&["links"]));
+    // Both learn of the registry at the same time.
+    let _registry = site.start(&["registry"]);
+    let is_refused = |i: usize| http_get(sites[i].links, "/-/ready").text().contains("check store.url");
+    let is_only_instance = |i: usize| {
+        let all = http_get(site.registry, "/v1/health/service/links").json();
+        all[0]["Service"]["Port"] == sites[i].links.port() && all[1].is_null()
+    };
+    eventually("one process has withdrawn", || (0..2).any(|i| is_refused(i) && is_only_instance(1 - i)));
+    let refused = usize::from(is_refused(1));
+    assert_eq!(http_get(sites[refused].links, "/-/ready").status, 503);
+    assert_contains(&processes[refused].log(), &["different store", &sites[1 - refused].links.to_string()]);
+
+    processes[1 - refused].process.terminate().unwrap();
+    eventually("the other one has joined", || !is_refused(refused) && is_only_instance(refused));
+}
+
+#[test]
+fn host_names_work_for_static_and_advertised_addresses() {
+    let site = Site::temporary();
+    let fixed = format!("discovery.static.links=['localhost:{}']", site.links.port());
+    let _up = site.start(&["balancer", "links", "--set", &fixed]);
+    site.wait_until_routed();
+
+    let _registry =
+        site.in_subdirectory("registry").start(&["registry", "--set", "registry.advertise=localhost"]);
+    let service = format!(r#"{{"Name":"feed","Port":{}}}"#, site.feed.port());
+    let registered =
+        request(site.registry, "PUT", "/v1/agent/service/register", "x", &[], service.as_bytes());
+    assert_eq!(registered.status, 200);
+    eventually("the balancer has the instance", || {
+        http_get(site.admin, "/backends").text().contains(&site.feed.to_string())
+    });
+}
+
+#[test]
+fn refused_certificate_is_logged_with_its_cause() {
+    let site = Site::temporary();
+    let up = |system: &str| {
+        let (site, ca) = (site.in_subdirectory(system), Authority::new());
+        let tls = seawall_testkit::node::files(&ca);
+        let set = format!(
+            "tls={{cert_file={:?},key_file={:?},ca_file={:?}}}",
+            tls.cert_file, tls.key_file, tls.ca_file
+        );
+        (site.up(&[system, "--set", &set]), ca)
+    };
+    let (_registry, (links, _ca)) = (up("registry"), up("links"));
+    eventually("the cause is logged", || links.log().contains("the certificate is from an unknown CA"));
 }
