@@ -21,6 +21,7 @@ mod consul_clients;
 mod crash;
 mod discord_clients;
 mod discovery;
+mod discovery_hosts;
 mod feed;
 mod feed_changes;
 mod feed_cli;
