@@ -27,6 +27,8 @@ pub const PRESETS: &[&str] = &[
     "failure-ratio-fixed-open",
     "ratio-or-consecutive",
     "ratio-or-consecutive-fixed-open",
+    "failure-count-slow-close-fast-probe",
+    "consecutive-failures-fast-probe",
 ];
 
 /// Looks up a preset by its configuration name, one of [`PRESETS`].
@@ -40,6 +42,12 @@ pub fn preset(name: &str) -> Option<Policy> {
         "consecutive-failures" => Policy::consecutive_failures(),
         "failure-ratio" => Policy::failure_ratio(),
         "ratio-or-consecutive" => Policy::ratio_or_consecutive(),
+        "failure-count-slow-close-fast-probe" if fixed_open.is_none() => {
+            Policy::failure_count_slow_close().fast_probe()
+        }
+        "consecutive-failures-fast-probe" if fixed_open.is_none() => {
+            Policy::consecutive_failures().fast_probe()
+        }
         _ => return None,
     };
     Some(if fixed_open.is_some() { policy.fixed_open() } else { policy })
@@ -217,7 +225,7 @@ mod tests {
 
     #[test]
     fn preset_lookup_accepts_only_known_names() {
-        assert_eq!(PRESETS.len(), 10);
+        assert_eq!(PRESETS.len(), 12);
         assert_eq!(preset("ratio-or-consecutive"), Some(Policy::ratio_or_consecutive()));
         assert_eq!(
             preset("consecutive-failures-fixed-open"),

@@ -86,6 +86,17 @@ impl Policy {
         }
     }
 
+    /// The same policy, probing every 250 ms. For a dependency that nothing can replace, such as a database:
+    /// four probes a second do not burden it, and any longer pause extends the outage.
+    ///
+    /// `open.max` is kept, so that a configuration that raises only `open.for` stays valid.
+    #[must_use]
+    pub fn fast_probe(mut self) -> Policy {
+        self.open.for_ = Duration::from_millis(250);
+        self.open.growth = 1.0;
+        self
+    }
+
     /// The same policy with a constant open period.
     #[must_use]
     pub fn fixed_open(mut self) -> Policy {

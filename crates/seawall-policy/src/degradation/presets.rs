@@ -20,6 +20,7 @@ pub const PRESETS: &[&str] = &[
     "discovery-fail-open",
     "discovery-fail-closed",
     "discovery-fail-fast",
+    "shard-stale-reads",
 ];
 
 /// Dwell time for hard failures, where a false recovery must not block re-entry for long.
@@ -38,6 +39,7 @@ pub fn preset(name: &str) -> Option<Policy> {
         "discovery-fail-open" => Policy::discovery_fail_open(),
         "discovery-fail-closed" => Policy::discovery_fail_closed(),
         "discovery-fail-fast" => Policy::discovery_fail_fast(),
+        "shard-stale-reads" => Policy::shard_stale_reads(),
         _ => return None,
     })
 }
@@ -108,6 +110,17 @@ impl Policy {
     pub fn shard_errors() -> Policy {
         let level = Level::feed_level_3().when("errors(shard) > 1%", "errors(shard) < 0.2% for 60s");
         Policy { rung: vec![Level { name: "shard degraded".to_owned(), ..level }] }
+    }
+
+    /// `shard-stale-reads`: level 1 lets a graph shard serve stale reads while over 1 % of its calls fail.
+    /// Only an operator makes it read-only, with level 3. An error ratio stays high for its whole window after
+    /// an outage, so rejecting writes is left to the breakers, which close as soon as the database is back.
+    #[must_use]
+    pub fn shard_stale_reads() -> Policy {
+        let failing = Level::new(1, "shard failing", &["reads=stale"])
+            .when("errors(shard) > 1%", "errors(shard) < 0.2%");
+        let read_only = Level { name: "shard degraded".to_owned(), manual: true, ..Level::feed_level_3() };
+        Policy { rung: vec![Level { dwell: DWELL_MIN, ..failing }, read_only] }
     }
 
     /// `balancer-incidents`: loss of the health checker, configuration store or backends, and traffic spikes.

@@ -352,6 +352,10 @@ fn open_periods(policy: Policy) -> Vec<u64> {
 fn every_preset_has_the_expected_open_periods() {
     for name in breaker::PRESETS {
         let policy = breaker::preset(name).unwrap();
+        if name.ends_with("-fast-probe") {
+            assert_eq!((policy.open.for_.as_millis(), policy.open.growth), (250, 1.0), "{name}");
+            continue;
+        }
         let first = if name.starts_with("consecutive") { 60 } else { 30 };
         let factors = if name.ends_with("-fixed-open") {
             assert_eq!((policy.open.growth, policy.open.max), (1.0, policy.open.for_));

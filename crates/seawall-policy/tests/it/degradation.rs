@@ -98,12 +98,23 @@ fn all_presets_are_listed_and_valid() {
         "discovery-fail-open",
         "discovery-fail-closed",
         "discovery-fail-fast",
+        "shard-stale-reads",
     ];
     assert_eq!(PRESETS, names);
     for name in names {
         assert_eq!(policy(name).check(), Vec::<String>::new(), "{name}");
     }
     assert_eq!(preset("failure-count"), None, "a preset of another kind");
+}
+
+#[test]
+fn shard_stale_reads_never_stops_writes_by_itself() {
+    const NAME: &str = "shard-stale-reads";
+    let failing = &[("errors(shard)", N(1.0))];
+    assert_eq!(entered_at(NAME, 1, failing), Some(0));
+    assert_eq!(effects(NAME, 1), ["reads=stale"]);
+    assert_eq!(left_after(NAME, 1, failing, &[("errors(shard)", N(0.0))]), Some(0));
+    assert_eq!(entered_at(NAME, 3, failing), None);
 }
 
 // Chat.

@@ -18,7 +18,7 @@ fn assert_aliases<P: Clone + Debug + PartialEq + 'static>(
     let released = include_str!("../../../../seawall/tests/compat/36d4178/presets.txt");
     let older: Vec<_> =
         released.lines().filter_map(|line| line.strip_prefix(kind)?.strip_prefix('.')).collect();
-    assert_eq!(older.len(), current.len());
+    assert!(older.len() <= current.len(), "newer presets come last");
     for (older, current) in older.into_iter().zip(current) {
         let section = if kind == "ladder" { "" } else { "policy." };
         let set =
