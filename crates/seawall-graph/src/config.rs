@@ -52,9 +52,9 @@ pub struct Config {
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
     /// Circuit breaker policy; each shard has one breaker for reads and one for writes. Default: 5 failures
-    /// in 10 s open it for 30 s.
+    /// in 10 s open it for 250 ms.
     pub store_breaker: breaker::Policy,
-    /// Per-shard degradation policy. At level 3, writes are rejected and reads may be stale.
+    /// Per-shard degradation policy. At level 1 reads may be stale; at level 3 writes are rejected too.
     pub degradation: degradation::Policy,
 }
 
@@ -77,8 +77,8 @@ impl Default for Config {
             connections_max: 10_000,
             body_max: 1 << 20,
             heartbeat_ttl: Duration::from_secs(10),
-            store_breaker: breaker::Policy::failure_count_slow_close(),
-            degradation: degradation::Policy::shard_errors(),
+            store_breaker: breaker::Policy::failure_count_slow_close().fast_probe(),
+            degradation: degradation::Policy::shard_stale_reads(),
         }
     }
 }

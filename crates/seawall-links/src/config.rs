@@ -60,7 +60,7 @@ pub struct Config {
     /// The registry considers this process dead after this long without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_ttl: Duration,
-    /// Circuit breaker for each shard. By default 5 consecutive failures open it for 60 s.
+    /// Circuit breaker for each shard. By default 5 consecutive failures open it for 250 ms.
     pub store_breaker: breaker::Policy,
     /// Per-client rate limit on creates, against abuse. Requests from this machine are exempt.
     pub create_rate: rate::Policy,
@@ -87,7 +87,7 @@ impl Default for Config {
             body_max: 64 * 1024,
             store_in_flight_max: 256,
             heartbeat_ttl: Duration::from_secs(10),
-            store_breaker: breaker::Policy::consecutive_failures(),
+            store_breaker: breaker::Policy::consecutive_failures().fast_probe(),
             create_rate: rate::Policy::create_link(),
         }
     }

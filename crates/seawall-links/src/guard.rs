@@ -1,7 +1,8 @@
 //! Admission control for a shard's reads or writes: a concurrency limit (bulkhead) and a circuit breaker.
 //!
 //! Reads and writes have separate guards: a full disk rejects writes but still serves reads, and redirects
-//! must not fail because creates do. By default five consecutive failures open the breaker for a minute.
+//! must not fail because creates do. By default five consecutive failures open the breaker. It
+//! then lets a probe through every 250 ms, so it closes as soon as the store is back.
 //!
 //! The bulkhead covers the loss of the cache. All requests then reach the database, three times its usual
 //! load, and slow each other down until all time out. Behind a bulkhead the store works at capacity and the
@@ -82,7 +83,10 @@ impl Guard {
 
     fn on_transition(&self, outcome: Outcome, transition: Transition) {
         let (from, to) = (transition.from, transition.to);
-        tracing::warn!(shard = self.shard, capability = ?self.capability, ?outcome, from = from.as_str(), to = to.as_str(), "breaker changed state");
+        // A failed probe is no news, and there are several a second.
+        if from == State::Closed || to == State::Closed {
+            tracing::warn!(shard = self.shard, capability = ?self.capability, ?outcome, from = from.as_str(), to = to.as_str(), "breaker changed state");
+        }
         match to {
             State::Closed => self.degradation.mark_restored(self.capability, self.shard),
             State::Open { .. } | State::HalfOpen => self.degradation.mark_lost(self.capability, self.shard),
@@ -110,15 +114,21 @@ mod tests {
         guard.call(Priority::P0, async {}, |()| Outcome::Failed).await
     }
 
+    const OPEN: Duration = Duration::from_millis(250);
+
     #[tokio::test]
-    async fn five_consecutive_failures_open_breaker_and_degrade() {
+    async fn breaker_opens_after_five_failures_and_closes_promptly_after_a_long_outage() {
         let (guard, manual_clock, degradation) = guard();
         for _ in 0..5 {
             fail(&guard).await.unwrap();
         }
-        assert_eq!(fail(&guard).await, Err(GuardRejection::BreakerOpen(Duration::from_secs(60))));
+        assert_eq!(fail(&guard).await, Err(GuardRejection::BreakerOpen(OPEN)));
         assert!(degradation.state().borrow().to_string().contains("from the cache only"));
-        manual_clock.advance(Duration::from_secs(60));
+        for _ in 0..100 {
+            manual_clock.advance(OPEN);
+            fail(&guard).await.unwrap();
+        }
+        manual_clock.advance(OPEN);
         guard.call(Priority::P0, async {}, |()| Outcome::Success).await.unwrap();
         assert_eq!(degradation.state().borrow().to_string(), "ready");
     }
@@ -129,7 +139,7 @@ mod tests {
         for _ in 0..5 {
             fail(&guard).await.unwrap();
         }
-        manual_clock.advance(Duration::from_secs(60));
+        manual_clock.advance(OPEN);
         {
             let probe = guard.call(Priority::P0, std::future::pending::<()>(), |()| Outcome::Success);
             assert!(tokio::time::timeout(Duration::from_millis(1), probe).await.is_err());
