@@ -4,7 +4,8 @@
 //! | condition | reads | writes | `/-/ready` |
 //! |---|---|---|---|
 //! | healthy | cache, else store | accepted | ready |
-//! | level 3 (over 1 % of calls fail) | cache even if expired, else store | `read_only` | degraded |
+//! | level 1 (over 1 % of calls fail) | cache even if expired, else store | accepted | degraded |
+//! | level 3 (pinned) | cache even if expired, else store | `read_only` | degraded |
 //! | read breaker open | cache even if expired, else `unavailable` | `read_only` | degraded |
 //! | write breaker open | normal | `read_only` | degraded |
 //! | change stream unreadable | normal, until the cache TTL expires | accepted | degraded |
@@ -15,7 +16,7 @@
 //! ## Recovery
 //!
 //! Without a signal the level does not change, and a quiet shard that rejects writes sees too few calls to
-//! produce one. At level 3 the leader therefore probes the shard itself ([`Degradation::probes_needed`]).
+//! produce one. Above level 0 the leader therefore probes the shard itself ([`Degradation::probes_needed`]).
 //!
 //! ## Overload is not degradation
 //!
@@ -304,14 +305,10 @@ impl Degradation {
 
     fn log(&self, shard: u32, kind: CallKind, outcome: Outcome, change: Transition) {
         let (from, to) = (change.from, change.to);
-        tracing::warn!(
-            shard,
-            ?kind,
-            ?outcome,
-            from = from.as_str(),
-            to = to.as_str(),
-            "breaker changed state"
-        );
+        // A failed probe is no news, and there are several a second.
+        if from == breaker::State::Closed || to == breaker::State::Closed {
+            tracing::warn!(shard, ?kind, ?outcome, from = from.as_str(), to = to.as_str(), "breaker changed state");
+        }
     }
 
     /// Evaluates the policies periodically until shutdown.

@@ -12,7 +12,9 @@ impl Fixture {
     fn new() -> Fixture {
         let manual_clock = ManualClock::new();
         let clock: Arc<dyn Clock> = manual_clock.clone();
-        let config = Config { shards: 3, ..Config::default() };
+        let store_breaker = breaker::Policy::failure_count_slow_close();
+        let degradation = seawall_policy::degradation::Policy::shard_errors();
+        let config = Config { shards: 3, store_breaker, degradation, ..Config::default() };
         let degradation = Degradation::new(&config, &clock, &Metrics::new(&Scope::new("graph")));
         degradation.set_role(Role::Leading);
         Fixture { degradation, manual_clock }

@@ -43,6 +43,8 @@ pub(crate) fn config() -> Config {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             ..Config::default().listener
         },
+        // Stays open for as long as a test looks at it.
+        store_breaker: seawall_policy::breaker::Policy::consecutive_failures(),
         ..Config::default()
     }
 }
