@@ -30,7 +30,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
 const USERS: [&str; 2] = ["postgres", "nobody"];
 
 /// A uid and a gid.
-type UserIds = (u32, u32);
+pub(super) type UserIds = (u32, u32);
 
 /// Starts a new cluster on a free port, pinned to `core` and inside the cgroup `group` if given.
 pub async fn start(core: Option<u32>, group: Option<&Path>) -> Result<Server, ServerError> {
@@ -127,6 +127,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// The address it listens on.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// The connection URL of the default `postgres` database.
     #[must_use]
     pub fn url(&self) -> String {
@@ -158,7 +164,7 @@ impl Drop for Cluster {
 }
 
 /// Creates a temporary directory owned by the user that the server runs as.
-fn owned_temp_dir() -> Result<(TempDir, Option<UserIds>), ServerError> {
+pub(super) fn owned_temp_dir() -> Result<(TempDir, Option<UserIds>), ServerError> {
     let (dir, user) = (temp_dir()?, unprivileged_user()?);
     if let Some((uid, gid)) = user {
         chown(dir.path(), Some(uid), Some(gid))
@@ -276,7 +282,10 @@ fn find_user(passwd: &str, name: &str) -> Option<UserIds> {
 }
 
 /// Wraps a command to run as `user`. `setpriv` execs, so the process id stays the same.
-fn as_user(user: Option<UserIds>, (binary, args): CommandLine) -> Result<CommandLine, ServerError> {
+pub(super) fn as_user(
+    user: Option<UserIds>,
+    (binary, args): CommandLine,
+) -> Result<CommandLine, ServerError> {
     let Some((uid, gid)) = user else { return Ok((binary, args)) };
     let prefix = [format!("--reuid={uid}"), format!("--regid={gid}"), "--clear-groups".to_owned()];
     let prefix = prefix.into_iter().map(OsString::from).chain([binary.into()]);
