@@ -54,6 +54,7 @@ const PROGRAMS: &[RequiredProgram] = &[
         "an nginx module; the other baseline for chat fan-out",
     ),
     ("postgres", "postgresql", BOTH, "a storage backend, and the graph's baseline"),
+    ("pgbouncer", "pgbouncer", TEST, "the connection pooler that the store is tested through"),
     ("strace", "strace", BENCH, "counts the store's fsync calls"),
     ("promtool", "prometheus", TEST, "validates the Prometheus alert rules"),
     ("etcd", "etcd-server", BENCH, "the baseline for the registry cluster"),

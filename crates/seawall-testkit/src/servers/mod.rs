@@ -7,6 +7,7 @@ pub mod memory;
 pub mod nats;
 pub mod nchan;
 pub mod nginx;
+pub mod pgbouncer;
 pub mod postgres;
 pub mod postgres_tls;
 pub mod program;
