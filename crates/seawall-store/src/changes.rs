@@ -1,9 +1,8 @@
 //! The change stream: reads a shard's events and wakes its followers.
 //!
-//! Local commits wake followers immediately. Commits by other processes are detected by polling every
-//! [`limits::WATCH_EVERY`]: `PRAGMA data_version` (a counter in shared memory) on SQLite, the newest position
-//! on PostgreSQL. NOTIFY is not used because it serializes all commits on one lock. The polling thread sleeps
-//! while there are no subscribers.
+//! Local commits wake followers immediately. On SQLite, commits by other processes are detected by polling
+//! `PRAGMA data_version` (a counter in shared memory) every [`limits::WATCH_EVERY`], on a thread that sleeps
+//! while there are no subscribers. On PostgreSQL, `postgres::monitor` detects them for all shards at once.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -68,27 +67,12 @@ pub(crate) fn after(
     Ok(Ok(events))
 }
 
-/// Polls for other processes' commits while there are subscribers, until the shard is closed.
-pub(crate) fn watch(core: &Core, mut poll: impl FnMut() -> Result<(), String>) {
-    while !core.closed.load(Ordering::Acquire) {
-        if core.newest.receiver_count() == 0 {
-            std::thread::park();
-            continue;
-        }
-        if let Err(error) = poll() {
-            // Debug level only: the next poll is in 20 ms, and reads report a failing engine.
-            tracing::debug!(shard = core.name, error, "cannot poll for changes");
-        }
-        std::thread::park_timeout(limits::WATCH_EVERY);
-    }
-}
-
-/// Polls a SQLite file's commit counter, or the server that its shard has moved to.
+/// Polls a SQLite file's commit counter. While its shard has moved, the database's monitor watches it.
 pub(crate) struct Watcher {
     core: Arc<Core>,
     connection: Connection,
     last_version: Option<i64>,
-    remote: Option<postgres::ReadConnection>,
+    remote: Option<postgres::Watch>,
 }
 
 impl Watcher {
@@ -98,33 +82,42 @@ impl Watcher {
         Ok(Watcher { core: core.clone(), connection, last_version: None, remote: None })
     }
 
+    /// Polls while there are subscribers, until the shard is closed.
     pub(crate) fn run(mut self) {
-        let core = self.core.clone();
-        watch(&core, || {
-            if let Some(remote) = &mut self.remote {
-                let result = postgres::poll(&core, remote);
-                if result.is_err() && remote.should_return_to_file() {
-                    self.remote = None;
-                }
-                return result;
+        while !self.core.closed.load(Ordering::Acquire) {
+            if self.core.newest.receiver_count() == 0 {
+                std::thread::park();
+                continue;
             }
-            let result = self.poll().map_err(|error| error.to_string());
-            if result.is_err()
-                && let Ok(Some(location)) = forward::moved_to(&self.connection)
-            {
-                self.remote = Some(postgres::ReadConnection::new(&core, &location));
+            if let Err(error) = self.poll() {
+                // Debug level only: the next poll is in 20 ms, and reads report a failing engine.
+                tracing::debug!(shard = self.core.name, error, "cannot poll for changes");
             }
-            result
-        });
+            std::thread::park_timeout(limits::WATCH_EVERY);
+        }
     }
 
-    fn poll(&mut self) -> rusqlite::Result<()> {
+    fn poll(&mut self) -> Result<(), Box<dyn std::error::Error>> {
+        let core = &self.core;
         let version =
             self.connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))?;
-        if self.last_version != Some(version) {
-            self.core.advance_to(newest(&self.connection)?);
-            self.last_version = Some(version);
+        if self.last_version == Some(version) {
+            return Ok(());
         }
+        match newest(&self.connection) {
+            Ok(position) => {
+                self.remote = None;
+                core.advance_to(position);
+            }
+            Err(error) => {
+                let Ok(Some(location)) = forward::moved_to(&self.connection) else {
+                    return Err(error.into());
+                };
+                let watch = core.databases.get(&location.server, core.set).watch(core, &location.schema)?;
+                self.remote.insert(watch).poll_now();
+            }
+        }
+        self.last_version = Some(version);
         Ok(())
     }
 }

@@ -172,7 +172,9 @@ pub enum OpenError {
         why: String,
     },
     /// A move was rolled back.
-    #[error("{place} has moved back to {to}; start there without store.url")]
+    #[error(
+        "{place} has moved back to {to}, and is no longer in this database; run the systems on that data directory"
+    )]
     MovedBack {
         /// The schema and its server.
         place: String,
@@ -227,6 +229,17 @@ pub enum OpenError {
         /// Why no registry could be reached.
         why: String,
     },
+    /// Some shards of a set are missing or duplicated, and the registry that may locate them is unreachable.
+    #[error(
+        "shards of {set} are missing or duplicated, and the registry with their shard map is unreachable \
+             ({why}); start it, or list all databases that held them in store.url"
+    )]
+    MapUnavailable {
+        /// The set.
+        set: String,
+        /// Why no registry could be reached.
+        why: String,
+    },
     /// Any other SQLite error.
     #[error("cannot open {}; {}", path.display(), sqlite::advice(source))]
     Engine {
@@ -245,4 +258,16 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
+}
+
+impl OpenError {
+    /// Whether the same call may succeed later, once a database or the registry is up.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            OpenError::Server(error) => error.is_transient(),
+            OpenError::NoRegistry { .. } | OpenError::MapUnavailable { .. } => true,
+            _ => false,
+        }
+    }
 }

@@ -24,12 +24,13 @@ use crate::limits;
 use crate::metrics::Metrics;
 use crate::moving::forward;
 use crate::queue::Queue;
-use crate::reader::{self, Reader, StandbyReader, Standbys};
-use crate::shard::{Core, RunningShard, Shard};
+use crate::reader::{self, Reader, StandbyRoute};
+use crate::shard::{CommitWatcher, Core, RunningShard, Shard};
 use crate::shard_map::{Servers, ShardMapStore};
-use crate::sql::postgres::{self, SchemaLocation, Server};
+use crate::sql::postgres::{self, Databases, SchemaLocation, Server};
 use crate::sql::schema::{self, FileKind, Identity, PrepareError};
 use crate::sql::{fence, sqlite};
+use crate::tail::Tail;
 use crate::types::{Epoch, Position};
 use crate::writer::{self, Writer, lock_backoff};
 
@@ -74,6 +75,7 @@ struct Inner {
     options: Options,
     /// `None` if shards are SQLite files in the data directory.
     servers: Option<Servers>,
+    databases: Arc<Databases>,
     metrics: Metrics,
     sets: Mutex<HashMap<&'static str, (Spread, Vec<OpenShard>)>>,
 }
@@ -101,8 +103,21 @@ impl Files {
     }
 
     fn with(options: Options, servers: Option<Servers>) -> Files {
-        let inner = Inner { options, servers, metrics: Metrics::new(), sets: Mutex::default() };
-        Files { inner: Arc::new(inner) }
+        let metrics = Metrics::new();
+        let databases = Arc::new(Databases::new(&options.clock, &metrics));
+        Files { inner: Arc::new(Inner { options, servers, databases, metrics, sets: Mutex::default() }) }
+    }
+
+    /// Limits the connections to each PostgreSQL database, for all sets together. The default is
+    /// [`limits::CONNECTIONS_DEFAULT`]. Call it before opening a set.
+    ///
+    /// # Panics
+    /// If `connections_max` is below [`limits::CONNECTIONS_MIN`].
+    #[must_use]
+    pub fn with_connections_max(self, connections_max: usize) -> Files {
+        assert!(connections_max >= limits::CONNECTIONS_MIN, "the connection budget is too small");
+        self.inner.databases.connections_max.store(connections_max, Ordering::Relaxed);
+        self
     }
 
     /// The data directory, for components that keep their own files there.
@@ -251,10 +266,22 @@ impl Inner {
         postgres::open_moved(&schema_location, clock, identity, id, schema)
     }
 
-    fn start(&self, set: &str, index: u32, location: &ShardLocation) -> Result<RunningShard, OpenError> {
+    fn start(
+        &self,
+        set: &'static str,
+        index: u32,
+        location: &ShardLocation,
+    ) -> Result<RunningShard, OpenError> {
+        let database = match location {
+            ShardLocation::File(_) => None,
+            ShardLocation::Schema(SchemaLocation { server, schema }) => {
+                Some((self.databases.get(server, set), schema))
+            }
+        };
         let core = Arc::new(Core {
             location: location.to_string(),
             file: if let ShardLocation::File(path) = location { Some(path.clone()) } else { None },
+            set,
             name: format!("{set}-{index}"),
             clock: self.options.clock.clone(),
             seed: self.options.seed ^ u64::from(index) << 32,
@@ -262,7 +289,11 @@ impl Inner {
             metrics: self.metrics.clone(),
             writes: Queue::new(limits::WRITE_QUEUE_MAX, limits::WRITE_QUEUE_BYTES_MAX),
             reads: Queue::new(limits::READ_QUEUE_MAX, usize::MAX),
-            standbys: location.standbys().map(|_| Standbys::new()),
+            standbys: database
+                .as_ref()
+                .and_then(|(database, schema)| Some(StandbyRoute::new(database.standbys.clone()?, schema))),
+            databases: self.databases.clone(),
+            tail: Tail::default(),
             newest: watch::Sender::new(Position(0)),
             epoch: AtomicU64::new(0),
             backlog: AtomicUsize::new(0),
@@ -270,17 +301,20 @@ impl Inner {
             is_failing: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         });
+        let no_thread = |source| OpenError::Thread { place: core.location.clone(), source };
+        let watch = database.map(|(database, schema)| database.watch(&core, schema));
+        let watch = watch.transpose().map_err(no_thread)?;
         let bodies = match location {
             ShardLocation::File(path) => self.sqlite_threads(&core, path)?,
-            ShardLocation::Schema(primary) => postgres_threads(&core, primary, location.standbys()),
+            ShardLocation::Schema(primary) => postgres_threads(&core, primary),
         };
         let mut threads: Vec<JoinHandle<()>> = Vec::new();
         for (role, body) in bodies {
             let started = thread::Builder::new().name(format!("{}-{role}", core.name)).spawn(body);
-            threads
-                .push(started.map_err(|source| OpenError::Thread { place: core.location.clone(), source })?);
+            threads.push(started.map_err(no_thread)?);
         }
-        let watcher = threads[0].thread().clone();
+        let watcher =
+            watch.map_or_else(|| CommitWatcher::File(threads[0].thread().clone()), CommitWatcher::Database);
         Ok(RunningShard { core, watcher, threads: Mutex::new(threads) })
     }
 
@@ -311,24 +345,13 @@ impl Inner {
 
 type ThreadBody = Box<dyn FnOnce() + Send>;
 
-/// The thread bodies for a PostgreSQL shard, in the same order. Each thread connects on first use.
-fn postgres_threads(
-    core: &Arc<Core>,
-    primary: &SchemaLocation,
-    standbys: Option<SchemaLocation>,
-) -> Vec<(String, ThreadBody)> {
-    let watch = (core.clone(), primary.clone());
-    let mut bodies: Vec<(String, ThreadBody)> =
-        vec![("watch".to_owned(), Box::new(move || postgres::watch(&watch.0, &watch.1)))];
+/// The thread bodies for a PostgreSQL shard: the writer last.
+fn postgres_threads(core: &Arc<Core>, primary: &SchemaLocation) -> Vec<(String, ThreadBody)> {
+    let mut bodies: Vec<(String, ThreadBody)> = Vec::new();
     for i in 0..limits::READERS_REMOTE {
         let engine = reader::Engine::Postgres(Box::new(postgres::ReadConnection::new(core, primary)));
         let reader = Reader::new(core, engine);
         bodies.push((format!("read-{i}"), Box::new(|| reader.run())));
-    }
-    for i in 0..limits::READERS_STANDBY {
-        let Some(standbys) = &standbys else { break };
-        let reader = StandbyReader::new(core, postgres::ReadConnection::new(core, standbys));
-        bodies.push((format!("standby-{i}"), Box::new(|| reader.run())));
     }
     let engine = writer::Engine::Postgres(Box::new(postgres::WriteConnection::new(core, primary)));
     let writer = Writer::new(core, engine);
@@ -340,18 +363,6 @@ fn postgres_threads(
 pub(crate) enum ShardLocation {
     File(PathBuf),
     Schema(SchemaLocation),
-}
-
-impl ShardLocation {
-    /// The same tables on the server's standbys.
-    fn standbys(&self) -> Option<SchemaLocation> {
-        match self {
-            ShardLocation::File(_) => None,
-            ShardLocation::Schema(SchemaLocation { server, schema }) => {
-                Some(SchemaLocation { server: server.standbys()?, schema: schema.clone() })
-            }
-        }
-    }
 }
 
 impl std::fmt::Display for ShardLocation {

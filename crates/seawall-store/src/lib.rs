@@ -15,8 +15,8 @@
 //!
 //! ## What is absent
 //!
-//! No shared tokio runtime: the store uses standard threads (each PostgreSQL thread drives its own
-//! connection), and replies travel over channels that work on any runtime with timers, so a system can
+//! No shared tokio runtime: the store uses standard threads (each drives the PostgreSQL connection that it
+//! has checked out), and replies travel over channels that work on any runtime with timers, so a system can
 //! restart while its shards stay open. Only the [`cache`] runs on the system's runtime and stops with it. No
 //! clock or randomness except those in [`Options`] and the host. No automatic retry of writes: the caller
 //! resolves an `Unknown` by writing again with the same idempotency key.
@@ -38,6 +38,7 @@ mod reader;
 mod shard;
 mod shard_map;
 mod sql;
+mod tail;
 mod types;
 mod value;
 mod writer;

@@ -69,11 +69,30 @@ pub const LOCK_RETRY_MAX: Duration = Duration::from_millis(1);
 /// it.
 pub const OPEN_TRIES_MAX: u32 = 10_000;
 
-/// How often to poll for other processes' commits while there are subscribers.
+/// How often to poll a SQLite file for other processes' commits while there are subscribers. On PostgreSQL,
+/// the minimum interval between polls.
 pub const WATCH_EVERY: Duration = Duration::from_millis(20);
+
+/// How often an idle PostgreSQL database is polled while its notifications arrive.
+pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
+
+/// The same while they do not, as through a pooler.
+pub const POLL_EVERY: Duration = Duration::from_millis(250);
+
+/// How long polls stay [`WATCH_EVERY`] apart after one has found events that no notification announced.
+pub const FAST_POLL_FOR: Duration = Duration::from_secs(5);
+
+/// How long after a poll has started its result may answer for the database that there are no new events.
+pub const POLL_VALID_FOR: Duration = Duration::from_secs(1);
 
 /// How often to check for expired rows.
 pub const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
+
+/// The same on PostgreSQL, where each check is a transaction.
+pub const HOUSEKEEPING_EVERY_REMOTE: Duration = Duration::from_secs(10);
+
+/// The same for a PostgreSQL shard to which this process has lately written no events or idempotency keys.
+pub const HOUSEKEEPING_EVERY_QUIET: Duration = Duration::from_secs(3600);
 
 /// Expired rows deleted per step, so that no caller waits behind a long delete.
 pub const HOUSEKEEPING_ROWS_MAX: usize = 2000;
@@ -92,11 +111,29 @@ pub const LOG_KEPT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// can lag briefly.
 pub const LOG_KEPT_MIN: Duration = Duration::from_secs(60);
 
-/// Read connections per PostgreSQL shard, each with a thread. A point read is one round trip, mostly spent
-/// waiting.
+/// The default connection budget of a process for each database: four processes fit PostgreSQL's default
+/// `max_connections` of 100.
+pub const CONNECTIONS_DEFAULT: usize = 20;
+
+/// The smallest budget: one connection each to read, write, follow changes and open a set.
+pub const CONNECTIONS_MIN: usize = 4;
+
+/// Idle pooled connections that are kept for [`CONNECTION_IDLE_MAX`].
+pub const IDLE_CONNECTIONS_KEPT: usize = 4;
+
+/// How long those may be idle before they are closed.
+pub const CONNECTION_IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// How long further connections may be idle.
+pub const SURPLUS_IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// Shards for which one connection keeps prepared statements and advisory locks, which take server memory.
+pub const SCHEMAS_PER_CONNECTION_MAX: usize = 128;
+
+/// Reader threads per PostgreSQL shard. A point read is one round trip, mostly spent waiting.
 pub const READERS_REMOTE: usize = 4;
 
-/// Connections to the nearest standby per shard, each with a thread.
+/// Connections to the nearest standby per database, each with a thread.
 pub const READERS_STANDBY: usize = 2;
 
 /// Reads queued for a standby. Further reads go to the primary.
@@ -128,15 +165,18 @@ pub const REGISTRY_TIME_MAX: Duration = Duration::from_secs(30);
 /// Initial backoff before reconnecting to an unreachable server; doubles on each failure.
 pub const CONNECT_PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// Maximum reconnect backoff.
-pub const CONNECT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Maximum reconnect backoff. It adds to every outage, and a refused connection costs the server little.
+pub const CONNECT_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Minimum time allowed for a group commit on PostgreSQL, so that one caller's short deadline does not abort
 /// the whole group.
 pub const GROUP_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Server-side timeout for a statement or an idle transaction, so that other processes can continue if this
-/// one hangs. PostgreSQL does not apply it to a COMMIT that waits for a standby.
+/// How long a transaction may wait for its client before it is ended, so that a host that goes silent frees
+/// its locks before its leases run out.
+pub const TRANSACTION_IDLE_MAX: Duration = Duration::from_secs(2);
+
+/// Server-side timeout for a statement. PostgreSQL does not apply it to a COMMIT that waits for a standby.
 pub const STATEMENT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Shards a set may have.
@@ -152,7 +192,7 @@ pub const GATHER_PART: u32 = 4;
 /// Upper bound on that wait, because the previous group may have waited for an unreachable server.
 pub const GATHER_TIME_MAX: Duration = Duration::from_millis(2);
 
-/// Prepared statements kept per connection; a system has a few dozen.
+/// Prepared statements kept per connection and shard; a system has a few dozen.
 pub const STATEMENTS_MAX: usize = 256;
 
 /// WAL size that triggers a checkpoint, in 4 KiB pages (16 MiB). With SQLite's default of 1,000, a loaded

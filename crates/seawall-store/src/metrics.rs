@@ -32,7 +32,9 @@ pub struct Metrics {
     pub standby_reads: Counter,
     /// Reads that failed.
     pub read_failures: Counter,
-    /// Reader threads, each with one connection.
+    /// Seconds that threads waited because `store.connections_max` was reached.
+    pub(crate) connection_wait_seconds: Counter<f64, AtomicU64>,
+    /// Reader threads.
     pub(crate) readers: ByShard<Gauge>,
     /// Seconds readers were busy. Per shard, because one shard's idle readers cannot serve another.
     pub(crate) readers_busy_seconds: ByShard<Counter<f64, AtomicU64>>,
@@ -63,6 +65,7 @@ impl Metrics {
             reads: Counter::default(),
             standby_reads: Counter::default(),
             read_failures: Counter::default(),
+            connection_wait_seconds: Counter::default(),
             readers: Family::default(),
             readers_busy_seconds: Family::default(),
             read_seconds: Histogram::new(SECONDS),
@@ -90,7 +93,13 @@ impl Metrics {
         for (name, help, counter) in counters {
             registry.register(format!("seawall_store_{name}"), help, counter.clone());
         }
-        let help = "Reader threads, each with one connection";
+        let help = "Time spent waiting for a PostgreSQL connection because store.connections_max was reached";
+        registry.register(
+            "seawall_store_connection_wait_seconds",
+            help,
+            self.connection_wait_seconds.clone(),
+        );
+        let help = "Reader threads";
         registry.register("seawall_store_readers", help, self.readers.clone());
         let help = "Time reader threads were busy";
         registry.register("seawall_store_readers_busy_seconds", help, self.readers_busy_seconds.clone());

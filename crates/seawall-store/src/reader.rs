@@ -1,4 +1,4 @@
-//! A shard's reader threads: one connection each, and one short read transaction per request.
+//! A shard's reader threads, which run one short read transaction per request.
 //!
 //! The transaction keeps a result consistent with its position. A deadline bounds it, so that a query with a
 //! missing index cannot hold a reader or its snapshot for long.
@@ -23,7 +23,7 @@ use crate::sql::{postgres, sqlite};
 use crate::types::{Event, Freshness, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};
 
-pub(crate) use standbys::{StandbyReader, Standbys};
+pub(crate) use standbys::{StandbyReader, StandbyRoute, Standbys};
 
 /// Queue timeout of an idle reader. Closing the queue wakes it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -73,10 +73,10 @@ pub(crate) enum ReadKind {
 
 impl ReadRequest {
     /// Passes the request to a standby if one is ready and the freshness allows it; otherwise returns it.
-    pub(crate) fn offer(self, standbys: &Standbys) -> Option<ReadRequest> {
-        match &self.kind {
-            ReadKind::Rows { freshness, .. } if *freshness != Freshness::Primary => {
-                standbys.submit(self).err()
+    pub(crate) fn offer(self, core: &Arc<Core>) -> Option<ReadRequest> {
+        match (&self.kind, &core.standbys) {
+            (ReadKind::Rows { freshness, .. }, Some(route)) if *freshness != Freshness::Primary => {
+                route.standbys.submit(core, self).err()
             }
             _ => Some(self),
         }

@@ -19,8 +19,10 @@ use crate::job_state::JobState;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
-use crate::reader::{ReadError, ReadKind, ReadRequest, Standbys};
+use crate::reader::{ReadError, ReadKind, ReadRequest, StandbyRoute};
+use crate::sql::postgres::{Databases, Watch};
 use crate::sql::{fence, statements};
+use crate::tail::Tail;
 use crate::types::{
     Batch, Epoch, Event, Expect, Freshness, Op, Position, ReadResponse, RejectReason, Scope, Sql,
     WriteOutcome,
@@ -34,6 +36,7 @@ pub(crate) struct Core {
     pub(crate) location: String,
     /// The file that the shard was opened from. It holds the forwarding address if the shard has moved.
     pub(crate) file: Option<PathBuf>,
+    pub(crate) set: &'static str,
     /// For logs: `links-0`.
     pub(crate) name: String,
     pub(crate) clock: Arc<dyn Clock>,
@@ -45,7 +48,10 @@ pub(crate) struct Core {
     pub(crate) backlog: AtomicUsize,
     pub(crate) reads: Queue<ReadRequest>,
     /// Present if the server has standbys.
-    pub(crate) standbys: Option<Standbys>,
+    pub(crate) standbys: Option<StandbyRoute>,
+    /// The process's PostgreSQL connections. A SQLite shard needs them once it has moved.
+    pub(crate) databases: Arc<Databases>,
+    pub(crate) tail: Tail,
     /// The newest position this process knows to be committed.
     pub(crate) newest: watch::Sender<Position>,
     /// The shard's epoch when this process last opened the set. Housekeeping writes use it.
@@ -90,10 +96,25 @@ async fn await_reply<T>(receiver: oneshot::Receiver<T>) -> Result<T, ReadError> 
     result.map_err(|_| ReadError::Deadline)?.map_err(|_| ReadError::Lost)
 }
 
+/// What detects other processes' commits to a shard.
+pub(crate) enum CommitWatcher {
+    File(std::thread::Thread),
+    Database(Watch),
+}
+
+impl CommitWatcher {
+    fn wake(&self) {
+        match self {
+            CommitWatcher::File(thread) => thread.unpark(),
+            CommitWatcher::Database(watch) => watch.poll_now(),
+        }
+    }
+}
+
 /// An open shard and its threads, which stop when the last handle is dropped.
 pub(crate) struct RunningShard {
     pub(crate) core: Arc<Core>,
-    pub(crate) watcher: std::thread::Thread,
+    pub(crate) watcher: CommitWatcher,
     /// The writer thread is last.
     pub(crate) threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -107,10 +128,9 @@ impl Drop for RunningShard {
         let writer = threads.pop();
         self.core.closed.store(true, Ordering::Release);
         self.core.reads.close();
-        if let Some(standbys) = &self.core.standbys {
-            standbys.close();
+        if let CommitWatcher::File(thread) = &self.watcher {
+            thread.unpark();
         }
-        self.watcher.unpark();
         self.join(threads);
         self.core.writes.close();
         self.join(writer);
@@ -230,7 +250,7 @@ impl Shard {
         let _subscription = standbys.map(|standbys| {
             let subscription = self.core().newest.subscribe();
             if standbys.samples.are_stale(self.core().clock.now()) {
-                self.running.watcher.unpark();
+                self.running.watcher.wake();
             }
             subscription
         });
@@ -241,7 +261,15 @@ impl Shard {
 
     /// Returns the events after `from` in commit order: at most `max`, within [`limits::ROWS_MAX`] and
     /// [`limits::ROWS_BYTES_MAX`]. Resume from the position of the last one.
+    ///
+    /// While the shard has a subscriber, the result may lack commits of other processes that
+    /// [`Shard::changed`] has yet to report, for [`limits::POLL_VALID_FOR`] at most.
     pub async fn changes(&self, from: Position, max: usize) -> Result<Vec<(Position, Event)>, ChangesError> {
+        let core = self.core();
+        let newest = *core.newest.borrow();
+        if core.newest.receiver_count() > 0 && core.tail.is_end(from, newest, core.clock.now()) {
+            return Ok(Vec::new());
+        }
         let (reply, receiver) = oneshot::channel();
         self.enqueue_read(ReadKind::Changes { from, max, reply })?;
         await_reply(receiver).await?
@@ -249,10 +277,17 @@ impl Shard {
 
     /// Subscribes to commits: immediately for this process, within [`limits::WATCH_EVERY`] for others. The
     /// value is the newest known position and may skip positions.
+    ///
+    /// On PostgreSQL, another process's commit takes up to [`limits::HEARTBEAT_EVERY`] if it has no events, or
+    /// if it is the first for a while and notifications do not arrive.
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<Position> {
-        let receiver = self.core().newest.subscribe();
-        self.running.watcher.unpark();
+        let core = self.core();
+        let receiver = core.newest.subscribe();
+        // Some callers subscribe for every read, which must not cost a poll each.
+        if core.file.is_some() || !core.tail.is_polled(core.clock.now()) {
+            self.running.watcher.wake();
+        }
         receiver
     }
 
@@ -347,10 +382,7 @@ impl Shard {
 
     fn enqueue_read(&self, kind: ReadKind) -> Result<(), ReadError> {
         let request = ReadRequest { deadline: self.core().clock.now() + limits::READ_TIME_MAX, kind };
-        let for_primary = match &self.core().standbys {
-            Some(standbys) => request.offer(standbys),
-            None => Some(request),
-        };
+        let for_primary = request.offer(&self.running.core);
         for_primary.map_or(Ok(()), |request| self.core().reads.push(request, 0)).map_err(|_| ReadError::Busy)
     }
 

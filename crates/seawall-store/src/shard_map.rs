@@ -201,7 +201,8 @@ impl Servers {
         match (self.maps)(set, plan.as_ref(), limits::REGISTRY_TIME_MAX) {
             Ok(Some(map)) => Ok(map),
             Err(reason) if is_new => Err(OpenError::NoRegistry { set: set.to_owned(), why: reason }),
-            Ok(None) | Err(_) => Err(OpenError::Scattered { set: set.to_owned() }),
+            Err(reason) => Err(OpenError::MapUnavailable { set: set.to_owned(), why: reason }),
+            Ok(None) => Err(OpenError::Scattered { set: set.to_owned() }),
         }
     }
 

@@ -166,7 +166,8 @@ impl Engine {
     fn disconnect(&mut self) {
         match self {
             Engine::Sqlite(connection) => connection.disconnect(),
-            Engine::Postgres(connection) => connection.disconnect(),
+            // Its connection was closed while unwinding.
+            Engine::Postgres(_) => {}
         }
     }
 }

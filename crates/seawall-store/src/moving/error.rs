@@ -85,7 +85,8 @@ pub enum MoveError {
     },
     /// A process connects to the database directly, and could not follow the shard back to its SQLite file.
     #[error(
-        "{shard} is used by a process whose store.url names the database; start it without store.url first"
+        "{shard} is used by a process whose store.url names the database, and which a rollback would cut off; \
+         stop that process first"
     )]
     Named {
         /// The shard.

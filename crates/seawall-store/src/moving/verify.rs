@@ -118,8 +118,7 @@ fn verify_schema(
     clock: &Arc<dyn Clock>,
 ) -> Result<(), MoveError> {
     let tables = tables_of(migrations)?;
-    let mut connection = BulkConnection::new(location, clock)?;
-    connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
+    let mut connection = BulkConnection::snapshot(location, clock)?;
     let meta = ShardMeta::from_rows(&connection.query(statements::READ_META.text, &[])?);
     report.add(shard, &meta, &tables, |table, after| {
         let (text, args) =

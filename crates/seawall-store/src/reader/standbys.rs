@@ -13,27 +13,46 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall_policy::Mono;
+use seawall_policy::{Clock, Mono};
 
-use super::{IDLE_TIMEOUT, ReadError, ReadKind, ReadRequest};
+use super::{ReadError, ReadKind, ReadRequest};
 use crate::limits;
 use crate::queue::{Queue, TakeResult};
 use crate::shard::Core;
-use crate::sql::postgres::ReadConnection;
+use crate::sql::postgres::StandbyConnection;
 use crate::types::{Freshness, Position};
 
-/// State shared by a shard's standby readers.
+/// A shard's way to its database's standbys.
+pub(crate) struct StandbyRoute {
+    pub(super) standbys: Arc<Standbys>,
+    schema: String,
+    pub(crate) samples: PositionSamples,
+    /// The last measured lag, and until when it is assumed to hold.
+    lag: Mutex<(Duration, Mono)>,
+}
+
+impl StandbyRoute {
+    pub(crate) fn new(standbys: Arc<Standbys>, schema: &str) -> StandbyRoute {
+        let (samples, lag) = (PositionSamples::default(), Mutex::new((Duration::ZERO, Mono(0))));
+        StandbyRoute { standbys, schema: schema.to_owned(), samples, lag }
+    }
+
+    fn lag(&self) -> MutexGuard<'_, (Duration, Mono)> {
+        self.lag.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// State shared by a database's standby readers.
 pub(crate) struct Standbys {
-    reads: Queue<ReadRequest>,
+    reads: Queue<(Arc<Core>, ReadRequest)>,
     /// The number of threads connected to a usable standby.
     ready: AtomicUsize,
-    /// The primary's timeline; 0 until it has been queried.
-    pub(crate) timeline: AtomicI64,
-    pub(crate) samples: PositionSamples,
+    /// The number of reads offered so far. Threads connect only while it grows.
+    offered: AtomicU64,
 }
 
 impl Standbys {
@@ -41,8 +60,7 @@ impl Standbys {
         Standbys {
             reads: Queue::new(limits::STANDBY_QUEUE_MAX, usize::MAX),
             ready: AtomicUsize::new(0),
-            timeline: AtomicI64::new(0),
-            samples: PositionSamples::default(),
+            offered: AtomicU64::new(0),
         }
     }
 
@@ -50,8 +68,12 @@ impl Standbys {
     ///
     /// # Errors
     /// Returns the request if no standby is ready or the queue is full.
-    pub(super) fn submit(&self, request: ReadRequest) -> Result<(), ReadRequest> {
-        if self.ready.load(Ordering::Acquire) == 0 { Err(request) } else { self.reads.push(request, 0) }
+    pub(super) fn submit(&self, core: &Arc<Core>, request: ReadRequest) -> Result<(), ReadRequest> {
+        self.offered.fetch_add(1, Ordering::Relaxed);
+        if self.ready.load(Ordering::Acquire) == 0 {
+            return Err(request);
+        }
+        self.reads.push((core.clone(), request), 0).map_err(|(_, request)| request)
     }
 
     pub(crate) fn close(&self) {
@@ -101,134 +123,147 @@ impl PositionSamples {
 
 /// A thread with a connection to the nearest standby.
 pub(crate) struct StandbyReader {
-    core: Arc<Core>,
-    connection: ReadConnection,
+    standbys: Arc<Standbys>,
+    connection: StandbyConnection,
+    clock: Arc<dyn Clock>,
     /// The standby's timeline, while the standby is in use.
     ready: Option<i64>,
     /// When to reconnect.
     connect_at: Mono,
-    /// The last measured lag, and until when it is assumed to hold.
-    lag: (Duration, Mono),
+    /// [`Standbys::offered`] at the last attempt to connect.
+    offered: u64,
 }
 
 impl StandbyReader {
-    pub(crate) fn new(core: &Arc<Core>, connection: ReadConnection) -> StandbyReader {
-        let lag = (Duration::ZERO, Mono(0));
-        StandbyReader { core: core.clone(), connection, ready: None, connect_at: Mono(0), lag }
+    pub(crate) fn new(
+        standbys: &Arc<Standbys>,
+        connection: StandbyConnection,
+        clock: &Arc<dyn Clock>,
+    ) -> StandbyReader {
+        let (standbys, clock) = (standbys.clone(), clock.clone());
+        StandbyReader { standbys, connection, clock, ready: None, connect_at: Mono(0), offered: 0 }
     }
 
     pub(crate) fn run(mut self) {
-        let core = self.core.clone();
-        let Some(standbys) = &core.standbys else { return };
         loop {
-            if core.clock.now() >= self.connect_at {
-                self.connect(standbys);
+            if self.clock.now() >= self.connect_at {
+                self.connect();
             }
+            let timeout = self.connect_at.since(self.clock.now());
             // Without a standby, take requests only if no other thread would: the primary may be down.
-            if self.ready.is_none() && standbys.ready.load(Ordering::Acquire) > 0 {
-                if standbys.reads.closes_within(self.connect_at.since(core.clock.now())) {
+            if self.ready.is_none() && self.standbys.ready.load(Ordering::Acquire) > 0 {
+                if self.standbys.reads.closes_within(timeout) {
                     return;
                 }
                 continue;
             }
-            let timeout = if self.ready.is_some() { IDLE_TIMEOUT } else { limits::STANDBY_PAUSE };
-            let requests = match standbys.reads.take(1, usize::MAX, timeout) {
+            let requests = match self.standbys.reads.take(1, usize::MAX, timeout) {
                 TakeResult::Items(requests) => requests,
                 TakeResult::TimedOut => continue,
                 TakeResult::Closed => return,
             };
-            let round =
-                AssertUnwindSafe(|| requests.into_iter().for_each(|request| self.handle(request, standbys)));
-            if catch_unwind(round).is_err() {
-                tracing::error!(shard = core.name, "reader panicked; continuing with the next request");
+            for (core, request) in requests {
+                if catch_unwind(AssertUnwindSafe(|| self.handle(&core, request))).is_err() {
+                    tracing::error!(shard = core.name, "reader panicked; continuing with the next request");
+                    self.disconnect();
+                }
             }
         }
     }
 
     /// May take seconds, so it must not be called while holding a request.
-    fn connect(&mut self, standbys: &Standbys) {
-        self.disconnect(standbys);
+    fn connect(&mut self) {
+        self.disconnect();
         // No thread would serve these while this one connects.
-        if standbys.ready.load(Ordering::Acquire) == 0 {
-            standbys.reads.take_all().into_iter().for_each(|request| self.send_to_primary(request));
+        if self.standbys.ready.load(Ordering::Acquire) == 0 {
+            self.standbys
+                .reads
+                .take_all()
+                .into_iter()
+                .for_each(|(core, request)| send_to_primary(&core, request));
         }
-        let timeline = self.connection.standby_timeline(self.core.clock.now() + limits::CONNECT_TIME_MAX);
-        let now = self.core.clock.now();
-        match timeline {
-            Ok(timeline) if timeline == standbys.timeline.load(Ordering::Acquire) => {
+        let offered = self.standbys.offered.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.offered, offered) == offered {
+            return;
+        }
+        match self.connection.connect() {
+            Some(timeline) if timeline == self.connection.primary_timeline() => {
                 self.ready = Some(timeline);
-                let others = standbys.ready.fetch_add(1, Ordering::AcqRel) as u32;
+                let others = self.standbys.ready.fetch_add(1, Ordering::AcqRel) as u32;
                 // Stagger the reconnects of threads that connected together.
-                self.connect_at = now + (limits::STANDBY_KEPT_MAX - limits::STANDBY_PAUSE * others);
+                self.connect_at =
+                    self.clock.now() + (limits::STANDBY_KEPT_MAX - limits::STANDBY_PAUSE * others);
             }
-            _ => self.connect_at = now + limits::STANDBY_PAUSE,
+            _ => self.disconnect(),
         }
     }
 
     /// Stops using this standby until the next connect.
-    fn disconnect(&mut self, standbys: &Standbys) {
+    fn disconnect(&mut self) {
         if self.ready.take().is_some() {
-            standbys.ready.fetch_sub(1, Ordering::AcqRel);
+            self.standbys.ready.fetch_sub(1, Ordering::AcqRel);
         }
         self.connection.disconnect();
-        self.connect_at = self.core.clock.now() + limits::STANDBY_PAUSE;
+        self.connect_at = self.clock.now() + limits::STANDBY_PAUSE;
     }
 
-    fn handle(&mut self, request: ReadRequest, standbys: &Standbys) {
+    fn handle(&mut self, core: &Arc<Core>, request: ReadRequest) {
         if request.is_abandoned() {
             return;
         }
-        if self.ready != Some(standbys.timeline.load(Ordering::Acquire)) {
+        if self.ready != Some(self.connection.primary_timeline()) {
             // Disconnecting on every request would keep postponing the reconnect.
             if self.ready.is_some() {
-                self.disconnect(standbys);
+                self.disconnect();
             }
             // Another thread may have become ready while this one waited.
-            return standbys.submit(request).unwrap_or_else(|request| self.send_to_primary(request));
+            return self
+                .standbys
+                .submit(core, request)
+                .unwrap_or_else(|request| send_to_primary(core, request));
         }
-        let started = self.core.clock.now();
-        let ReadKind::Rows { freshness, sql, args, .. } = &request.kind else {
-            return self.send_to_primary(request);
+        let started = self.clock.now();
+        let (ReadKind::Rows { freshness, sql, args, .. }, Some(route)) = (&request.kind, &core.standbys)
+        else {
+            return send_to_primary(core, request);
         };
-        let is_too_old = matches!(freshness, Freshness::Within(lag_max) if self.lag.0 > *lag_max);
-        if is_too_old && started < self.lag.1 {
-            return self.send_to_primary(request);
+        let (last_lag, holds_until) = *route.lag();
+        if matches!(freshness, Freshness::Within(lag_max) if last_lag > *lag_max) && started < holds_until {
+            return send_to_primary(core, request);
         }
-        let response =
-            match self.connection.rows(request.deadline.min(started + limits::STANDBY_TIME_MAX), sql, args) {
-                Ok(response) => response,
-                Err(error) => {
-                    // These two are caused by the request itself, or by a table that has not been replicated yet.
-                    if !matches!(error, ReadError::Invalid(_) | ReadError::TooMany) {
-                        self.disconnect(standbys);
-                    }
-                    return self.send_to_primary(request);
-                }
-            };
-        let lag = standbys.samples.lag(response.at, started);
+        let deadline = request.deadline.min(started + limits::STANDBY_TIME_MAX);
+        let Ok(response) = self.connection.rows(&route.schema, deadline, sql, args) else {
+            // Other errors are caused by the request itself, or by a table that has not been replicated yet.
+            if !self.connection.is_connected() {
+                self.disconnect();
+            }
+            return send_to_primary(core, request);
+        };
+        let lag = route.samples.lag(response.at, started);
         if let Ok(lag) | Err(Some(lag)) = lag {
-            self.core.metrics.standby_lag_seconds.observe(lag.as_secs_f64());
+            core.metrics.standby_lag_seconds.observe(lag.as_secs_f64());
         }
-        self.lag = (lag.unwrap_or(Duration::MAX), started + limits::STANDBY_PAUSE);
+        let lag = lag.unwrap_or(Duration::MAX);
+        *route.lag() = (lag, started + limits::STANDBY_PAUSE);
         let is_fresh_enough = match *freshness {
-            Freshness::Within(lag_max) => self.lag.0 <= lag_max,
+            Freshness::Within(lag_max) => lag <= lag_max,
             other => response.at >= other.at_least(),
         };
         if !is_fresh_enough {
-            return self.send_to_primary(request);
+            return send_to_primary(core, request);
         }
-        self.core.metrics.standby_reads.inc();
+        core.metrics.standby_reads.inc();
         if let ReadKind::Rows { reply, .. } = request.kind {
             // The send fails only if the caller has stopped waiting.
             let _ = reply.send(Ok(response));
         }
     }
+}
 
-    /// Passes the request to the primary's readers.
-    fn send_to_primary(&self, request: ReadRequest) {
-        if let Err(request) = self.core.reads.push(request, 0) {
-            request.reject(ReadError::Busy);
-        }
+/// Passes the request to the primary's readers.
+fn send_to_primary(core: &Core, request: ReadRequest) {
+    if let Err(request) = core.reads.push(request, 0) {
+        request.reject(ReadError::Busy);
     }
 }
 

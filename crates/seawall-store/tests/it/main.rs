@@ -1,6 +1,6 @@
 //! Integration tests of the store: behaviour required of every engine (`conformance`), the systems' use cases
-//! (`use_cases`), PostgreSQL failures (`postgres`), `standbys`, several `databases`, the `cache`, opening
-//! files, group commit and limits, and the effects of concurrent processes, kill -9 and failing disks.
+//! (`use_cases`), PostgreSQL failures (`postgres`), the `pool`, `pgbouncer`, `standbys`, several
+//! `databases`, the `cache`, opening files, group commit and limits, and the effects of concurrent processes, kill -9 and failing disks.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -13,6 +13,8 @@ mod files;
 mod grouping;
 mod log;
 mod moving;
+mod pgbouncer;
+mod pool;
 mod postgres;
 mod processes;
 mod rollback;

@@ -272,7 +272,7 @@ fn direct_connection_blocks_rollback_and_fails_after_it() {
     let deadline = m.e.clock.now() + Duration::from_millis(300);
     let outcome = block_on(write_and_wait(idle.get(0), insert(3), deadline));
     assert!(matches!(outcome, WriteOutcome::Rejected(_)), "{outcome:?}");
-    assert!(open_directly().unwrap_err().to_string().contains("start there without store.url"));
+    assert!(open_directly().unwrap_err().to_string().contains("has moved back to"));
     m.job.cancel().unwrap();
     assert_eq!(m.client.number("SELECT count(*) FROM pg_namespace WHERE nspname = 'test_0'"), Some(0));
     assert_eq!(m.items(), [1, 2]);

@@ -13,9 +13,10 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
 use super::schema::connect;
-use super::server::ServerError;
+use super::server::{ServerError, ServerErrorKind};
 use super::session::{Session, TimedOut};
-use super::{SchemaLocation, values};
+use super::transaction::BEGIN_READ;
+use super::{SchemaLocation, direct_use_lock, values};
 use crate::limits;
 use crate::moving::source::Page;
 use crate::value::{Row, Rows, Value};
@@ -30,17 +31,46 @@ pub(crate) struct BulkConnection {
     page_rows: usize,
 }
 
+/// Some statements take arbitrarily long; the others are bounded by the connection's `deadline`. Between
+/// statements a move works on its other side, so it may idle for longer than a writer.
+fn timeouts_sql(scope: &str) -> String {
+    let idle = limits::STATEMENT_TIME_MAX.as_millis();
+    format!("SET {scope} statement_timeout = 0; SET {scope} idle_in_transaction_session_timeout = {idle}")
+}
+
 impl BulkConnection {
+    /// Connects for a move, which keeps locks, settings and temporary tables in its session.
     pub(crate) fn new(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Self, ServerError> {
-        let mut connection = BulkConnection {
-            session: connect(location, clock)?,
-            location: location.clone(),
-            deadline: Mono(u64::MAX),
-            page_rows: usize::MAX,
-        };
-        // Some statements take arbitrarily long; the others are bounded by `deadline`.
-        connection.execute("SET statement_timeout = 0")?;
+        let mut connection = BulkConnection::connect(location, clock)?;
+        if !connection.session.is_direct() {
+            return Err(ServerError {
+                server: location.server.to_string(),
+                advice: "a move cannot run through a connection pooler such as PgBouncer; use the URL of \
+                         the server itself",
+                source: "a move keeps locks and temporary tables in its session".into(),
+                kind: ServerErrorKind::Refused,
+            });
+        }
+        // A move leaves results unread while it writes the other side, which must not count as silence.
+        connection.execute(&format!(
+            "SET search_path = \"{}\"; SET tcp_user_timeout = 0; {}",
+            location.schema,
+            timeouts_sql("SESSION")
+        ))?;
         Ok(connection)
+    }
+
+    /// Connects and begins one read-only transaction, which also works through a pooler.
+    pub(crate) fn snapshot(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Self, ServerError> {
+        let mut connection = BulkConnection::connect(location, clock)?;
+        let begin = connection.session.begin_sql(BEGIN_READ.text);
+        connection.execute(&format!("{begin}; {}", timeouts_sql("LOCAL")))?;
+        Ok(connection)
+    }
+
+    fn connect(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Self, ServerError> {
+        let (session, location) = (connect(location, clock)?, location.clone());
+        Ok(BulkConnection { session, location, deadline: Mono(u64::MAX), page_rows: usize::MAX })
     }
 
     /// Tries to take the shard's move lock, which is held until disconnect. Retries, because the server may
@@ -58,9 +88,9 @@ impl BulkConnection {
     }
 
     /// Whether a process that has this database in its configuration is connected; see
-    /// [`SchemaLocation::direct_use_lock`].
+    /// [`direct_use_lock`].
     pub(crate) fn is_used_directly(&mut self) -> Result<bool, ServerError> {
-        let lock = self.location.direct_use_lock();
+        let lock = Value::Int(direct_use_lock(&self.location.schema));
         let free = self.query("SELECT pg_try_advisory_xact_lock($1)", &[(&lock, Type::INT8)])?;
         Ok(free.first().is_none_or(|row| row.bool(0) != Ok(true)))
     }

@@ -1,13 +1,14 @@
-//! The store's internal PostgreSQL transactions: fencing a shard and deleting expired rows.
+//! The store's internal PostgreSQL transactions: fencing a shard, deleting expired rows, and ending the
+//! transactions of silent hosts.
 
 use seawall_policy::Mono;
 
 use super::session::{CommitOutcome, Session, StatementResult, call, call_no_args};
-use super::transaction::{Abort, BEGIN, ROLLBACK, Uncommitted, first_int};
+use super::transaction::{Abort, BEGIN, BEGIN_READ, END_READ, ROLLBACK, Uncommitted, first_int};
 use crate::housekeeping::Cutoffs;
 use crate::limits;
 use crate::sql::statements;
-use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
+use crate::types::{Epoch, Position, RejectReason, Sql, WriteOutcome};
 use crate::value::Value;
 
 /// Raises the shard's epoch, up to but not including COMMIT.
@@ -27,6 +28,68 @@ pub(super) fn raise_epoch(session: &mut Session, to: Epoch, deadline: Mono) -> R
     Ok((vec![outcome], Some(seq.unwrap_or_default())))
 }
 
+/// Terminates backends of this application that hold the shard's write lock and have been waiting for their
+/// client for `$1` milliseconds. The server's own timeout misses a client that stopped in the middle of a
+/// statement or of reading its result.
+const EVICT: Sql = Sql {
+    name: "end a silent writer",
+    text: "SELECT pg_terminate_backend(a.pid) FROM pg_locks AS l JOIN pg_stat_activity AS a USING (pid)
+           WHERE l.relation = to_regclass('sw_shard') AND l.mode = 'RowExclusiveLock' AND l.granted
+             AND a.datname = current_database() AND a.usename = session_user
+             AND a.application_name = current_setting('application_name')
+             AND a.wait_event_type = 'Client' AND a.state_change < now() - $1 * interval '1 ms'",
+};
+
+/// Rolls back after a lock timeout, and frees the lock if its holder is silent. Returns whether it did.
+pub(super) fn evict_silent_writer(session: &mut Session, deadline: Mono) -> Result<bool, Abort> {
+    session.run_all(&[call_no_args(&ROLLBACK)], deadline)?;
+    let evict = call(&EVICT, vec![Value::Int(limits::TRANSACTION_IDLE_MAX.as_millis() as i64)]);
+    let results = session.run_all(&[call_no_args(&BEGIN_READ), evict, call_no_args(&END_READ)], deadline)?;
+    Ok(!results[1].rows.is_empty())
+}
+
+/// When a shard is next checked for expired rows. Each check is a transaction, so a shard that gets no new
+/// events or idempotency keys is checked rarely, and one that this process never wrote is not checked.
+#[derive(Default)]
+pub(super) struct Schedule {
+    checked_at: Option<Mono>,
+    /// When the last event that this process wrote may be deleted; `None` before the first write.
+    expires_at: Option<Mono>,
+    /// The last check found old rows, so a saved cursor may release more.
+    has_old_rows: bool,
+    is_due: bool,
+}
+
+impl Schedule {
+    pub(super) fn record_commit(&mut self, now: Mono, has_expiring_rows: bool, may_move_cursor: bool) {
+        let expires_at = self.expires_at.get_or_insert(Mono(0));
+        if has_expiring_rows {
+            *expires_at = now + limits::LOG_KEPT_MIN;
+        }
+        self.is_due |= may_move_cursor && self.has_old_rows;
+    }
+
+    pub(super) fn is_due(&self, now: Mono) -> bool {
+        let Some(expires_at) = self.expires_at else { return false };
+        self.is_due
+            || self.checked_at.is_none_or(|checked_at| {
+                let is_active = checked_at <= expires_at;
+                now.since(checked_at)
+                    >= if is_active {
+                        limits::HOUSEKEEPING_EVERY_REMOTE
+                    } else {
+                        limits::HOUSEKEEPING_EVERY_QUIET
+                    }
+            })
+    }
+
+    pub(super) fn record_check(&mut self, now: Mono, deleted: usize) {
+        self.checked_at = Some(now);
+        self.has_old_rows = deleted > 0;
+        self.is_due = deleted >= limits::HOUSEKEEPING_ROWS_MAX;
+    }
+}
+
 /// Runs one housekeeping step, and returns the number of rows deleted.
 pub(super) fn delete_expired(
     session: &mut Session,
@@ -36,8 +99,10 @@ pub(super) fn delete_expired(
 ) -> Result<usize, Abort> {
     let first = |n: usize| call(&statements::OLDEST_EVENTS, vec![Value::Int(n as i64)]);
     let old_key = call(&statements::HAS_EXPIRED_KEY, vec![cutoffs.keys.into()]);
-    let results = session.run_all(&[call_no_args(&statements::MIN_CURSOR), first(1), old_key], deadline)?;
-    if last_expired_event(&results[0], &results[1], cutoffs).is_none() && results[2].rows.is_empty() {
+    let cursor = call_no_args(&statements::MIN_CURSOR);
+    let calls = [call_no_args(&BEGIN_READ), cursor, first(1), old_key, call_no_args(&END_READ)];
+    let results = session.run_all(&calls, deadline)?;
+    if last_expired_event(&results[1], &results[2], cutoffs).is_none() && results[3].rows.is_empty() {
         return Ok(0);
     }
     // Allocating zero positions still locks out other writers and checks the fence.

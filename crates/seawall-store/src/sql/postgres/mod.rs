@@ -1,14 +1,21 @@
 //! The PostgreSQL engine, with the same tables, statements and results as SQLite.
 //!
 //! A shard is a schema `<set>_<index>` in one database. `server` finds the primary, `session` is a connection
-//! with a deadline on every wait, `write` and `group` commit batches, and `read` serves reads.
+//! with a deadline on every wait, `write` and `group` commit batches, and `read` serves reads. All shards of a
+//! `database` share its `pool` of connections, and its `monitor` reports other processes' commits.
 //! `hk` is the shard-key hash.
 
+mod backend_key;
+mod budget;
 mod bulk;
+mod database;
+mod driver;
 mod group;
 mod maintenance;
+mod monitor;
 mod move_source;
 mod move_target;
+mod pool;
 mod read;
 mod schema;
 mod server;
@@ -17,24 +24,22 @@ mod transaction;
 mod values;
 mod write;
 
-use std::sync::atomic::Ordering;
+use std::error::Error;
+use std::io;
 
 use seawall_net::host::chain;
 use seawall_policy::placement::hash::hk;
 use tokio_postgres::error::SqlState;
 
-use crate::limits;
-use crate::shard::Core;
-use crate::types::Sql;
-use crate::value::Value;
 pub(crate) use bulk::BulkConnection;
+pub(crate) use database::Databases;
+pub(crate) use monitor::Watch;
 pub(crate) use move_source::PostgresSource;
 pub(crate) use move_target::{PostgresTarget, drop_copy, finish_switchover, open_moved};
-pub(crate) use read::{ReadConnection, poll, watch};
+pub(crate) use read::{ReadConnection, StandbyConnection};
 pub(crate) use schema::{epoch, is_colocated, open_shard, shards};
+use server::ServerErrorKind;
 pub use server::{Server, ServerError, UrlError};
-use session::{Session, TimedOut, call, call_no_args};
-use transaction::first_int;
 pub(crate) use write::WriteConnection;
 
 /// A shard's location on PostgreSQL.
@@ -44,37 +49,11 @@ pub(crate) struct SchemaLocation {
     pub(crate) schema: String,
 }
 
-impl SchemaLocation {
-    fn connect(&self, core: &Core) -> Result<Session, ServerError> {
-        let mut session = Session::open(&self.server, &self.schema, &core.name, &core.clock)?;
-        let deadline = core.clock.now() + limits::CONNECT_TIME_MAX;
-        let mut run = |call| session.run(&[call], deadline).map_err(|TimedOut| self.server.no_response());
-        if core.file.is_none() && !self.server.is_standby() {
-            run(call(&LOCK_SHARED, vec![self.direct_use_lock()]))?;
-        }
-        if let Some(standbys) = core.standbys.as_ref().filter(|_| !self.server.is_standby()) {
-            // Each newly promoted primary starts its own timeline.
-            let results = run(call_no_args(&TIMELINE))?;
-            let timeline = results.results.first().and_then(|result| first_int(&result.rows)).unwrap_or(0);
-            standbys.timeline.store(timeline, Ordering::Release);
-        }
-        Ok(session)
-    }
-
-    /// An advisory lock shared by all processes that connect directly rather than through a file. A rollback
-    /// would leave them without a shard.
-    fn direct_use_lock(&self) -> Value {
-        hk(format!("named {}", self.schema).as_bytes()).into()
-    }
+/// An advisory lock shared by all processes that reach a schema by `store.url` rather than through a file. A
+/// rollback would leave them without a shard.
+fn direct_use_lock(schema: &str) -> i64 {
+    hk(format!("named {schema}").as_bytes())
 }
-
-const LOCK_SHARED: Sql = Sql { name: "share a lock", text: "SELECT pg_advisory_lock_shared($1)::text" };
-
-/// The primary's timeline: the first eight digits of its WAL file names.
-const TIMELINE: Sql = Sql {
-    name: "the primary's timeline",
-    text: "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int8",
-};
 
 impl std::fmt::Display for SchemaLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -105,6 +84,48 @@ impl From<tokio_postgres::Error> for Failure {
     }
 }
 
+impl ServerError {
+    /// Whether waiting may help: the server is down, starting, out of connections, or not yet promoted.
+    /// False if it rejected the user, the database or the TLS settings.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        /// PgBouncer reports everything as a protocol violation, so only the text tells.
+        const POOLER_WITHOUT_SERVER: [&str; 6] = [
+            "cannot connect to server",
+            "server login has been failing",
+            "server conn crashed",
+            "no more connections allowed",
+            "_timeout",
+            "shutting down",
+        ];
+        if self.kind != ServerErrorKind::Refused {
+            return true;
+        }
+        let Some(error) = self.source.downcast_ref::<tokio_postgres::Error>() else { return false };
+        match error.as_db_error() {
+            Some(error) if *error.code() == SqlState::PROTOCOL_VIOLATION => {
+                POOLER_WITHOUT_SERVER.iter().any(|text| error.message().contains(text))
+            }
+            Some(db_error) => is_server_lost(error) || *db_error.code() == SqlState::TOO_MANY_CONNECTIONS,
+            // The driver reports this when it needs a writable server and finds a read-only one.
+            None => {
+                let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+                cause.is_some_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
+            }
+        }
+    }
+}
+
+/// Whether the connection broke or the server is stopping.
+fn is_server_lost(error: &tokio_postgres::Error) -> bool {
+    let is_lost = |state: &SqlState| ["08", "57P"].iter().any(|class| state.code().starts_with(class));
+    error.is_closed() || error.code().is_some_and(is_lost)
+}
+
+fn is_lock_timeout(error: &tokio_postgres::Error) -> bool {
+    error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE)
+}
+
 /// Whether the shard has moved away, or has not fully arrived yet.
 fn is_inactive(error: &tokio_postgres::Error) -> bool {
     error.as_db_error().is_some_and(|db_error| {
@@ -118,7 +139,9 @@ fn advice(error: &tokio_postgres::Error) -> Option<&'static str> {
         SqlState::DISK_FULL => Some("free space on the server's disk"),
         SqlState::DATA_CORRUPTED => Some("promote a standby, or restore the database from a backup"),
         SqlState::INDEX_CORRUPTED => Some("rebuild the index with REINDEX"),
-        _ if is_inactive(error) => Some("if its move was rolled back, start without store.url"),
+        _ if is_inactive(error) => {
+            Some("the shard is being moved, or `seawall store move` has moved it away")
+        }
         _ => None,
     }
 }

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use seawall_policy::Mono;
 use tokio_postgres::error::SqlState;
 
+use super::budget::Access;
+use super::database::Database;
+use super::pool::{CheckoutError, Pool};
 use super::session::{Call, Session, StatementResult, call, call_no_args};
-use super::transaction::first_int;
-use super::{Failure, SchemaLocation, chain, is_inactive, with_advice};
-use crate::changes::{self, ChangesError};
+use super::transaction::{BEGIN_READ, END_READ, first_int};
+use super::{Failure, SchemaLocation, Server, chain, is_inactive, with_advice};
+use crate::changes::ChangesError;
 use crate::limits;
 use crate::moving::forward;
 use crate::reader::ReadError;
@@ -17,43 +20,24 @@ use crate::sql::statements;
 use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Mismatch, Row, Rows, Value};
 
-/// One snapshot for all following statements, so that a result matches its position.
-const BEGIN: Sql = Sql { name: "begin a read", text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" };
-const END: Sql = Sql { name: "end a read", text: "COMMIT" };
-
-/// A read connection to a shard.
+/// A shard's reads from the primary, each on a connection from the pool.
 pub(crate) struct ReadConnection {
     core: Arc<Core>,
     location: SchemaLocation,
-    session: Option<Session>,
+    database: Arc<Database>,
     /// The last query found the shard inactive here.
     is_inactive: bool,
 }
 
 impl ReadConnection {
-    /// Connects on the first query.
     pub(crate) fn new(core: &Arc<Core>, location: &SchemaLocation) -> ReadConnection {
-        ReadConnection { core: core.clone(), location: location.clone(), session: None, is_inactive: false }
-    }
-
-    /// Closes the connection; the next query reconnects.
-    pub(crate) fn disconnect(&mut self) {
-        self.session = None;
+        let database = core.databases.get(&location.server, core.set);
+        ReadConnection { core: core.clone(), location: location.clone(), database, is_inactive: false }
     }
 
     /// After a failure: whether the file that forwarded here now points elsewhere.
     pub(crate) fn should_return_to_file(&mut self) -> bool {
         forward::should_return_to_file(&self.core, &self.location, std::mem::take(&mut self.is_inactive))
-    }
-
-    /// The timeline that a standby follows. Each promotion starts a new one.
-    pub(crate) fn standby_timeline(&mut self, deadline: Mono) -> Result<i64, ReadError> {
-        const STANDBY_TIMELINE: Sql = Sql {
-            name: "a standby's timeline",
-            text: "SELECT min_recovery_end_timeline::int8 FROM pg_control_recovery()",
-        };
-        let [result] = self.snapshot(deadline, [call_no_args(&STANDBY_TIMELINE)])?;
-        first_int(&result.rows).ok_or_else(|| ReadError::Engine("the standby reports no timeline".to_owned()))
     }
 
     pub(crate) fn rows(
@@ -62,12 +46,7 @@ impl ReadConnection {
         sql: &'static Sql,
         args: &[Value],
     ) -> Result<ReadResponse<Rows>, ReadError> {
-        let [newest, result] =
-            self.snapshot(deadline, [call_no_args(&statements::NEWEST), call(sql, args)])?;
-        if result.is_truncated {
-            return Err(ReadError::TooMany);
-        }
-        Ok(ReadResponse { rows: result.rows, at: position(&newest)? })
+        response(self.snapshot(deadline, [call_no_args(&statements::NEWEST), call(sql, args)])?)
     }
 
     pub(crate) fn changes(
@@ -100,90 +79,157 @@ impl ReadConnection {
         deadline: Mono,
         queries: [Call<'_>; N],
     ) -> Result<[StatementResult; N], ReadError> {
-        let calls: Vec<Call<'_>> =
-            [call_no_args(&BEGIN)].into_iter().chain(queries).chain([call_no_args(&END)]).collect();
+        let calls = in_snapshot(queries);
+        let mut may_retry = true;
         loop {
             if self.core.clock.now() >= deadline {
                 return Err(ReadError::Deadline);
             }
-            let is_new = self.session.is_none();
-            let session = match &mut self.session {
-                Some(session) => session,
-                none => {
-                    none.insert(self.location.connect(&self.core).map_err(|e| ReadError::Engine(chain(&e)))?)
-                }
-            };
+            let checked_out = self.database.checkout(&self.core, &self.location, Access::Read, deadline);
+            let (mut session, is_new) = checked_out.map_err(|error| match error {
+                CheckoutError::Busy => ReadError::Deadline,
+                CheckoutError::Server(error) => ReadError::Engine(chain(&error)),
+            })?;
             // This may be a promoted standby that never received a rollback.
             if is_new && forward::should_return_to_file(&self.core, &self.location, false) {
-                self.session = None;
                 return Err(ReadError::Engine("the shard has moved".to_owned()));
             }
             // If an earlier host is unresponsive, connecting takes longer than some deadlines. Keep the
             // connection for the next query.
-            if is_new && self.core.clock.now() >= deadline {
+            if self.core.clock.now() >= deadline {
+                session.release();
                 return Err(ReadError::Deadline);
             }
-            let Ok(mut output) = session.run(&calls, deadline) else {
-                self.session = None;
-                return Err(ReadError::Deadline);
-            };
-            match output.failed {
-                None => {
-                    if output.results.last().is_some_and(|result| result.is_truncated) {
-                        // The unread rows would delay the next query.
-                        self.session = None;
-                    }
-                    output.results.truncate(1 + N);
-                    output.results.remove(0);
-                    return Ok(output.results.try_into().expect("one result per query"));
+            let (result, is_reusable) = run_snapshot(&mut session, &calls, deadline);
+            if is_reusable {
+                session.release();
+            }
+            match result {
+                Ok(results) => return Ok(results),
+                Err(SnapshotError::Read(error)) => return Err(error),
+                Err(SnapshotError::Engine(error)) if is_inactive(&error) => {
+                    self.is_inactive = true;
+                    return Err(ReadError::Engine(with_advice(&error)));
                 }
-                Some(Failure::Engine(error)) => match error.code() {
-                    Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
-                        let name = calls[output.results.len()].0.name;
-                        return Err(ReadError::Invalid(format!("statement {name}: a read must not write")));
-                    }
-                    Some(&SqlState::QUERY_CANCELED) => return Err(ReadError::Deadline),
-                    _ if is_inactive(&error) => {
-                        self.is_inactive = true;
-                        return Err(ReadError::Engine(with_advice(&error)));
-                    }
-                    _ => {
-                        self.session = None;
-                        if is_new {
-                            let error = with_advice(&error);
-                            tracing::error!(
-                                shard = self.core.name,
-                                error,
-                                "read failed; the next one reconnects"
-                            );
-                            return Err(ReadError::Engine(error));
-                        }
-                    }
-                },
-                Some(Failure::Invalid(message)) => return Err(ReadError::Invalid(message)),
-                Some(Failure::Conflict | Failure::TooMany) => {
-                    return Err(ReadError::Invalid("a read violated a uniqueness constraint".to_owned()));
+                Err(SnapshotError::Engine(_)) if std::mem::take(&mut may_retry) => {}
+                Err(SnapshotError::Engine(error)) => {
+                    let error = with_advice(&error);
+                    tracing::error!(shard = self.core.name, error, "read failed; the next one reconnects");
+                    return Err(ReadError::Engine(error));
                 }
             }
         }
     }
 }
 
-/// Polls for other processes' commits while there are subscribers.
-pub(crate) fn watch(core: &Arc<Core>, location: &SchemaLocation) {
-    let mut connection = ReadConnection::new(core, location);
-    changes::watch(core, || poll(core, &mut connection));
+/// A connection to the nearest standby, for all shards of a database.
+pub(crate) struct StandbyConnection {
+    server: Server,
+    primary: Arc<Pool>,
+    session: Option<Session>,
 }
 
-/// Polls once for the newest position.
-pub(crate) fn poll(core: &Core, connection: &mut ReadConnection) -> Result<(), String> {
-    let started = core.clock.now();
-    let newest = connection.newest(started + limits::POLL_TIME_MAX).map_err(|error| error.to_string())?;
-    if let Some(standbys) = &core.standbys {
-        standbys.samples.record(started, newest);
+impl StandbyConnection {
+    pub(super) fn new(server: &Server, primary: &Arc<Pool>) -> StandbyConnection {
+        StandbyConnection { server: server.clone(), primary: primary.clone(), session: None }
     }
-    core.advance_to(newest);
-    Ok(())
+
+    /// Connects, and returns the timeline that the standby follows. Each promotion starts a new one.
+    pub(crate) fn connect(&mut self) -> Option<i64> {
+        const STANDBY_TIMELINE: Sql = Sql {
+            name: "a standby's timeline",
+            text: "SELECT min_recovery_end_timeline::int8 FROM pg_control_recovery()",
+        };
+        let clock = &self.primary.clock;
+        let session = self.session.insert(Session::open_shared(&self.server, clock).ok()?);
+        let output = session.run(&[call_no_args(&STANDBY_TIMELINE)], clock.now() + limits::CONNECT_TIME_MAX);
+        first_int(&output.ok()?.results.first()?.rows)
+    }
+
+    pub(crate) fn disconnect(&mut self) {
+        self.session = None;
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.session.is_some()
+    }
+
+    /// The primary's timeline; 0 until it is known.
+    pub(crate) fn primary_timeline(&self) -> i64 {
+        self.primary.timeline()
+    }
+
+    /// Disconnects after an error that leaves the connection unusable.
+    pub(crate) fn rows(
+        &mut self,
+        schema: &str,
+        deadline: Mono,
+        sql: &'static Sql,
+        args: &[Value],
+    ) -> Result<ReadResponse<Rows>, ReadError> {
+        let session = self.session.as_mut().ok_or(ReadError::Lost)?;
+        session.use_schema(schema);
+        let calls = in_snapshot([call_no_args(&statements::NEWEST), call(sql, args)]);
+        let (result, is_reusable) = run_snapshot(session, &calls, deadline);
+        self.session.take_if(|_| !is_reusable);
+        response(result.map_err(|error| match error {
+            SnapshotError::Read(error) => error,
+            SnapshotError::Engine(error) => ReadError::Engine(with_advice(&error)),
+        })?)
+    }
+}
+
+enum SnapshotError {
+    Read(ReadError),
+    Engine(tokio_postgres::Error),
+}
+
+fn in_snapshot<const N: usize>(queries: [Call<'_>; N]) -> Vec<Call<'_>> {
+    [call_no_args(&BEGIN_READ)].into_iter().chain(queries).chain([call_no_args(&END_READ)]).collect()
+}
+
+/// Runs the calls of [`in_snapshot`]. Also returns whether the connection can be used again.
+fn run_snapshot<const N: usize>(
+    session: &mut Session,
+    calls: &[Call<'_>],
+    deadline: Mono,
+) -> (Result<[StatementResult; N], SnapshotError>, bool) {
+    let Ok(mut output) = session.run(calls, deadline) else {
+        return (Err(SnapshotError::Read(ReadError::Deadline)), false);
+    };
+    let error = match output.failed {
+        None => {
+            // The unread rows would delay the next query.
+            let is_reusable = !output.results.last().is_some_and(|result| result.is_truncated);
+            output.results.truncate(1 + N);
+            output.results.remove(0);
+            return (Ok(output.results.try_into().expect("one result per query")), is_reusable);
+        }
+        Some(Failure::Engine(error)) => match error.code() {
+            Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
+                let name = calls[output.results.len()].0.name;
+                ReadError::Invalid(format!("statement {name}: a read must not write"))
+            }
+            Some(&SqlState::QUERY_CANCELED) => ReadError::Deadline,
+            _ => {
+                let is_reusable = is_inactive(&error);
+                return (Err(SnapshotError::Engine(error)), is_reusable);
+            }
+        },
+        Some(Failure::Invalid(message)) => ReadError::Invalid(message),
+        Some(Failure::Conflict | Failure::TooMany) => {
+            ReadError::Invalid("a read violated a uniqueness constraint".to_owned())
+        }
+    };
+    (Err(SnapshotError::Read(error)), true)
+}
+
+/// The response from the shard's position and a query's result.
+fn response([newest, result]: [StatementResult; 2]) -> Result<ReadResponse<Rows>, ReadError> {
+    if result.is_truncated {
+        return Err(ReadError::TooMany);
+    }
+    Ok(ReadResponse { rows: result.rows, at: position(&newest)? })
 }
 
 /// Extracts the position from a query on `sw_shard`.

@@ -11,6 +11,7 @@ use super::move_source::{CAPTURE_STATE, DROP_CAPTURE};
 use super::move_target::ARRIVING;
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Call, Session, TimedOut, call, call_no_args};
+use super::transaction::{BEGIN_READ, END_READ};
 use super::{Failure, SchemaLocation};
 use crate::error::OpenError;
 use crate::files::Migration;
@@ -44,7 +45,7 @@ pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Resu
     let prefix = format!("{set}_");
     let location = SchemaLocation { server: server.clone(), schema: "public".to_owned() };
     let mut session = connect(&location, clock)?;
-    let found = SchemaSession::new(&mut session, &location, Mono(u64::MAX))
+    let found = SchemaSession::new(&mut session, &location, clock.now() + limits::OPEN_TIME_MAX)
         .query(call(&SHARDS, vec![prefix.as_str().into()]))?;
     let index = |row: &Row| row.text(0).ok()?.strip_prefix(&prefix)?.parse().ok();
     Ok(found.iter().filter_map(index).collect())
@@ -52,7 +53,9 @@ pub(crate) fn shards(server: &Server, clock: &Arc<dyn Clock>, set: &str) -> Resu
 
 /// Whether all shards of the set were to be created in this shard's database.
 pub(crate) fn is_colocated(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<bool, OpenError> {
-    let meta = SchemaSession::new(&mut connect(location, clock)?, location, Mono(u64::MAX)).meta()?;
+    let meta =
+        SchemaSession::new(&mut connect(location, clock)?, location, clock.now() + limits::OPEN_TIME_MAX)
+            .meta()?;
     Ok(meta.number(COLOCATED) == 1)
 }
 
@@ -66,9 +69,6 @@ pub(crate) fn open_shard(
     migrations: &[Migration],
 ) -> Result<(), OpenError> {
     let mut session = connect(location, clock)?;
-    // Migrating a large table takes long, and so does waiting for another process to do it.
-    let result = session.execute("SET statement_timeout = 0");
-    result.map_err(|error| location.server.classify(error))?;
     transaction(&mut session, location, |shard| {
         shard.create(identity, map.id(), map.is_colocated())?;
         let meta = shard.meta()?;
@@ -96,14 +96,14 @@ pub(crate) fn open_shard(
 
 /// The shard's current epoch.
 pub(crate) fn epoch(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Epoch, OpenError> {
-    SchemaSession::new(&mut connect(location, clock)?, location, Mono(u64::MAX)).epoch()
+    SchemaSession::new(&mut connect(location, clock)?, location, clock.now() + limits::OPEN_TIME_MAX).epoch()
 }
 
 /// Connects, waiting for a server that is starting.
 pub(super) fn connect(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Session, ServerError> {
     let deadline = clock.now() + limits::OPEN_TIME_MAX;
     loop {
-        match Session::open(&location.server, &location.schema, &location.schema, clock) {
+        match Session::open(&location.server, &location.schema, clock) {
             Err(error) if error.kind == ServerErrorKind::Starting && clock.now() < deadline => {
                 std::thread::sleep(limits::CONNECT_PAUSE_MAX);
             }
@@ -138,8 +138,13 @@ pub(super) fn transaction_until<T>(
     deadline: Mono,
     work: impl FnOnce(&mut SchemaSession<'_>) -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
-    let mut shard = SchemaSession { session, location, deadline };
-    shard.execute("BEGIN ISOLATION LEVEL READ COMMITTED")?;
+    let mut begin = session.begin_sql("BEGIN ISOLATION LEVEL READ COMMITTED");
+    if deadline == Mono(u64::MAX) {
+        // Migrating a large table takes long, and so does waiting for another process to do it.
+        begin.push_str("; SET LOCAL statement_timeout = 0");
+    }
+    let mut shard = SchemaSession { session, location, deadline, in_transaction: true };
+    shard.execute(&begin)?;
     shard.execute(&schema_lock_sql(location))?;
     let result = work(&mut shard);
     match &result {
@@ -155,12 +160,13 @@ pub(super) struct SchemaSession<'a> {
     session: &'a mut Session,
     pub(super) location: &'a SchemaLocation,
     deadline: Mono,
+    in_transaction: bool,
 }
 
 impl<'a> SchemaSession<'a> {
-    /// For queries outside a transaction.
+    /// For queries that each run in a read-only transaction of their own.
     pub(super) fn new(session: &'a mut Session, location: &'a SchemaLocation, deadline: Mono) -> Self {
-        SchemaSession { session, location, deadline }
+        SchemaSession { session, location, deadline, in_transaction: false }
     }
 
     /// The schema's relations, or `None` if it does not exist.
@@ -246,8 +252,12 @@ impl<'a> SchemaSession<'a> {
 
     pub(super) fn query(&mut self, call: Call<'_>) -> Result<Rows, OpenError> {
         let server = &self.location.server;
-        let mut output = self.session.run(&[call], self.deadline).map_err(|TimedOut| server.no_response())?;
-        match (output.results.pop(), output.failed) {
+        let (calls, at) = match self.in_transaction {
+            true => (vec![call], 0),
+            false => (vec![call_no_args(&BEGIN_READ), call, call_no_args(&END_READ)], 1),
+        };
+        let output = self.session.run(&calls, self.deadline).map_err(|TimedOut| server.no_response())?;
+        match (output.results.into_iter().nth(at), output.failed) {
             (_, Some(Failure::Engine(error))) => Err(server.classify(error).into()),
             (Some(result), None) => Ok(result.rows),
             (_, other) => Err(server.corrupt_tables(format!("{other:?}")).into()),

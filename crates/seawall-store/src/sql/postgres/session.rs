@@ -1,50 +1,53 @@
-//! A blocking PostgreSQL connection for the store's threads, with a deadline on every wait.
+//! A blocking PostgreSQL connection that runs pipelined statements, directly or through a transaction pooler.
 //!
-//! Each thread drives its own connection instead of spawning a task, for two reasons. It sees server notices
-//! before the response they belong to: "committed locally, but not replicated" arrives as a warning ahead of
-//! a COMMIT that looks successful. And no runtime has to outlive a system.
+//! Behind a pooler each transaction may get another backend, so nothing may be left in the session. Settings,
+//! prepared statements and advisory locks are used only if the connection is known to be direct. Otherwise
+//! every transaction brings its settings along, and statements are unnamed.
+//!
+//! The search path, which selects the shard, is always set for one transaction only. A statement that strays
+//! outside its transaction therefore fails, and cannot reach another shard.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
-use std::pin::{Pin, pin};
+use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::task::Poll;
 
 use futures_util::TryStreamExt;
+use futures_util::future::join3;
 use seawall_policy::{Clock, Mono};
-use tokio::runtime::Runtime;
-use tokio_postgres::error::{DbError, Severity};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Statement};
+use tokio_postgres::{Client, RowStream, Statement};
 
-use super::server::{Connection, Server, ServerError};
+use super::driver::Driver;
+pub(super) use super::driver::TimedOut;
+use super::server::{Server, ServerError};
 use super::transaction::Abort;
-use super::{Failure, values};
+use super::{Failure, direct_use_lock, is_server_lost, values};
 use crate::limits;
 use crate::sql::{ResultBudget, invalid, with_statement_name};
 use crate::types::Sql;
 use crate::value::{Rows, Value};
 
-/// How often the deadline is checked while waiting for the server.
-const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Session settings. The two timeouts release our locks if this process hangs.
-/// `client_connection_check_interval` is missing on older servers, so it is set only where it exists.
-/// `synchronous_commit = off` is raised to `on`; all other levels are kept.
+/// Applies the session's settings, if `$1` is the real process id; see `backend_key`. Returns no rows
+/// otherwise. The timeouts and keep-alives release our locks if this process hangs or its host loses power.
+/// Settings that an older server lacks are skipped.
 const SETTINGS: &str = "
     SELECT set_config(s.name, w.value, false)
-    FROM (VALUES ('search_path', $1),
-                 ('statement_timeout', $2),
-                 ('idle_in_transaction_session_timeout', $2),
-                 ('client_connection_check_interval', '1000')) AS w (name, value)
+    FROM (VALUES ('statement_timeout', $2),
+                 ('idle_in_transaction_session_timeout', $3),
+                 ('tcp_user_timeout', '5000'),
+                 ('tcp_keepalives_idle', '2'),
+                 ('tcp_keepalives_interval', '1'),
+                 ('client_connection_check_interval', '1000'),
+                 ('synchronous_commit', 'on')) AS w (name, value)
     JOIN pg_settings AS s ON s.name = w.name
-    UNION ALL
-    SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
+    WHERE pg_backend_pid() = $1 AND (s.name <> 'synchronous_commit' OR s.setting = 'off')";
 
-/// The deadline passed before the server responded.
-#[derive(Debug)]
-pub(super) struct TimedOut;
+/// Raises `synchronous_commit = off` to `on` for one transaction; all other levels are kept.
+const DURABLE_COMMIT: &str =
+    "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
 
 #[derive(Debug, Default)]
 pub(super) struct StatementResult {
@@ -74,52 +77,165 @@ pub(super) struct PipelineOutput {
 }
 
 pub(super) struct Session {
+    /// Dropped before the driver, which then says goodbye to the server.
     client: Client,
-    driver: Driver,
-    statements: HashMap<&'static str, Vec<Statement>>,
-}
-
-/// Drives the connection's I/O.
-struct Driver {
-    /// `None` once the connection has closed.
-    connection: Option<Connection>,
-    clock: Arc<dyn Clock>,
-    /// The shard, for logs.
-    name: String,
-    /// Whether a warning arrived since the last reset.
-    has_warning: bool,
-    /// Must be the last field, so that it is dropped after the others.
-    runtime: Runtime,
+    pub(super) driver: Driver,
+    /// Whether this is a PostgreSQL backend of our own, not a pooler.
+    is_direct: bool,
+    /// Whether statements are prepared, which pays only on a direct connection that lives long.
+    prepares: bool,
+    /// The search path of the next transaction.
+    schema: String,
+    in_transaction: bool,
+    /// An error showed that the server is stopping or is no longer the primary.
+    has_lost_server: bool,
+    /// By schema and text. One statement under several search paths would be planned again at each change.
+    statements: HashMap<String, HashMap<&'static str, Vec<Statement>>>,
+    /// The last statement of [`Session::query_between`], with its text.
+    last_query: Option<(String, Statement)>,
+    /// The schemas whose [`direct_use_lock`] this session holds.
+    marked: HashSet<String>,
 }
 
 impl Session {
-    /// Connects to `server`, with `schema` as the search path.
+    /// Connects for a short job on one schema.
     pub(super) fn open(
         server: &Server,
         schema: &str,
-        name: &str,
         clock: &Arc<dyn Clock>,
     ) -> Result<Session, ServerError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| server.no_runtime(error))?;
-        let (client, connection) = runtime.block_on(server.connect())?;
-        let (clock, name) = (clock.clone(), name.to_owned());
-        let mut driver = Driver { connection: Some(connection), clock, name, has_warning: false, runtime };
-        let millis = limits::STATEMENT_TIME_MAX.as_millis().to_string();
-        let path = format!("\"{schema}\"");
-        let deadline = driver.clock.now() + limits::CONNECT_TIME_MAX;
-        let settings: [(&(dyn ToSql + Sync), Type); 2] = [(&path, Type::TEXT), (&millis, Type::TEXT)];
-        let set = driver.drive(pin!(client.query_typed(SETTINGS, &settings)), deadline);
-        set.map_err(|TimedOut| server.no_response())?.map_err(|error| server.classify(error))?;
-        Ok(Session { client, driver, statements: HashMap::new() })
+        let (client, mut driver) = Driver::connect(server, clock)?;
+        let [statement, idle] = [limits::STATEMENT_TIME_MAX, limits::TRANSACTION_IDLE_MAX]
+            .map(|timeout| timeout.as_millis().to_string());
+        let pid = driver.link.pid;
+        let args: [(&(dyn ToSql + Sync), Type); 3] =
+            [(&pid, Type::INT4), (&statement, Type::TEXT), (&idle, Type::TEXT)];
+        let deadline = clock.now() + limits::CONNECT_TIME_MAX;
+        let set = driver.drive(pin!(client.query_typed(SETTINGS, &args)), deadline);
+        let set = set.map_err(|TimedOut| server.no_response())?.map_err(|error| server.classify(error))?;
+        Ok(Session {
+            client,
+            driver,
+            is_direct: !set.is_empty(),
+            prepares: false,
+            schema: schema.to_owned(),
+            in_transaction: false,
+            has_lost_server: false,
+            statements: HashMap::new(),
+            last_query: None,
+            marked: HashSet::new(),
+        })
+    }
+
+    /// Connects for use by many shards; see [`Session::use_schema`].
+    pub(super) fn open_shared(server: &Server, clock: &Arc<dyn Clock>) -> Result<Session, ServerError> {
+        let session = Session::open(server, "pg_catalog", clock)?;
+        Ok(Session { prepares: session.is_direct, ..session })
+    }
+
+    pub(super) fn is_direct(&self) -> bool {
+        self.is_direct
+    }
+
+    /// Whether the server has gone away, so that its other connections are suspect too.
+    pub(super) fn is_lost(&self) -> bool {
+        self.has_lost_server || self.driver.is_lost()
+    }
+
+    /// Selects the shard of the following transactions. Returns whether it is new to this session.
+    pub(super) fn use_schema(&mut self, schema: &str) -> bool {
+        schema.clone_into(&mut self.schema);
+        let is_new = !self.statements.contains_key(schema);
+        if is_new {
+            if self.statements.len() >= limits::SCHEMAS_PER_CONNECTION_MAX {
+                self.statements.clear();
+            }
+            self.statements.insert(schema.to_owned(), HashMap::new());
+        }
+        is_new
+    }
+
+    /// Shares the [`direct_use_lock`] of these schemas until the session ends. A pooler cannot hold it.
+    pub(super) fn mark_direct_use<'a>(
+        &mut self,
+        schemas: impl IntoIterator<Item = &'a str>,
+        deadline: Mono,
+    ) -> Result<(), TimedOut> {
+        let room = if self.is_direct { limits::SCHEMAS_PER_CONNECTION_MAX - self.marked.len() } else { 0 };
+        let new: Vec<&str> = schemas.into_iter().filter(|s| !self.marked.contains(*s)).take(room).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        // Only a rollback's switchover holds the lock exclusively, and it is then too late to stop it.
+        let lock =
+            |schema: &&str| format!("SELECT pg_try_advisory_lock_shared({});", direct_use_lock(schema));
+        // After an error the next statement fails too, and reports it.
+        drop(self.execute_by(&new.iter().map(lock).collect::<String>(), deadline)?);
+        self.marked.extend(new.into_iter().map(str::to_owned));
+        Ok(())
+    }
+
+    /// `begin` followed by the settings that its transaction needs.
+    pub(super) fn begin_sql(&self, begin: &str) -> String {
+        let mut text = format!("{begin}; SET LOCAL search_path = \"{}\"", self.schema);
+        if !self.is_direct {
+            text.push_str(&format!(
+                "; SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {}",
+                limits::STATEMENT_TIME_MAX.as_millis(),
+                limits::TRANSACTION_IDLE_MAX.as_millis()
+            ));
+            if !begin.ends_with("READ ONLY") {
+                text.extend(["; ", DURABLE_COMMIT]);
+            }
+        }
+        text
     }
 
     /// Executes several statements at once, for DDL and settings. Bounded only by the server's timeout.
     pub(super) fn execute(&mut self, text: &str) -> Result<(), tokio_postgres::Error> {
-        let work = self.client.batch_execute(text);
-        self.driver.drive(pin!(work), Mono(u64::MAX)).expect("there is no deadline")
+        self.execute_by(text, Mono(u64::MAX)).expect("there is no deadline")
+    }
+
+    /// The same, with a deadline.
+    pub(super) fn execute_by(
+        &mut self,
+        text: &str,
+        deadline: Mono,
+    ) -> Result<Result<(), tokio_postgres::Error>, TimedOut> {
+        self.driver.drive(pin!(self.client.batch_execute(text)), deadline)
+    }
+
+    /// Runs a query that names its schemas in a transaction of its own, in one round trip. After a failure
+    /// the caller must roll back.
+    pub(super) fn query_between(
+        &mut self,
+        begin: &str,
+        text: &str,
+        end: &str,
+        deadline: Mono,
+    ) -> Result<Result<Rows, Failure>, TimedOut> {
+        let Session { client, driver, prepares, last_query, .. } = self;
+        let work = async {
+            if *prepares && last_query.as_ref().is_none_or(|(last, _)| last != text) {
+                // Parsing takes locks, so it needs the transaction's lock timeout.
+                client.batch_execute(begin).await?;
+                *last_query = Some((text.to_owned(), client.prepare(text).await?));
+                client.batch_execute("ROLLBACK").await?;
+            }
+            let query = run_statement(client, text, last_query.as_ref().map(|(_, statement)| statement), &[]);
+            let (begun, result, ended) =
+                join3(client.batch_execute(begin), query, client.batch_execute(end)).await;
+            begun?;
+            let rows = result?.rows;
+            Ok(ended.map(|()| rows)?)
+        };
+        let result = driver.drive(pin!(work), deadline)?;
+        self.note(result.as_ref().err());
+        Ok(result)
+    }
+
+    fn note(&mut self, failure: Option<&Failure>) {
+        self.has_lost_server |= matches!(failure, Some(Failure::Engine(error)) if is_server_lost(error));
     }
 
     /// Runs `work` on the raw client, for COPY streams and dynamic queries.
@@ -132,30 +248,44 @@ impl Session {
     }
 
     /// Prepares a statement once, and returns its error if it is invalid. Call before the transaction begins,
-    /// which an invalid statement would abort.
+    /// which an invalid statement would abort. An unnamed statement is found invalid only when it runs.
     pub(super) fn prepare(
         &mut self,
         sql: &'static Sql,
         args: &[Value],
         deadline: Mono,
     ) -> Result<Result<(), Failure>, TimedOut> {
-        if self.find_prepared(sql, args).is_some() {
+        if is_begin(sql) || self.find_prepared(sql, args).is_some() {
             return Ok(Ok(()));
         }
         if let Err(message) = values::check_arguments(sql.text, args.len()) {
             return Ok(Err(invalid(sql, &message)));
         }
-        if self.statements.len() >= limits::STATEMENTS_MAX {
-            self.statements.clear();
+        if !self.prepares {
+            return Ok(Ok(()));
         }
         let types: Vec<Type> = args.iter().map(values::type_of).collect();
-        Ok(match self.driver.drive(pin!(self.client.prepare_typed(sql.text, &types)), deadline)? {
-            Ok(statement) => {
-                self.statements.entry(sql.text).or_default().push(statement);
-                Ok(())
-            }
-            Err(error) => Err(with_statement_name(sql, error.into())),
-        })
+        // Parsing needs the search path, and so a transaction.
+        let begin = (!self.in_transaction).then(|| self.begin_sql("BEGIN"));
+        let client = &self.client;
+        let work = async {
+            let prepare = client.prepare_typed(sql.text, &types);
+            let Some(begin) = &begin else { return prepare.await };
+            let (begun, prepared, ended) =
+                join3(client.batch_execute(begin), prepare, client.batch_execute("ROLLBACK")).await;
+            begun.and(ended).and(prepared)
+        };
+        let result = self.driver.drive(pin!(work), deadline)?;
+        let result = result.map_err(|error| with_statement_name(sql, error.into())).map(|statement| {
+            self.statements
+                .entry(self.schema.clone())
+                .or_default()
+                .entry(sql.text)
+                .or_default()
+                .push(statement);
+        });
+        self.note(result.as_ref().err());
+        Ok(result)
     }
 
     /// Finds a prepared statement for these argument types; the server fixes them at prepare time.
@@ -164,6 +294,7 @@ impl Session {
             statement.params().iter().zip(args).all(|(param_type, value)| values::fits(param_type, value))
         };
         self.statements
+            .get(&self.schema)?
             .get(sql.text)?
             .iter()
             .filter(|statement| statement.params().len() == args.len())
@@ -171,20 +302,39 @@ impl Session {
             .cloned()
     }
 
-    /// Pipelines all statements and waits for their results.
+    /// Pipelines all statements and waits for their results. A BEGIN gets the settings of
+    /// [`Session::begin_sql`].
     pub(super) fn run(&mut self, calls: &[Call<'_>], deadline: Mono) -> Result<PipelineOutput, TimedOut> {
+        if let Some(statements) = self.statements.get_mut(&self.schema)
+            && statements.len() >= limits::STATEMENTS_MAX
+            && !self.in_transaction
+        {
+            statements.clear();
+        }
         let mut prepared = Vec::with_capacity(calls.len());
         for (sql, args) in calls {
             if let Err(failure) = self.prepare(sql, args, deadline)? {
                 return Ok(PipelineOutput { results: Vec::new(), failed: Some(failure) });
             }
-            prepared.push(self.find_prepared(sql, args).expect("the statement was just prepared"));
+            prepared.push(self.find_prepared(sql, args));
         }
-        let client = &self.client;
-        let queries = calls.iter().zip(&prepared).map(|((sql, args), statement)| async move {
-            run_statement(client, statement, args).await.map_err(|failure| with_statement_name(sql, failure))
-        });
-        self.driver.drive(pin!(pipeline(queries)), deadline)
+        let begin = calls.first().filter(|(sql, _)| is_begin(sql)).map(|(sql, _)| self.begin_sql(sql.text));
+        let is_ending = calls.last().is_some_and(|(sql, _)| matches!(sql.text, "COMMIT" | "ROLLBACK"));
+        self.in_transaction = (self.in_transaction || begin.is_some()) && !is_ending;
+        let (client, begin) = (&self.client, begin.as_deref());
+        let queries =
+            calls.iter().zip(&prepared).enumerate().map(|(at, ((sql, args), statement))| async move {
+                let result = match begin.filter(|_| at == 0) {
+                    Some(begin) => {
+                        client.batch_execute(begin).await.map(|()| Default::default()).map_err(Failure::from)
+                    }
+                    None => run_statement(client, sql.text, statement.as_ref(), args).await,
+                };
+                result.map_err(|failure| with_statement_name(sql, failure))
+            });
+        let output = self.driver.drive(pin!(pipeline(queries)), deadline)?;
+        self.note(output.failed.as_ref());
+        Ok(output)
     }
 
     /// The same, for statements that must all succeed.
@@ -194,15 +344,19 @@ impl Session {
         deadline: Mono,
     ) -> Result<Vec<StatementResult>, Abort> {
         let PipelineOutput { results, failed } = self.run(calls, deadline)?;
+        // Callers write, so the server has been demoted.
+        self.has_lost_server |= matches!(&failed, Some(Failure::Engine(error))
+            if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION));
         failed.map_or(Ok(results), |failure| Err(failure.into()))
     }
 
     /// Commits, waiting until `deadline` at most. Never cancels the COMMIT: a server told to stop waiting for
     /// its standby reports success.
     pub(super) fn commit(&mut self, deadline: Mono) -> CommitOutcome {
-        self.driver.has_warning = false;
+        self.driver.link.has_warning = false;
+        self.in_transaction = false;
         match self.driver.drive(pin!(self.client.batch_execute("COMMIT")), deadline) {
-            Ok(Ok(())) if !self.driver.has_warning => CommitOutcome::Durable,
+            Ok(Ok(())) if !self.driver.link.has_warning => CommitOutcome::Durable,
             Ok(Ok(())) | Err(TimedOut) => CommitOutcome::Unknown(None),
             Ok(Err(error)) => CommitOutcome::Unknown(Some(error)),
         }
@@ -224,64 +378,8 @@ pub(super) enum CommitOutcome {
     Unknown(Option<tokio_postgres::Error>),
 }
 
-impl Driver {
-    /// Drives I/O until `work` completes or the deadline passes.
-    fn drive<T>(
-        &mut self,
-        mut work: Pin<&mut impl Future<Output = T>>,
-        deadline: Mono,
-    ) -> Result<T, TimedOut> {
-        let Driver { connection, clock, name, has_warning, runtime } = self;
-        runtime.block_on(async {
-            loop {
-                let tick = tokio::time::sleep(DEADLINE_CHECK_INTERVAL.min(deadline.since(clock.now())));
-                let mut tick = pin!(tick);
-                let step = std::future::poll_fn(|cx| {
-                    poll_connection(connection, cx, |notice| *has_warning |= log_notice(name, notice));
-                    if let Poll::Ready(output) = work.as_mut().poll(cx) {
-                        return Poll::Ready(Some(output));
-                    }
-                    tick.as_mut().poll(cx).map(|()| None)
-                });
-                match step.await {
-                    Some(output) => return Ok(output),
-                    None if clock.now() >= deadline => return Err(TimedOut),
-                    None => {}
-                }
-            }
-        })
-    }
-}
-
-/// Drives pending I/O. Drops a closed connection, so that its pending queries fail.
-fn poll_connection(
-    connection: &mut Option<Connection>,
-    cx: &mut Context<'_>,
-    mut on_notice: impl FnMut(&DbError),
-) {
-    while let Some(open) = connection {
-        match open.poll_message(cx) {
-            Poll::Ready(Some(Ok(AsyncMessage::Notice(notice)))) => on_notice(&notice),
-            Poll::Ready(Some(Ok(_))) => {}
-            Poll::Ready(Some(Err(_)) | None) => *connection = None,
-            Poll::Pending => return,
-        }
-    }
-}
-
-/// Logs a server notice, and returns whether it is a warning.
-fn log_notice(shard: &str, notice: &DbError) -> bool {
-    let (message, detail) = (notice.message(), notice.detail());
-    let is_warning = !matches!(
-        notice.parsed_severity(),
-        Some(Severity::Notice | Severity::Debug | Severity::Info | Severity::Log)
-    );
-    if is_warning {
-        tracing::warn!(shard, message, detail, "database warning");
-    } else {
-        tracing::debug!(shard, message, detail, "database notice");
-    }
-    is_warning
+fn is_begin(sql: &Sql) -> bool {
+    sql.text.starts_with("BEGIN")
 }
 
 /// Polls all queries once, in order, so that they are sent back to back, then awaits each. Results after a
@@ -316,12 +414,20 @@ async fn pipeline(
     all
 }
 
+/// Runs `statement`, or else `text` as an unnamed statement.
 async fn run_statement(
     client: &Client,
-    statement: &Statement,
+    text: &str,
+    statement: Option<&Statement>,
     args: &[Value],
 ) -> Result<StatementResult, Failure> {
-    let mut stream = pin!(client.query_raw(statement, args).await?);
+    let stream: RowStream = match statement {
+        Some(statement) => client.query_raw(statement, args).await?,
+        None => {
+            client.query_typed_raw(text, args.iter().map(|value| (value, values::type_of(value)))).await?
+        }
+    };
+    let mut stream = pin!(stream);
     let (mut result, mut budget) = (StatementResult::default(), ResultBudget::new());
     while let Some(row) = stream.try_next().await? {
         let row = values::row(&row)?;
@@ -331,9 +437,6 @@ async fn run_statement(
         }
         result.rows.push(row);
     }
-    result.row_count = match statement.columns() {
-        [] => stream.rows_affected().unwrap_or(0),
-        _ => result.rows.len() as u64,
-    };
+    result.row_count = stream.rows_affected().unwrap_or(result.rows.len() as u64);
     Ok(result)
 }

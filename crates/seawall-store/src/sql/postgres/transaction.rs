@@ -3,19 +3,27 @@
 use tokio_postgres::error::SqlState;
 
 use super::session::TimedOut;
-use super::{Failure, is_inactive, with_advice};
+use super::{Failure, is_inactive, is_lock_timeout, with_advice};
 use crate::types::{Position, Sql, WriteOutcome};
 use crate::value::Rows;
 
 /// READ COMMITTED whatever the server's default, so that other writers' commits are visible once the lock is
 /// acquired. Not READ WRITE: an operator may have fenced the server by making it read-only by default.
-pub(super) const BEGIN: Sql = Sql { name: "begin", text: "BEGIN ISOLATION LEVEL READ COMMITTED" };
+/// After the lock timeout the writer checks whether the holder has gone silent, and tries again.
+pub(super) const BEGIN: Sql =
+    Sql { name: "begin", text: "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = 500" };
+/// One snapshot for all following statements, so that a result matches its position.
+pub(super) const BEGIN_READ: Sql =
+    Sql { name: "begin a read", text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" };
+pub(super) const END_READ: Sql = Sql { name: "end a read", text: "COMMIT" };
 pub(super) const ROLLBACK: Sql = Sql { name: "roll back", text: "ROLLBACK" };
 
 /// Why a transaction was aborted before COMMIT was sent. It had no effect.
 pub(super) enum Abort {
     /// The server did not respond in time.
     TimedOut,
+    /// Another transaction held a lock for too long.
+    Locked,
     /// The server's disk is full.
     DiskFull(String),
     /// The shard has moved away, or has not fully arrived yet.
@@ -36,6 +44,7 @@ impl From<Failure> for Abort {
             Failure::Engine(error) if error.code() == Some(&SqlState::DISK_FULL) => {
                 Abort::DiskFull(with_advice(&error))
             }
+            Failure::Engine(error) if is_lock_timeout(&error) => Abort::Locked,
             Failure::Engine(error) if is_inactive(&error) => Abort::Inactive(with_advice(&error)),
             Failure::Engine(error) => Abort::Failed(with_advice(&error)),
             // The store's own statements cannot conflict or be invalid on intact tables.

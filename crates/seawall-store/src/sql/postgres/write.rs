@@ -1,4 +1,4 @@
-//! The PostgreSQL write connection: connects, runs groups through `group`, commits and replies.
+//! The PostgreSQL writer: takes a connection, runs groups through `group`, commits and replies.
 //!
 //! ## Why rejections also commit
 //!
@@ -12,6 +12,10 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Rng, Wall};
 
+use super::budget::Access;
+use super::database::Database;
+use super::maintenance::Schedule;
+use super::pool::{CheckoutError, Lease};
 use super::session::{CommitOutcome, Session};
 use super::transaction::{Abort, Uncommitted};
 use super::{SchemaLocation, chain, group, maintenance};
@@ -21,30 +25,31 @@ use crate::limits;
 use crate::moving::forward;
 use crate::shard::Core;
 use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
-use crate::writer::{FAILPOINT_PAUSE, Job, Redirect};
+use crate::writer::{FAILPOINT_PAUSE, Job, Redirect, Work};
 
 const NO_RESPONSE: &str = "the server does not respond";
 
-/// The write connection of a shard.
+/// A shard's writes, each transaction on a connection from the pool.
 pub(crate) struct WriteConnection {
     core: Arc<Core>,
     location: SchemaLocation,
-    session: Option<Session>,
+    database: Arc<Database>,
+    housekeeping: Schedule,
     rng: Rng,
     /// The backoff before the next retry.
     backoff: Duration,
 }
 
 impl WriteConnection {
-    /// Connects on the first write.
     pub(crate) fn new(core: &Arc<Core>, location: &SchemaLocation) -> WriteConnection {
-        let rng = Rng::new(core.seed);
-        let (core, location, backoff) = (core.clone(), location.clone(), limits::CONNECT_PAUSE_MIN);
-        WriteConnection { core, location, session: None, rng, backoff }
-    }
-
-    pub(crate) fn disconnect(&mut self) {
-        self.session = None;
+        WriteConnection {
+            core: core.clone(),
+            location: location.clone(),
+            database: core.databases.get(&location.server, core.set),
+            housekeeping: Schedule::default(),
+            rng: Rng::new(core.seed),
+            backoff: limits::CONNECT_PAUSE_MIN,
+        }
     }
 
     /// A batch that repeats an idempotency key within the group goes into the next transaction, so that it
@@ -78,51 +83,56 @@ impl WriteConnection {
     ) -> Result<(), Redirect> {
         loop {
             group = self.core.drop_expired(group, &self.core.timeout_reason());
-            if group.is_empty() {
-                return Ok(());
-            }
-            let session = match &mut self.session {
-                Some(session) => session,
-                none => match self.location.connect(&self.core) {
-                    Ok(session) => {
-                        *none = Some(session);
-                        // This may be a promoted standby that never received a rollback.
-                        self.redirect_if_moved(&mut group, false)?;
-                        continue;
-                    }
-                    Err(error) => {
-                        self.redirect_if_moved(&mut group, false)?;
-                        self.core.record_write_failure(&chain(&error));
-                        self.back_off();
-                        continue;
-                    }
-                },
+            let Some(earliest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
+            let mut session = match self.checkout(earliest) {
+                Ok((session, false)) => session,
+                Ok((session, true)) => {
+                    // This may be a promoted standby that never received a rollback.
+                    self.redirect_if_moved(&mut group, false)?;
+                    // Connecting may have taken long.
+                    group = self.core.drop_expired(group, &self.core.timeout_reason());
+                    session
+                }
+                Err(CheckoutError::Busy) => continue,
+                Err(CheckoutError::Server(error)) => {
+                    self.redirect_if_moved(&mut group, false)?;
+                    self.core.record_write_failure(&chain(&error));
+                    self.back_off();
+                    continue;
+                }
             };
             group.retain(Job::begin);
-            let Some(earliest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
+            let Some(earliest) = group.iter().map(|job| job.deadline).min() else {
+                session.release();
+                return Ok(());
+            };
             let now = self.core.clock.now();
-            let result = work(session, &self.core, &group, earliest.max(now + limits::GROUP_TIME_MIN));
+            let result = work(&mut session, &self.core, &group, earliest.max(now + limits::GROUP_TIME_MIN));
             if result.is_err() {
                 group.iter().for_each(|job| job.state.requeue());
             }
             match result {
                 Ok((outcomes, Some(last))) => {
-                    self.finish(group, outcomes, last, now);
+                    self.finish(session, group, outcomes, last, now);
                     return Ok(());
                 }
                 Ok((outcomes, None)) => {
+                    session.release();
                     for (job, outcome) in group.into_iter().zip(outcomes) {
                         self.core.send_reply((job.reply, outcome));
                     }
                     return Ok(());
                 }
                 Err(Abort::TimedOut) => self.core.record_write_failure(&NO_RESPONSE),
+                Err(Abort::Locked) => self.evict_silent_writer(session),
                 Err(Abort::Inactive(error)) => {
+                    drop(session);
                     self.redirect_if_moved(&mut group, true)?;
                     self.core.record_write_failure(&error);
                     self.back_off();
                 }
                 Err(Abort::Failed(error)) => {
+                    drop(session);
                     tracing::warn!(shard = self.core.name, error, "transaction aborted, retrying");
                     self.back_off();
                 }
@@ -133,9 +143,21 @@ impl WriteConnection {
                     }
                 }
             }
-            // Closing the connection rolls back the transaction.
-            self.session = None;
         }
+    }
+
+    fn checkout(&self, deadline: Mono) -> Result<(Lease, bool), CheckoutError> {
+        self.database.checkout(&self.core, &self.location, Access::Write, deadline)
+    }
+
+    fn evict_silent_writer(&self, mut session: Lease) {
+        let deadline = self.core.clock.now() + limits::GROUP_TIME_MIN;
+        // After an error the next attempt fails too, and reports it.
+        let Ok(is_evicted) = maintenance::evict_silent_writer(&mut session, deadline) else { return };
+        if is_evicted {
+            tracing::warn!(shard = self.core.name, "ended the transaction of a process that went silent");
+        }
+        session.release();
     }
 
     /// Redirects the group if the file that forwarded here now points elsewhere.
@@ -158,9 +180,21 @@ impl WriteConnection {
     }
 
     /// Commits, then replies. Waits until the latest deadline in the group.
-    fn finish(&mut self, group: Vec<Job>, outcomes: Vec<WriteOutcome>, last: Position, started: Mono) {
-        let Some(session) = &mut self.session else { return };
+    fn finish(
+        &mut self,
+        mut session: Lease,
+        group: Vec<Job>,
+        outcomes: Vec<WriteOutcome>,
+        last: Position,
+        started: Mono,
+    ) {
         let core = &self.core;
+        let epoch = Core::max_epoch(&group);
+        let positions: u64 = group.iter().filter(|j| j.epoch == epoch).map(|j| j.work.positions()).sum();
+        let has_events =
+            group.iter().any(|j| matches!(&j.work, Work::Batch { batch, .. } if !batch.tell.is_empty()));
+        let is_internal = group.iter().any(|job| job.work.positions() == 0);
+        self.housekeeping.record_commit(started, has_events || group.iter().any(Job::has_key), is_internal);
         let has_changes = outcomes.iter().any(|w| matches!(w, WriteOutcome::Committed { again: false, .. }));
         // Only for client writes: a process that cannot trust its own leases would not even start.
         let ack_early = core.ack_before_commit && group.iter().all(Job::has_key);
@@ -174,6 +208,11 @@ impl WriteConnection {
         let committed = session.commit(deadline);
         let is_durable = matches!(committed, CommitOutcome::Durable);
         if is_durable {
+            session.release();
+            core.tail.record_commit(Position(last.0.saturating_sub(positions)), last, has_events);
+            if has_events {
+                self.database.monitor.announce();
+            }
             // Notify followers first, so that a caller with a reply can rely on them being notified.
             core.advance_to(last);
         }
@@ -183,8 +222,7 @@ impl WriteConnection {
         if let CommitOutcome::Unknown(error) = committed {
             let error = error.map(|error| chain(&error));
             tracing::warn!(shard = core.name, error, "commit outcome unknown; reported to its callers");
-            // The COMMIT may hang for long and must not be cancelled, so abandon the connection.
-            self.session = None;
+            // The COMMIT may hang for long and must not be cancelled, so the connection is abandoned.
             return;
         }
         if has_changes {
@@ -196,20 +234,35 @@ impl WriteConnection {
     }
 
     pub(crate) fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {
-        let Some(session) = &mut self.session else { return 0 };
-        let deadline = self.core.clock.now() + limits::GROUP_TIME_MIN;
-        maintenance::delete_expired(session, epoch, &Cutoffs::at(wall), deadline).unwrap_or_else(|abort| {
+        let now = self.core.clock.now();
+        if !self.housekeeping.is_due(now) {
+            return 0;
+        }
+        let deleted = self.try_delete_expired(epoch, wall).unwrap_or_else(|abort| {
             match abort {
                 Abort::TimedOut => self.core.record_write_failure(&NO_RESPONSE),
-                // The next write follows the shard.
-                Abort::Inactive(_) => {}
+                // The next write follows the shard, and the next check finds the lock free.
+                Abort::Inactive(_) | Abort::Locked => {}
                 Abort::Failed(error) | Abort::DiskFull(error) => {
                     tracing::warn!(shard = self.core.name, error, "cannot delete expired rows");
                 }
             }
-            self.session = None;
             0
-        })
+        });
+        self.housekeeping.record_check(now, deleted);
+        deleted
+    }
+
+    fn try_delete_expired(&self, epoch: Epoch, wall: Wall) -> Result<usize, Abort> {
+        let deadline = || self.core.clock.now() + limits::GROUP_TIME_MIN;
+        // Writes report a server that is down.
+        let Ok((mut session, is_new)) = self.checkout(deadline()) else { return Ok(0) };
+        if is_new && forward::should_return_to_file(&self.core, &self.location, false) {
+            return Ok(0);
+        }
+        let deleted = maintenance::delete_expired(&mut session, epoch, &Cutoffs::at(wall), deadline())?;
+        session.release();
+        Ok(deleted)
     }
 }
 

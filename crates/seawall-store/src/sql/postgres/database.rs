@@ -1,0 +1,111 @@
+//! What all shards in one database share: a connection pool, a monitor thread and standby readers.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{io, thread};
+
+use seawall_policy::{Clock, Mono};
+
+use super::SchemaLocation;
+use super::budget::Access;
+use super::monitor::{Monitor, Watch};
+use super::pool::{CheckoutError, Lease, Pool};
+use super::read::StandbyConnection;
+use super::server::Server;
+use crate::limits;
+use crate::metrics::Metrics;
+use crate::reader::{StandbyReader, Standbys};
+use crate::shard::Core;
+
+/// The databases that the process uses, each set up on first use.
+pub(crate) struct Databases {
+    pub(crate) connections_max: AtomicUsize,
+    clock: Arc<dyn Clock>,
+    metrics: Metrics,
+    by_name: Mutex<HashMap<String, Arc<Database>>>,
+}
+
+impl Databases {
+    pub(crate) fn new(clock: &Arc<dyn Clock>, metrics: &Metrics) -> Databases {
+        Databases {
+            connections_max: AtomicUsize::new(limits::CONNECTIONS_DEFAULT),
+            clock: clock.clone(),
+            metrics: metrics.clone(),
+            by_name: Mutex::default(),
+        }
+    }
+
+    /// The database at `server`, with a share of its connections kept for `set`.
+    pub(crate) fn get(&self, server: &Server, set: &'static str) -> Arc<Database> {
+        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        let database = by_name.entry(server.to_string()).or_insert_with(|| {
+            let size = self.connections_max.load(Ordering::Relaxed);
+            let pool = Arc::new(Pool::new(server, size, &self.clock, &self.metrics));
+            let standbys = server.standbys().map(|_| Arc::new(Standbys::new()));
+            Arc::new(Database { monitor: Arc::default(), pool, standbys, has_threads: Mutex::new(false) })
+        });
+        database.pool.add_set(set);
+        database.clone()
+    }
+}
+
+/// Dropping it closes the connections and ends the threads, without waiting for one that is connecting.
+pub(crate) struct Database {
+    pool: Arc<Pool>,
+    pub(super) monitor: Arc<Monitor>,
+    /// Present if the URL lists several hosts.
+    pub(crate) standbys: Option<Arc<Standbys>>,
+    has_threads: Mutex<bool>,
+}
+
+impl Database {
+    /// Reports other processes' commits to a shard, until the result is dropped.
+    pub(crate) fn watch(&self, core: &Arc<Core>, schema: &str) -> io::Result<Watch> {
+        let mut has_threads = self.has_threads.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*has_threads {
+            self.start_standby_readers()?;
+            self.monitor.start(&self.pool)?;
+            *has_threads = true;
+        }
+        Ok(self.monitor.watch(core, schema))
+    }
+
+    fn start_standby_readers(&self) -> io::Result<()> {
+        let (Some(standbys), Some(server)) = (&self.standbys, self.pool.server.standbys()) else {
+            return Ok(());
+        };
+        (0..limits::READERS_STANDBY).try_for_each(|i| {
+            let connection = StandbyConnection::new(&server, &self.pool);
+            let reader = StandbyReader::new(standbys, connection, &self.pool.clock);
+            thread::Builder::new().name(format!("standby-{i}")).spawn(|| reader.run()).map(drop)
+        })
+    }
+
+    /// Checks out a connection for one of a shard's transactions. Also returns whether the connection is new
+    /// to the shard.
+    pub(super) fn checkout(
+        &self,
+        core: &Core,
+        location: &SchemaLocation,
+        access: Access,
+        deadline: Mono,
+    ) -> Result<(Lease, bool), CheckoutError> {
+        let mut lease = self.pool.checkout((core.set, access), deadline)?;
+        let is_new = lease.use_schema(&location.schema);
+        if is_new && core.file.is_none() {
+            let locked =
+                lease.mark_direct_use([&*location.schema], core.clock.now() + limits::CONNECT_TIME_MAX);
+            locked.map_err(|_| CheckoutError::Server(location.server.no_response()))?;
+        }
+        Ok((lease, is_new))
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.monitor.stop();
+        self.standbys.iter().for_each(|standbys| standbys.close());
+        self.pool.discard_all();
+    }
+}

@@ -1,0 +1,286 @@
+//! One thread and one connection per database that report other processes' commits to all its shards.
+//!
+//! Each round is one transaction that reads every shard's position. It doubles as the heartbeat: a round
+//! without a response discards the pool's connections. Rounds are at least [`limits::WATCH_EVERY`] apart, and
+//! one runs
+//!
+//! - when another process sends a notification, which it does after committing events;
+//! - to send that notification. Writers do not, because NOTIFY serializes commits on one lock;
+//! - at that minimum interval for a while after finding events that were not announced, as happens through a
+//!   pooler or beside an older build;
+//! - otherwise every [`limits::HEARTBEAT_EVERY`], or [`limits::POLL_EVERY`] if notifications do not arrive.
+//!
+//! A notification is only a hint, so a lost one delays changes and never hides them.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use seawall_net::host::chain;
+use seawall_policy::Mono;
+use tokio::sync::Notify;
+
+use super::driver::TimedOut;
+use super::pool::Pool;
+use super::session::Session;
+use super::{Failure, is_lock_timeout};
+use crate::limits;
+use crate::shard::Core;
+use crate::types::Position;
+use crate::value::{Row, Rows};
+
+const NOTIFY: &str = "NOTIFY seawall_changes";
+const LISTEN: &str = "LISTEN seawall_changes";
+
+/// The lock timeout keeps a shard that a move or a migration has locked from delaying the others. A
+/// notification need not be durable, and must not wait for a standby.
+const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = 100; SET LOCAL synchronous_commit = off";
+
+/// Shards per query. Each takes four entries in the server's lock table, which has 6,400 by default.
+const SHARDS_PER_QUERY: usize = 256;
+
+/// The handle of a monitor thread.
+#[derive(Default)]
+pub(super) struct Monitor {
+    shards: Mutex<Vec<Arc<Watched>>>,
+    is_poll_due: AtomicBool,
+    is_announcement_due: AtomicBool,
+    is_stopped: AtomicBool,
+    /// Wakes the thread while it waits on its connection; without one it is parked.
+    wake: Notify,
+    thread: OnceLock<Thread>,
+}
+
+struct Watched {
+    core: Arc<Core>,
+    schema: String,
+    /// Its last poll failed, so it is polled alone, where it cannot fail the others.
+    is_isolated: AtomicBool,
+}
+
+/// A shard's registration with a monitor.
+pub(crate) struct Watch {
+    monitor: Arc<Monitor>,
+    shard: Arc<Watched>,
+}
+
+impl Watch {
+    pub(crate) fn poll_now(&self) {
+        self.monitor.raise(&self.monitor.is_poll_due);
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.monitor.shards().retain(|shard| !Arc::ptr_eq(shard, &self.shard));
+        self.shard.core.tail.record_failure();
+    }
+}
+
+impl Monitor {
+    pub(super) fn start(self: &Arc<Monitor>, pool: &Arc<Pool>) -> io::Result<()> {
+        let poller = Poller {
+            monitor: self.clone(),
+            pool: pool.clone(),
+            session: None,
+            polled_at: Mono(0),
+            fast_until: Mono(0),
+            is_failing: false,
+        };
+        let thread = thread::Builder::new().name("store-monitor".to_owned()).spawn(|| poller.run())?;
+        self.thread.get_or_init(|| thread.thread().clone());
+        Ok(())
+    }
+
+    pub(super) fn watch(self: &Arc<Monitor>, core: &Arc<Core>, schema: &str) -> Watch {
+        let is_isolated = AtomicBool::new(false);
+        let shard = Arc::new(Watched { core: core.clone(), schema: schema.to_owned(), is_isolated });
+        self.shards().push(shard.clone());
+        Watch { monitor: self.clone(), shard }
+    }
+
+    /// Tells other processes that events were committed.
+    pub(super) fn announce(&self) {
+        self.raise(&self.is_announcement_due);
+    }
+
+    pub(super) fn stop(&self) {
+        self.raise(&self.is_stopped);
+    }
+
+    fn raise(&self, flag: &AtomicBool) {
+        if !flag.swap(true, Ordering::AcqRel) {
+            self.wake.notify_one();
+            self.thread.get().into_iter().for_each(Thread::unpark);
+        }
+    }
+
+    fn shards(&self) -> MutexGuard<'_, Vec<Arc<Watched>>> {
+        self.shards.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The monitor thread's state.
+struct Poller {
+    monitor: Arc<Monitor>,
+    pool: Arc<Pool>,
+    session: Option<Session>,
+    polled_at: Mono,
+    /// Until when to poll at the minimum interval.
+    fast_until: Mono,
+    is_failing: bool,
+}
+
+impl Poller {
+    fn run(mut self) {
+        while !self.monitor.is_stopped.load(Ordering::Acquire) {
+            self.pool.close_idle();
+            let started = self.pool.clock.now();
+            let interval = self.step(started);
+            thread::sleep(limits::WATCH_EVERY.saturating_sub(self.pool.clock.now().since(started)));
+            let timeout = interval.saturating_sub(limits::WATCH_EVERY);
+            match &mut self.session {
+                Some(session) => session.driver.wait_for_notification(&self.monitor.wake, timeout),
+                None => thread::park_timeout(timeout),
+            }
+        }
+    }
+
+    /// Runs a round if any shard needs one. Returns the time until the next.
+    fn step(&mut self, now: Mono) -> Duration {
+        let shards = self.monitor.shards().clone();
+        let announce = self.monitor.is_announcement_due.swap(false, Ordering::AcqRel);
+        let is_requested = self.monitor.is_poll_due.swap(false, Ordering::AcqRel);
+        let link = self.session.as_mut().map(|session| &mut session.driver.link);
+        let is_notified = link.is_some_and(|link| std::mem::take(&mut link.is_notified));
+        if !announce && !is_requested && shards.iter().all(|shard| shard.core.newest.receiver_count() == 0) {
+            let is_unused = now.since(self.polled_at) >= limits::CONNECTION_IDLE_MAX;
+            self.session.take_if(|session| is_unused || session.is_lost());
+            return limits::HEARTBEAT_EVERY;
+        }
+        self.polled_at = now;
+        let result = self.round(&shards, announce);
+        self.log_change(result.as_ref().err());
+        let Ok(has_new_events) = result else {
+            shards.iter().for_each(|shard| shard.core.tail.record_failure());
+            if self.session.take().is_some() {
+                self.pool.discard_all();
+            }
+            return limits::CONNECT_PAUSE_MAX;
+        };
+        // The notification for these events may have arrived during the round.
+        let link = self.session.as_ref().map(|session| &session.driver.link);
+        if has_new_events && !is_notified && !link.is_some_and(|link| link.is_notified) {
+            self.fast_until = now + limits::FAST_POLL_FOR;
+        }
+        match link {
+            _ if now < self.fast_until => limits::WATCH_EVERY,
+            Some(link) if link.has_echo => limits::HEARTBEAT_EVERY,
+            _ => limits::POLL_EVERY,
+        }
+    }
+
+    fn log_change(&mut self, error: Option<&String>) {
+        let server = &self.pool.server;
+        match (std::mem::replace(&mut self.is_failing, error.is_some()), error) {
+            (false, Some(error)) => tracing::warn!(%server, error, "lost the database; reconnecting"),
+            (true, None) => tracing::info!(%server, "database is back"),
+            _ => {}
+        }
+    }
+
+    /// Polls all shards. Returns whether another process has committed events.
+    fn round(&mut self, shards: &[Arc<Watched>], mut announce: bool) -> Result<bool, String> {
+        let session = match &mut self.session {
+            Some(session) => session,
+            none => none.insert(connect(&self.pool)?),
+        };
+        let deadline = || self.pool.clock.now() + limits::POLL_TIME_MAX;
+        let named = shards.iter().filter(|shard| shard.core.file.is_none()).map(|shard| &*shard.schema);
+        session.mark_direct_use(named, deadline()).map_err(no_response)?;
+        let (isolated, healthy): (Vec<&Watched>, Vec<&Watched>) =
+            shards.iter().map(|shard| &**shard).partition(|shard| shard.is_isolated.load(Ordering::Relaxed));
+        let mut has_new_events = false;
+        for shards in healthy.chunks(SHARDS_PER_QUERY).chain(isolated.chunks(1)) {
+            let end = if announce { format!("{NOTIFY}; COMMIT") } else { "COMMIT".to_owned() };
+            let started = self.pool.clock.now();
+            let result = session.query_between(BEGIN, &positions_sql(shards), &end, deadline());
+            let rows = match result.map_err(no_response)? {
+                Ok(rows) => rows,
+                Err(Failure::Engine(error)) if session.is_lost() => return Err(chain(&error)),
+                Err(failure) => {
+                    isolate(shards, &failure);
+                    session
+                        .execute_by("ROLLBACK", deadline())
+                        .map_err(no_response)?
+                        .map_err(|e| chain(&e))?;
+                    continue;
+                }
+            };
+            announce = false;
+            has_new_events |= record(shards, &rows, started);
+        }
+        Ok(has_new_events)
+    }
+}
+
+/// Connects, and listens unless the connection leads through a pooler.
+fn connect(pool: &Pool) -> Result<Session, String> {
+    let mut session = pool.connect().map_err(|error| chain(&error))?;
+    if session.is_direct() {
+        // If this fails or its notification does not come back, the monitor polls more often.
+        let deadline = pool.clock.now() + limits::POLL_TIME_MAX;
+        drop(session.execute_by(&format!("{LISTEN}; {NOTIFY}"), deadline).map_err(no_response)?);
+    }
+    let (server, is_direct, is_listening) = (&pool.server, session.is_direct(), session.driver.link.has_echo);
+    tracing::info!(%server, is_direct, is_listening, "following the database's changes");
+    Ok(session)
+}
+
+fn no_response(_: TimedOut) -> String {
+    "the server does not respond".to_owned()
+}
+
+/// A query for each shard's index in `shards`, its position, and the position of its last event.
+fn positions_sql(shards: &[&Watched]) -> String {
+    let select = |(index, Watched { schema, .. }): (usize, &Watched)| {
+        format!(
+            r#"SELECT {index}, seq, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l))
+               FROM "{schema}".sw_shard"#
+        )
+    };
+    shards.iter().copied().enumerate().map(select).collect::<Vec<_>>().join(" UNION ALL ")
+}
+
+/// Passes the result of [`positions_sql`] to the shards. Returns whether any has new events.
+fn record(shards: &[&Watched], rows: &Rows, started: Mono) -> bool {
+    let parse = |row: &Row| {
+        let position = |column| Some(Position(row.int(column).ok()? as u64));
+        Some((*shards.get(row.int(0).ok()? as usize)?, position(1)?, position(2)?))
+    };
+    let mut has_new_events = false;
+    for (shard, newest, last_event) in rows.iter().filter_map(parse) {
+        shard.is_isolated.store(false, Ordering::Relaxed);
+        has_new_events |= shard.core.tail.record_poll(started, last_event, newest);
+        if let Some(standbys) = &shard.core.standbys {
+            standbys.samples.record(started, newest);
+        }
+        shard.core.advance_to(newest);
+    }
+    has_new_events
+}
+
+fn isolate(shards: &[&Watched], failure: &Failure) {
+    // Debug level only: reads report a failing shard.
+    tracing::debug!(?failure, "cannot poll for changes");
+    // A lock is usually brief. What is known of the shards stays valid until it expires.
+    let is_locked = matches!(failure, Failure::Engine(error) if is_lock_timeout(error));
+    for shard in shards {
+        shard.is_isolated.store(true, Ordering::Relaxed);
+        if !is_locked {
+            shard.core.tail.record_failure();
+        }
+    }
+}
