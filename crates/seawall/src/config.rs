@@ -119,7 +119,7 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Store {
     /// One or more PostgreSQL URLs. If empty, data is stored in files in the data directory.
@@ -127,9 +127,24 @@ pub(crate) struct Store {
     pub(crate) url: Vec<String>,
     /// File containing the password, shared by all of the databases.
     pub(crate) password_file: PathBuf,
+    /// The most connections that this process opens to each database.
+    pub(crate) connections_max: usize,
+}
+
+impl Default for Store {
+    fn default() -> Store {
+        let connections_max = seawall_store::limits::CONNECTIONS_DEFAULT;
+        Store { url: Vec::new(), password_file: PathBuf::new(), connections_max }
+    }
 }
 
 impl Store {
+    fn check_connections_max(&self) -> Option<String> {
+        let min = seawall_store::limits::CONNECTIONS_MIN;
+        let problem = format!("store.connections_max: use {min} or more; 10 or more to run all systems");
+        (self.connections_max < min).then_some(problem)
+    }
+
     /// Parses the configured URLs.
     fn databases(&self, password: Option<&str>) -> Result<Vec<seawall_store::Server>, String> {
         let parse = |url: &String| {
@@ -259,6 +274,7 @@ impl Config {
         }
         problems.extend(self.store.databases(None).err());
         problems.extend(self.tls.check());
+        problems.extend(self.store.check_connections_max());
         problems.extend(self.discovery.check());
         problems.extend(systems.iter().flat_map(|system| match system {
             System::Registry => self.registry.check(),

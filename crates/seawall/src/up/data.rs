@@ -75,7 +75,7 @@ pub(super) fn storage(
         seed,
         plants: seawall_store::Failpoints { ack_before_commit: failpoints.has("ack-before-commit") },
     };
-    let local = Files::new(options());
+    let local = Files::new(options()).with_connections_max(store.connections_max);
     let databases = config::databases(store)?;
     let store = if databases.is_empty() {
         local.clone()
@@ -86,6 +86,7 @@ pub(super) fn storage(
             databases,
             shards::maps_for_node(discovery.clone(), node, clock.clone(), seed),
         )
+        .with_connections_max(store.connections_max)
     };
     Ok(Storage { local, store })
 }

@@ -3,12 +3,14 @@
 //! A panic costs the affected system about a second and does not affect the others. Its sockets stay bound,
 //! so the kernel queues new connections, and its files stay open, so no lock is lost.
 
+mod store_wait;
+
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_net::host::{Drained, End, Endpoint, Failpoints, Host, RestartHistory, Running, chain};
+use seawall_net::host::{Drained, End, Endpoint, Failpoints, Fault, Host, RestartHistory, Running, chain};
 use seawall_net::listeners::Listeners;
 use seawall_net::process;
 use seawall_net::tasks::{Tasks, panic_text};
@@ -20,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 use super::System;
 use super::data::Storage;
 use crate::config::Config;
+use store_wait::SystemStore;
 
 /// If a runtime takes longer than this to shut down, it is considered stuck and the process exits.
 pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
@@ -39,7 +42,7 @@ pub(super) struct Shared {
 
 /// An event from a supervisor to the main thread.
 pub(super) enum Event {
-    /// The system is accepting connections.
+    /// The system is accepting connections, if only to say that it is waiting for its store.
     Started(System, Vec<Endpoint>),
     /// The first start failed, or another process has taken over. The system is not restarted.
     StartFailed(System, String),
@@ -150,7 +153,7 @@ impl Supervisor {
         let mut stopped = self.stopped.clone();
         let start = async {
             tokio::select! {
-                started = self.system.start(host, &self.shared, self.live_config.clone()) => Some(started),
+                started = self.start(host, has_started) => Some(started),
                 // A hung start (usually on disk I/O) must not block shutdown.
                 _ = stopped.wait_for(Option::is_some) => None,
             }
@@ -166,6 +169,24 @@ impl Supervisor {
                 runtime.block_on(self.wait_for_exit(&running))
             }
         }
+    }
+
+    /// Waits for the system's store, then starts the system.
+    async fn start(&self, host: Host, has_started: &mut bool) -> Result<Running, Fault> {
+        let files = self.shared.storage.for_system(self.system);
+        let store = SystemStore::of(self.system, &self.live_config.borrow(), files);
+        if let Some(store) = &store {
+            // Start-up is reported as complete, or a service manager would kill the process and its registry.
+            let report =
+                async |endpoint| drop(self.events.send(Event::Started(self.system, vec![endpoint])).await);
+            store.wait_until_open(&host, report).await?;
+        }
+        let started = self.system.start(host, &self.shared, self.live_config.clone()).await;
+        if let (Err(_), Some(store), false) = (&started, &store, *has_started) {
+            // A database that went away during the start is awaited by the next incarnation.
+            *has_started = store.is_absent().await;
+        }
+        started
     }
 
     async fn wait_for_exit(&self, running: &Running) -> End {

@@ -2,15 +2,19 @@
 //! from SQLite.
 
 use std::path::Path;
+use std::time::Duration;
 
 use seawall_policy::placement::ranges::Ranges;
 use seawall_store::hk;
+use seawall_testkit::servers::pgbouncer::PgBouncer;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::json;
 
 use crate::chat_server::ChatServer;
 use crate::feed::FeedFixture;
-use crate::harness::{Site, assert_exit, create_link, eventually, http_get, request, seawall};
+use crate::harness::{
+    Site, assert_contains, assert_exit, create_link, eventually, http_get, request, seawall,
+};
 
 /// Starts a server and returns it with the setting that selects it.
 fn server() -> (Cluster, String) {
@@ -138,7 +142,7 @@ fn killing_one_database_leaves_other_shard_available() {
     assert!(!new.is_empty() && new.iter().all(|alias| shorten(&site, alias) == 201));
     let update = |id: &str| graph(&["obj", "update", id, "name=v"]).is_some();
     assert!(!live_users.is_empty() && live_users.iter().all(|id| update(id)));
-    // Keys on the dead shard fail. Request each only once: more failures would open the breaker for a minute.
+    // Keys on the dead shard fail.
     assert!(!is_stored(&site, dead_aliases[0]) && !update(&dead_users[0]));
 
     seawall_drill::block_on(second.start()).unwrap().unwrap();
@@ -173,7 +177,123 @@ fn unusable_server_is_reported_in_one_line() {
     let site = Site::temporary();
     let output = site.run(&["config", "check", "--set", "store.url=postgres://x@db.example/x?service=a"]);
     assert_exit(&output, 78, &["store.url: service: not supported"]);
-    let mut up = site.up(&["links", "--set", "store.url=postgres://x@127.0.0.1:1/x"]);
+    let output = site.run(&["config", "check", "--set", "store.connections_max=3"]);
+    assert_exit(&output, 78, &["store.connections_max: use 4 or more"]);
+    let (_server, setting) = server();
+    let mut up = site.up(&["links", "--set", &setting.replace("bench@", "unknown@")]);
     assert_eq!(up.wait_exit(), Some(1));
-    assert!(up.log().contains("cannot use PostgreSQL at 127.0.0.1:1/x: no response"), "{}", up.log());
+    assert_contains(
+        &up.log(),
+        &["cannot use PostgreSQL at 127.0.0.1:", "it rejected the user or the password"],
+    );
+}
+
+/// Waits until the system at `addr` reports that it is not ready because of `cause`.
+fn wait_for_cause(addr: std::net::SocketAddr, cause: &str) {
+    eventually("the port is bound", || std::net::TcpStream::connect(addr).is_ok());
+    eventually(cause, || {
+        let ready = http_get(addr, "/-/ready");
+        ready.status == 503 && ready.text().contains(cause)
+    });
+}
+
+#[test]
+fn systems_wait_for_an_absent_database() {
+    let (mut server, setting) = server();
+    seawall_drill::block_on(server.crash()).unwrap().unwrap();
+    let site = Site::temporary();
+    for is_stopped in [true, false] {
+        let mut up = site.up(&["--set", &setting]);
+        up.wait_ready(&[site.registry, site.admin]);
+        for addr in [site.links, site.chat, site.graph, site.feed] {
+            wait_for_cause(
+                addr,
+                &format!("cannot use PostgreSQL at {}/postgres: no response", server.address()),
+            );
+            assert_eq!(http_get(addr, "/-/healthy").status, 200);
+        }
+        assert_eq!(shorten(&site, "early"), 503);
+        eventually("start-up is reported as complete", || up.output().contains("waiting for its store"));
+        if is_stopped {
+            up.process.terminate().unwrap();
+            assert_eq!(up.wait_exit(), Some(0), "{}", up.log());
+            continue;
+        }
+        seawall_drill::block_on(server.start()).unwrap().unwrap();
+        up.wait_ready(&[site.links, site.chat, site.graph, site.feed]);
+        assert_eq!(shorten(&site, "early"), 201);
+    }
+}
+
+#[test]
+fn sigterm_stops_a_process_that_waits_for_the_registry() {
+    let (_servers, settings) = two_servers();
+    let site = Site::temporary();
+    let mut up = site.up(&up_args(&["links"], &settings));
+    wait_for_cause(site.links, "starting: ");
+    up.process.terminate().unwrap();
+    assert_eq!(up.wait_exit(), Some(0), "{}", up.log());
+}
+
+#[test]
+fn breakers_close_after_a_database_restart() {
+    let (mut server, setting) = server();
+    let site = Site::temporary();
+    let _up = site.start(&["links", "graph", "--set", &setting]);
+    let graph =
+        |method, path: &str, body: &str| request(site.graph, method, path, "localhost", &[], body.as_bytes());
+    seawall_drill::block_on(server.crash()).unwrap().unwrap();
+    eventually("the links breaker opens", || {
+        http_get(site.links, "/unknown").text().contains("store_unavailable")
+    });
+    eventually("the graph's breaker opens", || {
+        graph("GET", "/v1/objects/77", "");
+        graph("GET", "/v1/shards", "").json()["shards"][0]["reads"] != "closed"
+    });
+    seawall_drill::block_on(server.start()).unwrap().unwrap();
+    // A breaker that stays open says for how long.
+    let is_back = |response: seawall_testkit::http::Response, status| {
+        assert!(matches!(response.header("retry-after"), None | Some("1")), "{response:?}");
+        response.status == status
+    };
+    eventually("links reads again", || is_back(http_get(site.links, "/unknown"), 404));
+    eventually("the graph reads again", || is_back(graph("GET", "/v1/objects/78", ""), 404));
+}
+
+#[test]
+fn all_systems_run_through_pgbouncer() {
+    let (server, _) = server();
+    let pooler = seawall_drill::block_on(PgBouncer::start(&server, &[])).unwrap().unwrap();
+    let fixture = FeedFixture::start(&["--set", &format!("store.url={}", pooler.url("postgres"))]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
+    fixture.follow(&bob, &ada);
+    fixture.post(&ada, "hello");
+    eventually("the post is delivered to bob", || fixture.home(&bob) == ["hello"]);
+}
+
+#[test]
+fn idle_process_holds_few_connections_and_runs_few_transactions() {
+    const WINDOW: Duration = Duration::from_secs(10);
+    let (server, setting) = server();
+    // Counted from another database.
+    server.psql(b"CREATE DATABASE idle").unwrap();
+    let shards = ["links", "chat", "graph", "feed"].map(|system| format!("{system}.shards=4"));
+    let settings = shards.into_iter().chain([setting.replace("/postgres", "/idle")]);
+    let settings: Vec<String> = settings.flat_map(|setting| ["--set".to_owned(), setting]).collect();
+    let _up = Site::temporary().up_all(&up_args(&[], &settings));
+    let sample = || -> [f64; 3] {
+        let query = b"SELECT extract(epoch FROM now()), xact_commit + xact_rollback, numbackends
+                      FROM pg_stat_database WHERE datname = 'idle'";
+        let row = server.psql(query).unwrap();
+        row.trim().split('|').map(|n| n.parse().unwrap()).collect::<Vec<f64>>().try_into().unwrap()
+    };
+    // Backends report late, so the first windows still count the start.
+    eventually("the process is quiet", || {
+        let [started, before, _] = sample();
+        std::thread::sleep(WINDOW);
+        let [ended, after, connections] = sample();
+        let rate = (after - before) / (ended - started);
+        eprintln!("{connections} connections, {rate:.1} transactions a second");
+        connections <= 8.0 && rate <= 10.0
+    });
 }
