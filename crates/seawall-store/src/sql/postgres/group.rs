@@ -14,9 +14,9 @@
 
 use seawall_policy::{Mono, Wall};
 
-use super::Failure;
 use super::session::{Call, Session, StatementResult, call, call_no_args};
 use super::transaction::{Abort, BEGIN, ROLLBACK, Uncommitted, first_int};
+use super::{Failure, values};
 use crate::shard::Core;
 use crate::sql::group::{event_body, replay};
 use crate::sql::{ResultBudget, codec, statements};
@@ -34,7 +34,7 @@ struct PendingBatch<'a> {
     /// Its events take the positions after this one, up to `at`.
     before: Position,
     at: Position,
-    /// The index and error of the first statement that failed to prepare.
+    /// The index and error of the first statement that cannot be sent.
     invalid: Option<(usize, String)>,
     /// Set once the outcome is known.
     outcome: Option<WriteOutcome>,
@@ -51,7 +51,7 @@ pub(super) fn apply(
     let epoch = Core::max_epoch(group);
     let mut batches = Vec::with_capacity(group.len());
     for job in group {
-        let invalid = prepare(session, job.batch(), deadline)?;
+        let invalid = first_invalid(job.batch());
         let (before, at) = Default::default();
         batches.push(PendingBatch { batch: job.batch(), before, at, invalid, outcome: None });
     }
@@ -87,16 +87,12 @@ pub(super) fn apply(
     Ok((outcomes.collect(), Some(Position(last as u64))))
 }
 
-/// Prepares a batch's statements, and returns the first invalid one.
-fn prepare(session: &mut Session, batch: &Batch, deadline: Mono) -> Result<Option<(usize, String)>, Abort> {
-    for (index, op) in batch.ops.iter().enumerate() {
-        match session.prepare(op.sql, &op.args, deadline)? {
-            Ok(()) => {}
-            Err(Failure::Invalid(message)) => return Ok(Some((index, message))),
-            Err(other) => return Err(other.into()),
-        }
-    }
-    Ok(None)
+/// The first statement with the wrong number of arguments. It would keep the whole pipeline from being sent.
+fn first_invalid(batch: &Batch) -> Option<(usize, String)> {
+    batch.ops.iter().enumerate().find_map(|(index, op)| {
+        let message = values::check_arguments(op.sql.text, op.args.len()).err()?;
+        Some((index, format!("statement {}: {message}", op.sql.name)))
+    })
 }
 
 /// Rolls back after finding another writer's epoch, and returns the rejection.

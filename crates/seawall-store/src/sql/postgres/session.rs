@@ -8,13 +8,14 @@
 //! outside its transaction therefore fails, and cannot reach another shard.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::TryStreamExt;
-use futures_util::future::join3;
+use futures_util::future::{join, join3};
 use seawall_policy::{Clock, Mono};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
@@ -86,7 +87,6 @@ pub(super) struct Session {
     prepares: bool,
     /// The search path of the next transaction.
     schema: String,
-    in_transaction: bool,
     /// An error showed that the server is stopping or is no longer the primary.
     has_lost_server: bool,
     /// By schema and text. One statement under several search paths would be planned again at each change.
@@ -119,7 +119,6 @@ impl Session {
             is_direct: !set.is_empty(),
             prepares: false,
             schema: schema.to_owned(),
-            in_transaction: false,
             has_lost_server: false,
             statements: HashMap::new(),
             last_query: None,
@@ -247,47 +246,6 @@ impl Session {
         self.driver.drive(pin!(work(&self.client)), deadline)
     }
 
-    /// Prepares a statement once, and returns its error if it is invalid. Call before the transaction begins,
-    /// which an invalid statement would abort. An unnamed statement is found invalid only when it runs.
-    pub(super) fn prepare(
-        &mut self,
-        sql: &'static Sql,
-        args: &[Value],
-        deadline: Mono,
-    ) -> Result<Result<(), Failure>, TimedOut> {
-        if is_begin(sql) || self.find_prepared(sql, args).is_some() {
-            return Ok(Ok(()));
-        }
-        if let Err(message) = values::check_arguments(sql.text, args.len()) {
-            return Ok(Err(invalid(sql, &message)));
-        }
-        if !self.prepares {
-            return Ok(Ok(()));
-        }
-        let types: Vec<Type> = args.iter().map(values::type_of).collect();
-        // Parsing needs the search path, and so a transaction.
-        let begin = (!self.in_transaction).then(|| self.begin_sql("BEGIN"));
-        let client = &self.client;
-        let work = async {
-            let prepare = client.prepare_typed(sql.text, &types);
-            let Some(begin) = &begin else { return prepare.await };
-            let (begun, prepared, ended) =
-                join3(client.batch_execute(begin), prepare, client.batch_execute("ROLLBACK")).await;
-            begun.and(ended).and(prepared)
-        };
-        let result = self.driver.drive(pin!(work), deadline)?;
-        let result = result.map_err(|error| with_statement_name(sql, error.into())).map(|statement| {
-            self.statements
-                .entry(self.schema.clone())
-                .or_default()
-                .entry(sql.text)
-                .or_default()
-                .push(statement);
-        });
-        self.note(result.as_ref().err());
-        Ok(result)
-    }
-
     /// Finds a prepared statement for these argument types; the server fixes them at prepare time.
     fn find_prepared(&self, sql: &Sql, args: &[Value]) -> Option<Statement> {
         let fits = |statement: &&Statement| {
@@ -304,37 +262,49 @@ impl Session {
 
     /// Pipelines all statements and waits for their results. A BEGIN gets the settings of
     /// [`Session::begin_sql`].
+    ///
+    /// A new statement runs unnamed and is prepared in the same pipeline, so it costs no extra round trip.
     pub(super) fn run(&mut self, calls: &[Call<'_>], deadline: Mono) -> Result<PipelineOutput, TimedOut> {
-        if let Some(statements) = self.statements.get_mut(&self.schema)
-            && statements.len() >= limits::STATEMENTS_MAX
-            && !self.in_transaction
-        {
-            statements.clear();
-        }
-        let mut prepared = Vec::with_capacity(calls.len());
+        let (mut methods, mut new) = (Vec::with_capacity(calls.len()), HashSet::new());
         for (sql, args) in calls {
-            if let Err(failure) = self.prepare(sql, args, deadline)? {
-                return Ok(PipelineOutput { results: Vec::new(), failed: Some(failure) });
-            }
-            prepared.push(self.find_prepared(sql, args));
-        }
-        let begin = calls.first().filter(|(sql, _)| is_begin(sql)).map(|(sql, _)| self.begin_sql(sql.text));
-        let is_ending = calls.last().is_some_and(|(sql, _)| matches!(sql.text, "COMMIT" | "ROLLBACK"));
-        self.in_transaction = (self.in_transaction || begin.is_some()) && !is_ending;
-        let (client, begin) = (&self.client, begin.as_deref());
-        let queries =
-            calls.iter().zip(&prepared).enumerate().map(|(at, ((sql, args), statement))| async move {
-                let result = match begin.filter(|_| at == 0) {
-                    Some(begin) => {
-                        client.batch_execute(begin).await.map(|()| Default::default()).map_err(Failure::from)
+            methods.push(match (self.control_sql(sql), self.find_prepared(sql, args)) {
+                (Some(text), _) => Method::Control(text),
+                (None, Some(statement)) => Method::Prepared(statement),
+                (None, None) => match values::check_arguments(sql.text, args.len()) {
+                    Ok(()) => Method::Unnamed { prepare: self.prepares && new.insert(sql.text) },
+                    Err(message) => {
+                        return Ok(PipelineOutput {
+                            results: Vec::new(),
+                            failed: Some(invalid(sql, &message)),
+                        });
                     }
-                    None => run_statement(client, sql.text, statement.as_ref(), args).await,
-                };
-                result.map_err(|failure| with_statement_name(sql, failure))
+                },
             });
+        }
+        let (client, prepared) = (&self.client, &RefCell::new(Vec::new()));
+        let queries = calls.iter().zip(&methods).map(|((sql, args), method)| async move {
+            let keep = |statement| prepared.borrow_mut().push((sql.text, statement));
+            let result = method.run(client, sql.text, args, keep).await;
+            result.map_err(|failure| with_statement_name(sql, failure))
+        });
         let output = self.driver.drive(pin!(pipeline(queries)), deadline)?;
+        for (text, statement) in prepared.take() {
+            let statements = self.statements.entry(self.schema.clone()).or_default();
+            if statements.len() >= limits::STATEMENTS_MAX {
+                statements.clear();
+            }
+            statements.entry(text).or_default().push(statement);
+        }
         self.note(output.failed.as_ref());
         Ok(output)
+    }
+
+    /// The text to send for a statement that begins or ends a transaction.
+    fn control_sql(&self, sql: &Sql) -> Option<Cow<'static, str>> {
+        if sql.text.starts_with("BEGIN") {
+            return Some(self.begin_sql(sql.text).into());
+        }
+        (sql.text == "COMMIT" || sql.text.starts_with("ROLLBACK")).then_some(sql.text.into())
     }
 
     /// The same, for statements that must all succeed.
@@ -354,7 +324,6 @@ impl Session {
     /// its standby reports success.
     pub(super) fn commit(&mut self, deadline: Mono) -> CommitOutcome {
         self.driver.link.has_warning = false;
-        self.in_transaction = false;
         match self.driver.drive(pin!(self.client.batch_execute("COMMIT")), deadline) {
             Ok(Ok(())) if !self.driver.link.has_warning => CommitOutcome::Durable,
             Ok(Ok(())) | Err(TimedOut) => CommitOutcome::Unknown(None),
@@ -378,8 +347,40 @@ pub(super) enum CommitOutcome {
     Unknown(Option<tokio_postgres::Error>),
 }
 
-fn is_begin(sql: &Sql) -> bool {
-    sql.text.starts_with("BEGIN")
+/// How a statement is sent.
+enum Method {
+    /// As a simple query, which also works in an aborted transaction.
+    Control(Cow<'static, str>),
+    Prepared(Statement),
+    Unnamed {
+        prepare: bool,
+    },
+}
+
+impl Method {
+    /// Sends everything when first polled. Passes a newly prepared statement to `keep`.
+    async fn run(
+        &self,
+        client: &Client,
+        text: &str,
+        args: &[Value],
+        keep: impl FnOnce(Statement),
+    ) -> Result<StatementResult, Failure> {
+        match self {
+            Method::Control(text) => {
+                Ok(client.batch_execute(text).await.map(|()| StatementResult::default())?)
+            }
+            Method::Prepared(statement) => run_statement(client, text, Some(statement), args).await,
+            Method::Unnamed { prepare: false } => run_statement(client, text, None, args).await,
+            Method::Unnamed { prepare: true } => {
+                let types: Vec<Type> = args.iter().map(values::type_of).collect();
+                let (statement, result) =
+                    join(client.prepare_typed(text, &types), run_statement(client, text, None, args)).await;
+                keep(statement?);
+                result
+            }
+        }
+    }
 }
 
 /// Polls all queries once, in order, so that they are sent back to back, then awaits each. Results after a
