@@ -185,6 +185,16 @@ impl Shard {
         self.submit(Work::Batch { batch, advances_position: true }, deadline, grace).await
     }
 
+    /// Like [`Shard::write`], but a batch without events takes no position, so it wakes no subscriber of
+    /// [`Shard::changed`]. For frequent writes that no cache depends on, such as lease renewals.
+    pub async fn write_unannounced(&self, batch: Batch, deadline: Mono) -> WriteOutcome {
+        if let Some(reason) = self.validate(&batch) {
+            self.core().metrics.rejected.inc();
+            return WriteOutcome::Rejected(reason);
+        }
+        self.submit(Work::Batch { batch, advances_position: false }, deadline, Duration::ZERO).await
+    }
+
     fn validate(&self, batch: &Batch) -> Option<RejectReason> {
         let keys = [Some(batch.hk), batch.key.as_ref().map(|k| k.hk)];
         if let Some(hk) = keys.into_iter().flatten().find(|hk| self.placement.shard_of(*hk) != self.index) {
