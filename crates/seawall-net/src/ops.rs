@@ -1,5 +1,7 @@
 //! The operational endpoints of every system: `/-/healthy`, `/-/ready` and `/metrics`.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
@@ -32,6 +34,18 @@ pub struct Ready {
     pub version: String,
 }
 
+/// A condition that `/-/ready` reports in place of the system's [`State`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition {
+    /// Healthy, and serving through another process, as described.
+    Standby(String),
+    /// Unable to serve, for this reason.
+    NotReady(String),
+}
+
+type Check = Arc<dyn Fn() -> Option<Condition> + Send + Sync>;
+
 /// Serves a system's operational endpoints.
 #[derive(Clone)]
 pub struct Ops {
@@ -40,6 +54,7 @@ pub struct Ops {
     metrics: Scope,
     restarts: RestartHistory,
     tasks: Tasks,
+    check: Option<Check>,
 }
 
 impl Ops {
@@ -47,7 +62,21 @@ impl Ops {
     #[must_use]
     pub fn new(system: &'static str, state: watch::Receiver<State>, host: &Host) -> Ops {
         let Host { metrics, life, tasks, .. } = host;
-        Ops { system, state, metrics: metrics.clone(), restarts: life.clone(), tasks: tasks.clone() }
+        Ops {
+            system,
+            state,
+            metrics: metrics.clone(),
+            restarts: life.clone(),
+            tasks: tasks.clone(),
+            check: None,
+        }
+    }
+
+    /// Calls `check` on every request for `/-/ready`. Use it for conditions that depend on the time: a task that
+    /// publishes the state may not have run yet when a stopped process continues.
+    #[must_use]
+    pub fn with_check(self, check: impl Fn() -> Option<Condition> + Send + Sync + 'static) -> Ops {
+        Ops { check: Some(Arc::new(check)), ..self }
     }
 
     /// Handles the request, or returns `None` if `path` is not an operational endpoint.
@@ -72,10 +101,16 @@ impl Ops {
         } else {
             self.state.borrow().clone()
         };
+        let check = self.check.as_ref().filter(|_| !self.tasks.is_stopping());
+        let (ready, state) = match check.and_then(|check| check()) {
+            Some(Condition::Standby(detail)) => (true, format!("standby: {detail}")),
+            Some(Condition::NotReady(reason)) => (false, format!("not ready: {reason}")),
+            None => (state.is_ready(), state.to_string()),
+        };
         let ready = Ready {
             system: self.system.to_owned(),
-            ready: state.is_ready(),
-            state: state.to_string(),
+            ready,
+            state,
             life: self.restarts.record(),
             connection_panics: self.tasks.connection_panics(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
