@@ -1,4 +1,6 @@
-//! Tests the discovery client against minimal fake registries that can fail on demand.
+//! Tests discovery, elections and forwarding against registries and stores that can fail on demand.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod election;
 mod failover;
+mod forward;
