@@ -1,7 +1,12 @@
 //! Leader election by a lease row: the loop that acquires, renews and releases it.
 //!
 //! [`crate::lease`] decides when a lease has expired. Each system keeps the row in its own table and implements
-//! [`Candidate`] to reach it and to react to changes of leadership.
+//! [`Candidate`] to reach it and to react to changes of leadership. Requests consult [`Leadership`].
+//!
+//! A term outlasts a lease that could not be renewed. If the row is still this process's when the store returns, no
+//! other process has led, and the term resumes with its caches.
+//!
+//! An idle election costs one transaction a second: the leader's renewal, or a standby's read.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -9,19 +14,33 @@ use std::time::Duration;
 
 use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
-use seawall_policy::{Clock, Wall};
+use seawall_policy::{Clock, Mono, Wall};
+use seawall_store::Position;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
-use crate::lease::{Core, POLL_INTERVAL, RENEW, Row, Step};
+use crate::leadership::{Leadership, Role};
+use crate::lease::{Core, POLL_INTERVAL, RENEW, Row, Step, TTL, VALIDITY};
 
-/// How long before the end of the shutdown grace period a leader that is still draining releases its lease.
+/// How long before the end of the shutdown grace period a leader that is still draining releases its lease; at most
+/// a quarter of that period.
 const RELEASE_MARGIN: Duration = Duration::from_millis(500);
+/// Minimum time between two polls that a busy shard or waiting requests cause.
+const POLL_GAP: Duration = Duration::from_millis(100);
+/// How long a hand-over waits for requests in flight. Later writes are fenced.
+const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a stopping process leaves a free lease to others: longer than a standby's polling interval. After that
+/// it takes the lease, because it needs a leader to drain.
+const SUCCESSOR_WAIT: Duration = Duration::from_millis(1_500);
+
+const UNREACHABLE: &str = "cannot reach the store";
 
 /// The contents of a lease row.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// Identifies the holding process; different for every start.
+    /// Identifies the holding process; different for every start. After an `@` it names the network namespace.
     pub holder: String,
-    /// The address that the holder listens on.
+    /// The holder's HTTP address, and after a space each further address that standbys need.
     pub address: String,
     /// The secret that other processes present to the holder. Empty if the system's table has none.
     pub key: String,
@@ -30,17 +49,33 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// A lease for this process, with a random holder id and no key.
+    /// A lease for this process, with a random holder id and no key. The process must have bound `address`.
     ///
     /// # Errors
     /// The operating system provides no random bytes.
     pub fn new(address: String) -> Result<Lease, Fault> {
-        Ok(Lease { holder: seawall_net::random::hex_id()?, address, ..Lease::default() })
+        let namespace = network_namespace().map(|id| format!("@{id}")).unwrap_or_default();
+        let holder = format!("{}{namespace}", seawall_net::random::hex_id()?);
+        Ok(Lease { holder, address, ..Lease::default() })
+    }
+
+    /// Whether the holder of `other` has exited, because this one has bound its port. The address alone does not
+    /// prove that: every machine has a 127.0.0.1.
+    fn replaces(&self, other: &Lease) -> bool {
+        let [ours, theirs] = [self, other].map(|lease| lease.holder.split_once('@').map(|(_, id)| id));
+        self.address == other.address && ours.is_some() && ours == theirs
     }
 
     fn row(&self) -> Row<'_> {
         Row { holder: &self.holder, address: &self.address, renewed_at: self.renewed_at }
     }
+}
+
+/// Identifies this network namespace among those of all machines and boots.
+fn network_namespace() -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
+    Some(format!("{}/{}", boot.trim(), namespace.display()))
 }
 
 /// A system's side of an election.
@@ -53,7 +88,11 @@ pub trait Candidate: Send + Sync {
     /// Reads the lease row.
     fn read(&self) -> impl Future<Output = Result<Option<Lease>, Self::Error>> + Send;
 
-    /// Writes `new` if the row still equals `seen`, and returns whether it did.
+    /// Notifies of commits to the row's shard, which include every change of holder.
+    fn changes(&self) -> watch::Receiver<Position>;
+
+    /// Writes `new` if the row still equals `seen`, and returns whether it did. A renewal should not appear in
+    /// [`Candidate::changes`], or it wakes every reader of the change stream.
     fn swap(
         &self,
         new: &Lease,
@@ -74,154 +113,265 @@ pub trait Candidate: Send + Sync {
     /// Stops acting as the leader. `is_lost` is false if the lease is about to be released voluntarily.
     fn end_term(&self, term: Self::Term, is_lost: bool);
 
-    /// Reports on every poll that another process leads, or that none does and this one has resigned.
+    /// Reports on every poll that another process leads, or that none does and this one leaves it to others.
     fn follow(&self, _leader: Option<Lease>) {}
-
-    /// Completes when this process should release the lease and stop competing for it. Called again on every turn of
-    /// the loop.
-    fn resign(&self, term: Option<&Self::Term>) -> impl Future<Output = ()> + Send;
 }
 
 /// Competes for a lease on behalf of a [`Candidate`].
 pub struct Election<C: Candidate> {
     system: &'static str,
     candidate: C,
+    leadership: Leadership,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
+    changes: watch::Receiver<Position>,
     core: Core,
     ours: Lease,
+    row: RowState,
     term: Option<C::Term>,
-    /// The holder id of the other leader that was logged last.
-    followed: Option<String>,
+    /// The other process's lease at the last poll.
+    followed: Option<Lease>,
+    /// Whether any process was seen to write the row. Until then, its holder may be long dead.
+    has_seen_leader: bool,
+    has_polled: bool,
+    next_poll: Mono,
+    /// Since when a stopping process has seen the lease free.
+    free_since: Option<Mono>,
     has_resigned: bool,
 }
 
+/// What this process knows of the stored row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RowState {
+    NotOurs,
+    /// A write failed, and may still have been applied.
+    MaybeOurs,
+    /// It equals `Election::ours`.
+    Ours,
+}
+
 impl<C: Candidate> Election<C> {
-    /// Prepares to compete with the lease `ours`. `system` appears in log lines.
-    pub fn new(system: &'static str, candidate: C, ours: Lease, host: &Host) -> Election<C> {
-        let core = Core::new(ours.holder.clone(), ours.address.clone());
-        let (clock, tasks) = (host.clock.clone(), host.tasks.clone());
-        Self { system, candidate, clock, tasks, core, ours, term: None, followed: None, has_resigned: false }
+    /// Prepares to compete with the lease `ours`, and to report to `leadership`. `system` appears in log lines.
+    pub fn new(system: &'static str, candidate: C, ours: Lease, leadership: Leadership, host: &Host) -> Self {
+        Self {
+            system,
+            changes: candidate.changes(),
+            candidate,
+            leadership,
+            clock: host.clock.clone(),
+            tasks: host.tasks.clone(),
+            core: Core::new(ours.holder.clone(), ours.address.clone()),
+            ours,
+            row: RowState::NotOurs,
+            term: None,
+            followed: None,
+            has_seen_leader: false,
+            has_polled: false,
+            next_poll: Mono(0),
+            free_since: None,
+            has_resigned: false,
+        }
     }
 
-    /// Acquires and renews the lease until [`Candidate::resign`] completes or the shutdown grace period is nearly
-    /// over, then releases it.
-    pub async fn run(&mut self) {
-        let tasks = self.tasks.clone();
-        let mut grace_ends = std::pin::pin!(async {
+    /// Competes until [`Leadership::resign`] is called or the shutdown grace period is nearly over. Then releases the
+    /// lease and keeps tracking the leader. Never returns.
+    pub async fn run(mut self) {
+        let (tasks, leadership) = (self.tasks.clone(), self.leadership.clone());
+        let grace_ends = async {
             let grace = tasks.stopping().await;
-            tokio::time::sleep(grace.saturating_sub(RELEASE_MARGIN)).await;
-        });
+            sleep(grace - RELEASE_MARGIN.min(grace / 4)).await;
+        };
+        let electing = async {
+            tokio::select! {
+                () = self.keep_polling() => {}
+                () = leadership.resignation_requested() => {}
+                () = grace_ends => {}
+            }
+            self.has_resigned = true;
+            self.release().await;
+            leadership.finish_resignation();
+            self.keep_polling().await;
+        };
+        tokio::join!(electing, leadership.publish_expiries());
+    }
+
+    async fn keep_polling(&mut self) {
+        let mut is_stopping = false;
         loop {
+            let pause = self.next_poll.since(self.clock.now());
+            let Self { candidate, term, leadership, changes, tasks, .. } = &mut *self;
             let fenced = async {
-                match &self.term {
-                    Some(term) => self.candidate.fenced(term).await,
+                match &*term {
+                    Some(term) => candidate.fenced(term).await,
                     None => std::future::pending().await,
                 }
             };
-            let is_leader = self.term.is_some();
+            let woken = async {
+                sleep(POLL_GAP).await;
+                tokio::select! {
+                    () = leadership.refresh_requested() => {}
+                    Ok(()) = changes.changed(), if term.is_none() => {}
+                }
+            };
             tokio::select! {
-                () = fenced => {
-                    self.lose();
-                    self.poll().await;
+                () = fenced => self.lose(),
+                _ = tasks.stopping(), if !is_stopping => {
+                    is_stopping = true;
+                    self.hand_over().await;
                 }
-                () = self.candidate.resign(self.term.as_ref()) => return self.release().await,
-                () = &mut grace_ends => return self.release().await,
-                () = tokio::time::sleep(RENEW), if is_leader => self.renew().await,
-                () = tokio::time::sleep(POLL_INTERVAL), if !is_leader => self.poll().await,
+                () = woken => {}
+                () = sleep(pause) => {}
             }
-        }
-    }
-
-    /// After [`Election::run`], keeps reporting the leader to the candidate. Never returns.
-    pub async fn watch(&mut self) {
-        loop {
             self.poll().await;
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Reads the row once and takes the lease if it is free or expired. Call it before [`Election::run`] to know
-    /// the leader at start-up.
+    /// Renews the lease, or reads the row and takes the lease if it is free or expired. Call it before
+    /// [`Election::run`] to know the leader at start-up.
     pub async fn poll(&mut self) {
-        let system = self.system;
-        let row = match self.candidate.read().await {
-            Ok(row) => row,
-            Err(error) => return tracing::debug!(system, ?error, "cannot read the lease"),
-        };
-        match (self.core.observe(row.as_ref().map(Lease::row), self.clock.now(), self.clock.wall()), row) {
-            (Step::Follow, Some(row)) => {
-                if self.followed.replace(row.holder.clone()).as_ref() != Some(&row.holder) {
-                    tracing::info!(system, leader = row.address, "another process holds the lease");
-                }
-                self.candidate.follow(Some(row));
+        self.changes.mark_unchanged();
+        let next_poll = self.try_poll().await.unwrap_or_else(|error| {
+            if self.row == RowState::MaybeOurs && self.leadership.is_held() {
+                tracing::warn!(system = self.system, ?error, "cannot renew the lease");
+            } else {
+                tracing::debug!(system = self.system, ?error, "cannot read or write the lease");
             }
-            _ if self.has_resigned => self.candidate.follow(None),
-            // An earlier write landed although it reported an error, or the term could not begin.
-            (Step::Ours, Some(row)) => {
-                self.ours = row;
-                self.begin().await;
-            }
-            (_, seen) => {
-                self.advance();
-                match self.candidate.swap(&self.ours, seen.as_ref()).await {
-                    Ok(true) => self.begin().await,
-                    Ok(false) => {}
-                    Err(error) => tracing::debug!(system, ?error, "cannot acquire the lease"),
-                }
-            }
+            None
+        });
+        self.next_poll = next_poll.unwrap_or_else(|| self.clock.now() + POLL_INTERVAL);
+    }
+
+    /// Returns when to poll next, or `None` for soon.
+    async fn try_poll(&mut self) -> Result<Option<Mono>, C::Error> {
+        if self.row == RowState::Ours
+            && self.term.is_some()
+            && let Some(next) = self.write(Some(self.ours.clone())).await?
+        {
+            return Ok(Some(next));
         }
+        let asked_at = self.clock.now();
+        let row = self.candidate.read().await.inspect_err(|_| self.leadership.set_problem(UNREACHABLE))?;
+        let now = self.clock.now();
+        // Only once: a process that starts later on the same port cannot do so while this one runs.
+        let is_first = !std::mem::replace(&mut self.has_polled, true);
+        let is_replaced = is_first && row.as_ref().is_some_and(|row| self.ours.replaces(row));
+        let step = self.core.observe(row.as_ref().map(Lease::row), now);
+        if step != Step::Ours {
+            self.row = RowState::NotOurs;
+            self.lose();
+        }
+        match (step, row) {
+            (Step::Follow, Some(row)) if !is_replaced => Ok(self.follow(row, asked_at)),
+            _ if self.leaves_to_others(now) => {
+                self.candidate.follow(None);
+                self.leadership.set_role(Role::Vacant, None);
+                Ok(None)
+            }
+            // Renew only once the term has begun, so that the lease expires if it cannot.
+            (Step::Ours, row) if self.term.is_none() => {
+                self.begin().await;
+                if self.term.is_some() { self.write(row).await } else { Ok(None) }
+            }
+            (_, row) => self.write(row).await,
+        }
+    }
+
+    fn leaves_to_others(&mut self, now: Mono) -> bool {
+        let is_leaving = self.tasks.is_stopping() && self.term.is_none();
+        self.has_resigned || is_leaving && now.since(*self.free_since.get_or_insert(now)) < SUCCESSOR_WAIT
+    }
+
+    fn follow(&mut self, row: Lease, asked_at: Mono) -> Option<Mono> {
+        let previous = self.followed.replace(row.clone());
+        self.has_seen_leader |= previous.as_ref().is_some_and(|previous| *previous != row);
+        let role = Role::Standby(row.address.as_str().into());
+        if previous.is_none_or(|previous| previous.holder != row.holder) {
+            tracing::info!(system = self.system, leader = row.address, "another process holds the lease");
+        }
+        self.free_since = None;
+        self.candidate.follow(Some(row));
+        if !self.has_seen_leader {
+            self.leadership.set_role(role, None);
+            self.leadership
+                .set_problem("waiting for another process to renew its lease, or for it to expire");
+            return None;
+        }
+        self.leadership.set_role(role, Some(asked_at + TTL));
+        self.leadership.set_problem(UNREACHABLE);
+        self.core.expires_at().map(|expiry| expiry.min(asked_at + RENEW))
+    }
+
+    /// Replaces `seen` with a new lease of ours. Returns when to renew it, or `None` if this process does not lead.
+    async fn write(&mut self, seen: Option<Lease>) -> Result<Option<Mono>, C::Error> {
+        // The time must change even if the clock stands still, or other processes would not see the renewal.
+        self.ours.renewed_at = Wall(self.clock.wall().0.max(self.ours.renewed_at.0 + 1));
+        self.row = RowState::MaybeOurs;
+        let sent_at = self.clock.now();
+        let swapped = self.candidate.swap(&self.ours, seen.as_ref()).await;
+        if !swapped.inspect_err(|_| self.leadership.set_problem("cannot write the lease to the store"))? {
+            return Ok(None);
+        }
+        self.row = RowState::Ours;
+        if self.term.is_none() {
+            self.leadership.set_role(Role::Vacant, None);
+            self.begin().await;
+        } else if self.leadership.subscribe().borrow().role == Role::Lapsed {
+            tracing::info!(system = self.system, "lease renewed after it had expired");
+        }
+        if self.term.is_none() {
+            return Ok(None);
+        }
+        self.leadership.hold_until(sent_at + VALIDITY);
+        self.leadership.set_role(Role::Leader, Some(sent_at + VALIDITY));
+        Ok(Some(sent_at + RENEW))
     }
 
     async fn begin(&mut self) {
         self.term = self.candidate.begin_term().await;
-        self.followed = None;
-    }
-
-    async fn renew(&mut self) {
-        let previous = self.ours.clone();
-        self.advance();
-        match self.candidate.swap(&self.ours, Some(&previous)).await {
-            Ok(true) => {}
-            Ok(false) => {
-                self.lose();
-                self.poll().await;
-            }
-            // While the store takes no writes, no other process can acquire the lease either.
-            Err(error) => {
-                tracing::warn!(system = self.system, ?error, "cannot renew the lease; still serving");
-                match self.candidate.read().await {
-                    Ok(Some(row)) if row.holder == self.ours.holder => self.ours = row,
-                    Ok(Some(_)) => self.lose(),
-                    _ => self.ours = previous,
-                }
-            }
+        (self.followed, self.has_seen_leader) = (None, true);
+        if self.term.is_none() {
+            self.leadership.set_problem("cannot claim the shards in the store");
         }
     }
 
-    /// The renewal time must change even if the clock stands still, or other processes would not see the renewal.
-    fn advance(&mut self) {
-        self.ours.renewed_at = Wall(self.clock.wall().0.max(self.ours.renewed_at.0 + 1));
+    fn lose(&mut self) {
+        if self.term.is_some() {
+            tracing::warn!(system = self.system, "lease lost to another process");
+            self.end(true);
+        }
     }
 
-    fn lose(&mut self) {
-        if let Some(term) = self.term.take() {
-            tracing::warn!(system = self.system, "lease lost to another process");
-            self.candidate.end_term(term, true);
+    fn end(&mut self, is_lost: bool) {
+        let Some(term) = self.term.take() else { return };
+        self.leadership.hold_until(Mono(0));
+        self.leadership.set_role(Role::Vacant, None);
+        self.candidate.end_term(term, is_lost);
+    }
+
+    /// At shutdown, lets a standby take over while this process drains.
+    async fn hand_over(&mut self) {
+        if self.term.is_some() && self.leadership.has_standby() {
+            self.leadership.set_role(Role::Vacant, None);
+            drop(timeout(IN_FLIGHT_WAIT_MAX, self.leadership.idle()).await);
+            self.release().await;
         }
     }
 
     async fn release(&mut self) {
-        self.has_resigned = true;
-        let Some(term) = self.term.take() else { return };
-        // End the term first: no write of ours may follow one of the next leader.
-        self.candidate.end_term(term, false);
+        // End the term first: nothing of ours may follow the next leader's start.
+        self.end(false);
+        if self.row == RowState::NotOurs {
+            return;
+        }
+        self.row = RowState::MaybeOurs;
         match self.candidate.delete(&self.ours.holder).await {
-            Ok(()) => tracing::info!(system = self.system, "lease released"),
+            Ok(()) => {
+                self.row = RowState::NotOurs;
+                tracing::info!(system = self.system, "lease released");
+            }
             Err(error) => {
                 tracing::warn!(system = self.system, ?error, "cannot release the lease; it will expire")
             }
         }
-        self.candidate.follow(None);
     }
 }

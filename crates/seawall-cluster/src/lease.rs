@@ -1,8 +1,9 @@
 //! Leader election through a lease row in the store, which the holder renews.
 //!
-//! The row only says which process *should* write; the epochs claimed with it decide whose writes commit.
-//! Expiry therefore need not be exact: a process that takes the lease too early fences the previous holder,
-//! and no acknowledged write is lost.
+//! The epochs claimed with the lease decide whose writes commit, but only the lease protects reads from a cache. So
+//! two terms must not overlap. The holder counts [`VALIDITY`] from before it sent a renewal, and a successor counts
+//! [`TTL`] from after it first read that renewal. Both use their own monotonic clocks: comparing the row's time with
+//! the wall clock would let a machine whose clock is ahead take a live lease.
 //!
 //! ```text
 //!            free or expired: take the lease, claim the epochs
@@ -19,9 +20,11 @@ use seawall_policy::{Mono, Wall};
 
 /// How long a lease lasts without renewal.
 pub const TTL: Duration = Duration::from_secs(3);
-/// How often the holder renews the lease.
+/// How long the holder relies on a renewal. The difference to [`TTL`] covers clock drift and the coarse clock's lag.
+pub const VALIDITY: Duration = Duration::from_millis(2_900);
+/// How often the holder renews the lease, and how often a standby reads it.
 pub const RENEW: Duration = Duration::from_secs(1);
-/// How often a process without the lease polls the row.
+/// How often the row is polled while no live holder is known, or after an error.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The columns of the lease row that the decision uses.
@@ -63,9 +66,8 @@ impl Core {
         Core { me, address, seen: None, has_observed: false }
     }
 
-    /// Decides what to do about the current row. Time since the last renewal is measured on the local
-    /// monotonic clock; a row that has already expired by the wall clock is taken without waiting.
-    pub fn observe(&mut self, row: Option<Row<'_>>, now: Mono, wall: Wall) -> Step {
+    /// Decides what to do about the current row. `now` must be taken after the row was read.
+    pub fn observe(&mut self, row: Option<Row<'_>>, now: Mono) -> Step {
         let Some(row) = row else {
             self.seen = None;
             return Step::Take;
@@ -73,7 +75,6 @@ impl Core {
         if row.holder == self.me {
             return Step::Ours;
         }
-        let is_first = !std::mem::replace(&mut self.has_observed, true);
         let since = match &self.seen {
             Some((holder, at, since)) if holder == row.holder && *at == row.renewed_at => *since,
             _ => {
@@ -81,14 +82,13 @@ impl Core {
                 now
             }
         };
-        if is_first && row.address == self.address {
-            // We have bound the holder's address, so the holder is gone. Checked only once, or two processes
-            // with the same address could take the lease from each other forever.
-            return Step::Take;
-        }
-        let ttl_ms = i64::try_from(TTL.as_millis()).unwrap_or(i64::MAX);
-        let is_expired = wall.0.saturating_sub(row.renewed_at.0) > ttl_ms;
-        if is_expired || now.since(since) >= TTL { Step::Take } else { Step::Follow }
+        if now.since(since) >= TTL { Step::Take } else { Step::Follow }
+    }
+
+    /// When the other process's lease that was observed last expires, unless it is renewed.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Mono> {
+        self.seen.as_ref().map(|(_, _, since)| *since + TTL)
     }
 }
 
@@ -98,9 +98,13 @@ pub const LOOK: Duration = POLL_INTERVAL;
 
 #[doc(hidden)]
 impl Core {
-    #[deprecated = "use `observe`"]
+    #[deprecated = "use `observe`; this also takes a lease by the wall clock or by its address, so terms can overlap"]
     pub fn look(&mut self, row: Option<Row<'_>>, now: Mono, wall: Wall) -> Step {
-        self.observe(row, now, wall)
+        let step = self.observe(row, now);
+        let Some(row) = row.filter(|_| step != Step::Ours) else { return step };
+        let is_first = !std::mem::replace(&mut self.has_observed, true);
+        let is_old = i128::from(wall.0) - i128::from(row.renewed_at.0) > TTL.as_millis().cast_signed();
+        if is_old || is_first && row.address == self.address { Step::Take } else { step }
     }
 }
 
@@ -123,8 +127,8 @@ mod tests {
     #[test]
     fn takes_free_lease_and_recognizes_its_own() {
         let mut core = core();
-        assert_eq!(core.observe(None, at(0), Wall(0)), Step::Take);
-        assert_eq!(core.observe(Some(row("me", 0)), at(0), Wall(99_000)), Step::Ours);
+        assert_eq!(core.observe(None, at(0)), Step::Take);
+        assert_eq!(core.observe(Some(row("me", 0)), at(0)), Step::Ours);
     }
 
     #[test]
@@ -132,7 +136,7 @@ mod tests {
         let mut core = core();
         for second in 0..100 {
             let wall = second * 1000;
-            let step = core.observe(Some(row("other", wall)), at(wall as u64), Wall(wall + 500));
+            let step = core.observe(Some(row("other", wall)), at(wall as u64));
             assert_eq!(step, Step::Follow);
         }
     }
@@ -142,22 +146,24 @@ mod tests {
         let mut core = core();
         // The holder's clock is an hour ahead, so only the missing renewals reveal the expiry.
         let unrenewed = row("other", 3_600_000);
-        assert_eq!(core.observe(Some(unrenewed), at(0), Wall(0)), Step::Follow);
-        assert_eq!(core.observe(Some(unrenewed), at(2999), Wall(2999)), Step::Follow);
-        assert_eq!(core.observe(Some(unrenewed), at(3000), Wall(3000)), Step::Take);
+        assert_eq!(core.observe(Some(unrenewed), at(0)), Step::Follow);
+        assert_eq!(core.observe(Some(unrenewed), at(2999)), Step::Follow);
+        assert_eq!(core.observe(Some(unrenewed), at(3000)), Step::Take);
     }
 
     #[test]
-    fn takes_expired_lease_without_waiting() {
+    #[expect(deprecated, reason = "tests the released method")]
+    fn look_takes_expired_lease_without_waiting() {
         let mut core = core();
-        assert_eq!(core.observe(Some(row("other", 0)), at(0), Wall(3001)), Step::Take);
+        assert_eq!(core.look(Some(row("other", 0)), at(0), Wall(3001)), Step::Take);
     }
 
     #[test]
-    fn takes_over_from_same_address_only_once() {
+    #[expect(deprecated, reason = "tests the released method")]
+    fn look_takes_over_from_same_address_only_once() {
         let mut core = core();
         let previous = Row { address: "127.0.0.1:2", ..row("other", 0) };
-        assert_eq!(core.observe(Some(previous), at(0), Wall(100)), Step::Take);
-        assert_eq!(core.observe(Some(previous), at(0), Wall(100)), Step::Follow);
+        assert_eq!(core.look(Some(previous), at(0), Wall(100)), Step::Take);
+        assert_eq!(core.look(Some(previous), at(0), Wall(100)), Step::Follow);
     }
 }

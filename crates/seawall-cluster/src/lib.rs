@@ -1,14 +1,18 @@
 //! Service discovery and coordination for Seawall's systems and for programs that run beside them.
 //!
 //! Start at [`discovery`], which lists a service's instances and defines the fallback when the registry is
-//! unreachable. [`pool`] picks an instance to call, [`lease`] elects one owner among several processes, and
-//! [`shards`] records which database holds each shard. [`Deps`] is the argument of a system's `start`.
+//! unreachable. [`pool`] picks an instance to call, [`election`] elects one leader among several processes,
+//! [`forward`] lets the others serve through it, and [`shards`] records which database holds each shard. [`Deps`] is
+//! the argument of a system's `start`.
 
 #![warn(missing_docs)]
 
 pub mod discovery;
 pub mod election;
+pub mod forward;
+pub mod leadership;
 pub mod lease;
+pub mod peers;
 pub mod pool;
 pub mod shards;
 
