@@ -149,6 +149,10 @@ impl Commands for GraphCommands {
                 session.choose_ids(command, reply);
                 return Next::Answered;
             }
+            _ if self.service.upstream().check_leader().is_err() => {
+                self.reply_standby(reply);
+                return Next::Answered;
+            }
             Verb::GraphChanges => {
                 self.changes(command, format, reply);
                 return Next::Answered;
@@ -204,9 +208,10 @@ impl Commands for GraphCommands {
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
             Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
-            Deferred::Write(write, schema, deadline) => {
-                self.write(write, &schema, session, deadline, &mut reply).await;
-            }
+            Deferred::Write(write, schema, deadline) => match self.service.upstream().leadership().admit() {
+                Some(_permit) => self.write(write, &schema, session, deadline, &mut reply).await,
+                None => self.reply_standby(&mut reply),
+            },
         }
         output
     }
@@ -231,6 +236,11 @@ impl Commands for GraphCommands {
 }
 
 impl GraphCommands {
+    #[cold]
+    fn reply_standby(&self, reply: &mut Reply<'_>) {
+        reply.error(format!("LOADING {}", self.service.standby_reason()));
+    }
+
     /// `GRAPH.CHANGES`: the follower's current cursor, and the keys that changed since the client's cursor.
     fn changes(&self, command: &Command<'_>, format: Format<'_>, reply: &mut Reply<'_>) {
         let mut args = Args::new(command);
