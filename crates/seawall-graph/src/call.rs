@@ -180,8 +180,8 @@ pub enum GraphError {
     /// The write may have been committed. Retrying with the same idempotency key resolves it.
     #[error("the outcome of the write is unknown; retry with the same idempotency key")]
     OutcomeUnknown,
-    /// Another process is the leader; this one is on standby.
-    #[error("this process is on standby; it takes over when the current leader stops")]
+    /// Another process is the leader, or this one could not renew its lease.
+    #[error("this process is not the leader")]
     Standby,
     /// The storage engine failed, or an internal invariant was violated.
     #[error("the store failed: {0}")]

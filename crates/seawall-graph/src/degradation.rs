@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use seawall_cluster::leadership::{Role, Status};
 use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::State;
 use seawall_net::tasks::Tasks;
@@ -92,24 +93,13 @@ pub struct ShardStatus {
     pub lag: u64,
 }
 
-/// This process's role, for `/-/ready`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// Opening the store or checking the lease.
-    Starting,
-    /// Another process is the leader.
-    Standby,
-    /// This process is the leader.
-    Leading,
-}
-
 /// The degradation state and circuit breakers of all shards. Cheap to clone.
 #[derive(Clone)]
 pub struct Degradation(Arc<Inner>);
 
 struct Inner {
     shards: Box<[ShardHealth]>,
-    role: Mutex<Role>,
+    election: Mutex<Status>,
     state: watch::Sender<State>,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
@@ -174,7 +164,7 @@ impl ShardHealth {
 }
 
 impl Degradation {
-    /// Starts with every shard healthy and the role [`Role::Starting`].
+    /// Starts with every shard healthy, and not ready.
     #[must_use]
     pub fn new(config: &Config, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Degradation {
         let policy: Arc<breaker::Policy> = config.store_breaker.clone().into();
@@ -194,7 +184,7 @@ impl Degradation {
         };
         Degradation(Arc::new(Inner {
             shards: (0..config.shards).map(shard).collect(),
-            role: Mutex::new(Role::Starting),
+            election: Mutex::new(Status { role: Role::Vacant, problem: Some(STARTING) }),
             state: watch::Sender::new(State::Starting(STARTING)),
             clock: clock.clone(),
             metrics: metrics.clone(),
@@ -207,9 +197,10 @@ impl Degradation {
         self.0.state.subscribe()
     }
 
-    pub fn set_role(&self, role: Role) {
-        *self.0.role.lock().unwrap_or_else(PoisonError::into_inner) = role;
-        self.0.metrics.is_leader.set(i64::from(role == Role::Leading));
+    /// Records this process's status in the election.
+    pub fn set_status(&self, status: Status) {
+        self.0.metrics.is_leader.set(i64::from(status.role == Role::Leader));
+        *self.0.election.lock().unwrap_or_else(PoisonError::into_inner) = status;
         self.publish();
     }
 
@@ -402,12 +393,9 @@ impl Degradation {
     }
 
     fn publish(&self) {
-        let role = *self.0.role.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = match role {
-            Role::Starting => State::Starting(STARTING),
-            Role::Standby => State::Starting("standing by: another process is the leader"),
-            Role::Leading => self.readiness(),
-        };
+        // Held to the end, so that an older state cannot overwrite a newer one.
+        let election = self.0.election.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = election.state().unwrap_or_else(|| self.readiness());
         self.0.state.send_if_modified(|old| {
             let is_new = *old != state;
             if is_new {

@@ -46,10 +46,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Method;
+use seawall_cluster::forward::Forwarder;
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
+use seawall_net::ops::Ops;
 use seawall_net::tasks::Tasks;
 use seawall_store::{Files, ShardSet};
 
@@ -74,7 +77,6 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// The running system without its listeners.
 struct Components {
     service: Arc<Service>,
-    leader: Arc<Leader>,
     degradation: Degradation,
 }
 
@@ -91,29 +93,32 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let http = host.listeners.tcp("graph.listen", config.listener.listen, Purpose::Api)?;
     let resp = host.listeners.tcp("graph.resp_listen", config.resp_listen, Purpose::Api)?;
     let (http_addr, resp_addr) = (host.node().advertised(http.addr), host.node().advertised(resp.addr));
-    let Components { service, leader, degradation, .. } =
-        build(&config, &host, deps.files, http_addr.to_string()).await?;
+    let Components { service, degradation } =
+        build(&config, &host, deps.files, format!("{http_addr} {resp_addr}")).await?;
+    let leadership = service.upstream().leadership().clone();
     let discovery = Discovery::start(deps.discovery, &host);
     let (discovery, state) =
-        discovery.for_store(NAME, http_addr, &leader.storage.set, degradation.state()).await?;
+        discovery.for_store(NAME, http_addr, service.upstream().shards(), degradation.state()).await?;
 
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let mut http_server = stack::http(&service, &config, &admission, &degradation, &host);
-    http_server.ops = Some(seawall_net::ops::Ops::new(NAME, state.clone(), &host));
+    let forwarder =
+        Forwarder::new(leadership.clone(), &host).with_instances(discovery.watch(NAME), http_addr);
+    http_server.general = forwarder.with_stale_reads(is_read).wrap(http_server.general);
+    let election = leadership.clone();
+    http_server.ops = Some(Ops::new(NAME, state.clone(), &host).with_check(move || election.status().condition()));
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {
         let (http_drained, resp_drained) =
             tokio::join!(http_server.serve(http, &server_host), resp_server.serve(resp, &server_host));
-        // Release the lease after the last write has completed, so the next leader need not wait for it to
-        // expire.
-        leader.release().await;
+        // Without a standby to hand over to, the lease was kept until now.
+        leadership.resign().await;
         server_host.tasks.finish(End::Stopped(Drained { left: http_drained.left + resp_drained.left }));
     });
 
-    // Register last: clients should not be routed here before this process leads, and nothing above needs the
-    // registry.
+    // Register last: clients should not be routed here before this process is ready.
     let (mut first_ready, tasks) = (state.clone(), host.tasks.clone());
     host.tasks.critical("graph-register", async move {
         tokio::select! {
@@ -124,7 +129,12 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             _ = tasks.stopping() => {}
         }
     });
-    Ok(Running::new(endpoints(http_addr, resp_addr), state, &host.tasks))
+    Ok(Running::new(endpoints(http_addr, resp_addr, &host), state, &host.tasks))
+}
+
+/// Whether a request only reads, so that a stale response is better than none.
+fn is_read(method: &Method, path: &str) -> bool {
+    method.is_safe() || matches!(path, "/v1/objects/get" | "/v1/assocs/counts")
 }
 
 /// Builds the system without listeners. On return this process is the leader, unless another one holds the
@@ -158,10 +168,10 @@ async fn build(config: &Config, host: &Host, files: Files, address: String) -> R
     for shard in 0..config.shards {
         host.tasks.critical("graph-follow", follower.clone().follow(shard, host.tasks.clone()));
     }
-    let metrics_task = report_metrics(leader.clone(), follower.clone(), metrics.clone(), host.tasks.clone());
+    let metrics_task = report_metrics(leader, follower.clone(), metrics.clone(), host.tasks.clone());
     host.tasks.critical("graph-metrics", metrics_task);
     let parts = service::ServiceDeps { follower, upstream, clock: host.clock.clone(), metrics };
-    Ok(Components { service: Service::new(parts), leader, degradation })
+    Ok(Components { service: Service::new(parts), degradation })
 }
 
 /// Opens the store, chooses the schema, and acquires the lease if it is free.
@@ -222,10 +232,12 @@ async fn report_metrics(leader: Arc<Leader>, follower: Arc<Follower>, metrics: M
     }
 }
 
-fn endpoints(http: SocketAddr, resp: SocketAddr) -> Vec<Endpoint> {
-    let redis_example = format!("redis-cli -h {} -p {} OBJ.ADD user FIELDS name ann", resp.ip(), resp.port());
+fn endpoints(http: SocketAddr, resp: SocketAddr, host: &Host) -> Vec<Endpoint> {
+    let (scheme, tls) = (host.node().scheme(), if host.node().tls.is_some() { " --tls" } else { "" });
+    let redis_example =
+        format!("redis-cli{tls} -h {} -p {} OBJ.ADD user FIELDS name ann", resp.ip(), resp.port());
     vec![
-        Endpoint { what: "graph, HTTP", addr: http, try_it: format!("curl http://{http}/v1/schema") },
+        Endpoint { what: "graph, HTTP", addr: http, try_it: format!("curl {scheme}://{http}/v1/schema") },
         Endpoint { what: "graph, RESP", addr: resp, try_it: redis_example },
     ]
 }

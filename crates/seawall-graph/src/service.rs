@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use seawall_cluster::leadership::Role;
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use tokio::sync::RwLock;
@@ -84,6 +85,20 @@ impl Service {
     #[must_use]
     pub fn upstream(&self) -> &Upstream {
         &self.deps.upstream
+    }
+
+    /// Why this process refuses RESP commands, naming the leader's RESP address if it is known.
+    #[must_use]
+    pub fn standby_reason(&self) -> String {
+        let leadership = self.upstream().leadership();
+        // A client that looks for the leader may be the first to know that it has changed.
+        leadership.refresh();
+        let role = leadership.status().role;
+        match role.leader_addr(1) {
+            Some(leader) => format!("this process is a standby; the leader is {leader}"),
+            None if role == Role::Lapsed => "this process cannot renew its lease in the store".to_owned(),
+            None => "this process is a standby; no leader is known".to_owned(),
+        }
     }
 
     #[must_use]

@@ -16,7 +16,7 @@ impl Fixture {
         let degradation = seawall_policy::degradation::Policy::shard_errors();
         let config = Config { shards: 3, store_breaker, degradation, ..Config::default() };
         let degradation = Degradation::new(&config, &clock, &Metrics::new(&Scope::new("graph")));
-        degradation.set_role(Role::Leading);
+        degradation.set_status(Status { role: Role::Leader, problem: None });
         Fixture { degradation, manual_clock }
     }
 
@@ -146,12 +146,12 @@ fn pin_affects_one_shard_until_removed() {
 }
 
 #[test]
-fn readiness_reflects_change_stream_and_standby() {
+fn readiness_reflects_change_stream_and_lease() {
     let fixture = Fixture::new();
     fixture.degradation.set_change_stream_ok(0, false);
     assert_eq!(fixture.readiness(), "degraded: change stream unavailable (shard 0)");
     fixture.degradation.set_change_stream_ok(0, true);
     assert_eq!(fixture.readiness(), "ready");
-    fixture.degradation.set_role(Role::Standby);
+    fixture.degradation.set_status(Status { role: Role::Lapsed, problem: Some("no store") });
     assert!(!fixture.degradation.state().borrow().is_ready());
 }

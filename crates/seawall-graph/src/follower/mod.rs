@@ -9,6 +9,7 @@
 //! A read can be as stale as the change stream lags: milliseconds. A client that must see writes it made
 //! elsewhere sends a [`Ticket`]. A client that tolerates no staleness makes a critical read, which goes to
 //! the store. While a shard is unavailable, cached entries are served regardless of age and marked as stale.
+//! Once the leader's lease has lapsed, every cached entry is marked, because another leader may have changed it.
 
 mod change_log;
 mod lists;
@@ -76,6 +77,8 @@ pub struct Follower {
     applied: Box<[AtomicU64]>,
     /// Per shard, when the follower was last caught up, on the monotonic clock.
     caught_up_at: Box<[AtomicU64]>,
+    /// The leader's term in which the cache was last cleared.
+    term_number: AtomicU64,
     /// Recently changed keys, for `GRAPH.CHANGES`.
     change_log: change_log::ChangeLog,
     /// The `drop-invalidation` failpoint.
@@ -113,6 +116,7 @@ impl Follower {
             metrics,
             applied,
             caught_up_at,
+            term_number: AtomicU64::new(0),
             change_log,
             drop_invalidations,
         })
@@ -187,6 +191,8 @@ impl Follower {
     /// # Errors
     /// Any [`GraphError`]. After [`GraphError::OutcomeUnknown`], retry with the same idempotency key.
     pub async fn write(&self, command: WriteRequest, deadline: Deadline) -> Result<Changeset, GraphError> {
+        // Outside a term, the leader rejects and counts the write.
+        drop(self.join_term());
         let changeset = self.upstream.write(command, deadline).await?;
         for record in &changeset.changes {
             self.apply(&record.change);
@@ -205,6 +211,7 @@ impl Follower {
     /// [`GraphError::Standby`] if this process is not the leader.
     pub fn changed_since(&self, from: Option<ChangeCursor>) -> Result<RecentChanges, GraphError> {
         self.upstream.check_leader()?;
+        self.join_term()?;
         Ok(self.change_log.since(from))
     }
 
@@ -229,6 +236,19 @@ impl Follower {
         self.cache.usage()
     }
 
+    /// Clears the cache when a term is first seen: the change stream may not have delivered the previous
+    /// leader's last writes yet.
+    #[inline]
+    fn join_term(&self) -> Result<(), GraphError> {
+        let current = self.upstream.term_number()?;
+        if self.term_number.load(Ordering::Acquire) != current {
+            self.cache.invalidate_where(|_| true);
+            self.change_log.reset();
+            self.term_number.store(current, Ordering::Release);
+        }
+        Ok(())
+    }
+
     fn apply(&self, change: &Change) {
         if self.drop_invalidations && change.key().hash().is_multiple_of(DROPS_ONE_IN) {
             return;
@@ -240,7 +260,7 @@ impl Follower {
 
     /// The read's freshness requirement, or `None` if the cache may not serve it.
     fn cache_freshness(&self, key: Key, options: &ReadOptions<'_>) -> Option<Freshness> {
-        self.upstream.check_leader().ok()?;
+        self.upstream.check_leader().and_then(|()| self.join_term()).ok()?;
         let freshness = self.required_freshness(key, options);
         (!freshness.is_critical).then_some(freshness)
     }
@@ -262,13 +282,16 @@ impl Follower {
         edges: u32,
         options: &ReadOptions<'_>,
     ) -> Result<FillResponse, GraphError> {
-        self.upstream.check_leader()?;
+        let is_lapsed = self.upstream.check_leader().is_err();
+        self.join_term()?;
         let freshness = self.required_freshness(key, options);
         let now = self.clock.now();
         let remaining = options.deadline.at.since(now);
         let need = Requirement { edges, min_version: freshness.min_version };
         let result = if freshness.is_critical {
             self.read_critical(key, need, options).await
+        } else if is_lapsed && let Some(cached) = self.cache.fallback(key, need, now) {
+            Ok(cached)
         } else {
             let load = |need: Requirement| {
                 let fill =
@@ -280,12 +303,13 @@ impl Follower {
                 .await
                 .unwrap_or(Err(GraphError::DeadlineExceeded))
         };
-        let response = match result {
+        let mut response = match result {
             Err(error @ (GraphError::Unavailable { .. } | GraphError::Busy)) if !freshness.is_critical => {
                 self.cache.fallback(key, need, self.clock.now()).ok_or(error)?
             }
             result => result?,
         };
+        response.is_stale |= is_lapsed && !freshness.is_critical;
         if response.is_stale {
             // A ticket is a guarantee: fail instead of returning an older version.
             if response.state.version() < freshness.min_version || freshness.is_critical {

@@ -1,6 +1,6 @@
 //! Tails a shard's change stream and applies it to the follower's cache.
 //!
-//! A commit by any process wakes the task within milliseconds, and it also polls once a second. It starts at
+//! A commit by any process wakes the task; an idle shard is not read. It starts at
 //! the shard's current position after clearing the shard's cache entries, so no entry can miss a change. It
 //! saves its cursor at most once a second: the store retains changes that a cursor has not passed, and
 //! operators can see the lag.
@@ -19,8 +19,6 @@ use crate::limits::CHANGE_BATCH_MAX;
 use crate::storage::ChangeBatch;
 
 const CURSOR: &str = "follower-local";
-/// Poll interval, in case a wake-up is lost.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Minimum time between cursor saves.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,20 +44,22 @@ impl Follower {
         let mut tail = Tail { shard, from: None, saved: None };
         loop {
             let latest = *changed.borrow_and_update();
-            let pause = match self.poll_changes(&mut tail, latest).await {
+            let is_healthy = match self.poll_changes(&mut tail, latest).await {
                 Ok(PollOutcome::More) => continue,
-                Ok(PollOutcome::CaughtUp) => POLL_INTERVAL,
+                Ok(PollOutcome::CaughtUp) => true,
                 Err(error) => {
                     tracing::debug!(shard, %error, "cannot read the change stream");
-                    RETRY_DELAY
+                    false
                 }
             };
             self.save_cursor(&mut tail).await;
-            let is_healthy = pause == POLL_INTERVAL;
+            let is_saved = tail.saved.map(|(saved, _)| saved) >= tail.from;
+            let pause = if is_healthy { CURSOR_SAVE_INTERVAL } else { RETRY_DELAY };
             tokio::select! {
                 // After a failure, wait out the delay so that commits cannot make this loop spin.
                 _ = changed.changed(), if is_healthy => {}
-                awake = tasks.sleep(pause) => if !awake { return },
+                () = tokio::time::sleep(pause), if !(is_healthy && is_saved) => {}
+                _ = tasks.stopping() => return,
             }
         }
     }

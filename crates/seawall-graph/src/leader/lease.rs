@@ -7,9 +7,10 @@ use std::time::Duration;
 use seawall_cluster::election::{self, Election, Lease};
 use seawall_net::host::{Fault, Host, chain};
 use seawall_policy::deadline::Deadline;
+use seawall_store::Position;
+use tokio::sync::watch;
 
-use super::{Leader, ReleaseState, Term};
-use crate::degradation::Role;
+use super::{Leader, Term};
 use crate::storage::StorageError;
 
 /// Time allowed for reading or writing the schema at the start of a term.
@@ -17,13 +18,18 @@ const SCHEMA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Takes the lease if it is free, then keeps competing for it in the background.
 pub(crate) async fn start_election(leader: &Arc<Leader>, address: String, host: &Host) -> Result<(), Fault> {
-    let leader = leader.clone();
     let candidate = Candidate { leader: leader.clone() };
-    let mut election = Election::new(crate::NAME, candidate, Lease::new(address)?, host);
+    let (ours, leadership) = (Lease::new(address)?, leader.leadership.clone());
+    let mut election = Election::new(crate::NAME, candidate, ours, leadership, host);
     election.poll().await;
-    host.tasks.critical("graph-lease", async move {
-        election.run().await;
-        leader.release.send_replace(ReleaseState::Done);
+    host.tasks.critical("graph-lease", election.run());
+    let (mut statuses, degradation) = (leader.leadership.subscribe(), leader.degradation.clone());
+    degradation.set_status(statuses.borrow_and_update().clone());
+    host.tasks.critical("graph-role", async move {
+        while statuses.changed().await.is_ok() {
+            let status = statuses.borrow_and_update().clone();
+            degradation.set_status(status);
+        }
     });
     Ok(())
 }
@@ -38,6 +44,10 @@ impl election::Candidate for Candidate {
 
     async fn read(&self) -> Result<Option<Lease>, StorageError> {
         self.leader.storage.lease().await
+    }
+
+    fn changes(&self) -> watch::Receiver<Position> {
+        self.leader.storage.watch_position(0)
     }
 
     async fn swap(&self, new: &Lease, seen: Option<&Lease>) -> Result<bool, StorageError> {
@@ -60,7 +70,6 @@ impl election::Candidate for Candidate {
             return None;
         }
         leader.begin_term(term.clone());
-        leader.degradation.set_role(Role::Leading);
         let epoch = term.epochs.first().copied().unwrap_or_default().0;
         tracing::info!(epoch, "this process leads the graph");
         Some(term)
@@ -72,14 +81,5 @@ impl election::Candidate for Candidate {
 
     fn end_term(&self, term: Arc<Term>, _: bool) {
         self.leader.end_term(&term);
-        self.leader.degradation.set_role(Role::Standby);
-    }
-
-    fn follow(&self, _: Option<Lease>) {
-        self.leader.degradation.set_role(Role::Standby);
-    }
-
-    async fn resign(&self, _: Option<&Arc<Term>>) {
-        drop(self.leader.release.subscribe().wait_for(|release| *release != ReleaseState::Held).await);
     }
 }

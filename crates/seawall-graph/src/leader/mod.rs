@@ -8,7 +8,8 @@
 //!
 //! One process leads all shards of a data directory. It holds a lease (`lease`) and claims an epoch on each
 //! shard, so the database itself fences a late write from an earlier leader. Any other process returns
-//! [`GraphError::Standby`] to every request, and takes over when the leader stops.
+//! [`GraphError::Standby`] to every request, and takes over when the leader stops. A leader whose lease
+//! has lapsed keeps its term and its cache, but accepts no write; its follower marks every read as stale.
 //!
 //! ## Why the leader's cache is consistent
 //!
@@ -25,10 +26,11 @@ mod repair;
 mod schema;
 mod writes;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use seawall_cluster::leadership::Leadership;
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
@@ -70,14 +72,15 @@ pub struct Upstream(Arc<Leader>);
 
 /// Leads the shards of one data directory, or waits on standby.
 pub struct Leader {
-    pub(crate) storage: Storage,
+    storage: Storage,
     cache: Cache,
     schema: ArcSwap<CurrentSchema>,
     /// Serializes schema changes.
     schema_lock: tokio::sync::Mutex<()>,
     term: ArcSwapOption<Term>,
-    /// Whether `term` is set; checked on every request.
-    is_leader: AtomicBool,
+    /// The number of the current term, or 0 if `term` is not set; checked on every request.
+    term_number: AtomicU64,
+    leadership: Leadership,
     /// Incremented when a term begins or ends.
     term_changes: watch::Sender<u64>,
     degradation: Degradation,
@@ -88,20 +91,11 @@ pub struct Leader {
     tasks: Tasks,
     /// Per shard, the change-stream position applied to the cache.
     applied: Box<[AtomicU64]>,
-    release: watch::Sender<ReleaseState>,
+    /// Repair scans still needed for writes that may have been interrupted.
+    scans_due: AtomicU8,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     seed: u64,
-}
-
-/// Progress of releasing the lease at shutdown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReleaseState {
-    /// Not requested: the lease is held, or acquired once it is free.
-    Held,
-    Requested,
-    /// The lease was released, or never held.
-    Done,
 }
 
 /// A leadership term: from this process's claim until another process claims.
@@ -151,14 +145,15 @@ impl Leader {
             schema: ArcSwap::from_pointee(CurrentSchema::unsaved(schema, is_from_file)),
             schema_lock: tokio::sync::Mutex::new(()),
             term: ArcSwapOption::empty(),
-            is_leader: AtomicBool::new(false),
+            term_number: AtomicU64::new(0),
+            leadership: Leadership::new(host.clock.clone()),
             term_changes: watch::Sender::new(0),
             read_permits: ReadPermits::new(shards, config.store_reads_max),
             locks: StripedLocks::new(),
             cross_shard_permits: Arc::new(Semaphore::new(CROSS_SHARD_MAX)),
             tasks: host.tasks.clone(),
             applied: (0..shards).map(|_| AtomicU64::new(0)).collect(),
-            release: watch::Sender::new(ReleaseState::Held),
+            scans_due: AtomicU8::new(0),
             clock: host.clock.clone(),
             seed: host.seed,
             storage,
@@ -189,18 +184,6 @@ impl Leader {
         }
     }
 
-    /// Releases the lease for good, so the next leader need not wait for it to expire.
-    pub async fn release(&self) {
-        self.release.send_if_modified(|release| {
-            let is_held = *release == ReleaseState::Held;
-            if is_held {
-                *release = ReleaseState::Requested;
-            }
-            is_held
-        });
-        drop(self.release.subscribe().wait_for(|release| *release == ReleaseState::Done).await);
-    }
-
     /// Probes a degraded shard so that its recovery is detected.
     async fn probe(self: Arc<Leader>, shard: u32, tasks: Tasks) {
         while tasks.sleep(STEP_INTERVAL).await {
@@ -215,10 +198,19 @@ impl Leader {
     }
 
     fn check_leader(&self) -> Result<(), GraphError> {
-        if self.is_leader.load(Ordering::Acquire) { Ok(()) } else { Err(GraphError::Standby) }
+        self.term_number()?;
+        if self.leadership.is_held() { Ok(()) } else { Err(GraphError::Standby) }
+    }
+
+    /// Succeeds also while the lease has lapsed.
+    fn term_number(&self) -> Result<u64, GraphError> {
+        Some(self.term_number.load(Ordering::Acquire))
+            .filter(|number| *number != 0)
+            .ok_or(GraphError::Standby)
     }
 
     fn term(&self) -> Result<Arc<Term>, GraphError> {
+        self.check_leader()?;
         self.term.load_full().ok_or(GraphError::Standby)
     }
 
@@ -226,16 +218,18 @@ impl Leader {
         // Another leader may have written since these entries were cached.
         self.cache.invalidate_where(|_| true);
         self.term.store(Some(term));
-        self.is_leader.store(true, Ordering::Release);
+        self.term_changes.send_modify(|changes| {
+            *changes += 1;
+            self.term_number.store(*changes, Ordering::Release);
+        });
         self.metrics.terms.inc();
-        self.term_changes.send_modify(|term| *term += 1);
     }
 
     /// Ends `term` immediately. A later term is not affected.
     fn end_term(&self, term: &Term) {
         term.mark_lost();
         if self.term.load().as_ref().is_some_and(|current| std::ptr::eq(&**current, term)) {
-            self.is_leader.store(false, Ordering::Release);
+            self.term_number.store(0, Ordering::Release);
             self.term.store(None);
             self.term_changes.send_modify(|term| *term += 1);
         }
@@ -288,12 +282,29 @@ impl Leader {
 }
 
 impl Upstream {
-    /// Checks that this process is the leader.
+    pub(crate) fn shards(&self) -> &seawall_store::ShardSet {
+        &self.0.storage.set
+    }
+
+    /// Checks that this process is the leader and that its lease has not lapsed.
     ///
     /// # Errors
     /// [`GraphError::Standby`] if it is not.
     pub fn check_leader(&self) -> Result<(), GraphError> {
         self.0.check_leader()
+    }
+
+    /// A number that differs for every term of this process, whether or not its lease has lapsed.
+    ///
+    /// # Errors
+    /// [`GraphError::Standby`] outside a term.
+    pub fn term_number(&self) -> Result<u64, GraphError> {
+        self.0.term_number()
+    }
+
+    #[must_use]
+    pub fn leadership(&self) -> &Leadership {
+        &self.0.leadership
     }
 
     /// Reads a key's state from the leader's cache or the store.
@@ -427,7 +438,8 @@ impl Upstream {
         self.0.put_schema(new, deadline).await
     }
 
-    /// A page of a shard's objects in row order, for an export.
+    /// A page of a shard's objects in row order, for an export. It comes from the store, so the export
+    /// outlasts a hand-over.
     ///
     /// # Errors
     /// As [`Upstream::fill`].
@@ -437,7 +449,6 @@ impl Upstream {
         after: Option<Id>,
         max: usize,
     ) -> Result<Vec<Object>, GraphError> {
-        self.check_leader()?;
         self.0.read_store(shard, self.0.storage.page_objects(shard, after, max)).await
     }
 
@@ -451,7 +462,6 @@ impl Upstream {
         after: Option<(Id, AssocType, Id)>,
         max: usize,
     ) -> Result<Vec<(Id, AssocType, Edge)>, GraphError> {
-        self.check_leader()?;
         self.0.read_store(shard, self.0.storage.page_assocs(shard, after, max)).await
     }
 

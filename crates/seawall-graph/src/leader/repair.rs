@@ -2,8 +2,10 @@
 //!
 //! At the start of a term no write can still be in progress, so every intent is repaired. Later scans take
 //! only intents older than [`INTENT_AGE`]; younger ones are probably still in progress under their pair lock.
+//! They run only after a write or a scan has failed, so an idle leader sends no queries.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use seawall_net::tasks::Tasks;
 use seawall_policy::Wall;
@@ -15,21 +17,48 @@ use crate::call::GraphError;
 use crate::limits::{INTENT_AGE, REPAIR_MAX};
 use crate::storage::Intent;
 
+/// Scans after a failed write. Its intent is old enough by the second, or by the third if it was committed late.
+const SCANS_PER_FAILURE: u8 = 3;
+
+/// Schedules scans if a cross-shard write fails or panics.
+pub(super) struct RepairOnDrop<'a>(pub(super) Option<&'a Leader>);
+
+impl Drop for RepairOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|leader| leader.schedule_scans());
+    }
+}
+
 impl Leader {
-    /// Scans at the start of each term and periodically, until shutdown.
+    /// Scans at the start of each term and after failures, until shutdown.
     pub(super) async fn repair(self: Arc<Leader>, tasks: Tasks) {
         let mut term_changes = self.term_changes.subscribe();
         let mut is_new_term = true;
         loop {
             term_changes.mark_unchanged();
-            if let Ok(term) = self.term() {
-                self.scan_all(&term, is_new_term).await;
+            if is_new_term {
+                // A term begins just before its lease is published.
+                let mut statuses = self.leadership.subscribe();
+                drop(statuses.wait_for(|_| self.leadership.is_held()).await);
+            }
+            match self.term() {
+                Ok(term) if is_new_term || self.take_scan() => self.scan_all(&term, is_new_term).await,
+                Err(_) if is_new_term => self.schedule_scans(),
+                _ => {}
             }
             is_new_term = tokio::select! {
                 _ = term_changes.changed() => true,
                 awake = tasks.sleep(INTENT_AGE) => if awake { false } else { return },
             };
         }
+    }
+
+    fn schedule_scans(&self) {
+        self.scans_due.store(SCANS_PER_FAILURE, Ordering::Relaxed);
+    }
+
+    fn take_scan(&self) -> bool {
+        self.scans_due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |due| due.checked_sub(1)).is_ok()
     }
 
     async fn scan_all(&self, term: &Term, is_new_term: bool) {
@@ -48,6 +77,7 @@ impl Leader {
             Ok(intents) => intents,
             Err(error) => {
                 tracing::debug!(shard, %error, "cannot scan for interrupted writes");
+                self.schedule_scans();
                 return 0;
             }
         };
@@ -56,7 +86,8 @@ impl Leader {
             match self.complete(term, &intent).await {
                 Ok(()) => completed += 1,
                 Err(error) => {
-                    tracing::debug!(shard, %error, "cannot repair an interrupted write; will retry in the next scan")
+                    tracing::debug!(shard, %error, "cannot repair an interrupted write; will retry in the next scan");
+                    self.schedule_scans();
                 }
             }
         }

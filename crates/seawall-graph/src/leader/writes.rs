@@ -6,6 +6,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_policy::{Mono, Outcome};
 use tokio::sync::{MutexGuard, oneshot};
 
+use super::repair::RepairOnDrop;
 use super::{Leader, Term};
 use crate::call::{
     AssocType, Data, GraphError, Idempotency, Key, ObjectType, Placement, Version, Write, WriteRequest,
@@ -90,7 +91,11 @@ impl Leader {
         let (sender, receiver) = oneshot::channel();
         let leader = self.clone();
         self.tasks.connection("graph-write", async move {
+            let mut repair = RepairOnDrop(Some(&leader));
             let result = leader.commit(&term, &planned, key, deadline).await;
+            if result.is_ok() {
+                repair.0 = None;
+            }
             drop(permit);
             // The caller may have been cancelled.
             drop(sender.send(result));

@@ -93,7 +93,14 @@ impl Storage {
     /// # Errors
     /// See [`StorageError`]. The lease may still have been written; check with [`Storage::lease`].
     pub async fn acquire_lease(&self, new: &Lease, expected: Option<&Lease>) -> Result<bool, StorageError> {
-        match self.commit_unfenced(|hk| lease_op(hk, new, expected)).await {
+        let committed = if expected.is_some_and(|expected| expected.holder == new.holder) {
+            let (first, deadline) = (self.set.get(0), self.internal_deadline());
+            let renewal = unfenced(first.hk_min(), lease_op(first.hk_min(), new, expected));
+            Committed::from_written(first.write_unannounced(renewal, deadline.at).await)
+        } else {
+            self.commit_unfenced(|hk| lease_op(hk, new, expected)).await
+        };
+        match committed {
             Ok(_) => Ok(true),
             // A resubmission after an unknown outcome may conflict with its own first attempt.
             Err(CommitError::Conflict) => Ok(self.lease().await?.as_ref() == Some(new)),
@@ -140,9 +147,13 @@ impl Storage {
     async fn commit_unfenced(&self, op: impl Fn(i64) -> Op) -> Result<Committed, CommitError> {
         let first = self.set.get(0);
         let hk = first.hk_min();
-        let build = || Batch { hk, key: None, owned: None, ops: vec![op(hk)], tell: Vec::new() };
+        let build = || unfenced(hk, op(hk));
         self.commit(first, self.internal_deadline(), true, build).await.0
     }
+}
+
+fn unfenced(hk: i64, op: Op) -> Batch {
+    Batch { hk, key: None, owned: None, ops: vec![op], tell: Vec::new() }
 }
 
 fn lease_op(hk: i64, new: &Lease, expected: Option<&Lease>) -> Op {

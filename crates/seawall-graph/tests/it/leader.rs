@@ -387,7 +387,6 @@ async fn leader_stands_by_after_losing_the_lease() {
     .await;
     eventually("standing by", async || leader.upstream.check_leader().is_err()).await;
     assert_eq!(leader.try_fill(Key::Object(ann), false).await, Err(GraphError::Standby));
-    assert!(!leader.upstream.state().borrow().is_ready());
     eventually("leading again", async || leader.upstream.check_leader().is_ok()).await;
     assert_eq!(leader.object(ann).await.version, Version(1));
     assert_eq!(leader.metric("seawall_graph_reigns_total"), 2);

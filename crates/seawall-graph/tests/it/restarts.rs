@@ -65,17 +65,18 @@ async fn cache_metrics_and_shard_status_are_reported() {
 }
 
 #[tokio::test]
-async fn standby_rejects_on_both_ports_then_takes_over() {
+async fn standby_forwards_http_and_names_the_leader_on_resp_then_takes_over() {
     let dir = tempdir().unwrap();
     let first = Process::start(config(1), dir.path()).await;
     let second = Process::start(config(1), dir.path()).await;
-    second.wait_for_state("starting: standing by").await;
-    let ann = add(&first, "ann").await;
-    let (status, problem) = second.request("GET", &format!("/v1/objects/{ann}"), "").await;
-    assert_eq!(status, 503, "{problem}");
-    assert!(problem.to_string().contains("standby"), "{problem}");
-    assert!(second.redis(&format!("ASSOC.COUNT {ann} follows")).await.starts_with("-LOADING"));
-    assert_eq!(second.request("GET", "/-/ready", "").await.0, 503);
+    second.wait_for_state("degraded: standby").await;
+    let ann = add(&second, "ann").await;
+    assert_eq!(first.request("GET", &format!("/v1/objects/{ann}"), "").await.0, 200);
+    let refusal = second.redis(&format!("ASSOC.COUNT {ann} follows")).await;
+    assert_eq!(refusal, format!("-LOADING this process is a standby; the leader is {}", first.resp));
+    let (status, ready) = second.request("GET", "/-/ready", "").await;
+    assert_eq!((status, &ready["ready"]), (200, &json!(true)));
+    assert_eq!(ready["state"], format!("standby: forwarding to the leader at {}", first.http));
     first.stop().await;
     second.wait_for_state("ready").await;
     assert_eq!(second.request("GET", &format!("/v1/objects/{ann}"), "").await.0, 200);
