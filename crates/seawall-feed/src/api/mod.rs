@@ -28,7 +28,6 @@ use axum::{Json, Router};
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use seawall_net::host::State;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
@@ -42,7 +41,6 @@ use utoipa::IntoParams;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::problems::{bad_request, problem};
-use crate::election::STANDBY;
 use crate::error::FeedError;
 use crate::id::Id;
 use crate::service::{ListCursor, PAGE_SIZE, PAGE_SIZE_MAX, Service};
@@ -59,8 +57,8 @@ const GRAPH_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// State shared by all handlers.
 pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
-    /// Readiness of this process.
-    pub(crate) state: watch::Receiver<State>,
+    /// Whether the graph has been usable since this process started.
+    pub(crate) has_found_graph: watch::Receiver<bool>,
     pub(crate) operator_tokens: Arc<[String]>,
     /// Maximum request body size.
     pub(crate) body_max: usize,
@@ -111,13 +109,8 @@ impl FromRequest<Arc<Api>> for ApiCall {
 
     /// Splits the request, or rejects it if this process is not ready.
     async fn from_request(request: Request, api: &Arc<Api>) -> Result<Self, Problem> {
-        match &*api.state.borrow() {
-            state if state.is_ready() => {}
-            // Not a standby: the graph has not been discovered yet.
-            state @ State::Starting(_) if *state != STANDBY => {
-                return Err(problem(FeedError::Unavailable { retry_after: GRAPH_RETRY_AFTER }));
-            }
-            _ => return Err(problem(FeedError::Standby)),
+        if !*api.has_found_graph.borrow() {
+            return Err(problem(FeedError::Unavailable { retry_after: GRAPH_RETRY_AFTER }));
         }
         let (parts, body) = request.into_parts();
         // The server normally inserts the deadline.
