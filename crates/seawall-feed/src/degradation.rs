@@ -120,6 +120,7 @@ impl Signals {
 pub struct Degradation(Arc<Inner>);
 
 struct Inner {
+    policy: Policy,
     core: Mutex<(Core, Signals)>,
     effects: watch::Sender<Effects>,
 }
@@ -138,8 +139,8 @@ impl Degradation {
     /// Starts at level 0.
     #[must_use]
     pub fn new(policy: Policy, now: Mono) -> Degradation {
-        let core = Mutex::new((Core::new(policy, now), Signals::default()));
-        Degradation(Arc::new(Inner { core, effects: watch::Sender::default() }))
+        let core = Mutex::new((Core::new(policy.clone(), now), Signals::default()));
+        Degradation(Arc::new(Inner { policy, core, effects: watch::Sender::default() }))
     }
 
     #[must_use]
@@ -158,6 +159,15 @@ impl Degradation {
     /// failures, such as clearing the cache.
     pub fn restart_grace(&self, now: Mono) {
         lock(&self.0.core).0.restart_grace(now);
+    }
+
+    /// Ends every level that is not pinned, without its hold time. A level whose cause persists starts again.
+    pub fn reset(&self, now: Mono) {
+        let mut guard = lock(&self.0.core);
+        if guard.0.pinned_level().is_none() {
+            *guard = (Core::new(self.0.policy.clone(), now), Signals::default());
+            self.apply(&mut guard, now);
+        }
     }
 
     /// Pins a level (0 for normal operation), or unpins with `None`. Takes effect before it returns and lasts

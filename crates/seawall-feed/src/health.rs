@@ -7,18 +7,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
+use http::header::AUTHORIZATION;
 use seawall_cluster::{Discovery, Snapshot};
+use seawall_net::access::Tokens;
 use seawall_net::client::Client;
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
-use seawall_policy::deadline::Deadline;
 use seawall_policy::signal::Share;
 use seawall_policy::{Clock, Mono};
+use seawall_store::Position;
 use serde::Deserialize;
 use tokio::sync::watch;
 
 use crate::cache::{CacheNode, CacheStats, FeedCache};
 use crate::degradation::{Degradation, Signals};
+use crate::graph::Graph;
 use crate::home::rank::RankerClient;
 use crate::metrics::Metrics;
 use crate::rank::CandidateSignals;
@@ -28,14 +31,16 @@ use crate::storage::Storage;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Registry name of the service that reports the graph's shard health.
 const GRAPH_SERVICE: &str = "graph";
-/// Timeout of a health request or ranker probe.
+/// Timeout of a health request.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum size of the shard report: enough for 1,000 shards.
 const REPORT_MAX: usize = 1 << 20;
-/// A graph unreachable for this long counts as down. A shorter gap may be a restart.
+/// A graph or shard unreachable for this long counts as down. A shorter gap may be a restart or a failover.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// Probes per step to a degraded ranker. Detecting recovery takes 20 samples in 10 s; this leaves a margin.
 const PROBES: usize = 3;
+/// The graph's degradation level at which a shard rejects writes.
+const READ_ONLY_LEVEL: u8 = 3;
 
 pub(crate) struct HealthMonitor {
     pub(crate) degradation: Degradation,
@@ -44,8 +49,10 @@ pub(crate) struct HealthMonitor {
     pub(crate) storage: Storage,
     pub(crate) metrics: Metrics,
     graphs: watch::Receiver<Snapshot>,
-    /// Whether a RESP endpoint of the graph is known.
-    has_graph: watch::Receiver<bool>,
+    /// The instance to ask for the shards' health; advanced after a failure.
+    graph_index: usize,
+    graph: Graph,
+    tokens: Arc<Tokens>,
     client: Client,
     clock: Arc<dyn Clock>,
     hit_ratio: Share,
@@ -53,6 +60,12 @@ pub(crate) struct HealthMonitor {
     sparse_hit_ratio: Share,
     last_stats: CacheStats,
     graph_last_seen: Mono,
+    /// When every shard of the graph was last seen readable.
+    shards_last_readable: Mono,
+    /// Whether the whole graph has been down since it was last healthy.
+    was_down: bool,
+    /// Per shard, its commits and the length of its queue. An idle shard is not counted again.
+    queues: Vec<(watch::Receiver<Position>, u64)>,
 }
 
 #[derive(Deserialize)]
@@ -68,10 +81,9 @@ struct ShardHealth {
 }
 
 impl ShardHealth {
-    /// Checks the read breaker too: on a dead shard it opens after 5 calls, before the 200 that the level
-    /// needs. Ignores the write breaker: only writes close it, and level 3 blocks them all.
-    fn is_degraded(&self) -> bool {
-        self.level > 0 || self.reads != "closed"
+    /// Ignores the write breaker: only writes close it, and the feed's level 3 blocks them all.
+    fn is_unreadable(&self) -> bool {
+        self.reads != "closed"
     }
 }
 
@@ -79,18 +91,28 @@ impl HealthMonitor {
     pub(crate) fn new(
         (degradation, ranker, cache, storage): (Degradation, Arc<RankerClient>, Arc<FeedCache>, Storage),
         metrics: Metrics,
-        has_graph: watch::Receiver<bool>,
+        graph: Graph,
         discovery: &Discovery,
         host: &Host,
     ) -> HealthMonitor {
+        let queue = |shard| {
+            let mut commits = storage.changed(shard);
+            commits.mark_changed();
+            (commits, 0)
+        };
         HealthMonitor {
+            queues: (0..storage.shards()).map(queue).collect(),
             degradation,
             ranker,
             cache,
             storage,
             metrics,
             graphs: discovery.watch(GRAPH_SERVICE),
-            has_graph,
+            graph_index: 0,
+            graph,
+            tokens: host.node().tokens.clone(),
+            shards_last_readable: host.clock.now(),
+            was_down: false,
             client: Client::for_peers(host),
             graph_last_seen: host.clock.now(),
             clock: host.clock.clone(),
@@ -113,6 +135,11 @@ impl HealthMonitor {
         }
         let degraded = self.degraded_ratio().await;
         let now = self.clock.now();
+        // A level's hold time protects a graph that is struggling. One that was gone and is back needs none.
+        if degraded == Some(0.0) && std::mem::take(&mut self.was_down) {
+            tracing::info!("the graph is back; ending the degradation levels");
+            self.degradation.reset(now);
+        }
         let stats = self.cache.stats();
         let hits = stats.hits - self.last_stats.hits;
         let lookups = hits + stats.misses - self.last_stats.misses;
@@ -137,45 +164,63 @@ impl HealthMonitor {
 
         self.metrics.record_cache_stats(stats);
         self.metrics.level.set(i64::from(effects.level));
-        let mut waiting = 0;
-        for shard in 0..self.storage.shards() {
-            waiting += self.storage.queue_len(shard).await.unwrap_or_default();
+        for (shard, (commits, len)) in (0..).zip(&mut self.queues) {
+            if commits.has_changed().unwrap_or(true) {
+                commits.mark_unchanged();
+                let Ok(counted) = self.storage.queue_len(shard).await else {
+                    // Each further shard could take as long to fail, and delay the next step.
+                    commits.mark_changed();
+                    break;
+                };
+                *len = counted;
+            }
         }
+        let waiting: u64 = self.queues.iter().map(|(_, len)| len).sum();
         self.metrics.jobs_waiting.set(i64::try_from(waiting).unwrap_or(i64::MAX));
     }
 
     /// Returns the fraction of the graph's shards that are degraded.
     async fn degraded_ratio(&mut self) -> Option<f64> {
-        let addr: Option<SocketAddr> = self.graphs.borrow().instances.first().map(|instance| instance.addr);
-        let shards = match addr {
-            Some(addr) => self.fetch_shards(addr).await,
+        let instances = self.graphs.borrow().instances.clone();
+        let shards = match instances.get(self.graph_index % instances.len().max(1)) {
+            Some(instance) => self.fetch_shards(instance.addr).await,
             None => None,
         };
         let now = self.clock.now();
-        if addr.is_none() && *self.has_graph.borrow() {
-            // The graph serves RESP but has no registered health endpoint.
-            self.graph_last_seen = now;
-        }
-        match shards.filter(|shards| !shards.is_empty()) {
-            Some(shards) => {
+        let Some(shards) = shards.filter(|shards| !shards.is_empty()) else {
+            self.graph_index = self.graph_index.wrapping_add(1);
+            if self.graph.problem().is_none() {
+                // The graph serves RESP, but has no health endpoint that responds.
                 self.graph_last_seen = now;
-                Some(shards.iter().filter(|shard| shard.is_degraded()).count() as f64 / shards.len() as f64)
+                return self.was_down.then_some(0.0);
             }
-            None => (now.since(self.graph_last_seen) >= DOWN_AFTER).then_some(1.0),
+            let is_down = now.since(self.graph_last_seen) >= DOWN_AFTER;
+            self.was_down |= is_down;
+            return is_down.then_some(1.0);
+        };
+        self.graph_last_seen = now;
+        if !shards.iter().any(ShardHealth::is_unreadable) {
+            self.shards_last_readable = now;
         }
+        let is_lasting = now.since(self.shards_last_readable) >= DOWN_AFTER;
+        self.was_down |= is_lasting && shards.iter().all(ShardHealth::is_unreadable);
+        let is_degraded =
+            |shard: &&ShardHealth| shard.level >= READ_ONLY_LEVEL || is_lasting && shard.is_unreadable();
+        Some(shards.iter().filter(is_degraded).count() as f64 / shards.len() as f64)
     }
 
     async fn fetch_shards(&self, addr: SocketAddr) -> Option<Vec<ShardHealth>> {
-        let request = Request::get("/v1/shards").header("host", GRAPH_SERVICE).body(Bytes::new()).ok()?;
+        let mut request = Request::get("/v1/shards").header("host", GRAPH_SERVICE);
+        if let Some(token) = self.tokens.credential() {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request.body(Bytes::new()).ok()?;
         let response = self.client.call(addr, request, TIMEOUT, REPORT_MAX).await.ok()?;
         serde_json::from_slice::<ShardReport>(response.body()).ok().map(|report| report.shards)
     }
 
     async fn probe_ranker(&self) {
         let request = RankRequest { now: 1, candidates: vec![CandidateSignals::default()], explain: None };
-        for _ in 0..PROBES {
-            let deadline = Deadline::after(self.clock.now(), TIMEOUT);
-            drop(self.ranker.rank(&request, deadline).await);
-        }
+        self.ranker.probe(&request, PROBES).await;
     }
 }

@@ -46,18 +46,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seawall_cluster::election::{Election, Lease};
-use seawall_cluster::{Deps, Discovery, Registration};
+use seawall_cluster::forward::Forwarder;
+use seawall_cluster::leadership::{Leadership, Role};
+use seawall_cluster::{Deps, Discovery, Registration, peers};
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
-use seawall_net::ops::Ops;
+use seawall_net::ops::{Condition, Ops};
 use seawall_net::server::{Limits, Server};
 use tokio::sync::watch;
 
 use crate::api::Api;
 use crate::cache::{FeedCache, Ttls};
 use crate::degradation::Degradation;
-use crate::election::{Candidate, STANDBY};
+use crate::election::Candidate;
 use crate::fanout::Worker;
 use crate::graph::Graph;
 use crate::health::HealthMonitor;
@@ -99,7 +101,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let models = watch_models(&storage, &host).await;
     let ranker_server = Server {
         exchange: Arc::new(stack::PortHandler),
-        general: rank::server::router(models),
+        general: peers::restrict(rank::server::router(models), "/", &host),
         admission: config.listener.admission(&host),
         limits: Limits { deadline: config.rank_timeout, ..Limits::default() },
         ops: None,
@@ -149,24 +151,18 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         host.seed,
     );
 
-    let (leader_sender, is_leader) = watch::channel(false);
-    let (drained, is_drained) = watch::channel(false);
-    let candidate = Candidate {
-        storage: storage.clone(),
-        tasks: host.tasks.clone(),
-        is_leader: leader_sender,
-        is_drained,
-    };
-    let mut election = Election::new(NAME, candidate, Lease::new(addr.to_string())?, &host);
+    let leadership = Leadership::new(clock.clone());
+    let candidate = Candidate { storage: storage.clone(), cache: cache.clone() };
+    let mut election =
+        Election::new(NAME, candidate, Lease::new(addr.to_string())?, leadership.clone(), &host);
     election.poll().await;
-    let has_graph = graph.has_instances();
-    let state = publish_state(is_leader.clone(), graph.has_instances(), degradation.clone(), &host);
+    host.tasks.critical("feed-lease", election.run());
+    let state = publish_state(leadership.clone(), graph.clone(), degradation.clone(), &host);
     let (discovery, state) = discovery.for_store(NAME, addr, &storage.shards, state).await?;
-    host.tasks.critical("feed-lease", async move { election.run().await });
 
     let worker = Arc::new(Worker {
         storage: storage.clone(),
-        graph,
+        graph: graph.clone(),
         cache: cache.clone(),
         home_feeds,
         metrics: metrics.clone(),
@@ -175,36 +171,36 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         drop_fanout: host.plants.has("drop-fanout"),
     });
     for shard in 0..config.shards {
-        host.tasks
-            .critical("feed-worker", run_worker(worker.clone(), shard, is_leader.clone(), host.clone()));
+        host.tasks.critical("feed-worker", run_worker(worker.clone(), shard, leadership.clone()));
     }
     let monitored = (degradation, ranker, cache, storage);
-    let monitor = HealthMonitor::new(monitored, metrics.clone(), has_graph, &discovery, &host);
+    let monitor = HealthMonitor::new(monitored, metrics.clone(), graph.clone(), &discovery, &host);
     host.tasks.critical("feed-vitals", monitor.run(host.tasks.clone()));
 
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let api = Arc::new(Api {
         service,
-        state: state.clone(),
+        has_found_graph: graph.has_been_usable(),
         operator_tokens: host.listeners.exposure().tokens.clone(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),
     });
+    let forwarder = Forwarder::new(leadership.clone(), &host).with_instances(discovery.watch(NAME), addr);
+    let election = leadership.clone();
     let server = Server {
         exchange: Arc::new(stack::PortHandler),
-        general: stack::router(&api, &config, metrics.request_queue_depth.clone(), &host),
+        general: forwarder.wrap(stack::router(&api, &config, metrics.request_queue_depth.clone(), &host)),
         admission,
         limits: config.listener.limits(),
-        ops: Some(Ops::new(NAME, state.clone(), &host)),
+        ops: Some(Ops::new(NAME, state.clone(), &host).with_check(move || condition(&election, &graph))),
     };
     let serving = host.clone();
     host.tasks.critical("feed-serve", async move {
         let (api_drain, ranker_drain) =
             tokio::join!(server.serve(bound, &serving), ranker_server.serve(ranker_bound, &serving));
-        // Release the lease after the last response, so the next process need not wait for it to expire.
-        drained.send_replace(true);
-        drained.closed().await;
+        // Without a standby to hand over to, the lease was kept until now.
+        leadership.resign().await;
         serving.tasks.finish(End::Stopped(Drained { left: api_drain.left + ranker_drain.left }));
     });
 
@@ -220,23 +216,19 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             _ = tasks.stopping() => {}
         }
     });
-    let endpoint = Endpoint { what: "feed", addr, try_it: format!("open http://{addr}/ in a browser") };
+    let try_it = format!("open {}://{addr}/ in a browser", host.node().scheme());
+    let endpoint = Endpoint { what: "feed", addr, try_it };
     Ok(Running::new(vec![endpoint], state, &host.tasks))
 }
 
 /// Runs the worker on one shard's queue whenever this process holds the lease.
-async fn run_worker(worker: Arc<Worker>, shard: u32, mut is_leader: watch::Receiver<bool>, host: Host) {
-    loop {
+async fn run_worker(worker: Arc<Worker>, shard: u32, leadership: Leadership) {
+    let mut statuses = leadership.subscribe();
+    while statuses.wait_for(|status| status.role == Role::Leader).await.is_ok() {
         tokio::select! {
-            serving = is_leader.wait_for(|is_leader| *is_leader) => if serving.is_err() { return },
-            _ = host.tasks.stopping() => return,
-        }
-        // Another process may have consumed jobs meanwhile, and our cached feeds lack the posts it delivered.
-        worker.cache.nodes().for_each(cache::CacheNode::clear);
-        let mut leadership = is_leader.clone();
-        tokio::select! {
-            () = worker.clone().run(shard, host.tasks.clone()) => return,
-            _ = leadership.wait_for(|is_leader| !*is_leader) => {}
+            () = worker.clone().run(shard) => {}
+            // Any change, because the next term may have begun by the time this task runs.
+            _ = statuses.changed() => {}
         }
     }
 }
@@ -247,13 +239,16 @@ async fn watch_models(storage: &Storage, host: &Host) -> watch::Receiver<Arc<Ver
     let (sender, models) = watch::channel(initial);
     let (storage, tasks) = (storage.clone(), host.tasks.clone());
     let mut changed = storage.changed(0);
+    // The first load may have failed, or missed a commit.
+    changed.mark_changed();
     host.tasks.critical("feed-models", async move {
         // Poll at an interval: a busy store changes constantly, the model rarely.
         while tasks.sleep(REFRESH_INTERVAL).await {
             if changed.has_changed().unwrap_or(true) {
                 changed.borrow_and_update();
-                if let Some(latest) = load_model(&storage).await {
-                    send_if_changed(&sender, latest);
+                match load_model(&storage).await {
+                    Some(latest) => send_if_changed(&sender, latest),
+                    None => changed.mark_changed(),
                 }
             }
         }
@@ -284,31 +279,37 @@ async fn load_model(storage: &Storage) -> Option<Arc<VersionedModel>> {
     }
 }
 
-/// Publishes the state for `/-/ready`: standby, or the degradation state. The process is not ready until it
-/// first discovers a graph; losing the graph later is a degradation level.
+/// What `/-/ready` reports unless this process leads and can use the graph.
+fn condition(leadership: &Leadership, graph: &Graph) -> Option<Condition> {
+    let status = leadership.status();
+    match graph.problem().filter(|_| status.problem.is_none()) {
+        Some(problem) => Some(Condition::NotReady(format!("cannot use the graph: {problem}"))),
+        None => status.condition(),
+    }
+}
+
+/// Publishes the state of the graph, else of the election, else of the degradation policy.
 fn publish_state(
-    mut is_leader: watch::Receiver<bool>,
-    mut graph: watch::Receiver<bool>,
+    leadership: Leadership,
+    graph: Graph,
     degradation: Degradation,
     host: &Host,
 ) -> watch::Receiver<State> {
-    let mut has_graph = *graph.borrow_and_update();
-    let current_state = move |is_leader: bool, has_graph: bool| match (is_leader, has_graph) {
-        (false, _) => STANDBY,
-        (true, false) => State::Starting("discovering the graph"),
-        (true, true) => degradation.state(),
+    let (mut statuses, mut graph_changes) = (leadership.subscribe(), graph.subscribe());
+    let current_state = move || match graph.problem() {
+        Some(_) => State::Starting("waiting for the graph"),
+        None => leadership.status().state().unwrap_or_else(|| degradation.state()),
     };
-    let (sender, state) = watch::channel(current_state(*is_leader.borrow_and_update(), has_graph));
+    let (sender, state) = watch::channel(current_state());
     let tasks = host.tasks.clone();
     host.tasks.critical("feed-state", async move {
         loop {
             tokio::select! {
-                _ = is_leader.changed() => {}
-                _ = graph.changed() => {}
+                Ok(()) = statuses.changed() => {}
+                Ok(()) = graph_changes.changed() => {}
                 is_running = tasks.sleep(REFRESH_INTERVAL) => if !is_running { return },
             }
-            has_graph |= *graph.borrow_and_update();
-            send_if_changed(&sender, current_state(*is_leader.borrow_and_update(), has_graph));
+            send_if_changed(&sender, current_state());
         }
     });
     state

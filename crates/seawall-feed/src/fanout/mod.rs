@@ -23,7 +23,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 use seawall_net::resp::client::Pipeline;
-use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 
@@ -36,7 +35,8 @@ use crate::id::Id;
 use crate::metrics::Metrics;
 use crate::rank::DecayedCounts;
 use crate::storage::{
-    Job, JobOutcome, NotificationKind, Priority, QueueCursor, QueuedJob, Storage, StoredNotification,
+    Job, JobOutcome, NotificationKind, Priority, QueueCursor, QueuedJob, Storage, StorageError,
+    StoredNotification,
 };
 use crate::time::Timestamp;
 
@@ -54,8 +54,8 @@ const READERS_PER_PUSH: usize = 1_000;
 /// crossed it do not fetch their posts yet.
 const CELEBRITY_MARGIN: f64 = 1.1;
 const JOB_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay before the queue is read again without a change signal, or after an error.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before the queue is read again after a failure. Otherwise only a commit wakes the worker.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct Worker {
     pub storage: Storage,
@@ -73,33 +73,32 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Processes one shard's queue until the system stops.
-    pub async fn run(self: Arc<Worker>, shard: u32, tasks: Tasks) {
+    /// Processes one shard's queue until it is cancelled.
+    pub async fn run(self: Arc<Worker>, shard: u32) {
         let mut changed = self.storage.changed(shard);
         loop {
             changed.borrow_and_update();
             // Failed jobs are skipped and retried on the next pass over the queue.
             let mut cursor = QueueCursor::default();
-            while self.run_batch(shard, &mut cursor).await {}
+            let mut progress = Ok(true);
+            while progress == Ok(true) {
+                progress = self.run_batch(shard, &mut cursor).await;
+            }
+            let has_failed = progress.is_err() || cursor != QueueCursor::default();
             tokio::select! {
                 _ = changed.changed() => {}
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-                _ = tasks.stopping() => return,
+                () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
             }
         }
     }
 
-    /// Runs one batch of the most urgent jobs. Returns false if the queue is empty or fails.
-    async fn run_batch(&self, shard: u32, cursor: &mut QueueCursor) -> bool {
-        let jobs = match self.storage.next_jobs(shard, *cursor, BATCH_SIZE).await {
-            Ok(jobs) => jobs,
-            Err(error) => {
-                tracing::warn!(shard, %error, "cannot read the job queue; will retry");
-                return false;
-            }
-        };
+    /// Runs one batch of the most urgent jobs. Returns false if the queue is empty.
+    async fn run_batch(&self, shard: u32, cursor: &mut QueueCursor) -> Result<bool, StorageError> {
+        let jobs = self.storage.next_jobs(shard, *cursor, BATCH_SIZE).await;
+        let jobs =
+            jobs.inspect_err(|error| tracing::warn!(shard, %error, "cannot read the job queue; will retry"))?;
         if jobs.is_empty() {
-            return false;
+            return Ok(false);
         }
         // With a backlog, deliver to online readers first.
         let has_backlog = jobs.len() == BATCH_SIZE;
@@ -119,14 +118,14 @@ impl Worker {
             }
         }
         if completed.is_empty() {
-            return true;
+            return Ok(true);
         }
         if let Err(error) = self.storage.finish_jobs(shard, &completed).await {
             tracing::warn!(shard, %error, "cannot update the job queue; completed jobs will run again");
-            return false;
+            return Err(error);
         }
         self.metrics.jobs_done.inc_by(completed.len() as u64);
-        true
+        Ok(true)
     }
 
     /// Runs one job. Returns `None` if it must be retried.

@@ -1,8 +1,8 @@
-//! RESP client for the graph, with connection pools, circuit breakers and retries.
+//! RESP client for the graph, with connection pools and retries.
 //!
 //! ```text
 //! read ──────► 2 connections, many pipelines at a time ──────┐
-//! read_bulk ─► 4 connections, so long reads block no page ───┼─► an instance whose breaker allows it
+//! read_bulk ─► 4 connections, so long reads block no page ───┼─► the leader, which `locator` finds
 //! write ─────► 16 connections, so a commit blocks only one ──┘
 //! ```
 //!
@@ -10,28 +10,26 @@
 //! connection would wait for the disk. Writes therefore have their own connections: as many as one group
 //! commit of the graph can batch, plus a margin.
 //!
-//! Failed reads are retried up to three times. Writes are retried up to twice and must be idempotent.
+//! Failed reads are retried up to three times. Writes are retried up to twice and must be idempotent. While the
+//! leader changes, calls wait for the next one; while there is none to wait for, they fail at once.
 
 pub mod changes;
+mod connections;
 mod decode;
+mod locator;
 pub mod query;
 mod write;
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seawall_cluster::Discovery;
-use seawall_cluster::pool::{Pool, Selection};
 use seawall_net::host::Host;
-use seawall_net::resp::client::{Connection, Pipeline, PipelineError, PipelineReplies};
+use seawall_net::resp::client::{Pipeline, PipelineReplies};
 use seawall_net::resp::{Replies, Value};
-use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::retry::{self, Next};
-use seawall_policy::{Clock, Outcome, Rng, breaker};
+use seawall_policy::{Clock, Outcome, Rng};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -44,17 +42,18 @@ pub use decode::{
 };
 pub use write::RequestKey;
 
+use connections::{Connections, RequestClass};
 use decode::array;
+use locator::{Link, Locator};
 
 /// Registry name of the graph's RESP port.
 const SERVICE: &str = "graph-resp";
-/// Read connections per instance.
-const READ_CONNECTIONS: usize = 2;
-/// Connections per instance for long or background reads.
-const BULK_CONNECTIONS: usize = 4;
-/// Write connections per instance, which bounds concurrent writes.
-const WRITE_CONNECTIONS: usize = 16;
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a call waits for the graph's next leader. A hand-over takes about a second.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The end of a deadline that is not spent on that wait, so that the caller can still fall back.
+const FALLBACK_RESERVE: Duration = Duration::from_millis(500);
+/// Pause before a call that no leader received is sent again.
+const RESEND_DELAY: Duration = Duration::from_millis(20);
 /// Timeout per attempt. A cached page takes 0.1 ms; a busy store reading from disk takes tens of
 /// milliseconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,38 +65,12 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub struct Graph(Arc<Inner>);
 
 struct Inner {
-    instances: Pool,
-    connections: Mutex<HashMap<SocketAddr, Arc<Connections>>>,
-    tasks: Tasks,
+    locator: Arc<Locator>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
     read_retry: retry::Policy,
     write_retry: retry::Policy,
     budget: retry::Budget,
-    /// Whether any instance is known.
-    has_instances: watch::Sender<bool>,
-}
-
-#[derive(Default)]
-struct Connections {
-    reads: [LazyConnection; READ_CONNECTIONS],
-    /// For reads served from memory, so that they never queue behind disk reads.
-    cached: LazyConnection,
-    bulk: [LazyConnection; BULK_CONNECTIONS],
-    writes: [LazyConnection; WRITE_CONNECTIONS],
-    next_index: AtomicUsize,
-}
-
-/// One connection, opened on first use and reopened after a failure.
-#[derive(Default)]
-struct LazyConnection(tokio::sync::Mutex<Option<Connection>>);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RequestClass {
-    Read,
-    Cached,
-    Bulk,
-    Write,
 }
 
 struct AttemptError {
@@ -112,42 +85,31 @@ impl Graph {
     /// Creates a client that tracks the graph's instances in the registry.
     #[must_use]
     pub fn new(discovery: &Discovery, host: &Host) -> Graph {
-        let graph = Graph(Arc::new(Inner {
-            instances: Pool::new(breaker::Policy::failure_count_slow_close()),
-            connections: Mutex::default(),
-            tasks: host.tasks.clone(),
+        Graph(Arc::new(Inner {
+            locator: Locator::start(discovery.watch(SERVICE), host),
             clock: host.clock.clone(),
             rng: Mutex::new(Rng::new(host.seed)),
             read_retry: retry::Policy::fast_read(),
             write_retry: retry::Policy { below_a_retry: true, ..retry::Policy::idempotent_write() },
             budget: retry::Budget::new(retry::BudgetPolicy::default()),
-            has_instances: watch::Sender::new(false),
-        }));
-        let (mut snapshots, this, tasks) = (discovery.watch(SERVICE), graph.clone(), host.tasks.clone());
-        this.update_instances(&snapshots.borrow_and_update());
-        host.tasks.critical("feed-graphs", async move {
-            loop {
-                tokio::select! {
-                    changed = snapshots.changed() => if changed.is_err() { return },
-                    _ = tasks.stopping() => return,
-                }
-                this.update_instances(&snapshots.borrow_and_update());
-            }
-        });
-        graph
+        }))
     }
 
-    fn update_instances(&self, snapshot: &seawall_cluster::Snapshot) {
-        let addrs: Vec<SocketAddr> = snapshot.instances.iter().map(|instance| instance.addr).collect();
-        lock(&self.0.connections).retain(|addr, _| addrs.contains(addr));
-        self.0.has_instances.send_replace(!addrs.is_empty());
-        self.0.instances.set(addrs);
-    }
-
-    /// Watches whether any graph instance is known.
+    /// Why the graph cannot be used, if it cannot. A change of leader in progress does not count.
     #[must_use]
-    pub fn has_instances(&self) -> watch::Receiver<bool> {
-        self.0.has_instances.subscribe()
+    pub fn problem(&self) -> Option<Arc<str>> {
+        self.0.locator.problem()
+    }
+
+    /// Notifies when [`Graph::problem`] may have changed.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Link> {
+        self.0.locator.subscribe()
+    }
+
+    /// Watches whether a leader has ever been found.
+    #[must_use]
+    pub fn has_been_usable(&self) -> watch::Receiver<bool> {
+        self.0.locator.has_found()
     }
 
     /// Sends a read-only pipeline. The caller must check the replies for errors of individual commands.
@@ -204,34 +166,35 @@ impl Graph {
     ) -> Result<PipelineReplies, FeedError> {
         let policy = if class == RequestClass::Write { &self.0.write_retry } else { &self.0.read_retry };
         let (start, mut attempts, mut may_be_applied) = (self.0.clock.now(), 0, false);
-        let mut tried: Vec<SocketAddr> = Vec::new();
+        let wait_until =
+            start + deadline.remaining(start).saturating_sub(FALLBACK_RESERVE).min(LEADER_WAIT_MAX);
         self.0.budget.deposit(start);
         loop {
-            let now = self.0.clock.now();
-            let remaining = deadline.remaining(now);
+            let leader = self.0.locator.leader(wait_until.since(self.0.clock.now())).await;
+            let remaining = deadline.remaining(self.0.clock.now());
             if remaining.is_zero() {
                 let error =
                     if may_be_applied { FeedError::OutcomeUnknown } else { FeedError::DeadlineExceeded };
                 return Err(error);
             }
-            let chosen = {
-                let mut rng = lock(&self.0.rng);
-                // Once every instance has been tried, pick any of them.
-                let chosen = self.0.instances.choose(&tried, &mut rng, now);
-                chosen.or_else(|| self.0.instances.choose(&[], &mut rng, now))
+            let Some(leader) = leader else {
+                let unavailable = FeedError::Unavailable { retry_after: RETRY_AFTER };
+                return Err(if may_be_applied { FeedError::OutcomeUnknown } else { unavailable });
             };
-            let Some(chosen) = chosen else {
-                return Err(FeedError::Unavailable { retry_after: RETRY_AFTER });
-            };
-            tried.push(chosen.addr());
-            attempts += 1;
             let time_limit = remaining.min(ATTEMPT_TIMEOUT);
-            let error = match self.attempt_once(class, required, chosen, pipeline, time_limit).await {
+            let error = match self.attempt_once(class, required, &leader, pipeline, time_limit).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             may_be_applied |= error.is_sent && class == RequestClass::Write;
             let now = self.0.clock.now();
+            // Following the leader adds no load to it, so that costs neither an attempt nor budget.
+            let is_undelivered = error.outcome == Outcome::Unreachable && !error.is_sent;
+            if (is_undelivered || !self.0.locator.is_current(&leader)) && now < wait_until {
+                tokio::time::sleep(RESEND_DELAY).await;
+                continue;
+            }
+            attempts += 1;
             let next = {
                 let attempt = retry::AttemptResult {
                     attempt: attempts,
@@ -263,75 +226,23 @@ impl Graph {
         &self,
         class: RequestClass,
         required: usize,
-        chosen: Selection,
+        leader: &Arc<Connections>,
         pipeline: &Pipeline,
         time_limit: Duration,
     ) -> Result<PipelineReplies, AttemptError> {
-        let connections = lock(&self.0.connections).entry(chosen.addr()).or_default().clone();
-        let request = connections.pick(class).send(chosen.addr(), pipeline, &self.0.tasks);
-        let result = match timeout(time_limit, request).await {
-            Ok(Ok(response)) => match find_transient_error(response.values(), required) {
-                Some(error) => Err(error),
-                None => Ok(response),
+        let failed = |outcome, is_sent| Err(AttemptError { outcome, is_sent, retry_after: None });
+        let result = tokio::select! {
+            sent = timeout(time_limit, leader.send(class, pipeline)) => match sent {
+                Ok(Ok(response)) => find_transient_error(response.values(), required).map_or(Ok(response), Err),
+                Ok(Err(error)) => failed(Outcome::Unreachable, error.is_sent),
+                Err(_) => failed(Outcome::Timeout, true),
             },
-            Ok(Err(lost)) => Err(AttemptError {
-                outcome: Outcome::Unreachable,
-                is_sent: lost == PipelineError::Unanswered,
-                retry_after: None,
-            }),
-            Err(_) => Err(AttemptError { outcome: Outcome::Timeout, is_sent: true, retry_after: None }),
+            () = self.0.locator.replaced(leader) => failed(Outcome::Unreachable, true),
         };
-        let is_cut_short = time_limit < ATTEMPT_TIMEOUT;
-        let outcome = result.as_ref().map_or_else(|error| error.outcome, |_| Outcome::Success);
-        let instance_outcome = match outcome {
-            // A shard's rejection does not count against the instance, which did respond.
-            Outcome::Overloaded => Outcome::Success,
-            // Neither does a timeout caused by the caller's shorter deadline.
-            Outcome::Timeout if is_cut_short => Outcome::Abandoned,
-            other => other,
-        };
-        if let Some(change) = chosen.report(instance_outcome, self.0.clock.now()) {
-            tracing::warn!(
-                from = change.from.as_str(),
-                to = change.to.as_str(),
-                ?outcome,
-                "graph circuit breaker changed state"
-            );
+        if result.as_ref().is_err_and(|error| error.outcome == Outcome::Unreachable) {
+            self.0.locator.check_now();
         }
         result
-    }
-}
-
-impl Connections {
-    fn pick(&self, class: RequestClass) -> &LazyConnection {
-        let next_index = self.next_index.fetch_add(1, Ordering::Relaxed);
-        match class {
-            RequestClass::Read => &self.reads[next_index % READ_CONNECTIONS],
-            RequestClass::Cached => &self.cached,
-            RequestClass::Bulk => &self.bulk[next_index % BULK_CONNECTIONS],
-            RequestClass::Write => &self.writes[next_index % WRITE_CONNECTIONS],
-        }
-    }
-}
-
-impl LazyConnection {
-    async fn send(
-        &self,
-        addr: SocketAddr,
-        pipeline: &Pipeline,
-        tasks: &Tasks,
-    ) -> Result<PipelineReplies, PipelineError> {
-        let connection = {
-            let mut slot = self.0.lock().await;
-            match &*slot {
-                Some(connection) if !connection.is_closed() => connection.clone(),
-                _ => {
-                    let opened = Connection::open(addr, CONNECT_TIMEOUT, tasks).await;
-                    slot.insert(opened.map_err(|_| PipelineError::Unsent)?).clone()
-                }
-            }
-        };
-        connection.send(pipeline.clone()).await
     }
 }
 
@@ -351,7 +262,7 @@ fn parse_transient_error(message: &[u8]) -> Option<AttemptError> {
     let error = |outcome, is_sent, retry_after| Some(AttemptError { outcome, is_sent, retry_after });
     match message.split(|byte| *byte == b' ').next()? {
         b"TRYAGAIN" => error(Outcome::Overloaded, false, parse_retry_after(message)),
-        b"LOADING" => error(Outcome::Unreachable, false, None),
+        b"LOADING" | b"NOAUTH" | b"NOPERM" => error(Outcome::Unreachable, false, None),
         b"LATE" => error(Outcome::Timeout, false, None),
         b"UNKNOWN" => error(Outcome::Timeout, true, None),
         _ => None,
@@ -387,7 +298,7 @@ fn parse_error(message: &[u8]) -> FeedError {
         b"TRYAGAIN" => {
             FeedError::Unavailable { retry_after: parse_retry_after(message).unwrap_or(RETRY_AFTER) }
         }
-        b"LOADING" => FeedError::Unavailable { retry_after: RETRY_AFTER },
+        b"LOADING" | b"NOAUTH" | b"NOPERM" => FeedError::Unavailable { retry_after: RETRY_AFTER },
         b"LATE" => FeedError::DeadlineExceeded,
         b"UNKNOWN" => FeedError::OutcomeUnknown,
         _ => {

@@ -38,17 +38,18 @@ const RESPONSE_MAX: usize = 64 << 10;
 pub struct RankerClient {
     client: Client,
     rankers: watch::Receiver<Snapshot>,
-    /// The ranker in this process, used if the registry lists none.
+    /// The ranker in this process, used unless the registry lists only others.
     local_addr: SocketAddr,
     next_index: AtomicU64,
-    breaker: Breaker,
+    /// Replaced when probes show that the ranker is back.
+    breaker: Mutex<Arc<Breaker>>,
     timeout: Duration,
     clock: Arc<dyn Clock>,
     latency_window: Mutex<Latency>,
 }
 
 impl RankerClient {
-    /// Creates a client that calls the registered rankers in round-robin order.
+    /// Creates a client that calls its own process's ranker, or else the registered ones in round-robin order.
     #[must_use]
     pub fn new(
         local_addr: SocketAddr,
@@ -62,7 +63,7 @@ impl RankerClient {
             rankers: discovery.watch(SERVICE),
             local_addr,
             next_index: AtomicU64::new(0),
-            breaker: Breaker::new(policy),
+            breaker: Mutex::new(Arc::new(Breaker::new(policy))),
             timeout,
             clock: host.clock.clone(),
             latency_window: Mutex::new(Latency::ranking_p95()),
@@ -78,22 +79,45 @@ impl RankerClient {
     /// Returns the breaker's state: `closed`, `open` or `half-open`.
     #[must_use]
     pub fn breaker_state(&self, now: Mono) -> &'static str {
-        self.breaker.state(now).as_str()
+        lock(&self.breaker).state(now).as_str()
     }
 
     /// Calls the ranker. Returns `None` if the call fails or times out, or the breaker is open.
     pub async fn rank(&self, rank_request: &RankRequest, deadline: Deadline) -> Option<RankResponse> {
+        let breaker = lock(&self.breaker).clone();
+        let permit = breaker.admit(self.clock.now()).ok()?;
+        let (outcome, ranking) = self.call(rank_request, deadline).await;
+        if let Some(change) = breaker.report(permit, outcome, self.clock.now()) {
+            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "ranker circuit breaker changed state");
+        }
+        ranking
+    }
+
+    /// Calls the ranker `count` times whatever the breaker's state, and closes the breaker if every call succeeds.
+    pub(crate) async fn probe(&self, rank_request: &RankRequest, count: usize) {
+        let mut is_healthy = true;
+        for _ in 0..count {
+            let deadline = Deadline::after(self.clock.now(), self.timeout.saturating_mul(2));
+            is_healthy &= self.call(rank_request, deadline).await.0 == Outcome::Success;
+        }
+        let mut breaker = lock(&self.breaker);
+        if is_healthy && breaker.state(self.clock.now()) != breaker::State::Closed {
+            tracing::info!("the ranker responds again; closing its circuit breaker");
+            *breaker = Arc::new(Breaker::new(breaker.policy().clone()));
+        }
+    }
+
+    async fn call(&self, rank_request: &RankRequest, deadline: Deadline) -> (Outcome, Option<RankResponse>) {
         let start = self.clock.now();
         let time_limit = self.timeout.min(deadline.remaining(start));
-        let permit = self.breaker.admit(start).ok()?;
         let request = Request::builder()
             .method(Method::POST)
             .uri("/v1/rank")
             .header("host", "feed-ranker")
             .header(CONTENT_TYPE, MEDIA_TYPE)
             .header(deadline::HEADER, time_limit.as_millis().max(1) as u64)
-            .body(Bytes::from(rank_request.encode()))
-            .ok()?;
+            .body(Bytes::from(rank_request.encode()));
+        let Ok(request) = request else { return (Outcome::Abandoned, None) };
         let result = self.client.call(self.pick_addr(), request, time_limit, RESPONSE_MAX).await;
         let now = self.clock.now();
         let (outcome, ranking) = match result {
@@ -119,19 +143,15 @@ impl RankerClient {
         if outcome != Outcome::Abandoned {
             lock(&self.latency_window).record(now, elapsed);
         }
-        if let Some(change) = self.breaker.report(permit, outcome, now) {
-            tracing::warn!(
-                from = change.from.as_str(),
-                to = change.to.as_str(),
-                ?outcome,
-                "ranker circuit breaker changed state"
-            );
-        }
-        ranking
+        (outcome, ranking)
     }
 
     fn pick_addr(&self) -> SocketAddr {
         let instances = &self.rankers.borrow().instances;
+        // Another machine's ranker stays listed for seconds after that machine has died.
+        if instances.iter().any(|instance| instance.addr == self.local_addr) {
+            return self.local_addr;
+        }
         let next_index = self.next_index.fetch_add(1, Ordering::Relaxed) as usize;
         instances.get(next_index % instances.len().max(1)).map_or(self.local_addr, |instance| instance.addr)
     }

@@ -3,7 +3,7 @@
 
 use seawall_cluster::election::Lease;
 use seawall_policy::Wall;
-use seawall_store::Sql;
+use seawall_store::{Sql, WriteOutcome};
 
 use super::{Storage, StorageError, batch, expect_any, expect_one, read_shard};
 
@@ -44,7 +44,17 @@ impl Storage {
                 expect_one(&UPDATE, args)
             }
         };
-        match self.write(batch(hk, None, vec![op]), self.background_deadline()).await {
+        let (batch, deadline) = (batch(hk, None, vec![op]), self.background_deadline());
+        let written = if expected.is_some_and(|expected| expected.holder == new.holder) {
+            match self.shards.get(0).write_unannounced(batch, deadline.at).await {
+                WriteOutcome::Committed { rows, .. } => Ok(rows),
+                WriteOutcome::Rejected(reason) => Err(reason.into()),
+                WriteOutcome::Unknown => Err(StorageError::OutcomeUnknown),
+            }
+        } else {
+            self.write(batch, deadline).await
+        };
+        match written {
             Ok(_) => Ok(true),
             // A retry after an unknown outcome can conflict with its own first attempt.
             Err(StorageError::Conflict) => Ok(self.lease().await?.as_ref() == Some(new)),

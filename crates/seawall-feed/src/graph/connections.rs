@@ -1,0 +1,90 @@
+//! The connections to one instance of the graph.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use seawall_net::host::{Host, chain};
+use seawall_net::resp::client::{Connection, Pipeline, PipelineError, PipelineReplies};
+
+const READ_CONNECTIONS: usize = 2;
+/// Connections for long or background reads.
+const BULK_CONNECTIONS: usize = 4;
+/// Write connections, which bound concurrent writes.
+const WRITE_CONNECTIONS: usize = 16;
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestClass {
+    Read,
+    Cached,
+    Bulk,
+    Write,
+}
+
+pub(crate) struct Connections {
+    pub(super) addr: SocketAddr,
+    host: Host,
+    reads: [LazyConnection; READ_CONNECTIONS],
+    /// For reads served from memory, so that they never queue behind disk reads.
+    cached: LazyConnection,
+    bulk: [LazyConnection; BULK_CONNECTIONS],
+    writes: [LazyConnection; WRITE_CONNECTIONS],
+    next_index: AtomicUsize,
+}
+
+/// One connection, opened on first use and reopened after a failure.
+type LazyConnection = tokio::sync::Mutex<Option<Connection>>;
+
+pub(super) struct SendError {
+    /// The commands may have been applied.
+    pub(super) is_sent: bool,
+    pub(super) reason: String,
+}
+
+impl Connections {
+    pub(super) fn new(addr: SocketAddr, host: &Host) -> Connections {
+        Connections {
+            addr,
+            host: host.clone(),
+            reads: Default::default(),
+            cached: Default::default(),
+            bulk: Default::default(),
+            writes: Default::default(),
+            next_index: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) async fn send(
+        &self,
+        class: RequestClass,
+        pipeline: &Pipeline,
+    ) -> Result<PipelineReplies, SendError> {
+        let connection = {
+            let mut slot = self.pick(class).lock().await;
+            match &*slot {
+                Some(connection) if !connection.is_closed() => connection.clone(),
+                _ => {
+                    let opened = Connection::open(self.addr, CONNECT_TIMEOUT, &self.host.tasks).await;
+                    let opened = opened.map_err(|error| SendError { is_sent: false, reason: chain(&error) });
+                    slot.insert(opened?).clone()
+                }
+            }
+        };
+        let sent = connection.send(pipeline.clone()).await;
+        sent.map_err(|error| SendError {
+            is_sent: error == PipelineError::Unanswered,
+            reason: error.to_string(),
+        })
+    }
+
+    fn pick(&self, class: RequestClass) -> &LazyConnection {
+        let next_index = self.next_index.fetch_add(1, Ordering::Relaxed);
+        match class {
+            RequestClass::Read => &self.reads[next_index % READ_CONNECTIONS],
+            RequestClass::Cached => &self.cached,
+            RequestClass::Bulk => &self.bulk[next_index % BULK_CONNECTIONS],
+            RequestClass::Write => &self.writes[next_index % WRITE_CONNECTIONS],
+        }
+    }
+}
