@@ -22,7 +22,7 @@ pub const GUILDS_MAX: u32 = 500;
 /// How long changes accumulate before they are read.
 pub const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// How often the change stream is polled without a notification.
-pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// Delay after the first indexer failure. It doubles up to [`BACKOFF_MAX`].
 pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum delay. It is long because a rebuild reads every message.

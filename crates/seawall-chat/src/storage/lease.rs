@@ -6,7 +6,7 @@ use seawall_policy::Wall;
 use seawall_store::{Op, Sql};
 
 use super::rows::{expect_any, expect_one};
-use super::{Storage, StorageError, batch, read_shard};
+use super::{Committed, Storage, StorageError, batch, read_shard};
 
 const FIND: Sql = Sql {
     name: "the owner's lease",
@@ -44,7 +44,13 @@ impl Storage {
     /// After an error the write may still have succeeded; check with [`Storage::lease`].
     pub async fn lease_acquire(&self, new: &Lease, expected: Option<&Lease>) -> Result<bool, StorageError> {
         let ops = vec![self.acquire_op(new, expected)];
-        let result = self.write_resolved(batch(self.shards.get(0).hk_min(), None, ops)).await;
+        let first = self.shards.get(0);
+        let batch = batch(first.hk_min(), None, ops);
+        let result = if expected.is_some_and(|expected| expected.holder == new.holder) {
+            Committed::from_written(first.write_unannounced(batch, self.write_deadline().at).await)
+        } else {
+            self.write_resolved(batch).await
+        };
         match result {
             Ok(_) => Ok(true),
             // A retry after an unknown outcome can conflict with its own first attempt.
