@@ -42,7 +42,8 @@ pub mod storage;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use seawall_cluster::{Deps, Discovery, Registration};
+use axum::middleware::from_fn_with_state;
+use seawall_cluster::{Deps, Discovery, Registration, peers};
 use seawall_net::host::{End, Endpoint, Fault, Running, Starting};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
@@ -67,11 +68,14 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting {
     Box::pin(start_system(config, deps))
 }
 
-async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
+async fn start_system(mut config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     // Every write needs a chat token; the admin routes check the `[exposure]` tokens themselves.
     let bound = host.listeners.tcp("chat.listen", config.listener.listen, Purpose::Proxy)?;
     let addr = host.node().advertised(bound.addr);
+    if config.gateway_url.is_empty() && host.node().tls.is_some() {
+        config.gateway_url = format!("wss://{addr}");
+    }
     let admission = config.listener.admission(&host);
     let degradation = Degradation::new(config.degradation.clone(), host.clock.now(), &host.metrics);
     let states = degradation.state();
@@ -82,16 +86,19 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let (discovery, states) = discovery.for_store(NAME, addr, &service.storage.shards, states).await?;
 
     load::watch(&admission, &host);
+    let owner = service.owner.clone();
+    let router = stack::router(&service, &config, addr, &host);
+    let router = router.layer(from_fn_with_state(owner.clone(), owner::mark_stale));
     let server = Server {
         exchange: Arc::new(UpgradeHandler::new(service.hub.clone(), &host)),
-        general: stack::router(&service, &config, addr, &host),
+        general: peers::restrict(router, "/-/owner/", &host),
         admission: admission.clone(),
         limits: Limits {
             deadline: config.listener.deadline,
             connections_max: config.connections_max,
             ..Limits::default()
         },
-        ops: Some(Ops::new(NAME, states.clone(), &host)),
+        ops: Some(Ops::new(NAME, states.clone(), &host).with_check(move || owner.condition())),
     };
     degradation.start(&admission, &service.owner, &service.search, &host);
     let serving = host.clone();
@@ -104,9 +111,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     // Register last: clients must not be routed here before the socket accepts, and nothing above needs the
     // registry.
     discovery.register(Registration::new(NAME, addr, config.heartbeat_ttl));
-    Ok(Running::new(vec![endpoint(addr)], states, &host.tasks))
+    Ok(Running::new(vec![endpoint(addr, host.node().scheme())], states, &host.tasks))
 }
 
-fn endpoint(addr: SocketAddr) -> Endpoint {
-    Endpoint { what: "chat", addr, try_it: format!("curl http://{addr}/api/v10/gateway") }
+fn endpoint(addr: SocketAddr, scheme: &str) -> Endpoint {
+    Endpoint { what: "chat", addr, try_it: format!("curl {scheme}://{addr}/api/v10/gateway") }
 }

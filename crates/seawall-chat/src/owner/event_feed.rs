@@ -14,7 +14,7 @@ use seawall_store::Position;
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::FeedItem;
-use super::limits::{CHANGES_MAX, FEED_POLL_INTERVAL, RETRY_DELAY};
+use super::limits::{CHANGES_MAX, RETRY_DELAY};
 use super::term::OwnershipTerm;
 use crate::storage::{Change, ChangeStreamError};
 
@@ -93,7 +93,6 @@ impl<'a> EventFeed<'a> {
                 _ = self.presences.changed() => false,
                 // The subscriber has made room for more presences.
                 _ = self.sender.reserve(), if is_behind => false,
-                () = tokio::time::sleep(FEED_POLL_INTERVAL) => true,
                 () = term.lost() => return Ok(()),
                 () = self.sender.closed() => return Err(SubscriberGone),
             };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use seawall_cluster::election::{self, Lease};
 use seawall_net::host::Host;
+use seawall_store::Position;
 use tokio::sync::watch;
 
 use super::limits::Limits;
@@ -30,8 +31,6 @@ pub(super) struct Candidate {
     /// The secret that other processes must present while this one is the owner.
     pub(super) key: String,
     pub(super) owner_state: watch::Sender<OwnerState>,
-    /// Set when the lease should be released.
-    pub(super) release: watch::Receiver<bool>,
 }
 
 impl election::Candidate for Candidate {
@@ -40,6 +39,10 @@ impl election::Candidate for Candidate {
 
     async fn read(&self) -> Result<Option<Lease>, StorageError> {
         self.storage.lease().await
+    }
+
+    fn changes(&self) -> watch::Receiver<Position> {
+        self.storage.changed(0)
     }
 
     async fn swap(&self, new: &Lease, seen: Option<&Lease>) -> Result<bool, StorageError> {
@@ -70,39 +73,24 @@ impl election::Candidate for Candidate {
         term.lose();
         if is_lost {
             self.metrics.terms_lost.inc();
-            self.follow(None);
         }
+        self.follow(None);
     }
 
     fn follow(&self, owner: Option<Lease>) {
         // Without the renewal time, so that a renewal does not wake the callers.
         let owner = owner.map(|owner| Lease { renewed_at: Default::default(), ..owner });
         self.owner_state.send_if_modified(|owner_state| {
-            let is_unchanged =
-                matches!(owner_state, OwnerState::Remote(known) if Some(&**known) == owner.as_ref());
+            let is_unchanged = match &*owner_state {
+                OwnerState::Remote(known) => Some(&**known) == owner.as_ref(),
+                OwnerState::NoOwner => owner.is_none(),
+                OwnerState::Local(_) => false,
+            };
             if !is_unchanged {
                 *owner_state = owner.map_or(OwnerState::NoOwner, |owner| OwnerState::Remote(Arc::new(owner)));
             }
             !is_unchanged
         });
-    }
-
-    /// The owner resigns on request, and at shutdown if another process is connected and can take over at once.
-    /// Any other process keeps competing, because it needs an owner while it drains.
-    async fn resign(&self, term: Option<&Arc<OwnershipTerm>>) {
-        let Some(term) = term else { return std::future::pending().await };
-        let mut release = self.release.clone();
-        let requested = async { drop(release.wait_for(|release| *release).await) };
-        let stopping = async {
-            self.host.tasks.stopping().await;
-            if term.remote_subscriber_count() == 0 {
-                std::future::pending::<()>().await;
-            }
-        };
-        tokio::select! {
-            () = requested => {}
-            () = stopping => {}
-        }
     }
 }
 

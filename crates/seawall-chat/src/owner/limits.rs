@@ -49,6 +49,8 @@ pub const ACTOR_LOSSES_MAX: u32 = 3;
 pub const CONFLICTS_MAX: u32 = 10;
 /// Initial delay before a retry.
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long a former owner may take to respond. One that handed over is still finishing its commands.
+pub const FORMER_OWNER_WAIT: Duration = Duration::from_millis(250);
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,8 +66,6 @@ pub const FEED_CAPACITY: usize = 1024;
 pub const EPHEMERALS_MAX: usize = 4096;
 /// Events read from the store at a time.
 pub const CHANGES_MAX: usize = 512;
-/// The change stream is polled this often even without a wake-up.
-pub const FEED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A remote subscriber gets an empty line after this much silence.
 pub const FEED_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A remote owner is considered dead after this much silence.

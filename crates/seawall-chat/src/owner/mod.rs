@@ -18,6 +18,7 @@ mod actors;
 mod create_message;
 pub mod decide;
 mod event_feed;
+mod freshness;
 mod guild_actor;
 pub mod lease;
 pub mod limits;
@@ -35,6 +36,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 use seawall_cluster::election::Election;
+use seawall_cluster::leadership::Leadership;
 use seawall_net::client::Client as Http;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::retry::{self, Backoff};
@@ -48,9 +50,12 @@ use tokio::time::timeout;
 use self::actors::{AttemptError, AttemptResult};
 use self::event_feed::EventFeed;
 pub(crate) use self::event_feed::any as any_changed;
+use self::freshness::Silence;
+pub(crate) use self::freshness::mark_stale;
 use self::lease::{Candidate, OwnerState, reachable};
 use self::limits::{
-    ACTOR_LOSSES_MAX, CONFLICTS_MAX, FEED_CAPACITY, Limits, REQUEST_TIMEOUT_MAX, RETRY_DELAY,
+    ACTOR_LOSSES_MAX, CONFLICTS_MAX, FEED_CAPACITY, FORMER_OWNER_WAIT, Limits, REQUEST_TIMEOUT_MAX,
+    RETRY_DELAY,
 };
 use self::term::Metrics;
 use crate::command::{CommandRequest, CommandResponse};
@@ -133,7 +138,8 @@ struct Shared {
     host: Host,
     http: Http,
     owner_state: watch::Receiver<OwnerState>,
-    release: watch::Sender<bool>,
+    leadership: Leadership,
+    silence: Silence,
 }
 
 /// Starts the lease task: it acquires the lease when free, runs actors while holding it, and otherwise tracks
@@ -151,7 +157,7 @@ pub async fn start(
     let key = seawall_net::random::hex_id()?;
     let ours = Lease { key: key.clone(), ..Lease::new(reachable(own_address).to_string())? };
     let (owner_state, state_rx) = watch::channel(OwnerState::NoOwner);
-    let (release, release_rx) = watch::channel(false);
+    let leadership = Leadership::new(host.clock.clone());
     let candidate = Candidate {
         storage,
         host: host.clone(),
@@ -159,16 +165,13 @@ pub async fn start(
         metrics: Metrics::new(&host.metrics),
         key,
         owner_state,
-        release: release_rx,
     };
-    let mut election = Election::new(crate::NAME, candidate, ours, host);
+    let mut election = Election::new(crate::NAME, candidate, ours, leadership.clone(), host);
     election.poll().await;
-    host.tasks.critical("chat-lease", async move {
-        election.run().await;
-        election.watch().await;
-    });
+    host.tasks.critical("chat-lease", election.run());
+    let silence = Silence::new(host.clock.clone());
     let http = Http::for_peers(host);
-    Ok(Client(Arc::new(Shared { host: host.clone(), http, owner_state: state_rx, release })))
+    Ok(Client(Arc::new(Shared { host: host.clone(), http, owner_state: state_rx, leadership, silence })))
 }
 
 impl Client {
@@ -185,7 +188,8 @@ impl Client {
         let mut rng = Rng::new(self.0.host.seed ^ u128::from_be_bytes(request.key) as u64);
         loop {
             let mut state_rx = self.0.owner_state.clone();
-            let owner_state = state_rx.borrow_and_update().clone();
+            state_rx.mark_unchanged();
+            let owner_state = self.owner_state();
             let error = match self.submit_to(&owner_state, &request, is_outcome_unknown, deadline).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -236,10 +240,30 @@ impl Client {
     ) -> AttemptResult {
         match owner_state {
             OwnerState::NoOwner => Err(AttemptError::NotOwner),
-            OwnerState::Local(term) => term.submit(request.clone(), deadline, is_retry).await,
-            OwnerState::Remote(lease) => {
-                remote::submit(&self.0.http, lease, request, is_retry, deadline, self.now()).await
+            OwnerState::Local(term) => {
+                let _permit = self.0.leadership.admit().ok_or(AttemptError::NotOwner)?;
+                term.submit(request.clone(), deadline, is_retry).await
             }
+            OwnerState::Remote(lease) => {
+                let submit = remote::submit(&self.0.http, lease, request, is_retry, deadline, self.now());
+                self.while_owner(lease, submit).await.unwrap_or(Err(AttemptError::OutcomeUnknown))
+            }
+        }
+    }
+
+    /// Runs a call to the holder of `lease`. Returns `None` if another process has become the owner and the call
+    /// still has no response after [`FORMER_OWNER_WAIT`].
+    async fn while_owner<T>(&self, lease: &Lease, call: impl Future<Output = T>) -> Option<T> {
+        let mut state_rx = self.0.owner_state.clone();
+        let abandoned = async {
+            let is_replaced =
+                |state: &OwnerState| !matches!(state, OwnerState::Remote(now) if now.holder == lease.holder);
+            drop(state_rx.wait_for(is_replaced).await);
+            tokio::time::sleep(FORMER_OWNER_WAIT).await;
+        };
+        tokio::select! {
+            result = call => Some(result),
+            () = abandoned => None,
         }
     }
 
@@ -266,13 +290,17 @@ impl Client {
         let mut state_rx = self.0.owner_state.clone();
         loop {
             let owner_state = state_rx.borrow_and_update().clone();
+            let silence = &self.0.silence;
+            silence.begin();
             let result = match &owner_state {
                 OwnerState::NoOwner => Ok(()),
                 OwnerState::Local(term) => {
+                    silence.end();
                     EventFeed::new(term, gateway.clone(), sender.clone(), &mut from).run().await
                 }
                 OwnerState::Remote(lease) => {
-                    let listen = remote::subscribe(&self.0.http, lease, &gateway, &mut from, &sender);
+                    let listen =
+                        remote::subscribe(&self.0.http, lease, &gateway, &mut from, &sender, silence);
                     tokio::select! {
                         result = listen => result,
                         _ = state_rx.changed() => continue,
@@ -292,9 +320,7 @@ impl Client {
     /// Releases the lease, if held, so that another process need not wait for it to expire. Call it after the
     /// last connection has drained; it also happens automatically before the grace period ends.
     pub async fn release(&self) {
-        self.0.release.send_replace(true);
-        let mut owner_state = self.0.owner_state.clone();
-        drop(owner_state.wait_for(|owner_state| !matches!(owner_state, OwnerState::Local(_))).await);
+        self.0.leadership.resign().await;
     }
 
     #[must_use]
@@ -324,7 +350,8 @@ impl Client {
         bytes_max: usize,
     ) -> Option<B> {
         let OwnerState::Remote(lease) = self.owner_state() else { return None };
-        remote::call(&self.0.http, &lease, path, request, timeout, bytes_max).await
+        self.while_owner(&lease, remote::call(&self.0.http, &lease, path, request, timeout, bytes_max))
+            .await?
     }
 
     /// Authorizes an inter-process request: this process must be the owner, and the request must carry its
@@ -340,8 +367,15 @@ impl Client {
         !matches!(&*self.0.owner_state.borrow(), OwnerState::NoOwner)
     }
 
+    /// The owner to send a request to. A term whose lease has lapsed takes none.
     fn owner_state(&self) -> OwnerState {
-        self.0.owner_state.borrow().clone()
+        match self.0.owner_state.borrow().clone() {
+            OwnerState::Local(_) if !self.0.leadership.is_held() => {
+                self.0.leadership.refresh();
+                OwnerState::NoOwner
+            }
+            state => state,
+        }
     }
 
     fn now(&self) -> Mono {

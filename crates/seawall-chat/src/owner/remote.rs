@@ -28,6 +28,7 @@ use tokio::time::timeout;
 
 use super::actors::{AttemptError, AttemptResult};
 use super::event_feed::{EventFeed, SubscriberGone};
+use super::freshness::Silence;
 use super::lease::OwnerState;
 use super::limits::{
     FEED_CAPACITY, FEED_HEARTBEAT_INTERVAL, FEED_IDLE_TIMEOUT, FEED_LINE_BYTES_MAX, REQUEST_BYTES_MAX,
@@ -135,6 +136,7 @@ pub(super) async fn subscribe(
     gateway: &str,
     from: &mut [Position],
     sender: &mpsc::Sender<FeedItem>,
+    silence: &Silence,
 ) -> Result<(), SubscriberGone> {
     let Ok(addr) = lease.address.parse::<SocketAddr>() else { return Ok(()) };
     let positions = from.iter().map(|p| p.0.to_string()).collect::<Vec<_>>().join(",");
@@ -153,11 +155,13 @@ pub(super) async fn subscribe(
     let mut body = response.into_body();
     let mut line = BytesMut::new();
     loop {
+        silence.begin();
         let frame = tokio::select! {
             frame = timeout(FEED_IDLE_TIMEOUT, body.frame()) => frame,
             () = sender.closed() => return Err(SubscriberGone),
         };
         let Ok(Some(Ok(frame))) = frame else { return Ok(()) };
+        silence.end();
         let Ok(data) = frame.into_data() else { continue };
         line.extend_from_slice(&data);
         while let Some(end) = line.iter().position(|b| *b == b'\n') {
@@ -235,6 +239,7 @@ async fn handle_submit(State(client): State<Client>, headers: HeaderMap, body: B
     };
     let time_limit = std::time::Duration::from_millis(submit.request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
     let deadline = term.clock.now() + time_limit;
+    let Some(_permit) = client.0.leadership.admit() else { return empty_response(StatusCode::CONFLICT) };
     let wire = SubmitResponse::from(term.submit(submit.request, deadline, submit.is_retry).await);
     match serde_json::to_vec(&wire) {
         Ok(json) => {
@@ -267,9 +272,11 @@ async fn handle_subscribe(
     let (lines, body) = mpsc::channel::<Bytes>(LINES_MAX);
     let (tasks, guard) = (term.tasks.clone(), term.track_remote_subscriber());
     tasks.critical("chat-event-stream", async move {
-        let _guard = guard;
+        client.0.leadership.set_has_standby(true);
         // Ends with the term, or when the task below stops reading.
         drop(EventFeed::new(&term, query.gateway, sender, &mut from).run().await);
+        drop(guard);
+        client.0.leadership.set_has_standby(term.remote_subscriber_count() > 0);
     });
     tasks.critical("chat-event-writer", async move {
         loop {

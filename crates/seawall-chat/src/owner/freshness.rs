@@ -1,0 +1,69 @@
+//! Decides whether this process's copy of the guilds is current. That takes the store, which says who the owner is,
+//! and the owner's event feed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use http::HeaderValue;
+use seawall_cluster::forward::STALE;
+use seawall_cluster::lease::TTL;
+use seawall_net::ops::Condition;
+use seawall_policy::{Clock, Mono};
+
+use super::Client;
+
+/// A process that has not heard the owner for this long is not ready. A failover is shorter, or it would take all
+/// gateways out of the balancers at once.
+const SILENCE_MAX: Duration = TTL.saturating_mul(2);
+const NOT_SILENT: u64 = u64::MAX;
+
+/// Since when this process has been waiting for the owner's event feed, which has a heartbeat.
+pub(super) struct Silence {
+    clock: Arc<dyn Clock>,
+    since: AtomicU64,
+}
+
+impl Silence {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Silence {
+        Silence { clock, since: AtomicU64::new(NOT_SILENT) }
+    }
+
+    /// Has no effect if the silence has already begun.
+    pub(super) fn begin(&self) {
+        self.since.fetch_min(self.clock.coarse().0, Ordering::Relaxed);
+    }
+
+    pub(super) fn end(&self) {
+        self.since.store(NOT_SILENT, Ordering::Relaxed);
+    }
+
+    fn exceeds(&self, limit: Duration) -> bool {
+        self.clock.coarse().since(Mono(self.since.load(Ordering::Relaxed))) > limit
+    }
+}
+
+impl Client {
+    /// Why this process is not ready, if it is not.
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        let unheard = self.0.silence.exceeds(SILENCE_MAX).then_some("cannot reach the owner");
+        self.0.leadership.status().problem.or(unheard).map(|reason| Condition::NotReady(reason.to_owned()))
+    }
+
+    fn may_be_stale(&self) -> bool {
+        self.0.leadership.status().problem.is_some() || self.0.silence.exceeds(TTL)
+    }
+}
+
+/// Marks the response to a read as stale if this process may have missed events.
+pub(crate) async fn mark_stale(State(client): State<Client>, request: Request, next: Next) -> Response {
+    let is_stale = request.method().is_safe() && client.may_be_stale();
+    let mut response = next.run(request).await;
+    if is_stale {
+        response.headers_mut().insert(STALE, HeaderValue::from_static("true"));
+    }
+    response
+}
