@@ -119,6 +119,10 @@ impl Kv {
         Reply::Done
     }
 
+    pub(super) fn locked_by(&self, session: &str) -> impl Iterator<Item = &String> {
+        self.held.get(session).into_iter().flat_map(Set::iter)
+    }
+
     /// Releases or deletes all keys locked by an invalidated session, and returns them.
     pub(super) fn invalidate_locks(
         &mut self,
@@ -127,7 +131,7 @@ impl Kv {
         behavior: Behavior,
         effects: &mut Effects,
     ) -> Vec<String> {
-        let keys: Vec<String> = self.held.get(session).into_iter().flat_map(Set::iter).cloned().collect();
+        let keys: Vec<String> = self.locked_by(session).cloned().collect();
         for key in &keys {
             match (behavior, self.entries.get(key).cloned()) {
                 (Behavior::Release, Some(old)) => {

@@ -301,6 +301,11 @@ impl Machine {
         self.kv.get(key).cloned()
     }
 
+    /// The keys whose locks a session holds.
+    pub fn keys_locked_by(&self, session: &str) -> impl Iterator<Item = &String> {
+        self.kv.locked_by(session)
+    }
+
     /// All keys with a prefix, in order.
     pub fn keys<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a Shared<Entry>)> {
         self.kv.under(prefix)
