@@ -14,6 +14,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use http::header::CONNECTION;
 use http::{HeaderValue, Method, StatusCode};
+use seawall_net::access::{Level, Requirement};
 use seawall_net::admission::Admission;
 use seawall_net::exchange::{self, Exchange, Finish, Head, InlineResponse, Step, Upstream};
 use seawall_net::host::{self, Host};
@@ -51,6 +52,20 @@ impl Endpoints {
 
 impl Exchange for Endpoints {
     type Held = Infallible;
+
+    fn system(&self) -> &'static str {
+        "balancer"
+    }
+
+    fn requirement(&self, method: &Method, path: &str) -> Requirement {
+        Requirement::of_ops(path).unwrap_or_else(|| match path {
+            "/backends" | "/routes" | "/explain" if method.is_safe() => Requirement::Level(Level::Read),
+            "/backends/drain" | "/backends/weight" => Requirement::Operator(Level::Write),
+            // The configuration can hold secrets, such as a header that a route adds.
+            _ if path == "/config" || path.starts_with("/config/") => Requirement::Operator(Level::Admin),
+            _ => Requirement::Unlisted,
+        })
+    }
 
     fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> exchange::Next<Infallible> {
         exchange::Next::General

@@ -1,7 +1,8 @@
 //! The request stack of the chat port, outermost layer first.
 //!
-//! 1. The server: limits on connections and request heads, the ops endpoints (`/-/ready` is never shed), and
-//!    admission control, so that a shed request costs almost nothing. `priority` sets the shedding order.
+//! 1. The server: limits on connections and request heads, the ops endpoints (`/-/ready` is never shed),
+//!    authorization (`requirement`), and admission control, so that a shed request costs almost nothing.
+//!    `priority` sets the shedding order.
 //! 2. [`UpgradeHandler`]: hands WebSocket upgrades to the gateway.
 //! 3. The router: the owner process's routes for other processes, and the REST API, which rate-limits each token.
 
@@ -10,7 +11,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use http::Method;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, Method};
+use seawall_net::access::{Denial, Level, Requirement};
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
@@ -38,6 +41,17 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     }
 }
 
+/// What a route requires of its caller.
+fn requirement(path: &str) -> Requirement {
+    match path {
+        _ if admin::is_path(path) => Requirement::Operator(Level::Admin),
+        _ if path.starts_with("/api/") || is_gateway(path) => Requirement::UserToken,
+        _ if path == "/app" || path.starts_with("/app/") => Requirement::Public,
+        _ if path.starts_with("/-/owner/") => Requirement::Internal,
+        _ => Requirement::Unlisted,
+    }
+}
+
 /// Upgrades WebSocket requests and hands them to the gateway.
 pub(crate) struct UpgradeHandler {
     hub: Arc<Hub>,
@@ -61,6 +75,18 @@ impl Exchange for UpgradeHandler {
 
     fn priority(&self, head: &Head<'_>) -> Priority {
         priority(head.method, head.path)
+    }
+
+    fn system(&self) -> &'static str {
+        crate::NAME
+    }
+
+    fn requirement(&self, _: &Method, path: &str) -> Requirement {
+        requirement(path)
+    }
+
+    fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response {
+        if admin::is_path(path) { admin::denied(denial) } else { denial.problem.into_response() }
     }
 
     fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
@@ -101,7 +127,6 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
         identify_max: config.identify_max,
         body_max: config.body_max,
         rates: config.rates.clone(),
-        operator_tokens: host.listeners.exposure().tokens.clone(),
     };
     // No timeout layer: inter-process requests have their own timeouts, and the REST API enforces its
     // deadline with a response that client libraries understand.

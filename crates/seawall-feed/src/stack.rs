@@ -1,8 +1,8 @@
 //! The request stack, outermost layer first.
 //!
 //! 1. The server: connection and header limits, the operational endpoints (`/-/ready` responds even when
-//!    everything else is shed), and admission control, so a shed request costs almost nothing.
-//!    `api::priority` decides what is shed first.
+//!    everything else is shed), authorization ([`requirement`]), and admission control, so
+//!    a shed request costs almost nothing. `api::priority` decides what is shed first.
 //! 2. The in-flight gauge, for autoscaling. This layer also renders errors from all inner layers as HTML for
 //!    browsers.
 //! 3. The deadline: work stops once the caller has given up. Writes already started still complete.
@@ -15,6 +15,8 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use http::{HeaderMap, Method};
+use seawall_net::access::{Denial, Level, Requirement};
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next as Then, Step, Upstream};
 use seawall_net::host::Host;
 use seawall_net::layer::deadline::DeadlineLayer;
@@ -28,6 +30,22 @@ use crate::api::{self, Api};
 use crate::config::Config;
 use crate::page;
 
+/// What a route of the feed's port or the ranker's requires of its caller.
+fn requirement(path: &str) -> Requirement {
+    let first_segment = path.split('/').nth(1).unwrap_or_default();
+    match first_segment {
+        _ if path.starts_with("/api/v1/operator/") => Requirement::Operator(Level::Admin),
+        _ if path == "/v1/rank" => Requirement::Level(Level::Read),
+        "login" | "signup" | "assets" | "openapi.json" => Requirement::Public,
+        // The handlers show public posts and profiles to anyone, and ask for a user's token for the rest.
+        "" | "api" | "post" | "find" | "me" | "notifications" | "notices" | "logout" | "events" => {
+            Requirement::UserToken
+        }
+        _ if first_segment.starts_with('@') => Requirement::UserToken,
+        _ => Requirement::Unlisted,
+    }
+}
+
 /// Assigns each request a priority and passes it to the router.
 pub(crate) struct PortHandler;
 
@@ -36,6 +54,18 @@ impl Exchange for PortHandler {
 
     fn priority(&self, head: &Head<'_>) -> Priority {
         api::priority(head.method, head.path)
+    }
+
+    fn system(&self) -> &'static str {
+        crate::NAME
+    }
+
+    fn requirement(&self, _: &Method, path: &str) -> Requirement {
+        requirement(path)
+    }
+
+    fn denied(&self, path: &str, headers: &HeaderMap, denial: Denial) -> Response {
+        page::error_response(page::is_page_request(headers, path), denial.problem)
     }
 
     fn refused(&self, head: &Head<'_>, problem: Problem) -> Response {

@@ -1,7 +1,7 @@
 //! The request stack, outermost layer first.
 //!
 //! 1. The HTTP and RESP listeners: limits on connections, request heads and requests, HTTP's operational
-//!    endpoints (`/-/ready` is never shed), and tokens for writes on an exposed port.
+//!    endpoints (`/-/ready` is never shed), and authorization.
 //! 2. Admission control, shared so that two protocols do not double the capacity.
 //!    [`priority`](crate::api::http::priority) decides what is shed first. RESP skips it for cache hits.
 //! 3. The API (parsing, encoding), the service (names, limits, tickets) and the follower's cache. No layer
@@ -12,6 +12,8 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use http::Method;
+use seawall_net::access::Requirement;
 use seawall_net::admission::Admission;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::Host;
@@ -34,6 +36,14 @@ impl Exchange for PortHandler {
 
     fn priority(&self, head: &Head<'_>) -> Priority {
         api::http::priority(head.method, head.path)
+    }
+
+    fn system(&self) -> &'static str {
+        NAME
+    }
+
+    fn requirement(&self, method: &Method, path: &str) -> Requirement {
+        api::http::requirement(method, path)
     }
 
     fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> Next<Infallible> {

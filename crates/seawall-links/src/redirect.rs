@@ -13,6 +13,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, LOCATION};
 use http::{HeaderValue, Method, StatusCode};
+use seawall_net::access::Requirement;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
@@ -60,6 +61,14 @@ impl Exchange for Redirects {
 
     fn priority(&self, head: &Head<'_>) -> Priority {
         stack::priority(head.method, head.path)
+    }
+
+    fn system(&self) -> &'static str {
+        crate::NAME
+    }
+
+    fn requirement(&self, method: &Method, path: &str) -> Requirement {
+        stack::requirement(method, path)
     }
 
     /// Anonymous creates are allowed; `links.create_rate` limits each client.

@@ -1,7 +1,7 @@
 //! The request stack, outermost first.
 //!
 //! 1. The server: connection and header limits, operational endpoints (`/-/ready` stays available while
-//!    everything else is shed), token checks for writes if the port is exposed, and admission control, which
+//!    everything else is shed), authorization ([`requirement`]), and admission control, which
 //!    runs early so that a shed request costs almost nothing. [`priority`] sets the shedding order.
 //! 2. [`Redirects`]: the fast path for in-process cache hits.
 //! 3. The router below, for everything that may wait.
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::{get, post};
 use http::Method;
+use seawall_net::access::{Level, Requirement};
 use seawall_net::host::Host;
 use seawall_net::layer::deadline::DeadlineLayer;
 use seawall_net::layer::rate::RateLimitLayer;
@@ -28,6 +29,16 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
         (None, _) => Priority::P0,
         (Some("v1/links" | "v1/hot-links"), &Method::GET | &Method::HEAD) => Priority::P3,
         (Some(_), _) => Priority::P1,
+    }
+}
+
+/// Redirects are public, and the API needs a scope.
+#[inline]
+pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
+    match path.strip_prefix("/api/v1/") {
+        Some(_) => Requirement::Level(if method.is_safe() { Level::Read } else { Level::Write }),
+        None if method.is_safe() && !path.bytes().skip(1).any(|byte| byte == b'/') => Requirement::Public,
+        None => Requirement::Unlisted,
     }
 }
 

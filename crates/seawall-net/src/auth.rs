@@ -79,6 +79,11 @@ impl Caller {
     }
 }
 
+/// Whether a proxy has marked the request as one that it forwards.
+pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
+    CLIENT_ADDRESSES.iter().chain(&OTHER_PROXY_HEADERS).any(|name| headers.contains_key(name))
+}
+
 fn is_loopback(address: &str) -> bool {
     address.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }

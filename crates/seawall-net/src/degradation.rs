@@ -1,6 +1,7 @@
 //! The operator's degradation endpoint: `GET /-/degradation` reports the level, and `PUT` pins it.
 //!
-//! The state belongs to one process, so a standby responds too. [`crate::operator`] decides who may call.
+//! The state belongs to one process, so a standby responds too. The server lets only operators
+//! reach [`PATH`], on every port.
 
 use std::sync::Arc;
 
@@ -12,9 +13,9 @@ use seawall_policy::{Clock, Mono};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::body;
 use crate::host::Host;
 use crate::problem::Problem;
-use crate::{body, operator};
 
 /// The endpoint's path.
 pub const PATH: &str = "/-/degradation";
@@ -132,28 +133,22 @@ impl From<Report> for LadderReport {
 
 struct Endpoint {
     controller: Box<dyn Controller>,
-    tokens: Arc<[String]>,
     clock: Arc<dyn Clock>,
 }
 
-/// Builds a router that serves [`PATH`].
+/// Builds a router that serves [`PATH`]. It relies on [`crate::server::Server`] for authorization.
 pub fn router(controller: Box<dyn Controller>, host: &Host) -> Router {
-    let tokens = host.listeners.exposure().tokens.clone();
     let methods = get(report).put(pin).fallback(async || Problem::method_not_allowed("use GET or PUT"));
-    Router::new().route(PATH, methods).with_state(Arc::new(Endpoint {
-        controller,
-        tokens,
-        clock: host.clock.clone(),
-    }))
+    Router::new()
+        .route(PATH, methods)
+        .with_state(Arc::new(Endpoint { controller, clock: host.clock.clone() }))
 }
 
-async fn report(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Result<Json<Report>, Problem> {
-    operator::authorize(&request, &endpoint.tokens)?;
-    Ok(Json(summarize(&*endpoint.controller)))
+async fn report(State(endpoint): State<Arc<Endpoint>>) -> Json<Report> {
+    Json(summarize(&*endpoint.controller))
 }
 
 async fn pin(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Result<Json<Report>, Problem> {
-    operator::authorize(&request, &endpoint.tokens)?;
     let (parts, body) = request.into_parts();
     let PinRequest { level, shard } = body::parse(&body::read(&parts.headers, body, BODY_MAX).await?)?;
     let controller = &*endpoint.controller;

@@ -17,6 +17,7 @@ use seawall_policy::retry::Attempt;
 use seawall_policy::{Mono, Outcome};
 use tokio::net::TcpStream;
 
+use crate::access::{Denial, Requirement};
 use crate::problem::Problem;
 use crate::server::Connected;
 
@@ -32,7 +33,23 @@ pub trait Exchange: Send + Sync + 'static {
         Priority::P0
     }
 
-    /// Whether other machines may make this write through a proxy when the server has no tokens at all.
+    /// The system whose scopes apply on this port. By default only scopes on `all` do.
+    fn system(&self) -> &'static str {
+        "all"
+    }
+
+    /// What a route requires of its caller. Called before admission, so it should cost a table lookup at most.
+    fn requirement(&self, _method: &Method, _path: &str) -> Requirement {
+        Requirement::ByMethod
+    }
+
+    /// Builds the response for a request that was not authorised. JSON by default.
+    fn denied(&self, _path: &str, _headers: &HeaderMap, denial: Denial) -> Response {
+        denial.problem.into_response()
+    }
+
+    /// Whether other machines may make this write through a proxy when the server has no tokens at all and anonymous
+    /// reads are open.
     fn is_public_without_tokens(&self, _method: &http::Method, _path: &str) -> bool {
         false
     }

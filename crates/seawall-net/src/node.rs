@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::access::Tokens;
+use crate::access::{Network, Tokens};
 use crate::tls::NodeTls;
 use crate::transport::Connector;
 
@@ -18,6 +18,11 @@ pub struct Node {
     pub tokens: Arc<Tokens>,
     /// Whether callers on other machines may read without a token.
     pub anonymous_reads: bool,
+    /// Whether a balancer listener with TLS closes anonymous reads once it is bound. See
+    /// [`crate::listeners::Listeners::anonymous_reads`].
+    pub close_reads_behind_tls: bool,
+    /// The proxies whose `X-Forwarded-For` is believed, besides this machine and peers.
+    pub trusted_proxies: Arc<[Network]>,
     /// The address at which other machines reach this one.
     pub advertise: Option<IpAddr>,
     /// The registries as `host:port`. Unless empty, they replace the IP addresses in the discovery settings.
@@ -32,6 +37,8 @@ impl Default for Node {
             tls: None,
             tokens: Arc::default(),
             anonymous_reads: true,
+            close_reads_behind_tls: false,
+            trusted_proxies: Arc::default(),
             advertise: None,
             registries: Vec::new(),
             static_services: BTreeMap::new(),

@@ -1,6 +1,9 @@
 //! Authorization for operator endpoints: degradation levels, caches and other users' tokens.
 //!
-//! If `[exposure]` has tokens, the caller must present one. Otherwise the caller must connect directly from
+//! A port marks them with [`crate::access::Requirement::Operator`]. The public functions here are for routers that
+//! check a fixed list of tokens themselves.
+//!
+//! If the server has tokens, the caller must present one. Otherwise the caller must connect directly from
 //! this machine. A local proxy also connects from loopback and may add no forwarding headers, so configure
 //! tokens when using one. Requests with forwarding headers are rejected. So are browser requests, since any
 //! web page could trigger them, and requests for a non-local `Host`, which prevents DNS rebinding.
@@ -18,14 +21,20 @@ use crate::problem::Problem;
 
 const BROWSER_HEADERS: [HeaderName; 2] = [ORIGIN, HeaderName::from_static("sec-fetch-site")];
 
-/// Whether a request may use operator endpoints. Pass the `[exposure]` tokens even if the port is not
-/// exposed.
+pub(crate) const LOCAL_ADVICE: &str = "call from the server's own machine, not through a proxy or a web page";
+
+/// Whether a request may use operator endpoints. `tokens` are in clear, and an empty list trusts local callers.
 #[must_use]
 pub fn is_operator(peer: Option<SocketAddr>, headers: &HeaderMap, tokens: &Arc<[String]>) -> bool {
     if !tokens.is_empty() {
         let authorization = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         return WriteAccess::Token(tokens.clone()).allows(authorization);
     }
+    is_local_operator(peer, headers)
+}
+
+/// The rule for a server without tokens.
+pub(crate) fn is_local_operator(peer: Option<SocketAddr>, headers: &HeaderMap) -> bool {
     let is_loopback = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
     let is_direct = Caller::from_headers(headers) == Caller::Local
         && !BROWSER_HEADERS.iter().any(|name| headers.contains_key(name));
@@ -43,12 +52,11 @@ pub fn authorize(request: &Request, tokens: &Arc<[String]>) -> Result<(), Proble
     if is_operator(peer, request.headers(), tokens) {
         return Ok(());
     }
-    let message = if tokens.is_empty() {
-        "operators only: call from the server's own machine, not through a proxy or a web page"
-    } else {
-        "operators only: send a token from exposure.token_file"
-    };
-    Err(Problem::new(StatusCode::FORBIDDEN, "operators_only", message))
+    Err(refusal(if tokens.is_empty() { LOCAL_ADVICE } else { "send a token from exposure.token_file" }))
+}
+
+pub(crate) fn refusal(advice: &str) -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, "operators_only", format!("operators only: {advice}"))
 }
 
 #[cfg(test)]

@@ -1,12 +1,11 @@
 //! The HTTP request stack, outermost layer first.
 //!
-//! 1. Operational endpoints, limits on request heads and connections, and the write token on an exposed
-//!    address.
+//! 1. Limits on request heads and connections, the level of the caller's token, and the operational endpoints.
 //! 2. Admission control: excess requests are rejected before parsing. A blocking query releases its permit
 //!    when it starts waiting and counts against the watcher limit instead.
 //! 3. The request body, with a size limit and a timeout.
-//! 4. The API: parse, execute, encode. There is no deadline layer: a blocking query may wait ten minutes, and
-//!    the Raft node bounds the duration of a write.
+//! 4. The API: parse, check the token's prefixes, execute, encode. There is no deadline layer: a blocking query
+//!    may wait ten minutes, and the Raft node bounds the duration of a write.
 
 use std::sync::Arc;
 use std::time::Duration;

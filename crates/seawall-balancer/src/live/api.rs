@@ -21,7 +21,6 @@ use axum::extract::{ConnectInfo, FromRequest, Path, Query, Request, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use http::StatusCode;
-use seawall_net::operator::authorize;
 use seawall_net::problem::Problem;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -177,14 +176,13 @@ struct AuditQuery {
 type Shared = State<Arc<Operations>>;
 type Response<T> = Result<Json<T>, Problem>;
 
-/// An authorised request: the caller's address and the body.
+/// The caller's address and the body. The server has authorised the request: see `admin_port.rs`.
 struct Operator(String, bytes::Bytes);
 
 impl FromRequest<Arc<Operations>> for Operator {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, operations: &Arc<Operations>) -> Result<Operator, Problem> {
-        authorize(&request, &operations.host.listeners.exposure().tokens)?;
+    async fn from_request(request: Request, _: &Arc<Operations>) -> Result<Operator, Problem> {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
         let by = peer.map_or_else(|| "unknown".to_owned(), |peer| peer.0.to_string());
         let body = axum::body::to_bytes(request.into_body(), BODY_MAX).await.map_err(|_| {
@@ -219,19 +217,15 @@ pub(crate) fn router(operations: Operations) -> Router {
         .with_state(Arc::new(operations))
 }
 
-async fn status(State(operations): Shared, _: Operator) -> Json<Status> {
+async fn status(State(operations): Shared) -> Json<Status> {
     Json(operations.status())
 }
 
-async fn versions(State(operations): Shared, _: Operator) -> Response<Vec<Version>> {
+async fn versions(State(operations): Shared) -> Response<Vec<Version>> {
     operations.versions().await.map(Json)
 }
 
-async fn snapshot(
-    State(operations): Shared,
-    number: Result<Path<u64>, PathRejection>,
-    _: Operator,
-) -> Response<Snapshot> {
+async fn snapshot(State(operations): Shared, number: Result<Path<u64>, PathRejection>) -> Response<Snapshot> {
     let Path(number) = number.map_err(|_| Problem::bad_request("a version is a number"))?;
     operations.snapshot(number).await.map(Json)
 }
@@ -239,7 +233,6 @@ async fn snapshot(
 async fn audit(
     State(operations): Shared,
     query: Result<Query<AuditQuery>, QueryRejection>,
-    _: Operator,
 ) -> Response<Vec<AuditEntry>> {
     let limit = query.ok().map(|query| query.limit.unwrap_or(AUDIT_LIMIT_DEFAULT));
     let limit = limit.filter(|limit| *limit <= AUDIT_LIMIT_MAX);

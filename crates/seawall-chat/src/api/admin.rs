@@ -13,22 +13,19 @@
 //! | `GET /ladder` | this process's [`LadderReport`] |
 //! | `PUT /ladder` `{"level"}` | the same, after pinning the level; null unpins it |
 //!
-//! Errors have the usual format. A caller that [`seawall_net::operator`] does not accept gets 403 with code
-//! 50001.
+//! Errors have the usual format. The server lets only operators reach these paths (see `stack.rs`).
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{ConnectInfo, FromRequestParts, Query, RawPathParams, Request, State};
+use axum::extract::{FromRequestParts, Query, RawPathParams, Request};
 use axum::handler::Handler;
-use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
+use seawall_net::access::Denial;
 use seawall_net::degradation::LadderReport;
-use seawall_net::operator::is_operator;
 use seawall_policy::deadline::Deadline;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -40,6 +37,8 @@ use crate::command::{Command, CommandResponse, Patch};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
 use crate::id::Id;
+
+pub(super) const PREFIX: &str = "/api/admin";
 
 /// Default `limit` of the session list.
 const SESSIONS_DEFAULT: usize = 1000;
@@ -109,8 +108,8 @@ impl SessionsHandle {
     }
 }
 
-/// Builds the admin routes, behind operator authorization.
-pub(super) fn router(api: &Arc<Api>) -> Router<Arc<Api>> {
+/// Builds the admin routes, for mounting at [`PREFIX`].
+pub(super) fn router() -> Router<Arc<Api>> {
     Router::new()
         .route("/users", post(AdminEndpoint(create_user)).get(AdminEndpoint(find_user)))
         .route("/users/{user_id}/token", post(AdminEndpoint(reset_token)))
@@ -119,17 +118,18 @@ pub(super) fn router(api: &Arc<Api>) -> Router<Arc<Api>> {
         .route("/ladder", get(AdminEndpoint(get_degradation)).put(AdminEndpoint(pin_degradation)))
         .route("/sessions", get(AdminEndpoint(list_sessions)))
         .route("/sessions/{session_id}/kick", post(AdminEndpoint(kick)))
-        .layer(axum::middleware::from_fn_with_state(api.clone(), require_operator))
 }
 
-/// Middleware that gives every caller but the operator the same 403.
-async fn require_operator(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
-    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
-    if is_operator(peer, request.headers(), &api.operator_tokens) {
-        next.run(request).await
-    } else {
-        errors::response(&ApiError::MissingAccess)
-    }
+/// Whether `path` belongs to the admin API.
+pub(crate) fn is_path(path: &str) -> bool {
+    path.strip_prefix(PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// The server's refusal in Discord's format, with Discord's codes for "unauthorized" and "missing access".
+pub(crate) fn denied(Denial { problem, .. }: Denial) -> Response {
+    let code = if problem.status == StatusCode::UNAUTHORIZED { 0 } else { 50001 };
+    let body = json!({ "message": problem.message, "code": code }).to_string();
+    problem.into_response().map(|_| body.into())
 }
 
 struct AdminRequest {

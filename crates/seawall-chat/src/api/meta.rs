@@ -1,11 +1,10 @@
 //! Gateway and application endpoints, and empty lists for features that this server lacks.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, State};
+use axum::extract::{Extension, State};
 use axum::response::Response;
-use http::HeaderMap;
+use seawall_net::access::ClientAddr;
 use serde_json::{Value, json};
 
 use super::context::{Reply, RequestContext};
@@ -32,15 +31,12 @@ pub(super) fn register(table: &mut RouteTable) {
 }
 
 /// The only endpoint that needs no token: libraries call it before they log in.
-async fn gateway(
-    State(api): State<Arc<Api>>,
-    ConnectInfo(peer): ConnectInfo<SocketAddr>,
-    headers: HeaderMap,
-) -> Response {
-    let (rate_status, mut response) = match api.admit_unauthenticated(Some(peer), &headers, api.clock.now()) {
-        Ok(rate_status) => (rate_status, Reply::Json(json!({ "url": api.gateway_url })).into()),
-        Err(limited) => (limited.status, errors::rate_limited(limited.retry_after, limited.scope)),
-    };
+async fn gateway(State(api): State<Arc<Api>>, Extension(client): Extension<ClientAddr>) -> Response {
+    let (rate_status, mut response) =
+        match api.limits.admit_unauthenticated(client.rate_key(), api.clock.now()) {
+            Ok(rate_status) => (rate_status, Reply::Json(json!({ "url": api.gateway_url })).into()),
+            Err(limited) => (limited.status, errors::rate_limited(limited.retry_after, limited.scope)),
+        };
     rate_status.write_headers(response.headers_mut(), api.clock.wall());
     response
 }

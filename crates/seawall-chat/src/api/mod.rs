@@ -34,17 +34,15 @@ mod roles;
 mod search;
 mod users;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::Router;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::response::Response;
-use http::HeaderMap;
+use seawall_net::access::ClientAddr;
 use seawall_net::host::Host;
-use seawall_net::layer;
 use seawall_net::telemetry::Counter;
 use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
@@ -84,8 +82,6 @@ pub struct ApiParts {
     pub body_max: usize,
     /// Rate limits per token.
     pub rates: Rates,
-    /// Operator tokens. Any of them grants remote access to the admin API.
-    pub operator_tokens: Arc<[String]>,
 }
 
 /// State shared by all handlers.
@@ -100,7 +96,6 @@ pub(crate) struct Api {
     gateway_url: String,
     identify_max: u32,
     body_max: usize,
-    operator_tokens: Arc<[String]>,
     clock: Arc<dyn Clock>,
     tokens: TokenCache,
     limits: RateLimiters,
@@ -108,7 +103,7 @@ pub(crate) struct Api {
     keys: IdempotencyKeys,
 }
 
-/// Builds the REST router. Requests must carry [`ConnectInfo`] with the peer's address.
+/// Builds the REST router. It relies on the server for each request's [`ClientAddr`] and for guarding the admin API.
 pub fn router(parts: ApiParts, host: &Host) -> Router {
     let api = Arc::new(Api {
         storage: parts.storage,
@@ -121,7 +116,6 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         gateway_url: parts.gateway_url,
         identify_max: parts.identify_max,
         body_max: parts.body_max,
-        operator_tokens: parts.operator_tokens,
         clock: host.clock.clone(),
         tokens: TokenCache::new(),
         limits: RateLimiters::new(&parts.rates, host.seed),
@@ -133,7 +127,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         .nest("/api/v10", versioned.clone())
         .nest("/api/v9", versioned.clone())
         .nest("/api", versioned)
-        .nest("/api/admin", admin::router(&api))
+        .nest(admin::PREFIX, admin::router())
         .fallback(async || errors::response(&ApiError::NotFound))
         .method_not_allowed_fallback(async || errors::response(&ApiError::WrongMethod))
         .with_state(api);
@@ -275,13 +269,13 @@ impl Api {
         now: Mono,
     ) -> Result<(RateLimitStatus, HandlerResult), Rejection> {
         let (mut head, body) = request.into_parts();
-        let peer = head.extensions.get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
+        let client = head.extensions.get::<ClientAddr>().and_then(ClientAddr::rate_key);
         // Authenticate before reading the body or looking anything else up.
         let found = self.tokens.authenticate(&head.headers, &self.storage, &*self.clock).await;
         let Some(caller) = found.map_err(|error| Rejection::Failed(error.into()))? else {
             // Rate-limit by address: every guessed token costs a storage lookup.
             let rate_status =
-                self.admit_unauthenticated(peer, &head.headers, now).map_err(Rejection::RateLimited)?;
+                self.limits.admit_unauthenticated(client, now).map_err(Rejection::RateLimited)?;
             return Err(Rejection::Unauthenticated(rate_status));
         };
         let ctx = RequestContext::new(self.clone(), caller.clone(), &mut head, body)
@@ -301,17 +295,6 @@ impl Api {
         document["approximate_member_count"] = guild.members.len().into();
         document["approximate_presence_count"] =
             self.hub.as_ref().map_or(0, |hub| hub.online_count(guild)).into();
-    }
-
-    /// Applies the per-address rate limit to an unauthenticated request.
-    fn admit_unauthenticated(
-        &self,
-        peer: Option<SocketAddr>,
-        headers: &HeaderMap,
-        now: Mono,
-    ) -> Result<RateLimitStatus, RateLimited> {
-        let address = peer.and_then(|peer| layer::rate::client(peer.ip(), headers));
-        self.limits.admit_unauthenticated(address, now)
     }
 }
 

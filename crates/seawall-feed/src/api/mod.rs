@@ -28,6 +28,7 @@ use axum::{Json, Router};
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use seawall_net::access::ClientAddr;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
@@ -59,7 +60,6 @@ pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
     /// Whether the graph has been usable since this process started.
     pub(crate) has_found_graph: watch::Receiver<bool>,
-    pub(crate) operator_tokens: Arc<[String]>,
     /// Maximum request body size.
     pub(crate) body_max: usize,
     /// Signals shutdown to event streams, which never end otherwise.
@@ -127,6 +127,11 @@ impl ApiCall {
 
     pub(crate) fn headers(&self) -> &HeaderMap {
         &self.parts.headers
+    }
+
+    /// Whether the client used HTTPS, to this port or to a trusted proxy.
+    pub(crate) fn is_https(&self) -> bool {
+        self.parts.extensions.get::<ClientAddr>().is_some_and(|client| client.is_https)
     }
 
     /// Returns the caller, or `None` without a token. An invalid token is an error, because the client meant

@@ -1,9 +1,6 @@
-//! Operator endpoints: degradation levels, the cache and ranking models. [`seawall_net::operator`] defines
-//! access.
+//! Operator endpoints: degradation levels, the cache and ranking models. The server lets only operators
+//! reach their paths: see [`crate::stack`].
 
-use std::sync::Arc;
-
-use axum::extract::{FromRequest, Request};
 use axum::response::Response;
 use http::StatusCode;
 use seawall_net::degradation::LadderReport;
@@ -12,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::problems::bad_request;
-use super::{Api, ApiCall, created, ok};
+use super::{ApiCall, created, ok};
 use crate::error::FeedError;
 use crate::rank::{Model, TrainingInfo};
 
@@ -58,23 +55,11 @@ pub struct ModelInfo {
     pub trained: Option<TrainingInfo>,
 }
 
-/// A request by an operator. Other callers are rejected.
-pub(super) struct Operator(ApiCall);
-
-impl FromRequest<Arc<Api>> for Operator {
-    type Rejection = Problem;
-
-    async fn from_request(request: Request, api: &Arc<Api>) -> Result<Self, Problem> {
-        seawall_net::operator::authorize(&request, &api.operator_tokens)?;
-        ApiCall::from_request(request, api).await.map(Operator)
-    }
-}
-
-pub(super) async fn degradation(Operator(call): Operator) -> Result<Response, Problem> {
+pub(super) async fn degradation(call: ApiCall) -> Result<Response, Problem> {
     Ok(ok(LadderReport::from(call.service().deps().degradation.report())))
 }
 
-pub(super) async fn pin(Operator(mut call): Operator) -> Result<Response, Problem> {
+pub(super) async fn pin(mut call: ApiCall) -> Result<Response, Problem> {
     let PinRequest { level } = call.json().await?;
     let deps = call.service().deps();
     let pinned = deps.degradation.pin(level, deps.clock.now());
@@ -84,7 +69,7 @@ pub(super) async fn pin(Operator(mut call): Operator) -> Result<Response, Proble
 }
 
 /// Clears the feed cache. The resulting misses do not count towards degradation.
-pub(super) async fn clear_cache(Operator(call): Operator) -> Result<StatusCode, Problem> {
+pub(super) async fn clear_cache(call: ApiCall) -> Result<StatusCode, Problem> {
     let deps = call.service().deps();
     deps.degradation.restart_grace(deps.clock.now());
     deps.cache.nodes().for_each(crate::cache::CacheNode::clear);
@@ -92,7 +77,7 @@ pub(super) async fn clear_cache(Operator(call): Operator) -> Result<StatusCode, 
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn models(Operator(call): Operator) -> Result<Response, Problem> {
+pub(super) async fn models(call: ApiCall) -> Result<Response, Problem> {
     let stored = call.service().deps().storage.models().await.map_err(FeedError::from)?;
     let has_active = stored.iter().any(|model| model.in_use);
     let mut rows: Vec<ModelInfo> = stored
@@ -108,7 +93,7 @@ pub(super) async fn models(Operator(call): Operator) -> Result<Response, Problem
     Ok(ok(rows))
 }
 
-pub(super) async fn add_model(Operator(mut call): Operator) -> Result<Response, Problem> {
+pub(super) async fn add_model(mut call: ApiCall) -> Result<Response, Problem> {
     let new: NewModel = call.json().await?;
     let model = Model::parse(new.model.as_bytes())
         .map_err(|error| bad_request("invalid", format!("model: {}", seawall_net::host::chain(&error))))?;
@@ -124,7 +109,7 @@ pub(super) async fn add_model(Operator(mut call): Operator) -> Result<Response, 
     Ok(created(UseModel { version }))
 }
 
-pub(super) async fn use_model(Operator(mut call): Operator) -> Result<Response, Problem> {
+pub(super) async fn use_model(mut call: ApiCall) -> Result<Response, Problem> {
     let selection: UseModel = call.json().await?;
     let storage = &call.service().deps().storage;
     let exists = storage.activate_model(selection.version, call.deadline).await;

@@ -28,7 +28,10 @@ const OPERATOR: &[&str] = &["", "exposure"];
 pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<Arc<Api>> {
     let document = Document::new("Seawall feed", "Posts, follows and a ranked home feed.")
         .bearer("token", "A user's token, from `POST /api/v1/users`.")
-        .bearer("exposure", "A token from `exposure.token_file`. Without that file, local callers need none.")
+        .bearer(
+            "exposure",
+            "A token with the scope `feed:admin`. On a server without tokens, local callers need none.",
+        )
         .path_parameter("who", "A handle, a user id, or `me` for the caller.", String::schema())
         .path_parameter("id", "The post's id.", Id::schema())
         .path_parameter("comment", "The comment's id.", Id::schema());

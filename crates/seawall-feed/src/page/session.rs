@@ -9,6 +9,7 @@ use http::header::{COOKIE, ORIGIN, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::context::{Form, PageContext, PageError, html, random_key, redirect, to_sentence};
+use crate::api::ApiCall;
 use crate::api::problems::problem;
 use crate::error::FeedError;
 
@@ -25,10 +26,12 @@ pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Sets the session cookie, or clears it if `token` is empty.
-fn set_cookie(mut response: Response, headers: &HeaderMap, token: &str) -> Response {
+fn set_cookie(mut response: Response, call: &ApiCall, token: &str) -> Response {
     let seconds = if token.is_empty() { 0 } else { COOKIE_MAX_AGE_DAYS * 24 * 3600 };
-    // TLS may end at a proxy, so only the browser's `Origin` shows whether it is in use.
-    let is_secure = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
+    // Behind a proxy that is not trusted or names no scheme, only the browser's `Origin` shows that TLS is in use.
+    let origin = call.headers().get(ORIGIN);
+    let is_secure =
+        call.is_https() || origin.is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
     let secure = if is_secure { "; Secure" } else { "" };
     let cookie = format!("{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
     // Tokens contain only letters, digits and `-_.`, so this cannot fail.
@@ -82,7 +85,7 @@ pub(super) async fn log_in(form: Form) -> Result<Response, PageError> {
         Err(error) => return Err(error.into()),
     };
     call.service().warm(user, call.deadline).await;
-    Ok(set_cookie(redirect("/"), call.headers(), token))
+    Ok(set_cookie(redirect("/"), call, token))
 }
 
 pub(super) async fn sign_up(form: Form) -> Result<Response, PageError> {
@@ -94,7 +97,7 @@ pub(super) async fn sign_up(form: Form) -> Result<Response, PageError> {
             let token = &account.token;
             let page =
                 html(StatusCode::CREATED, &WelcomePage { is_logged_in: true, name, handle: &handle, token });
-            Ok(set_cookie(page, call.headers(), token))
+            Ok(set_cookie(page, call, token))
         }
         Err(error) => {
             let problem = problem(error);
@@ -112,7 +115,7 @@ pub(super) async fn sign_up(form: Form) -> Result<Response, PageError> {
 }
 
 pub(super) async fn log_out(form: Form) -> Result<Response, PageError> {
-    Ok(set_cookie(redirect("/login"), form.ctx.call.headers(), ""))
+    Ok(set_cookie(redirect("/login"), &form.ctx.call, ""))
 }
 
 #[cfg(test)]

@@ -85,6 +85,12 @@ impl Scope {
             }
     }
 
+    /// Whether this scope grants `level` on any key of `system`.
+    #[must_use]
+    pub fn allows_some_key(&self, system: &str, level: Level) -> bool {
+        self.allows_some(system, level) && !matches!(self.limit, Limit::Services(_))
+    }
+
     /// Whether this scope grants `level` on any part of `system`.
     #[must_use]
     pub fn allows_some(&self, system: &str, level: Level) -> bool {

@@ -3,8 +3,7 @@
 //! ## Client identity
 //!
 //! A client is identified by its IP address, or for IPv6 by its /64, which is what one customer is assigned.
-//! Behind a local proxy (such as our balancer) the address is the last one in `X-Forwarded-For`, which the
-//! proxy itself added. That header is ignored for remote peers.
+//! The server finds the address behind trusted proxies: see [`ClientAddr`].
 //!
 //! Requests from this machine are not limited: they come from the operator's own tools.
 //!
@@ -15,7 +14,7 @@
 //! affected, so it uses the precise clock.
 
 use std::future::{Ready, ready};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -29,11 +28,11 @@ use seawall_policy::rate::{Keyed, Policy};
 use seawall_policy::{Clock, Mono};
 use tower::{Layer, Service};
 
+use crate::access::{ClientAddr, Hop};
 use crate::host::Host;
 use crate::problem::Problem;
 use crate::telemetry::Counter;
 
-const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const LIMIT: HeaderName = HeaderName::from_static("ratelimit-limit");
 const REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining");
 const RESET: HeaderName = HeaderName::from_static("ratelimit-reset");
@@ -97,8 +96,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0.ip());
-        let Some(client) = peer.and_then(|peer| client(peer, request.headers())) else {
+        let Some(client) = request_key(&request) else {
             return Limited::Called(self.inner.call(request));
         };
         let now = self.shared.now();
@@ -152,18 +150,18 @@ impl<F: Future<Output = T> + Unpin, T> Future for Limited<F, T> {
     }
 }
 
-/// The rate-limit key: a hash of the client's address. `None` for a client on this machine.
+fn request_key<B>(request: &Request<B>) -> Option<u64> {
+    match request.extensions().get::<ClientAddr>() {
+        Some(client) => client.rate_key(),
+        // The layer runs on another server than ours.
+        None => client(request.extensions().get::<ConnectInfo<SocketAddr>>()?.0.ip(), request.headers()),
+    }
+}
+
+/// Like [`ClientAddr::rate_key`], but trusts only proxies on this machine.
 #[must_use]
 pub fn client(peer: IpAddr, headers: &HeaderMap) -> Option<u64> {
-    let address = if peer.to_canonical().is_loopback() {
-        // Use the last address of the last header: the client controls all earlier ones.
-        let last = headers.get_all(X_FORWARDED_FOR).iter().next_back()?;
-        // Clients that the proxy did not identify share one limit.
-        last_address(last).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
-    } else {
-        peer
-    };
-    client_key(address)
+    ClientAddr::resolve(Hop { ip: peer, is_tls: false, is_peer: false }, headers, &[]).rate_key()
 }
 
 /// The rate-limit key of a client's address: an IPv6 client counts by its /64. `None` for this machine.
@@ -174,12 +172,6 @@ pub fn client_key(address: IpAddr) -> Option<u64> {
         IpAddr::V4(v4) => Some(hash::of(&v4.octets())),
         IpAddr::V6(v6) => Some(hash::of(&network(v6))),
     }
-}
-
-/// The last address in an `X-Forwarded-For` value. Some proxies append the port.
-fn last_address(value: &HeaderValue) -> Option<IpAddr> {
-    let text = str::from_utf8(value.as_bytes().rsplit(|byte| *byte == b',').next()?).ok()?.trim();
-    text.parse().or_else(|_| text.parse().map(|addr: SocketAddr| addr.ip())).ok()
 }
 
 /// The first 64 bits.
@@ -195,7 +187,7 @@ mod tests {
     fn key_of(peer: &str, forwarded: &[&'static str]) -> Option<u64> {
         let mut headers = HeaderMap::new();
         for value in forwarded {
-            headers.append(X_FORWARDED_FOR, HeaderValue::from_static(value));
+            headers.append("x-forwarded-for", HeaderValue::from_static(value));
         }
         client(peer.parse().unwrap(), &headers)
     }

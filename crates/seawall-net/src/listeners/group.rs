@@ -2,12 +2,13 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::sync::atomic::Ordering;
 
 use socket2::Socket;
 
 use super::socket::{Protocol, describe_holder};
 use super::table::Request;
-use super::{Exposure, Listeners, Purpose, Violation, needs_token};
+use super::{Listeners, Purpose, Violation, needs_token};
 
 /// Non-blocking sockets on one address. The caller must serve all of them, since each gets a share of the
 /// clients. To stop, drop them: `shutdown` would also stop the copies that a successor uses.
@@ -93,8 +94,7 @@ impl Listeners {
 
     fn group<S: From<Socket>>(&self, request: &Request<'_>) -> Result<Group<S>, GroupError> {
         let &Request { name, addr, purpose, .. } = request;
-        let Exposure { insecure, tokens } = self.exposure();
-        needs_token(*insecure, !tokens.is_empty(), addr, purpose)
+        needs_token(self.exposure().insecure, !self.node().tokens.is_empty(), addr, purpose)
             .map_err(|violation| GroupError::exposure(violation, name, addr))?;
         let claimed = self.0.table.claim(request).map_err(|error| {
             let (reason, source) = match error.kind() {
@@ -103,6 +103,13 @@ impl Listeners {
             };
             GroupError { name: name.to_owned(), addr, reason, source }
         })?;
+        // A change of configuration can put a running process's systems behind TLS.
+        if purpose == Purpose::Sealed
+            && self.node().close_reads_behind_tls
+            && self.0.anonymous_reads.swap(false, Ordering::Relaxed)
+        {
+            tracing::warn!(listener = name, "a listener has TLS, so anonymous reads are now closed");
+        }
         Ok(Group { addr: claimed.addr, sockets: claimed.sockets.into_iter().map(S::from).collect() })
     }
 

@@ -9,8 +9,8 @@
 //! ## Non-loopback addresses
 //!
 //! Binding an address that other machines can reach requires TLS ([`Node::tls`]) or `exposure.insecure = true`.
-//! An API on such an address requires a token for every write. An API on a loopback
-//! address requires one from remote callers behind a proxy: see [`auth`].
+//! An API on such an address also requires tokens. An API on a loopback address can still have remote callers,
+//! behind a proxy: see [`auth`].
 //!
 //! ## Waiting for a predecessor
 //!
@@ -26,6 +26,7 @@ mod table;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::net::TcpListener;
 
@@ -41,7 +42,7 @@ use table::{Request, Table};
 pub struct Exposure {
     /// Listen on non-loopback addresses without encryption.
     pub insecure: bool,
-    /// Any of these allows writes through an exposed API.
+    /// Tokens in clear, each with every scope. Ports check [`Node::tokens`], which includes these.
     pub tokens: Arc<[String]>,
 }
 
@@ -145,6 +146,7 @@ pub struct Listeners(Arc<Inner>);
 struct Inner {
     exposure: Exposure,
     node: Node,
+    anonymous_reads: AtomicBool,
     table: Table,
 }
 
@@ -160,13 +162,20 @@ impl Listeners {
     /// Like [`Listeners::new`], with TLS and scoped tokens. `node.tokens` must include `exposure.tokens`.
     #[must_use]
     pub fn for_node(exposure: Exposure, node: Node) -> Listeners {
-        Listeners(Arc::new(Inner { exposure, node, table: Table::new() }))
+        let anonymous_reads = AtomicBool::new(node.anonymous_reads);
+        Listeners(Arc::new(Inner { exposure, node, anonymous_reads, table: Table::new() }))
     }
 
     /// The process's certificate, tokens and advertised address.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.0.node
+    }
+
+    /// Whether HTTP ports allow reads without a token now. Starts as [`Node::anonymous_reads`], and can only close.
+    #[must_use]
+    pub fn anonymous_reads(&self) -> bool {
+        self.0.anonymous_reads.load(Ordering::Relaxed)
     }
 
     /// The bind and authentication settings.

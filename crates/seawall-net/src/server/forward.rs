@@ -22,9 +22,11 @@ use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::retry::{self, Attempt};
 use tokio::time::timeout;
 
+use super::FromPeer;
 use super::Port;
 use super::body::{ForwardGuard, Progress, ProgressBody, ProxyBody};
 use super::head;
+use crate::access::ClientAddr;
 use crate::admission::AdmissionPermit;
 use crate::client::{Payload, ResponseBody};
 use crate::exchange::{Exchange, Finish, Step, Target, Upstream};
@@ -232,6 +234,13 @@ fn rewrite(parts: &mut Parts, peer: SocketAddr) {
         headers.insert(X_FORWARDED_FOR, chain);
     }
     headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static("http"));
+    if let Some(client) = parts.extensions.get::<ClientAddr>() {
+        if parts.extensions.get::<FromPeer>().is_some() {
+            client.write_headers(headers);
+        } else if client.is_https {
+            headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static("https"));
+        }
+    }
     headers.remove(X_FORWARDED_HOST);
     if let Some(host) = headers.get(HOST).cloned() {
         headers.insert(X_FORWARDED_HOST, host);

@@ -1,71 +1,236 @@
-//! Write authorization for an HTTP port.
+//! Authorization for an HTTP port: compares a route's [`Requirement`] with the caller's token and origin.
+//!
+//! | anonymous reads | tokens | a caller without a token may |
+//! |---|---|---|
+//! | closed | some | use public routes only, even from this machine: a TCP proxy's clients look local |
+//! | closed | none | also do anything, if it calls a loopback port directly |
+//! | open | some | read; write if it calls a loopback port directly |
+//! | open | none | read; write from this machine, even through a proxy |
+//!
+//! Operator routes are stricter: see [`crate::operator`].
+
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
-use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+use http::{HeaderName, HeaderValue, Request, StatusCode, Uri};
 use hyper::body::Incoming;
 
-use crate::auth::Caller;
+use crate::access::{Denial, Grant, Level, Requirement, Resource, Token, TokenError, Tokens};
+use crate::auth::{self, Caller};
 use crate::exchange::Exchange;
 use crate::listeners::{Bound, Listeners, WriteAccess};
+use crate::operator;
 use crate::problem::Problem;
 
 const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
-pub(super) enum WriteGuard {
-    /// The service behind the port authorises its own callers.
-    None,
-    /// An API that other machines can reach: every write needs a token.
-    Exposed(WriteAccess),
-    /// An API on a loopback address: direct local callers need no token.
-    Loopback(WriteAccess),
-    /// A loopback API without a token file: only callers on this machine may write, directly or through a
-    /// proxy.
-    LoopbackWithoutTokens,
+pub(super) struct Guard {
+    listeners: Listeners,
+    tokens: Arc<Tokens>,
+    /// Whether other machines can connect, or the port's creator asked for tokens as if they could.
+    is_exposed: bool,
+    /// If not, the port serves a system's own users or proxies traffic.
+    is_api: bool,
 }
 
-impl WriteGuard {
-    pub(super) fn new(bound: &Bound, listeners: &Listeners) -> WriteGuard {
-        let tokens = &listeners.exposure().tokens;
-        match &bound.writes {
-            WriteAccess::Token(_) => WriteGuard::Exposed(bound.writes.clone()),
-            WriteAccess::Open if !listeners.is_api(bound.addr) => WriteGuard::None,
-            WriteAccess::Open if tokens.is_empty() => WriteGuard::LoopbackWithoutTokens,
-            WriteAccess::Open => WriteGuard::Loopback(WriteAccess::Token(tokens.clone())),
+/// How to serve an authorised request.
+pub(super) enum Verdict {
+    Allowed,
+    /// A [`Requirement::Part`] route.
+    Granted {
+        grant: Grant,
+        is_partial: bool,
+    },
+    /// A [`Requirement::Readiness`] route, for a caller who may not see the details.
+    Summary,
+}
+
+/// One request under examination.
+struct Check<'a, E> {
+    guard: &'a Guard,
+    exchange: &'a E,
+    request: &'a Request<Incoming>,
+    peer: SocketAddr,
+    anonymous_reads: bool,
+}
+
+impl Guard {
+    pub(super) fn new(bound: &Bound, listeners: &Listeners) -> Guard {
+        let mut tokens = listeners.node().tokens.clone();
+        let has_list = matches!(bound.writes, WriteAccess::Token(_));
+        if let WriteAccess::Token(list) = &bound.writes
+            && !Arc::ptr_eq(list, &listeners.exposure().tokens)
+        {
+            // A library user has given this port its own tokens.
+            tokens = Arc::default();
+            tokens.set_file(crate::access::TokenFile::in_clear(list));
+        }
+        Guard {
+            listeners: listeners.clone(),
+            tokens,
+            is_exposed: has_list || !bound.addr.ip().is_loopback(),
+            is_api: has_list || listeners.is_api(bound.addr),
         }
     }
 
-    pub(super) fn check(&self, request: &Request<Incoming>, exchange: &impl Exchange) -> Result<(), Problem> {
-        let (method, headers) = (request.method(), request.headers());
-        if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
-            return Ok(());
+    #[inline]
+    pub(super) fn check(
+        &self,
+        requirement: Requirement,
+        request: &Request<Incoming>,
+        peer: SocketAddr,
+        exchange: &impl Exchange,
+    ) -> Result<Verdict, Box<Denial>> {
+        if matches!(requirement, Requirement::Public | Requirement::UserToken) {
+            return Ok(Verdict::Allowed);
         }
-        // Accept either header: `Authorization` may be meant for an intermediate proxy.
-        let has_token = |writes: &WriteAccess| {
-            [AUTHORIZATION, CONSUL_TOKEN]
-                .iter()
-                .any(|name| writes.allows(headers.get(name).map(HeaderValue::as_bytes)))
-                || writes.allows(query_token(request.uri()).as_deref())
-        };
-        let message = match self {
-            WriteGuard::None => return Ok(()),
-            WriteGuard::Exposed(writes) | WriteGuard::Loopback(writes) if has_token(writes) => return Ok(()),
-            WriteGuard::Loopback(_) if Caller::from_headers(headers) == Caller::Local => return Ok(()),
-            WriteGuard::LoopbackWithoutTokens if Caller::from_headers(headers) != Caller::Remote => {
-                return Ok(());
+        let anonymous_reads = self.listeners.anonymous_reads();
+        Check { guard: self, exchange, request, peer, anonymous_reads }.run(requirement)
+    }
+}
+
+impl<E: Exchange> Check<'_, E> {
+    fn run(&self, requirement: Requirement) -> Result<Verdict, Box<Denial>> {
+        let by_method = if self.request.method().is_safe() { Level::Read } else { Level::Write };
+        let (level, is_anonymous_allowed) = match requirement {
+            Requirement::Public | Requirement::UserToken => return Ok(Verdict::Allowed),
+            Requirement::Readiness => return Ok(self.readiness()),
+            Requirement::Part(level) => return self.part(level),
+            Requirement::Operator(level) => return self.operator(level),
+            Requirement::Internal => (Level::Admin, !self.is_forwarded_from_afar()),
+            Requirement::Level(level) => (level, self.allows_anonymous(level)),
+            Requirement::Unlisted if !self.anonymous_reads => {
+                let not_found = |_| self.denial(Problem::not_found("unknown path or method"), None);
+                return self.run(Requirement::Level(Level::Admin)).map_err(not_found);
             }
-            WriteGuard::LoopbackWithoutTokens
-                if exchange.is_public_without_tokens(method, request.uri().path()) =>
-            {
-                return Ok(());
-            }
-            WriteGuard::LoopbackWithoutTokens => {
-                "writes from other machines need a token, and this server has none: set exposure.token_file"
-            }
-            WriteGuard::Exposed(_) | WriteGuard::Loopback(_) => {
-                "this write needs `Authorization: Bearer TOKEN`, or the token in `X-Consul-Token`"
+            Requirement::Unlisted | Requirement::ByMethod => {
+                (by_method, !self.guard.is_api || self.allows_anonymous(by_method))
             }
         };
-        Err(Problem::new(StatusCode::UNAUTHORIZED, "token_required", message))
+        if !is_anonymous_allowed {
+            self.token_for(level)?;
+        }
+        Ok(Verdict::Allowed)
+    }
+
+    fn readiness(&self) -> Verdict {
+        let is_detailed = self.is_direct_from_this_machine()
+            || self.allows_anonymous(Level::Metrics)
+            || self.token_for(Level::Metrics).is_ok();
+        if is_detailed { Verdict::Allowed } else { Verdict::Summary }
+    }
+
+    fn part(&self, level: Level) -> Result<Verdict, Box<Denial>> {
+        let granted = |token, is_partial| {
+            Ok(Verdict::Granted { grant: Grant { token, tokens: self.guard.tokens.clone() }, is_partial })
+        };
+        let is_anonymous_allowed = self.allows_anonymous(level);
+        // A token can add nothing to a read, but some writes need more than an anonymous caller has.
+        if is_anonymous_allowed && self.request.method().is_safe() {
+            return granted(None, false);
+        }
+        let denial = match self.token_for(level) {
+            Ok(token) => return granted(Some(token), false),
+            Err(_) if is_anonymous_allowed => return granted(None, false),
+            Err(denial) => denial,
+        };
+        let system = self.exchange.system();
+        let covers_part = |token: &Arc<Token>| token.scopes.iter().any(|s| s.allows_some(system, level));
+        self.presented().flatten().find(covers_part).map_or(Err(denial), |token| granted(Some(token), true))
+    }
+
+    fn operator(&self, level: Level) -> Result<Verdict, Box<Denial>> {
+        let has_tokens = !self.guard.tokens.is_empty();
+        if !has_tokens && operator::is_local_operator(Some(self.peer), self.request.headers()) {
+            return Ok(Verdict::Allowed);
+        }
+        let Err(denial) = self.token_for(level) else { return Ok(Verdict::Allowed) };
+        // Where reads are open, clients know `operators_only` as the code for a missing or unknown token.
+        let is_revoked = matches!(denial.token_error, Some(TokenError::Revoked(_)));
+        let is_refused_write = self.guard.is_api && !self.allows_anonymous(Level::Write);
+        if denial.lacks_scope() || is_revoked || is_refused_write || (has_tokens && !self.anonymous_reads) {
+            return Err(denial);
+        }
+        let cause = if has_tokens { &denial.problem.message } else { operator::LOCAL_ADVICE };
+        Err(self.denial(operator::refusal(cause), denial.token_error.clone()))
+    }
+
+    /// Applies the table in the module's documentation.
+    fn allows_anonymous(&self, level: Level) -> bool {
+        let (Guard { tokens, is_exposed, is_api, .. }, request) = (self.guard, self.request);
+        if !self.anonymous_reads {
+            return tokens.is_empty() && !is_exposed && self.is_direct_from_this_machine();
+        }
+        if level == Level::Metrics {
+            return !self.is_forwarded_from_afar();
+        }
+        if request.method().is_safe() || (level == Level::Read && !is_api) {
+            return true;
+        }
+        !is_exposed
+            && match Caller::from_headers(request.headers()) {
+                Caller::Local => true,
+                Caller::LocalThroughProxy => tokens.is_empty(),
+                Caller::Remote => {
+                    tokens.is_empty()
+                        && self.exchange.is_public_without_tokens(request.method(), request.uri().path())
+                }
+            }
+    }
+
+    fn is_direct_from_this_machine(&self) -> bool {
+        self.peer.ip().to_canonical().is_loopback()
+            && Caller::from_headers(self.request.headers()) == Caller::Local
+    }
+
+    /// Whether a proxy forwards the request for a client on another machine.
+    fn is_forwarded_from_afar(&self) -> bool {
+        let headers = self.request.headers();
+        auth::is_forwarded(headers)
+            && (!self.peer.ip().to_canonical().is_loopback()
+                || Caller::from_headers(headers) == Caller::Remote)
+    }
+
+    /// Looks up each token that the request carries. Any of them counts: `Authorization` may be meant for a proxy.
+    fn presented(&self) -> impl Iterator<Item = Result<Arc<Token>, TokenError>> {
+        let (headers, tokens) = (self.request.headers(), &self.guard.tokens);
+        let in_headers = [AUTHORIZATION, CONSUL_TOKEN].into_iter().filter_map(|name| headers.get(name));
+        let in_headers = in_headers.map(HeaderValue::as_bytes).map(|v| tokens.authenticate(auth::parse(v).1));
+        let in_query = std::iter::once(self.request.uri()).filter_map(query_token);
+        in_headers.chain(in_query.map(|secret| tokens.authenticate(&secret)))
+    }
+
+    /// The presented token that has `level` on the whole system.
+    fn token_for(&self, level: Level) -> Result<Arc<Token>, Box<Denial>> {
+        let system = self.exchange.system();
+        let (mut valid, mut error) = (None, None);
+        for presented in self.presented() {
+            match presented {
+                Ok(token) if token.allows(system, level, Resource::Whole) => return Ok(token),
+                Ok(token) => valid = Some(token),
+                Err(TokenError::Unknown) if error.is_some() => {}
+                Err(cause) => error = Some(cause),
+            }
+        }
+        let scope = format!("{system}:{}", level.as_str());
+        let message = match (valid, &error) {
+            (Some(token), _) => return Err(self.denial(token.lacks(&scope), None)),
+            _ if self.guard.tokens.is_empty() => {
+                "this request needs a token, and this server has none: set exposure.token_file".to_owned()
+            }
+            (None, Some(cause)) => format!("{cause}; this request needs the scope {scope}"),
+            (None, None) => {
+                format!(
+                    "this request needs a token with the scope {scope}: send `Authorization: Bearer TOKEN`"
+                )
+            }
+        };
+        Err(self.denial(Problem::new(StatusCode::UNAUTHORIZED, "token_required", message), error))
+    }
+
+    fn denial(&self, problem: Problem, token_error: Option<TokenError>) -> Box<Denial> {
+        Box::new(Denial { problem, token_error, anonymous_reads: self.anonymous_reads })
     }
 }
 

@@ -2,7 +2,7 @@
 //! on hyper.
 //!
 //! It applies only the checks that all ports share, in this order and for both the fast path and the router:
-//! limits, operational endpoints, write authorization, admission control.
+//! limits, authorization, operational endpoints, admission control.
 
 mod body;
 mod connected;
@@ -25,7 +25,7 @@ use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use http::header::SERVER;
+use http::header::{CONTENT_LENGTH, SERVER};
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -38,6 +38,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
+use crate::access::{ClientAddr, Hop, Level, Requirement};
 use crate::admission::{Admission, AdmissionPermit, Admitted};
 use crate::client::Client;
 use crate::exchange::{Exchange, InlineResponse, Next};
@@ -50,7 +51,7 @@ use crate::tasks::Tasks;
 use crate::transport::Stream;
 pub use connected::Connected;
 use connected::Connections;
-use guard::WriteGuard;
+use guard::{Guard, Verdict};
 use handshake::Remote;
 pub use metrics::RequestMetrics;
 use metrics::Untimed;
@@ -120,7 +121,7 @@ struct Port<E> {
     clock: Arc<dyn Clock>,
     client: Client,
     node: Node,
-    write_guard: WriteGuard,
+    guard: Guard,
     tasks: Tasks,
     connections: Arc<Connections>,
     metrics: RequestMetrics,
@@ -138,7 +139,7 @@ impl<E: Exchange> Server<E> {
             clock: host.clock.clone(),
             client: Client::new(host.clock.clone(), host.tasks.clone()),
             node: host.node().clone(),
-            write_guard: WriteGuard::new(&bound, &host.listeners),
+            guard: Guard::new(&bound, &host.listeners),
             tasks: host.tasks.clone(),
             draining: watch::Sender::new(false),
         });
@@ -277,14 +278,21 @@ impl<E: Exchange> Port<E> {
         let peer = remote.addr;
         // First reject requests that no legitimate client sends.
         head::check(&request, self.server.limits.headers_max)?;
+        let exchange = &*self.server.exchange;
+        // Before admission, so that unauthenticated clients cannot take permits from authorized ones.
+        let verdict = match self.guard.check(self.requirement(&request), &request, peer, exchange) {
+            Ok(verdict) => verdict,
+            Err(denial) => return Ok(exchange.denied(request.uri().path(), request.headers(), *denial)),
+        };
+        let is_summary = matches!(verdict, Verdict::Summary);
+        let redact =
+            |response| if is_summary { summarize_readiness(response, exchange.system()) } else { response };
         // The operational endpoints stay available when everything else is shed.
         let ops = self.server.ops.as_ref();
         if let Some(mut response) = ops.and_then(|o| o.handle(request.method(), request.uri().path())) {
             response.extensions_mut().insert(Untimed);
-            return Ok(response);
+            return Ok(redact(response));
         }
-        // Before admission, so that unauthenticated clients cannot take permits from authorized ones.
-        self.write_guard.check(&request, &*self.server.exchange)?;
         let deadline = head::deadline(&request, now, self.server.limits.deadline)?;
         let requested = head::priority(request.headers())?;
         let priority =
@@ -294,13 +302,16 @@ impl<E: Exchange> Port<E> {
             Ok(permit) => permit,
             Err(problem) => {
                 let head = head::view(&request, peer, deadline.at)?;
-                return Ok(self.server.exchange.refused(&head, problem));
+                return Ok(redact(exchange.refused(&head, problem)));
             }
         };
         let mut out = InlineResponse::default();
-        let next = self.server.exchange.on_head(&head::view(&request, peer, deadline.at)?, now, &mut out);
+        let next = match verdict {
+            Verdict::Granted { is_partial: true, .. } => Next::General,
+            _ => exchange.on_head(&head::view(&request, peer, deadline.at)?, now, &mut out),
+        };
         match next {
-            Next::Replied => Ok(out.into()),
+            Next::Replied => Ok(redact(out.into())),
             Next::Refuse(problem) => Err(problem),
             Next::Upgrade(on_upgrade) => {
                 let pending = PendingUpgrade::accept(&mut request, on_upgrade, permit)?;
@@ -315,15 +326,15 @@ impl<E: Exchange> Port<E> {
                 let mut request = request.map(|b| body::with_timeout(b, body_timeout));
                 request.extensions_mut().insert(admitted.clone());
                 request.extensions_mut().insert(deadline);
-                request.extensions_mut().insert(ConnectInfo(peer));
-                if remote.is_peer {
-                    request.extensions_mut().insert(FromPeer);
+                self.describe_caller(&mut request, remote);
+                if let Verdict::Granted { grant, .. } = verdict {
+                    request.extensions_mut().insert(grant);
                 }
                 let Ok(mut response) = self.server.general.clone().oneshot(request).await;
                 if admitted.is_released() {
                     response.extensions_mut().insert(Untimed);
                 }
-                Ok(response.map(|b| body::with_permit(b, admitted)))
+                Ok(redact(response).map(|b| body::with_permit(b, admitted)))
             }
             Next::Forward(target, held) => {
                 // Propagate the priority, so that backends shed the request as early as this server does.
@@ -331,8 +342,30 @@ impl<E: Exchange> Port<E> {
                     let value = HeaderValue::from_static(priority.as_str());
                     request.headers_mut().insert(priority::HEADER, value);
                 }
+                self.describe_caller(&mut request, remote);
                 self.forward(request, peer, deadline, target, held, permit).await
             }
+        }
+    }
+
+    fn requirement(&self, request: &Request<Incoming>) -> Requirement {
+        let path = request.uri().path();
+        match Requirement::of_ops(path) {
+            Some(requirement) if self.server.ops.is_some() => requirement,
+            _ if path == crate::degradation::PATH => Requirement::Operator(Level::Admin),
+            _ => self.server.exchange.requirement(request.method(), path),
+        }
+    }
+
+    /// Adds the extensions that say where a request comes from.
+    fn describe_caller<B>(&self, request: &mut Request<B>, remote: Remote) {
+        let hop = Hop { ip: remote.addr.ip(), is_tls: self.node.tls.is_some(), is_peer: remote.is_peer };
+        let client = ClientAddr::resolve(hop, request.headers(), &self.node.trusted_proxies);
+        let extensions = request.extensions_mut();
+        extensions.insert(client);
+        extensions.insert(ConnectInfo(remote.addr));
+        if remote.is_peer {
+            extensions.insert(FromPeer);
         }
     }
 
@@ -350,4 +383,15 @@ impl<E: Exchange> Port<E> {
             result => result.map_err(|rejection| admission.reject(rejection, now)),
         }
     }
+}
+
+/// Reduces a response of `/-/ready` to its verdict. The rest can hold panic messages and internal addresses.
+fn summarize_readiness(mut response: Response<Body>, system: &str) -> Response<Body> {
+    let status = response.status();
+    if matches!(status, StatusCode::OK | StatusCode::SERVICE_UNAVAILABLE) {
+        response.headers_mut().remove(CONTENT_LENGTH);
+        *response.body_mut() =
+            serde_json::json!({ "system": system, "ready": status.is_success() }).to_string().into();
+    }
+    response
 }

@@ -1,8 +1,8 @@
 //! Consul's HTTP API: parse, execute, encode.
 //!
-//! [`mod@parse`] turns a request into a [`Call`] without reading any state, [`Registry`] executes it, and
-//! [`encode`] writes Consul's JSON. This file connects the three and adds the response headers. Reads that
-//! need no waiting take the fast path ([`Exchange`]); everything else goes through the router.
+//! [`mod@parse`] turns a request into a [`Call`] without reading any state, `access` checks it against the token,
+//! [`Registry`] executes it, and [`encode`] writes Consul's JSON. This file connects them and adds the response
+//! headers. Reads that need no waiting take the fast path ([`Exchange`]); everything else goes through the router.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Extension, State};
+use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use seawall_net::access::{Denial, Grant, Requirement};
 use seawall_net::admission::Admitted;
 use seawall_net::body::{BodyError, read_limited};
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_policy::Mono;
 use seawall_policy::inflight::Limit;
 
+mod access;
 pub mod bodies;
 mod cluster;
 pub mod encode;
@@ -32,6 +35,7 @@ pub mod route;
 pub mod session;
 pub mod transaction;
 
+use access::{Access, Limited};
 use error::ApiError;
 use parse::{Call, ParseOptions, Request, parse, too_large};
 use response_cache::ResponseCache;
@@ -70,6 +74,21 @@ pub struct Api {
 impl Exchange for Api {
     type Held = Infallible;
 
+    fn system(&self) -> &'static str {
+        access::SYSTEM
+    }
+
+    fn requirement(&self, method: &Method, path: &str) -> Requirement {
+        Requirement::Part(route::level(method.as_str(), path))
+    }
+
+    fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response<Body> {
+        match access::consul_error(&denial).filter(|_| path.starts_with("/v1/")) {
+            Some(error) => error_response(&error).into(),
+            None => denial.problem.into_response(),
+        }
+    }
+
     fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
         let query = head.query.unwrap_or_default();
         // A cheap check before parsing, so requests bound for the router are not parsed twice.
@@ -83,7 +102,7 @@ impl Exchange for Api {
                 if (consistency == "stale" && self.registry.can_serve_stale())
                     || self.registry.is_sole_voter() =>
             {
-                *out = self.read(&read, consistency, raw, pretty);
+                *out = self.read(&read, consistency, raw, pretty, None);
                 Next::Replied
             }
             _ => Next::General,
@@ -99,7 +118,11 @@ impl Exchange for Api {
     }
 }
 
-async fn handle(State(api): State<Arc<Api>>, request: axum::extract::Request) -> Response<Body> {
+async fn handle(
+    State(api): State<Arc<Api>>,
+    Extension(grant): Extension<Grant>,
+    request: axum::extract::Request,
+) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let method = parts.method.as_str();
     let (path, query) = (parts.uri.path(), parts.uri.query().unwrap_or_default());
@@ -129,10 +152,13 @@ async fn handle(State(api): State<Arc<Api>>, request: axum::extract::Request) ->
         // A routing error takes precedence over a body error.
         Err(error) => return error_response(&route::route(method, path).err().unwrap_or(error)).into(),
     };
+    let access = Access { grant: &grant, registry: &api.registry };
     let result = match parse(method, path, query, body, &api.options) {
-        Ok(request) => api.execute(request, parts.extensions.get::<Admitted>()).await,
+        Ok(request) => api.execute(request, &access, parts.extensions.get::<Admitted>()).await,
         Err(error) => Err(error),
     };
+    // A blocking query can outlast its token. A write that has happened is reported as it is.
+    let result = if parts.method == Method::GET { access.refresh().and(result) } else { result };
     result.unwrap_or_else(|error| error_response(&error)).into()
 }
 
@@ -153,7 +179,14 @@ impl Api {
         Router::new().fallback(handle).with_state(self)
     }
 
-    async fn execute(&self, request: Request, permit: Option<&Admitted>) -> Result<InlineResponse, ApiError> {
+    async fn execute(
+        &self,
+        request: Request,
+        access: &Access<'_>,
+        permit: Option<&Admitted>,
+    ) -> Result<InlineResponse, ApiError> {
+        access.check(&request.call).await?;
+        let filter = access.filter();
         let (registry, me, pretty) = (&self.registry, &self.registry.me, request.pretty);
         let bool_response = |success: bool| Ok(json_of(&success, pretty));
         match request.call {
@@ -196,7 +229,7 @@ impl Api {
                 return Ok(json(session::list(&[registry.renew_session(&id).await?], pretty)));
             }
             Call::Transact { operations, consistency } => {
-                return self.transact(operations, consistency, pretty).await;
+                return self.transact(operations, consistency, pretty, filter).await;
             }
             Call::RaftConfiguration => return Ok(json_of(&cluster::configuration(registry), pretty)),
             Call::RemoveMember(peer) => {
@@ -218,11 +251,15 @@ impl Api {
             Call::Restore(backup) => registry.restore(backup).await?,
             Call::AgentServices => {
                 registry.catch_up().await?;
-                return Ok(json(encode::agent_services(&registry.agent_services(), me, pretty)));
+                let mut services = registry.agent_services();
+                services.retain(|service| filter.is_none_or(|filter| filter.sees_service(&service.name)));
+                return Ok(json(encode::agent_services(&services, me, pretty)));
             }
             Call::AgentChecks => {
                 registry.catch_up().await?;
-                return Ok(json(encode::agent_checks(&registry.agent_checks(), pretty)));
+                let mut checks = registry.agent_checks();
+                checks.retain(|check| filter.is_none_or(|filter| filter.sees_check(check)));
+                return Ok(json(encode::agent_checks(&checks, pretty)));
             }
             Call::AgentSelf => {
                 let agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
@@ -234,7 +271,7 @@ impl Api {
             Call::Peers => return Ok(json_of(&cluster::peers(&registry.cluster()), pretty)),
             Call::AgentService { id, hash, wait } => {
                 registry.catch_up().await?;
-                return self.agent_service(&id, hash.as_deref(), wait, pretty, permit).await;
+                return self.agent_service(&id, hash.as_deref(), wait, pretty, permit, filter).await;
             }
             Call::AgentHealthByName { name, as_text } => {
                 registry.catch_up().await?;
@@ -242,7 +279,7 @@ impl Api {
             }
             Call::AgentHealthById { id, as_text } => {
                 registry.catch_up().await?;
-                return Ok(self.health_by_id(&id, as_text, pretty));
+                return self.health_by_id(&id, as_text, pretty, filter);
             }
             Call::Read { read, watch, consistency, raw } => {
                 self.prepare_read(consistency).await?;
@@ -255,7 +292,7 @@ impl Api {
                     }
                     self.wait(&read.topic(), index, wait, !is_stale, permit).await?;
                 }
-                return Ok(self.read(&read, consistency, raw, pretty));
+                return Ok(self.read(&read, consistency, raw, pretty, filter));
             }
         }
         Ok(InlineResponse::default())
@@ -275,11 +312,16 @@ impl Api {
         operations: Vec<Operation>,
         consistency: &'static str,
         pretty: bool,
+        filter: Option<Limited<'_>>,
     ) -> Result<InlineResponse, ApiError> {
         self.prepare_read(consistency).await?;
         // Read the index first, so a blocking query on it misses no later change.
         let index = self.registry.index();
-        let (status, body) = transaction::result(&self.registry.transact(operations).await?, pretty);
+        let mut result = self.registry.transact(operations).await?;
+        if let (Ok(outcomes), Some(filter)) = (&mut result, filter) {
+            outcomes.retain(|outcome| filter.sees_outcome(outcome));
+        }
+        let (status, body) = transaction::result(&result, pretty);
         Ok(self.read_headers(InlineResponse { status, ..json(body) }, index, consistency))
     }
 
@@ -318,10 +360,22 @@ impl Api {
         Ok(())
     }
 
-    fn read(&self, read: &ReadQuery, consistency: &'static str, raw: bool, pretty: bool) -> InlineResponse {
+    fn read(
+        &self,
+        read: &ReadQuery,
+        consistency: &'static str,
+        raw: bool,
+        pretty: bool,
+        filter: Option<Limited<'_>>,
+    ) -> InlineResponse {
         let (index, response) = if raw {
             let (index, view) = self.registry.evaluate(read);
             (index, raw_value(encode::raw(&view)))
+        } else if let Some(filter) = filter.filter(|filter| !filter.covers(read)) {
+            let (index, mut result) = self.registry.evaluate(read);
+            filter.retain(&mut result);
+            let encoded = encode::read_result(&result, pretty);
+            (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
         } else {
             let (index, encoded) = self.responses.get(&self.registry, read, pretty);
             (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
@@ -353,6 +407,7 @@ impl Api {
         wait: Duration,
         pretty: bool,
         permit: Option<&Admitted>,
+        filter: Option<Limited<'_>>,
     ) -> Result<InlineResponse, ApiError> {
         let registry = &self.registry;
         let deadline = registry.now() + registry.jittered(wait);
@@ -363,6 +418,7 @@ impl Api {
             let index = watched.as_ref().map(|watched| registry.index_of(watched).0);
             let unknown = || ApiError::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}"));
             let service = registry.agent_service(id).ok_or_else(unknown)?.service;
+            filter.map_or(Ok(()), |filter| filter.read_instance(&service.name))?;
             let (hash, body) = encode::agent_service_hashed(&service, &registry.me, pretty);
             let remaining = deadline.since(registry.now());
             if known_hash != Some(hash.as_str()) || remaining.is_zero() || registry.is_stopping() {
@@ -397,9 +453,16 @@ impl Api {
         health_response(status, status_text, as_text, encode::json(&bodies, pretty))
     }
 
-    fn health_by_id(&self, id: &str, as_text: bool, pretty: bool) -> InlineResponse {
+    fn health_by_id(
+        &self,
+        id: &str,
+        as_text: bool,
+        pretty: bool,
+        filter: Option<Limited<'_>>,
+    ) -> Result<InlineResponse, ApiError> {
         let (status, status_text, body) = match self.registry.agent_service(id) {
             Some(instance) => {
+                filter.map_or(Ok(()), |filter| filter.read_instance(&instance.service.name))?;
                 let (status, status_text, body) = encode::agent_health(&instance, &self.registry.me);
                 (status, status_text.to_owned(), body)
             }
@@ -409,7 +472,7 @@ impl Api {
                 (StatusCode::NOT_FOUND, format!("ServiceId {id} not found"), empty)
             }
         };
-        health_response(status, status_text, as_text, encode::json(&body, pretty))
+        Ok(health_response(status, status_text, as_text, encode::json(&body, pretty)))
     }
 }
 

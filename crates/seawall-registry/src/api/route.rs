@@ -3,6 +3,7 @@
 use super::error::ApiError;
 use super::query::decode;
 use http::StatusCode;
+use seawall_net::access::Level;
 
 /// An API endpoint. For prefix routes, [`route`] also returns the rest of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,15 +107,36 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     (SNAPSHOT, "GET,PUT", Snapshot),
 ];
 
+fn find(path: &str) -> Option<&'static (&'static str, &'static str, Endpoint)> {
+    let exact = TABLE.iter().find(|(pattern, ..)| *pattern == path);
+    exact.or_else(|| TABLE.iter().find(|(pattern, ..)| pattern.ends_with('/') && path.starts_with(pattern)))
+}
+
+/// Every method and path. A path that ends with a slash is a prefix.
+pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    TABLE.iter().flat_map(|(path, methods, _)| methods.split(',').map(move |method| (method, *path)))
+}
+
+/// The level that a request needs on some part of the registry. A transaction's operations may need more.
+#[must_use]
+pub fn level(method: &str, path: &str) -> Level {
+    let is_safe = matches!(method, "GET" | "HEAD" | "OPTIONS");
+    if is_safe && path != SNAPSHOT {
+        return Level::Read;
+    }
+    match find(path).map(|(.., endpoint)| endpoint) {
+        Some(Snapshot | RaftPeer | RaftTransfer | Leave | ForceLeave | Join) => Level::Admin,
+        Some(Transaction) => Level::Read,
+        _ => Level::Write,
+    }
+}
+
 /// Finds the endpoint for `path` and decodes the rest of the path.
 ///
 /// # Errors
 /// 404 for an unknown path, 405 for another method, 400 for invalid percent encoding.
 pub fn route(method: &str, path: &str) -> Result<(Endpoint, String), ApiError> {
-    let exact = TABLE.iter().find(|(pattern, ..)| *pattern == path);
-    let found = exact
-        .or_else(|| TABLE.iter().find(|(pattern, ..)| pattern.ends_with('/') && path.starts_with(pattern)));
-    let Some((pattern, methods, endpoint)) = found else {
+    let Some((pattern, methods, endpoint)) = find(path) else {
         let message = "Invalid URL path: not a recognized HTTP API endpoint";
         return Err(ApiError::new(StatusCode::NOT_FOUND, message));
     };

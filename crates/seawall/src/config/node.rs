@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use seawall_net::access::TokenFile;
+use seawall_net::access::{Network, TokenFile};
 use seawall_net::tls::{NodeFiles, PEER_NAME};
 use serde::{Deserialize, Serialize};
 
@@ -52,8 +52,10 @@ pub(crate) struct ExposureSection {
     pub(crate) insecure: bool,
     /// The tokens that this process accepts.
     pub(crate) token_file: PathBuf,
-    /// If unset, anonymous reads are allowed only without TLS.
+    /// If unset, anonymous reads are allowed only if neither `[tls]` nor a balancer listener has TLS.
     pub(crate) anonymous_reads: Option<bool>,
+    /// The proxies whose `X-Forwarded-For` is believed, besides this machine and peers.
+    pub(crate) trusted_proxies: Vec<Network>,
 }
 
 impl ExposureSection {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::access::{Scope, Token};
-use seawall_net::listeners::{Exposure, Listeners};
+use seawall_net::listeners::{Exposure, Listeners, Purpose};
 use seawall_net::node::Node;
 use seawall_net::tls::NodeTls;
 use seawall_policy::Clock;
@@ -27,7 +27,17 @@ pub(super) fn listeners(
     let mut node = Node::default();
     let tls = config.tls.files().map(|files| NodeTls::load(files, clock.clone()));
     node.tls = tls.transpose().map_err(|error| format!("tls: {error}"))?;
-    node.anonymous_reads = config.exposure.anonymous_reads.unwrap_or(node.tls.is_none());
+    let is_behind_tls = systems.contains(&System::Balancer)
+        && config.balancer.listeners().iter().any(|(_, listener)| listener.purpose() == Purpose::Sealed);
+    node.anonymous_reads = config.exposure.anonymous_reads.unwrap_or(node.tls.is_none() && !is_behind_tls);
+    node.close_reads_behind_tls = config.exposure.anonymous_reads.is_none();
+    if config.exposure.insecure && node.anonymous_reads && config.exposure.anonymous_reads.is_none() {
+        tracing::warn!(
+            "other machines can read all data without a token; set exposure.anonymous_reads = false to require \
+             one, or true to silence this warning"
+        );
+    }
+    node.trusted_proxies = config.exposure.trusted_proxies.as_slice().into();
     node.advertise = super::advertise::address(config, systems)?;
     config.discovery.apply(&mut node, &config.up.advertise);
     load_tokens(config, &node)?;

@@ -28,6 +28,7 @@ use axum::extract::{FromRequestParts, Query, Request};
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use seawall_net::access::{Level, Requirement};
 use seawall_net::problem::Problem;
 use seawall_net::{degradation, idempotency};
 use seawall_policy::deadline::Deadline;
@@ -72,6 +73,20 @@ pub fn priority(method: &Method, path: &str) -> Priority {
         _ if is_read => Priority::P0,
         _ => Priority::P1,
     }
+}
+
+/// What a route requires of its caller. Only the description of the API is public.
+pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
+    Requirement::Level(match path {
+        "/openapi.json" if method.is_safe() => return Requirement::Public,
+        _ if !path.starts_with("/v1/") => return Requirement::Unlisted,
+        _ if method.is_safe() => Level::Read,
+        "/v1/objects/get" | "/v1/assocs/counts" if method == Method::POST => Level::Read,
+        "/v1/objects" | "/v1/import" => Level::Write,
+        _ if path.starts_with("/v1/objects/") || path.starts_with("/v1/assocs/") => Level::Write,
+        // The schema and the shards' degradation levels.
+        _ => Level::Admin,
+    })
 }
 
 /// Builds the router. It has no timeout layer: the leader enforces the deadline and reports whether a write
