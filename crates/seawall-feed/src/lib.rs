@@ -182,7 +182,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let api = Arc::new(Api {
         service,
         has_found_graph: graph.has_been_usable(),
-        operator_tokens: host.listeners.exposure().tokens.clone(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),
     });

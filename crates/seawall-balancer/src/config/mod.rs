@@ -7,7 +7,6 @@ mod check;
 mod host;
 mod l4;
 mod listener;
-mod network;
 mod pool;
 mod probe;
 mod route;
@@ -31,7 +30,6 @@ use serde_json::Value;
 pub use self::acme::{Acme, Challenge};
 pub use self::host::HostPattern;
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
-pub use self::network::Network;
 pub use self::pool::{
     Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, ProxyProtocol, WEIGHT_MAX,
 };
@@ -39,6 +37,7 @@ pub use self::probe::{Probe, ProbeKind, ProbeOverrides};
 pub use self::route::{HeaderChanges, Redirect, Route, Split};
 pub use self::spike::Spike;
 pub use self::template::{Template, Variable};
+pub use seawall_net::access::Network;
 
 /// The `[balancer]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

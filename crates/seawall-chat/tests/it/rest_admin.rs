@@ -64,7 +64,6 @@ async fn without_gateway() -> (Chat, mpsc::Receiver<SessionRequest>) {
         identify_max: 1,
         body_max: 1 << 16,
         rates: no_limits(),
-        operator_tokens: Arc::default(),
     };
     let server = Server {
         exchange: Arc::new(PassThrough),

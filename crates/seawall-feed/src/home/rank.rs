@@ -15,6 +15,7 @@ use http::{Method, Request, StatusCode};
 use seawall_cluster::{Discovery, Snapshot};
 use seawall_net::client::Client;
 use seawall_net::host::Host;
+use seawall_net::listeners::Listeners;
 use seawall_policy::breaker::{self, Breaker};
 use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::signal::Latency;
@@ -37,6 +38,7 @@ const RESPONSE_MAX: usize = 64 << 10;
 /// HTTP client for the ranker, with a circuit breaker.
 pub struct RankerClient {
     client: Client,
+    listeners: Listeners,
     rankers: watch::Receiver<Snapshot>,
     /// The ranker in this process, used unless the registry lists only others.
     local_addr: SocketAddr,
@@ -60,6 +62,7 @@ impl RankerClient {
     ) -> RankerClient {
         RankerClient {
             client: Client::for_peers(host),
+            listeners: host.listeners.clone(),
             rankers: discovery.watch(SERVICE),
             local_addr,
             next_index: AtomicU64::new(0),
@@ -88,7 +91,7 @@ impl RankerClient {
         let permit = breaker.admit(self.clock.now()).ok()?;
         let (outcome, ranking) = self.call(rank_request, deadline).await;
         if let Some(change) = breaker.report(permit, outcome, self.clock.now()) {
-            tracing::warn!(from = ?change.from, to = ?change.to, ?outcome, "ranker circuit breaker changed state");
+            tracing::warn!(from = change.from.as_str(), to = change.to.as_str(), ?outcome, "ranker circuit breaker changed state");
         }
         ranking
     }
@@ -110,7 +113,14 @@ impl RankerClient {
     async fn call(&self, rank_request: &RankRequest, deadline: Deadline) -> (Outcome, Option<RankResponse>) {
         let start = self.clock.now();
         let time_limit = self.timeout.min(deadline.remaining(start));
-        let request = Request::builder()
+        let mut request = Request::builder();
+        // A ranker needs a token only if anonymous reads are closed.
+        if !self.listeners.anonymous_reads()
+            && let Some(token) = self.listeners.node().tokens.credential()
+        {
+            request = request.header(http::header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request
             .method(Method::POST)
             .uri("/v1/rank")
             .header("host", "feed-ranker")
