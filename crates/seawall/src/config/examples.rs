@@ -5,12 +5,6 @@ use super::SHIPPED;
 /// The name of the example pool, which stands for any.
 const POOL: &str = "balancer.pool.app";
 
-/// The lines of the balancer's examples, uncommented.
-fn lines() -> impl Iterator<Item = &'static str> {
-    let from_first = SHIPPED.lines().skip_while(|line| !line.starts_with("# [[balancer."));
-    from_first.take_while(|line| line.starts_with('#')).map(|line| line[1..].trim())
-}
-
 /// Returns the example line for `key` and its comment. `key` may contain positions, as in `route[3].pool`.
 pub(crate) fn find(key: &str) -> Option<(&'static str, &'static str)> {
     let mut parts: Vec<&str> = key.split('.').filter_map(|part| part.split('[').next()).collect();
@@ -19,26 +13,34 @@ pub(crate) fn find(key: &str) -> Option<(&'static str, &'static str)> {
     }
     let key = parts.join(".");
     let mut section = "";
-    lines().filter_map(|line| line.split_once(" # ")).find_map(|(example, comment)| {
-        let example = example.trim();
+    SHIPPED.lines().find_map(|line| {
+        let (example, comment) = line.split_once(" # ").unwrap_or((line, ""));
+        let example = example.trim_start_matches('#').trim();
         let is_match = if example.starts_with('[') {
             section = example.trim_matches(['[', ']']);
             section == key
         } else {
             format!("{section}.{}", example.split(' ').next()?) == key
         };
-        is_match.then_some((example, comment))
+        (is_match && line.starts_with('#') && !comment.is_empty()).then_some((example, comment))
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::config::Config;
+
+    /// The lines of the balancer's examples, uncommented.
+    fn lines() -> impl Iterator<Item = &'static str> {
+        let from_first = SHIPPED.lines().skip_while(|line| !line.starts_with("# [[balancer."));
+        from_first.take_while(|line| line.starts_with('#')).map(|line| line[1..].trim())
+    }
 
     #[test]
     fn examples_are_a_valid_configuration() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, super::lines().collect::<Vec<_>>().join("\n")).unwrap();
+        std::fs::write(&file, lines().collect::<Vec<_>>().join("\n")).unwrap();
         let config = Config::load(Some(file.path()), &[]).unwrap().balancer;
         assert!(
             config.pool.contains_key("app") && !config.listener.is_empty() && !config.certificate.is_empty()
