@@ -49,6 +49,7 @@ mod real_input;
 mod real_peers;
 mod registry_cli;
 mod remote_cli;
+mod scopes;
 mod store_move;
 mod upgrade;
 mod webdriver;
