@@ -9,6 +9,7 @@
 //! * [`load`] generates open-loop load: requests follow a schedule however slow the responses are;
 //! * [`check`] records every write and verifies it afterwards;
 //! * [`fault`] injects network and process faults;
+//! * [`rig`] runs processes on several hosts of a private network;
 //! * [`scenario`] runs one failure and compares the measurements with their targets.
 //!
 //! Every scenario has negative controls: the same run with one mechanism disabled or one bug injected. A
@@ -22,6 +23,7 @@ pub mod fault;
 pub mod graph;
 pub mod load;
 pub mod registry;
+pub mod rig;
 pub mod scenario;
 mod table;
 

@@ -35,6 +35,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("openssl", "openssl", TEST, "an independent TLS client and key generator"),
     ("pebble", "pebble", TEST, "an ACME certificate authority, with a DNS server for its validation"),
     ("ip", "iproute2", TEST, "builds the private networks of tests on several hosts"),
+    ("tcpdump", "tcpdump", TEST, "captures the packets of those networks"),
     ("pip3", "python3-pip", TEST, "installs the Consul client libraries for compatibility tests"),
     ("node", "nodejs", TEST, "runs the JavaScript Redis clients that the graph is tested with"),
     ("npm", "npm", TEST, "installs those clients"),

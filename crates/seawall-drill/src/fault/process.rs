@@ -175,6 +175,11 @@ impl Process {
         self.signal(Signal::TERM)
     }
 
+    /// Sends SIGINT: PostgreSQL ends its sessions and shuts down cleanly.
+    pub fn interrupt(&mut self) -> Result<(), ProcessError> {
+        self.signal(Signal::INT)
+    }
+
     /// Sends SIGHUP to request a reload of the configuration.
     pub fn hang_up(&mut self) -> Result<(), ProcessError> {
         self.signal(Signal::HUP)

@@ -1,10 +1,10 @@
-//! A fault-injecting TCP proxy on loopback, modelled on toxiproxy.
+//! A fault-injecting TCP proxy, modelled on toxiproxy.
 //!
 //! Point a client at the proxy instead of the server, then set faults ([`Toxic`]) at any time. Faults apply
 //! to open connections as well as new ones. Jitter is seeded.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use seawall_policy::{Clock, Rng};
@@ -32,7 +32,17 @@ impl Proxy {
     /// # Errors
     /// If no port can be bound.
     pub async fn start(server: SocketAddr, seed: u64, clock: Arc<dyn Clock>) -> io::Result<Proxy> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        Proxy::start_on((Ipv4Addr::LOCALHOST, 0).into(), server, seed, clock).await
+    }
+
+    /// Like [`Proxy::start`], on the address `listen`.
+    pub async fn start_on(
+        listen: SocketAddr,
+        server: SocketAddr,
+        seed: u64,
+        clock: Arc<dyn Clock>,
+    ) -> io::Result<Proxy> {
+        let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?;
         let (effects, effects_rx) = watch::channel(Effects::default());
         let mut accepting = JoinSet::new();

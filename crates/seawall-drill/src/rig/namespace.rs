@@ -1,19 +1,21 @@
-//! A network namespace that cannot outlive the test.
+//! A network namespace that cannot outlive its creator.
 //!
-//! `ip netns add` would mount it under a machine-wide name, which can collide and which survives a killed test.
-//! This one has no name. It is held by a `cat` that reads a pipe from the test, so it ends however the test does.
+//! `ip netns add` would mount it under a machine-wide name, which can collide and which survives a killed process.
+//! This one has no name. It is held by a `cat` that reads a pipe from its creator, so it ends however that does.
+//! It comes with an IPC namespace, which frees the shared memory of a killed PostgreSQL.
 
 use std::ffi::OsStr;
-use std::io::{Read, Write};
-use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 
-use crate::ServerError;
-use crate::servers::program::{Program, SETPRIV};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-const IP: Program = Program { name: "ip", package: "iproute2" };
-const NSENTER: Program = Program { name: "nsenter", package: "util-linux" };
-const UNSHARE: Program = Program { name: "unshare", package: "util-linux" };
+use super::RigError;
+use super::program::{self, IP, NSENTER, SETPRIV, UNSHARE};
 
 #[derive(Debug)]
 pub(super) struct Namespace {
@@ -23,19 +25,20 @@ pub(super) struct Namespace {
 }
 
 impl Namespace {
-    pub(super) fn new() -> Result<Namespace, ServerError> {
+    pub(super) fn new() -> Result<Namespace, RigError> {
         let (setpriv, nsenter) = (SETPRIV.find()?, NSENTER.find()?);
         let mut unshare = Command::new(UNSHARE.find()?);
-        unshare.args(["--net", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut holder = unshare.spawn().map_err(ServerError::io("run unshare"))?;
+        unshare.args(["--net", "--ipc", "cat"]).env("LC_ALL", "C");
+        unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut holder = unshare.spawn().map_err(RigError::io("run unshare"))?;
         // Until `cat` echoes, the process may still be in the machine's namespace, which `ip` would then change.
         if let (Some(input), Some(output)) = (&mut holder.stdin, &mut holder.stdout)
             && input.write_all(b"\n").and_then(|()| output.read_exact(&mut [0])).is_ok()
         {
             return Ok(Namespace { holder, setpriv, nsenter });
         }
-        let output = holder.wait_with_output().map_err(ServerError::io("wait for unshare"))?;
-        Err(failed("unshare --net", &output))
+        let output = holder.wait_with_output().map_err(RigError::io("wait for unshare"))?;
+        Err(program::failed("unshare --net", &output))
     }
 
     /// The process by which `ip` identifies the namespace.
@@ -47,18 +50,45 @@ impl Namespace {
     pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(&self.setpriv);
         command.args(["--pdeathsig", "KILL"]).arg(&self.nsenter);
-        command.arg(format!("--net=/proc/{}/ns/net", self.pid())).arg(program);
+        command.args(["--target", &self.pid().to_string(), "--net", "--ipc"]).arg(program);
         command
     }
 
     /// Runs `ip` with the words of `args`, and returns its output.
-    pub(super) fn ip(&self, args: &str) -> Result<String, ServerError> {
-        let output = self.command(IP.find()?).args(args.split(' ')).output();
-        let output = output.map_err(ServerError::io("run ip"))?;
-        if !output.status.success() {
-            return Err(failed(&format!("ip {args}"), &output));
+    pub(super) fn ip(&self, args: &str) -> Result<String, RigError> {
+        program::output(&format!("ip {args}"), self.command(IP.find()?).args(args.split(' ')))
+    }
+
+    /// Moves the calling thread, and the threads that it starts afterwards, into the namespace.
+    pub(super) fn enter(&self) -> Result<(), RigError> {
+        let enter = || -> io::Result<()> {
+            let link = File::open(link(self.pid()))?;
+            Ok(move_into_link_name_space(link.as_fd(), Some(LinkNameSpaceType::Network))?)
+        };
+        enter().map_err(RigError::io("enter a network namespace"))
+    }
+
+    /// Sends `signal` to every process in the namespace but its holder, and returns their ids. Only commands
+    /// of this namespace and their descendants can be in it.
+    pub(super) fn signal_all(&self, signal: Signal) -> Result<Vec<u32>, RigError> {
+        let identity = fs::read_link(link(self.pid())).map_err(RigError::io("identify a namespace"))?;
+        let is_inside = |pid: u32| fs::read_link(link(pid)).is_ok_and(|other| other == identity);
+        let entries = fs::read_dir("/proc").map_err(RigError::io("list processes"))?;
+        let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+        let mut signalled = Vec::new();
+        for pid in pids.filter(|pid| *pid != self.pid() && is_inside(*pid)) {
+            let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { continue };
+            // The descriptor pins the process, so the second check rules out a reused id.
+            let sent = pidfd_open(raw, PidfdFlags::empty())
+                .and_then(|process| if is_inside(pid) { pidfd_send_signal(process, signal) } else { Ok(()) });
+            match sent {
+                Ok(()) => signalled.push(pid),
+                // It has just exited.
+                Err(_) if !is_inside(pid) => {}
+                Err(error) => return Err(RigError::io(format!("signal process {pid}"))(error.into())),
+            }
         }
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(signalled)
     }
 }
 
@@ -70,7 +100,6 @@ impl Drop for Namespace {
     }
 }
 
-fn failed(name: &str, output: &Output) -> ServerError {
-    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    ServerError::Failed { name: name.to_owned(), status: output.status, output: stderr }
+fn link(pid: u32) -> PathBuf {
+    Path::new("/proc").join(pid.to_string()).join("ns/net")
 }

@@ -6,4 +6,5 @@ mod load;
 mod process;
 mod proxy;
 mod registry;
+mod rig;
 mod support;

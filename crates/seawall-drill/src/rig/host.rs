@@ -1,0 +1,223 @@
+//! One host: its commands, and the faults that affect all of it.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rustix::process::Signal;
+
+use super::namespace::Namespace;
+use super::network::Bridge;
+use super::{RigError, wait_until};
+use crate::fault::process::{Process, Spec};
+
+/// Takes the path of `mount`, the hosts file and a command line. It runs in a mount namespace of that command's
+/// own; entering a shared one would lose the working directory.
+const WITH_HOSTS_FILE: &str = r#""$0" --no-mtab --bind "$1" /etc/hosts && shift && exec "$@""#;
+
+/// A host of a [`Network`](super::Network). Clones refer to the same host.
+#[derive(Debug, Clone)]
+pub struct Host {
+    name: String,
+    /// The last byte of its addresses, and the number of its port on the bridge.
+    number: u8,
+    dir: PathBuf,
+    state: Arc<Mutex<State>>,
+    bridge: Arc<Bridge>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// Replaced by [`Host::power_on`].
+    namespace: Namespace,
+    /// The hosts that do not get this one's packets.
+    unreachable: BTreeSet<u8>,
+}
+
+impl Host {
+    pub(super) fn new(name: &str, number: u8, bridge: &Arc<Bridge>) -> Result<Host, RigError> {
+        let dir = bridge.dir.join(name);
+        fs::create_dir_all(&dir).map_err(RigError::io(format!("create {}", dir.display())))?;
+        let state =
+            Arc::new(Mutex::new(State { namespace: Namespace::new()?, unreachable: BTreeSet::new() }));
+        let host = Host { name: name.to_owned(), number, dir, state, bridge: bridge.clone() };
+        host.connect(&host.state())?;
+        Ok(host)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Links a new namespace to the bridge.
+    fn connect(&self, state: &State) -> Result<(), RigError> {
+        let (number, namespace) = (self.number, &state.namespace);
+        let peer = format!("name eth0 address {} netns {}", mac(number), namespace.pid());
+        self.bridge
+            .namespace
+            .ip(&format!("link add name port{number} up master bridge0 type veth peer {peer}"))?;
+        namespace.ip(&format!("address add {}/24 dev eth0", self.ip()))?;
+        namespace.ip("link set dev eth0 up")?;
+        namespace.ip("link set dev lo up")?;
+        (1..=self.bridge.ports)
+            .filter(|peer| *peer != number)
+            .try_for_each(|peer| self.set_neighbour(state, peer))
+    }
+
+    /// The entry is permanent, or ARP would fail for a silent peer and senders would get EHOSTUNREACH. An
+    /// unreachable peer gets this host's own MAC address: the bridge drops a frame for the port it came from.
+    fn set_neighbour(&self, state: &State, peer: u8) -> Result<(), RigError> {
+        let mac = mac(if state.unreachable.contains(&peer) { self.number } else { peer });
+        state
+            .namespace
+            .ip(&format!("neighbour replace {} lladdr {mac} dev eth0 nud permanent", ip(peer)))
+            .map(drop)
+    }
+
+    /// The kernel can take a second to notice a new link's carrier, and drops packets until then.
+    pub(super) fn wait_for_link(&self) -> Result<(), RigError> {
+        wait_until(&format!("the link of {} is up", self.name), || {
+            let own_end = self.state().namespace.ip("link show dev eth0")?;
+            let port = self.bridge.namespace.ip(&format!("-details link show dev port{}", self.number))?;
+            Ok(own_end.contains("state UP") && port.contains("state forwarding"))
+        })
+    }
+
+    pub(super) fn drop_packets_to(&self, peers: &[&Host]) -> Result<(), RigError> {
+        let mut state = self.state();
+        state.unreachable.extend(peers.iter().map(|peer| peer.number));
+        peers.iter().try_for_each(|peer| self.set_neighbour(&state, peer.number))
+    }
+
+    pub(super) fn deliver_packets(&self) -> Result<(), RigError> {
+        let mut state = self.state();
+        let peers = std::mem::take(&mut state.unreachable);
+        peers.into_iter().try_for_each(|peer| self.set_neighbour(&state, peer))
+    }
+
+    /// The name that resolves to [`Host::ip`] in every [`Host::command`].
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    #[must_use]
+    pub fn ip(&self) -> Ipv4Addr {
+        ip(self.number)
+    }
+
+    /// A directory for this host's files.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// A command that runs on this host. So that a killed test leaves nothing running, the process is killed when
+    /// the thread that spawned it ends. That does not extend to its children, or past a change of its user.
+    #[must_use]
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = self.state().namespace.command(&self.bridge.unshare);
+        // As a slave, it follows the machine's mounts, and the machine does not see its own.
+        command.args(["--mount", "--propagation", "slave", "/bin/sh", "-c", WITH_HOSTS_FILE]);
+        command.args([&self.bridge.mount, &self.bridge.hosts_file]).arg(program);
+        command
+    }
+
+    /// Starts a [`Host::command`] in the background. Its output goes to `NAME.stdout` and `NAME.stderr` in
+    /// [`Host::dir`].
+    pub fn start(&self, name: &str, program: impl AsRef<OsStr>, args: &[&str]) -> Result<Process, RigError> {
+        spawn(name, self.command(program).args(args), self.dir())
+    }
+
+    /// Runs `work` on a thread whose sockets belong to this host, as do those of the threads that it starts.
+    /// These threads have the machine's `/etc/hosts`, so they must use addresses.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, RigError> {
+        let inside = || {
+            self.state().namespace.enter()?;
+            Ok(work())
+        };
+        std::thread::scope(|scope| scope.spawn(inside).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Drops every packet to and from this host, with no error on either side: its link stays up, but is
+    /// detached from the bridge. Its processes keep running and can reach each other.
+    pub fn silence(&self) -> Result<(), RigError> {
+        self.bridge.namespace.ip(&format!("link set dev port{} nomaster", self.number)).map(drop)
+    }
+
+    /// Ends [`Host::silence`].
+    pub fn restore(&self) -> Result<(), RigError> {
+        self.bridge.namespace.ip(&format!("link set dev port{} master bridge0", self.number))?;
+        self.wait_for_link()
+    }
+
+    /// Sends SIGKILL to all its processes and waits for them to exit. Its kernel closes their connections.
+    pub fn kill(&self) -> Result<(), RigError> {
+        wait_until(&format!("the processes of {} have exited", self.name), || {
+            Ok(self.state().namespace.signal_all(Signal::KILL)?.is_empty())
+        })
+    }
+
+    /// Silences the host and then kills its processes, so that no FIN or RST tells a peer. Data that they
+    /// wrote without a sync survives, unlike on a real machine.
+    pub fn power_off(&self) -> Result<(), RigError> {
+        self.silence()?;
+        self.kill()
+    }
+
+    /// Ends [`Host::power_off`]. As after a boot, the network stack is new: it knows no connection, and resets
+    /// those that peers still use. Partitions and cuts remain.
+    pub fn power_on(&self) -> Result<(), RigError> {
+        let mut state = self.state();
+        self.bridge.namespace.ip(&format!("link delete dev port{}", self.number))?;
+        state.namespace = Namespace::new()?;
+        self.connect(&state)?;
+        drop(state);
+        self.wait_for_link()
+    }
+
+    /// Sends SIGSTOP to all its processes and waits until they have stopped. Its kernel still accepts
+    /// connections and acknowledges data.
+    pub fn pause(&self) -> Result<(), RigError> {
+        wait_until(&format!("the processes of {} have stopped", self.name), || {
+            Ok(self.state().namespace.signal_all(Signal::STOP)?.into_iter().all(is_stopped))
+        })
+    }
+
+    /// Ends [`Host::pause`].
+    pub fn resume(&self) -> Result<(), RigError> {
+        self.state().namespace.signal_all(Signal::CONT).map(drop)
+    }
+}
+
+/// Starts `command` with its output in `dir`.
+pub(super) fn spawn(name: &str, command: &Command, dir: &Path) -> Result<Process, RigError> {
+    Ok(Process::start(&Spec {
+        name: name.to_owned(),
+        binary: command.get_program().into(),
+        args: command.get_args().map(Into::into).collect(),
+        env: Vec::new(),
+        dir: dir.to_owned(),
+    })?)
+}
+
+/// Whether no thread of the process runs.
+fn is_stopped(pid: u32) -> bool {
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.all(|thread| {
+        fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
+    })
+}
+
+fn ip(number: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 0, 0, number)
+}
+
+fn mac(number: u8) -> String {
+    format!("02:00:00:00:00:{number:02x}")
+}

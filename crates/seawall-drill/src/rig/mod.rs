@@ -1,0 +1,63 @@
+//! The multi-host rig: several hosts on a private network, for testing promises about several machines.
+//!
+//! Each [`Host`] is a network namespace with its own loopback, ports and address, and a veth link to a bridge. The
+//! bridge has a namespace of its own and no route leads out, so the machine's network is never touched and several
+//! rigs can run at once. Hosts share the file system, including Unix sockets: give each its own [`Host::dir`].
+//!
+//! | Fault | Begins with | Ends with |
+//! |---|---|---|
+//! | crash | [`Host::kill`] | starting the processes again |
+//! | power loss | [`Host::power_off`] | [`Host::power_on`] |
+//! | silence | [`Host::silence`] | [`Host::restore`] |
+//! | SIGSTOP | [`Host::pause`] | [`Host::resume`] |
+//! | partition, one-way cut | [`Network::partition`], [`Network::cut`] | [`Network::heal`] |
+//! | delay | a fault on a [`Relay`] | clearing it |
+//!
+//! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Capture`] records the
+//! bridge's packets. All calls block. The rig needs root, iproute2 and util-linux.
+
+mod authority;
+mod capture;
+mod error;
+mod host;
+mod namespace;
+mod network;
+mod postgres;
+mod program;
+mod redis;
+mod relay;
+
+use std::time::Duration;
+
+pub use authority::{Authority, Certificate};
+pub use capture::Capture;
+pub use error::RigError;
+pub use host::Host;
+pub use network::Network;
+pub use postgres::Postgres;
+pub use redis::Redis;
+pub use relay::Relay;
+
+use crate::fault::process::POLL_INTERVAL;
+
+/// Only catches a hang: everything that the rig waits for takes a few seconds at most.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Polls `condition` until it holds.
+fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool, RigError>) -> Result<(), RigError> {
+    for _ in 0..WAIT_MAX.as_millis() / POLL_INTERVAL.as_millis() {
+        if condition()? {
+            return Ok(());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(RigError::Timeout { what: what.to_owned(), timeout: WAIT_MAX })
+}
+
+/// 128 random bits in hexadecimal, which needs no quoting in a URL or in SQL.
+fn random_hex() -> Result<String, RigError> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| RigError::io("get random bytes")(std::io::Error::other(error.to_string())))?;
+    Ok(format!("{:032x}", u128::from_ne_bytes(bytes)))
+}
