@@ -19,6 +19,7 @@ mod balancer;
 pub mod chat;
 pub mod check;
 pub mod client;
+mod endpoint;
 pub mod fault;
 pub mod graph;
 pub mod load;
@@ -28,6 +29,7 @@ pub mod scenario;
 mod table;
 
 pub use client::{CallError, Client};
+pub use endpoint::{Endpoint, Trust};
 
 /// Runtime worker threads: one for the schedule, one for responses. More would take cores from the system
 /// under test, which usually runs on the same machine.

@@ -1,8 +1,10 @@
 //! A gateway client that behaves like a stock library: it identifies once, sends heartbeats, and resumes from
 //! the last sequence number after every disconnect. It identifies again only after an invalid session and
 //! then, like those libraries, does not fetch missed messages.
+//!
+//! Given several servers, it also leaves a silent one within seconds. A stock library, with a heartbeat every 41 s,
+//! would take a minute, and a drill would measure the client.
 
-use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,7 +12,6 @@ use std::time::Duration;
 use futures_util::{SinkExt, StreamExt};
 use seawall_policy::{Clock, Mono, Rng};
 use serde_json::{Value as Json, json};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
@@ -18,6 +19,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::ChatMessage;
+use crate::endpoint::{self, Endpoint};
 
 /// GUILDS, GUILD_MESSAGES, MESSAGE_CONTENT.
 const INTENTS: u64 = 1 | 1 << 9 | 1 << 15;
@@ -25,6 +27,10 @@ const INTENTS: u64 = 1 | 1 << 9 | 1 << 15;
 const RECONNECT_DELAY_MS: (u64, u64) = (50, 1_000);
 /// Timeout for each of connect, WebSocket handshake and HELLO.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// With several servers: the longest heartbeat interval, which is half of the gateway's limit on commands.
+const FAILOVER_HEARTBEAT: Duration = Duration::from_secs(1);
+/// With several servers: replaces [`TIMEOUT`], and is also the longest silence of a connection.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What one session has received. Can be read while the session runs.
 #[derive(Debug, Clone, Default)]
@@ -51,11 +57,14 @@ pub struct Listener {
 impl Listener {
     /// Connects, and keeps reconnecting until stopped. Must be called inside a runtime.
     #[must_use]
-    pub fn start(addr: SocketAddr, token: String, seed: u64, clock: Arc<dyn Clock>) -> Listener {
+    pub fn start(endpoint: impl Into<Endpoint>, token: String, seed: u64, clock: Arc<dyn Clock>) -> Listener {
         let log = Arc::<Mutex<SessionLog>>::default();
         let (stop, stopped) = watch::channel(false);
         let rng = Rng::new(seed);
-        let state = State { addr, token, clock, log: log.clone(), session: None, seq: 0, rng, stopped };
+        let endpoint = endpoint.into();
+        let server = endpoint.next();
+        let state =
+            State { endpoint, server, token, clock, log: log.clone(), session: None, seq: 0, rng, stopped };
         let mut task = JoinSet::new();
         task.spawn(state.run());
         Listener { log, stop, task }
@@ -73,6 +82,12 @@ impl Listener {
         self.log.lock().unwrap_or_else(PoisonError::into_inner).messages.len()
     }
 
+    /// Whether the message with this id has arrived.
+    #[must_use]
+    pub fn has_received(&self, id: u64) -> bool {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner).messages.iter().rev().any(|m| m.id == id)
+    }
+
     /// Ends the session and returns everything it received.
     ///
     /// # Errors
@@ -85,7 +100,9 @@ impl Listener {
 }
 
 struct State {
-    addr: SocketAddr,
+    endpoint: Endpoint,
+    /// The server of the current or next connection.
+    server: usize,
     token: String,
     clock: Arc<dyn Clock>,
     log: Arc<Mutex<SessionLog>>,
@@ -96,7 +113,7 @@ struct State {
     stopped: watch::Receiver<bool>,
 }
 
-type Socket = WebSocketStream<TcpStream>;
+type Socket = WebSocketStream<endpoint::Socket>;
 
 impl State {
     async fn run(mut self) {
@@ -113,17 +130,22 @@ impl State {
                 _ = stopped.wait_for(|stop| *stop) => return,
                 () = tokio::time::sleep(delay) => {}
             }
+            self.server = self.endpoint.alternative_to(self.server);
         }
     }
 
     /// Runs one connection from the handshake until it fails for any reason.
     async fn run_connection(&mut self) {
-        let Ok(Ok(stream)) = timeout(TIMEOUT, TcpStream::connect(self.addr)).await else { return };
-        let url = format!("ws://{}/?v=10&encoding=json", self.addr);
+        let fails_over = self.endpoint.count() > 1;
+        let limit = if fails_over { FAILOVER_TIMEOUT } else { TIMEOUT };
+        let Ok(Ok(stream)) = timeout(limit, self.endpoint.connect(self.server, limit)).await else { return };
+        let addr = self.endpoint.addr(self.server).to_string();
+        let url = format!("ws://{}/?v=10&encoding=json", self.endpoint.host().unwrap_or(&addr));
         let handshake = tokio_tungstenite::client_async(url, stream);
-        let Ok(Ok((mut socket, _))) = timeout(TIMEOUT, handshake).await else { return };
-        let Ok(Some(hello)) = timeout(TIMEOUT, next_payload(&mut socket)).await else { return };
+        let Ok(Ok((mut socket, _))) = timeout(limit, handshake).await else { return };
+        let Ok(Some(hello)) = timeout(limit, next_payload(&mut socket)).await else { return };
         let interval = Duration::from_millis(hello["d"]["heartbeat_interval"].as_u64().unwrap_or(41_250));
+        let interval = if fails_over { interval.min(FAILOVER_HEARTBEAT) } else { interval };
         let first = match &self.session {
             Some(id) => json!({"op": 6, "d": {"token": self.token, "session_id": id, "seq": self.seq}}),
             None => json!({"op": 2, "d": {"token": self.token, "intents": INTENTS,
@@ -134,12 +156,14 @@ impl State {
         }
         // Jitter the first heartbeat so that sessions do not send theirs in lockstep.
         let mut next_heartbeat = self.clock.now() + interval.mul_f64(self.rng.below(1000) as f64 / 1000.0);
+        let mut last_frame = self.clock.now();
         loop {
             tokio::select! {
                 frame = next_payload(&mut socket) => match frame {
-                    Some(frame) => if self.handle_frame(&frame).is_break() { return },
-                    None => return,
+                    Some(frame) if self.handle_frame(&frame).is_continue() => last_frame = self.clock.now(),
+                    _ => return,
                 },
+                () = tokio::time::sleep((last_frame + limit).since(self.clock.now())), if fails_over => return,
                 () = tokio::time::sleep(next_heartbeat.since(self.clock.now())) => {
                     if send(&mut socket, &json!({"op": 1, "d": self.seq})).await.is_none() {
                         return;

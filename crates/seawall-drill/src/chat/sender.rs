@@ -1,6 +1,5 @@
 //! Posts chat messages over REST as one user, retrying with the same nonce until each is acknowledged.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +8,7 @@ use http_body_util::Full;
 use serde_json::{Value as Json, json};
 
 use super::ChatMessage;
-use crate::Client;
+use crate::{Client, Endpoint};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -25,10 +24,10 @@ pub struct MessageSender {
 }
 
 impl MessageSender {
-    /// Creates a sender that connects on its first request.
+    /// Creates a sender that connects on its first request. With an empty `token` it sends the endpoint's.
     #[must_use]
-    pub fn new(addr: SocketAddr, token: String) -> MessageSender {
-        MessageSender { client: Client::new(addr, TIMEOUT), token }
+    pub fn new(endpoint: impl Into<Endpoint>, token: String) -> MessageSender {
+        MessageSender { client: Client::for_endpoint(endpoint.into(), TIMEOUT), token }
     }
 
     /// Posts a message and returns it as stored; `None` if it was rejected or the attempts ran out.
@@ -79,14 +78,15 @@ impl MessageSender {
         body: Option<&Json>,
     ) -> Option<(StatusCode, Json)> {
         let body = body.map(|json| Bytes::from(json.to_string())).unwrap_or_default();
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::HOST, self.client.addr().to_string())
-            .header(header::AUTHORIZATION, format!("Bot {}", self.token))
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::new(body))
-            .ok()?;
+            .header(header::CONTENT_TYPE, "application/json");
+        if !self.token.is_empty() {
+            request = request.header(header::AUTHORIZATION, format!("Bot {}", self.token));
+        }
+        let request = request.body(Full::new(body)).ok()?;
         let response = self.client.send(request, TIMEOUT).await.ok()?;
         let json = match response.body() {
             body if body.is_empty() => Json::Null,

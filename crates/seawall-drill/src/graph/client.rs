@@ -1,22 +1,31 @@
 //! A graph client with its own connection and read-your-writes ticket. It retries a write with the same
-//! idempotency key until it gets a reply, and presents its ticket again after reconnecting.
+//! idempotency key until it gets a reply, and presents its ticket again after reconnecting. Given several servers, it
+//! moves to the next when one fails or is a standby.
 
-use std::net::SocketAddr;
+use std::io;
 use std::time::Duration;
 
 use super::resp::{Connection, Reply};
+use crate::Endpoint;
 
 /// Timeout per request, including the time to connect.
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout when there is another server to try.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Attempts per command: enough for an outage of more than a minute.
 const ATTEMPTS_MAX: u32 = 4_000;
 /// Prefixes of the errors that call for a retry with the same key.
 const RETRYABLE_ERRORS: [&str; 4] = ["TRYAGAIN", "LOADING", "UNKNOWN", "LATE"];
+/// RESP's 500. Drills on several hosts take the database away, so there it is a failed request and no wrong reply.
+const STORE_FAILED: &str = "ERR the store failed";
 
 #[derive(Debug)]
 pub struct GraphClient {
-    addr: SocketAddr,
+    endpoint: Endpoint,
+    /// The server of the current or next connection.
+    server: usize,
+    timeout: Duration,
     connection: Option<Connection>,
     /// The ticket returned after the last write.
     ticket: Option<String>,
@@ -26,8 +35,16 @@ pub struct GraphClient {
 impl GraphClient {
     /// Creates a client that connects on its first command.
     #[must_use]
-    pub fn new(addr: SocketAddr) -> GraphClient {
-        GraphClient { addr, connection: None, ticket: None, connections_opened: 0 }
+    pub fn new(endpoint: impl Into<Endpoint>) -> GraphClient {
+        let endpoint = endpoint.into();
+        let timeout = if endpoint.count() > 1 { FAILOVER_TIMEOUT } else { TIMEOUT };
+        GraphClient { endpoint, server: 0, timeout, connection: None, ticket: None, connections_opened: 0 }
+    }
+
+    /// Sets the timeout per request.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> GraphClient {
+        GraphClient { timeout, ..self }
     }
 
     #[must_use]
@@ -59,20 +76,32 @@ impl GraphClient {
     }
 
     async fn exchange(&mut self, commands: &[Vec<String>]) -> Option<Vec<Reply>> {
-        let result = tokio::time::timeout(TIMEOUT, self.try_exchange(commands)).await;
-        let result = result.ok().and_then(Result::ok);
+        let fails_over = self.endpoint.count() > 1;
+        let result = tokio::time::timeout(self.timeout, self.try_exchange(commands)).await;
+        let has_failed = |reply: &Reply| {
+            is_retryable(reply) || matches!(reply, Reply::Error(message) if message.starts_with(STORE_FAILED))
+        };
+        let result = result
+            .ok()
+            .and_then(Result::ok)
+            .filter(|replies| !(fails_over && replies.iter().any(has_failed)));
         if result.is_none() {
             // A late reply may still arrive on this connection.
             self.connection = None;
+            self.server = (self.server + 1) % self.endpoint.count();
         }
         result
     }
 
-    async fn try_exchange(&mut self, commands: &[Vec<String>]) -> std::io::Result<Vec<Reply>> {
+    async fn try_exchange(&mut self, commands: &[Vec<String>]) -> io::Result<Vec<Reply>> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             None => {
-                let mut fresh = Connection::open(self.addr).await?;
+                let mut fresh = Connection::new(self.endpoint.connect(self.server, TIMEOUT).await?);
+                // After a refusal, every command gets NOAUTH, which the caller sees.
+                if let Some(token) = self.endpoint.token() {
+                    fresh.pipeline(&[vec!["AUTH".to_owned(), token.to_owned()]]).await?;
+                }
                 if let Some(ticket) = &self.ticket {
                     fresh.pipeline(&[vec!["TICKET".to_owned(), ticket.clone()]]).await?;
                 }

@@ -1,10 +1,10 @@
 //! A minimal RESP2 client that sends commands as arrays of bulk strings.
 
 use std::io;
-use std::net::SocketAddr;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+
+use crate::endpoint::Socket;
 
 /// Longest line, such as an integer or an error message, in bytes.
 const LINE_MAX: u64 = 4_096;
@@ -68,14 +68,11 @@ impl Reply {
 }
 
 #[derive(Debug)]
-pub struct Connection(BufReader<TcpStream>);
+pub struct Connection(BufReader<Socket>);
 
 impl Connection {
-    pub async fn open(addr: SocketAddr) -> io::Result<Connection> {
-        let stream = TcpStream::connect(addr).await?;
-        // A command is one small write; Nagle's delay would be measured as server latency.
-        stream.set_nodelay(true)?;
-        Ok(Connection(BufReader::new(stream)))
+    pub(super) fn new(socket: Socket) -> Connection {
+        Connection(BufReader::new(socket))
     }
 
     /// Pipelines the commands and reads one reply for each.
@@ -91,6 +88,7 @@ impl Connection {
             }
         }
         self.0.get_mut().write_all(&bytes).await?;
+        self.0.get_mut().flush().await?;
         let mut replies = Vec::with_capacity(commands.len());
         for _ in commands {
             replies.push(read(&mut self.0, 0).await?);

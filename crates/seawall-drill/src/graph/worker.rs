@@ -8,7 +8,6 @@
 //! without a key and abandons the write if there is no reply, leaving the server to repair any partial
 //! effect.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,12 +17,13 @@ use seawall_policy::{Clock, Mono, Rng};
 use super::client::GraphClient;
 use super::ledger::{Edge, FRIEND, LIKES, Ledger, List, Object, REQUESTED, inverse};
 use super::resp::Reply;
+use crate::Endpoint;
 
 /// Most objects that a worker keeps.
 const OBJECTS_MAX: usize = 24;
 /// Objects created before the first association.
 const OBJECTS_MIN: usize = 4;
-/// Longest pause between operations, in milliseconds.
+/// Default for the longest pause between operations, in milliseconds.
 const PAUSE_MS_MAX: u64 = 8;
 /// Limit on the problems described in a report; all are counted.
 const EXAMPLES_MAX: usize = 5;
@@ -67,6 +67,7 @@ pub struct WorkerReport {
 /// One load-generating client.
 pub struct Worker {
     client: GraphClient,
+    pause_ms_max: u64,
     number: usize,
     retries_writes: bool,
     shared_object: u64,
@@ -91,10 +92,10 @@ enum WriteTarget {
 }
 
 impl Worker {
-    /// Creates worker `number` for the server at `addr`.
+    /// Creates worker `number` for the graph at `endpoint`.
     #[must_use]
     pub fn new(
-        addr: SocketAddr,
+        endpoint: impl Into<Endpoint>,
         number: usize,
         retries_writes: bool,
         shared_object: u64,
@@ -103,7 +104,8 @@ impl Worker {
         shared: Arc<Shared>,
     ) -> Worker {
         Worker {
-            client: GraphClient::new(addr),
+            client: GraphClient::new(endpoint),
+            pause_ms_max: PAUSE_MS_MAX,
             number,
             retries_writes,
             shared_object,
@@ -119,6 +121,12 @@ impl Worker {
         }
     }
 
+    /// Sets the longest pause between operations, in milliseconds.
+    #[must_use]
+    pub fn with_pause(self, pause_ms_max: u64) -> Worker {
+        Worker { pause_ms_max, ..self }
+    }
+
     /// A handle for observing the worker's progress.
     #[must_use]
     pub fn last_success(&self) -> LastSuccess {
@@ -130,7 +138,7 @@ impl Worker {
         while !self.shared.stop.load(Ordering::Relaxed) {
             self.count += 1;
             self.step().await;
-            tokio::time::sleep(Duration::from_millis(self.rng.below(PAUSE_MS_MAX))).await;
+            tokio::time::sleep(Duration::from_millis(self.rng.below(self.pause_ms_max))).await;
         }
         self.report
     }

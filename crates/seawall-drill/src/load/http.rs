@@ -79,10 +79,6 @@ impl Workload for RepeatedRequest {
         vec![Operation { name: "request", weight: 1 }]
     }
 
-    fn connector(&self) -> Connector {
-        self.connector.clone()
-    }
-
     fn call<'a>(&'a self, _operation: usize, _call: Call, client: &'a mut Client) -> CallFuture<'a> {
         Box::pin(async move {
             let request = self.request.clone().map(|()| Full::new(self.body.clone()));
@@ -105,7 +101,8 @@ pub fn measure(
     in_flight_max: usize,
     clock: Arc<dyn Clock>,
 ) -> std::io::Result<Report> {
-    let plan = Plan { schedule, target: request.target, in_flight_max, connect_timeout: request.timeout };
+    let target = crate::Endpoint::new(request.target, request.connector.clone());
+    let plan = Plan { schedule, target, in_flight_max, connect_timeout: request.timeout };
     crate::block_on(super::run(&plan, Arc::new(request), clock, Stop::never()))
 }
 

@@ -23,11 +23,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_net::transport::Connector;
 use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::Endpoint;
 use crate::client::{CallError, Client};
 use recorder::Recorder;
 pub use report::{BIN, Bin, Latency, OperationReport, Report, Second};
@@ -37,11 +37,6 @@ pub use schedule::{Arrival, Arrivals, PER_SECOND_MAX, Schedule, ScheduleError, S
 pub trait Workload: Send + Sync + 'static {
     /// The operations, in a fixed order. Weights are relative.
     fn operations(&self) -> Vec<Operation>;
-
-    /// How connections to the target are opened.
-    fn connector(&self) -> Connector {
-        Connector::default()
-    }
 
     /// Runs the operation with this index on `client`, which is reused afterwards. All randomness must come
     /// from `call`, so that a seed reproduces the run.
@@ -109,10 +104,11 @@ impl From<&CallError> for Failure {
 }
 
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct Plan<Target = std::net::SocketAddr> {
     /// When requests start.
     pub schedule: Schedule,
-    pub target: std::net::SocketAddr,
+    /// An address or an [`Endpoint`].
+    pub target: Target,
     /// Limit on requests in flight, each with its own connection. Arrivals beyond it count as unsent.
     pub in_flight_max: usize,
     pub connect_timeout: Duration,
@@ -168,11 +164,17 @@ struct CompletedCall {
 }
 
 /// Runs the schedule and returns once every request has completed or timed out.
-pub async fn run(plan: &Plan, workload: Arc<dyn Workload>, clock: Arc<dyn Clock>, mut stop: Stop) -> Report {
+pub async fn run<Target: Clone + Into<Endpoint>>(
+    plan: &Plan<Target>,
+    workload: Arc<dyn Workload>,
+    clock: Arc<dyn Clock>,
+    mut stop: Stop,
+) -> Report {
+    let endpoint: Endpoint = plan.target.clone().into();
+    let new_client = || Client::for_endpoint(endpoint.clone(), plan.connect_timeout);
     let operations = workload.operations();
     let started = clock.now();
     let mut recorder = Recorder::new(&operations, started);
-    let new_client = || Client::new(plan.target, plan.connect_timeout).with_connector(workload.connector());
     let mut idle_clients: Vec<Client> = (0..plan.in_flight_max).map(|_| new_client()).collect();
     let mut in_flight: JoinSet<CompletedCall> = JoinSet::new();
     let mut arrivals = plan.schedule.arrivals();

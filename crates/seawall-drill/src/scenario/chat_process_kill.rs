@@ -24,6 +24,7 @@ use super::{
     Control, DrillError, Mechanism, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target,
     Value,
 };
+use crate::Endpoint;
 use crate::chat::ChatMessage;
 use crate::chat::listener::{Listener, SessionLog};
 use crate::chat::sender::MessageSender;
@@ -84,17 +85,17 @@ pub fn run(options: &Options, kills: u32, clock: Arc<dyn Clock>) -> Result<Repor
 }
 
 /// The channel ids and user tokens of a run.
-struct Fixture {
-    channels: Vec<u64>,
-    listeners: Vec<String>,
-    writers: Vec<String>,
+pub(super) struct Fixture {
+    pub(super) channels: Vec<u64>,
+    pub(super) listeners: Vec<String>,
+    pub(super) writers: Vec<String>,
 }
 
 async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let port = free_ports(1).map_err(DrillError::setup("find a free port"))?[0];
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut chat = Member::start_chat(&ctx, address).await?;
-    let fixture = create_fixture(address).await?;
+    let fixture = create_fixture(&address.into(), SESSIONS, WRITERS).await?;
     let started = ctx.clock.now();
 
     let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 5);
@@ -135,17 +136,23 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     Ok(evaluate(ctx.seed, started, &kills, &results, &committed, &logs))
 }
 
-/// Creates the users, a guild and its channels.
-async fn create_fixture(address: SocketAddr) -> Result<Fixture, DrillError> {
-    let mut operator = MessageSender::new(address, "none".to_owned());
+/// Creates the users, a guild and its channels. `chat` must have an operator's access.
+pub(super) async fn create_fixture(
+    chat: &Endpoint,
+    sessions: usize,
+    writers: usize,
+) -> Result<Fixture, DrillError> {
+    let mut operator = MessageSender::new(chat.clone(), String::new());
     let not_serving = |problem: String| DrillError::not_serving(problem, LIVE_TIMEOUT);
     let mut tokens = Vec::new();
     let mut ids = Vec::new();
-    for n in 0..SESSIONS + WRITERS {
+    for n in 0..sessions + writers {
         let body = json!({"username": format!("drill-{n}"), "bot": true});
         let response = operator.call(Method::POST, "/api/admin/users", Some(&body)).await;
-        let response = response.filter(|(status, _)| status.is_success());
-        let response = response.ok_or_else(|| not_serving(format!("user {n} could not be created")))?.1;
+        let response = match response {
+            Some((status, created)) if status.is_success() => created,
+            other => return Err(not_serving(format!("user {n} could not be created: {other:?}"))),
+        };
         ids.push(response["user"]["id"].as_str().unwrap_or_default().to_owned());
         tokens.push(response["token"].as_str().unwrap_or_default().to_owned());
     }
@@ -160,7 +167,7 @@ async fn create_fixture(address: SocketAddr) -> Result<Fixture, DrillError> {
             return Err(not_serving(format!("user {id} could not be added to the guild")));
         }
     }
-    let mut owner = MessageSender::new(address, tokens[0].clone());
+    let mut owner = MessageSender::new(chat.clone(), tokens[0].clone());
     let mut channels = Vec::new();
     for n in 0..CHANNELS {
         let path = format!("/api/v10/guilds/{guild_id}/channels");
@@ -175,7 +182,7 @@ async fn create_fixture(address: SocketAddr) -> Result<Fixture, DrillError> {
         let id = id.ok_or_else(|| not_serving(format!("channel {n} could not be created: {response:?}")))?;
         channels.push(id);
     }
-    let writers = tokens.split_off(SESSIONS);
+    let writers = tokens.split_off(sessions);
     Ok(Fixture { channels, listeners: tokens, writers })
 }
 
@@ -233,7 +240,11 @@ async fn kill_repeatedly(
 }
 
 /// Waits until every session has become live after `since`, and returns when the last one did.
-async fn wait_all_live(listeners: &[Listener], since: Mono, clock: &dyn Clock) -> Result<Mono, DrillError> {
+pub(super) async fn wait_all_live(
+    listeners: &[Listener],
+    since: Mono,
+    clock: &dyn Clock,
+) -> Result<Mono, DrillError> {
     loop {
         let live: Option<Vec<Mono>> =
             listeners.iter().map(|l| l.live_since().filter(|at| *at >= since)).collect();

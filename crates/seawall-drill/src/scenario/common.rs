@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 
 use super::recovery::Recovery;
 use super::{DrillError, Repeat, RunContext, Value};
+use crate::Endpoint;
 use crate::check::ledger::Verification;
 use crate::load::{self, Plan, Schedule, ScheduleError, Stopper, Workload};
 
@@ -23,7 +24,7 @@ pub(super) const UNKNOWN: &str = "unknown at the end";
 pub(super) const ACK_BEFORE_COMMIT: &str = "ack-before-commit";
 
 /// The scenario stops the load itself; this limit only applies if it hangs.
-const LOAD_MAX: Duration = Duration::from_secs(1_800);
+pub(super) const LOAD_MAX: Duration = Duration::from_secs(1_800);
 /// Covers a total outage: 150 requests per second with a 3 s timeout are 450 in flight.
 const IN_FLIGHT_MAX: usize = 512;
 
@@ -58,13 +59,17 @@ pub(super) fn start_load(
 /// Like [`start_load`], for any schedule.
 pub(super) fn start_schedule(
     ctx: &RunContext,
-    target: SocketAddr,
+    target: impl Into<Endpoint>,
     workload: Arc<dyn Workload>,
     schedule: Result<Schedule, ScheduleError>,
 ) -> Result<(Stopper, JoinSet<load::Report>), DrillError> {
     let schedule = schedule.map_err(|error| DrillError::Usage(error.to_string()))?;
-    let plan =
-        Plan { schedule, target, in_flight_max: IN_FLIGHT_MAX, connect_timeout: Duration::from_secs(1) };
+    let plan = Plan {
+        schedule,
+        target: target.into(),
+        in_flight_max: IN_FLIGHT_MAX,
+        connect_timeout: Duration::from_secs(1),
+    };
     let (stopper, stop) = Stopper::new();
     let clock = ctx.clock.clone();
     let mut running = JoinSet::new();

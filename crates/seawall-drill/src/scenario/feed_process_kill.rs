@@ -7,7 +7,6 @@
 //! once more, to measure how long a post takes to appear.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -26,8 +25,8 @@ use super::fleet::{FeedFleet, Victim};
 use super::{
     Control, DrillError, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target, Value,
 };
-use crate::client::Client;
 use crate::fault::process::POLL_INTERVAL;
+use crate::{Client, Endpoint};
 
 const KILLS: &str = "kills";
 const RTO: &str = "recovery (RTO)";
@@ -72,7 +71,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a request is retried. A graph that has lost an acknowledged write never accepts the keys of later
 /// ones.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// A post that has not appeared within this time counts as missing.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -130,12 +129,18 @@ impl User {
         tokio::time::timeout(RETRY_TIMEOUT, retrying).await.unwrap_or_default()
     }
 
+    /// What the servers did with the last request.
+    pub(super) fn describe_attempts(&self) -> String {
+        self.client.describe_attempts()
+    }
+
     async fn get_with_retry(&mut self, path: &str) -> Json {
         self.send_with_retry(Method::GET, path, None, &Json::Null).await
     }
 
-    pub(super) async fn sign_up(feed: SocketAddr, handle: String) -> User {
-        let mut user = User { id: String::new(), token: String::new(), client: Client::new(feed, TIMEOUT) };
+    pub(super) async fn sign_up(feed: impl Into<Endpoint>, handle: String) -> User {
+        let client = Client::for_endpoint(feed.into(), TIMEOUT);
+        let mut user = User { id: String::new(), token: String::new(), client };
         let body = json!({ "handle": handle, "name": handle });
         // The feed requires a sign-up key that is too long to guess.
         let key = format!("{handle}-signs-up-for-the-drill");

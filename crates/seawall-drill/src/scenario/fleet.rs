@@ -1,6 +1,6 @@
 //! Starts and inspects the Seawall processes of a drill.
 //!
-//! This module holds all that the crate assumes about the binary: the `seawall up` command line,
+//! This module holds all that the drills on one host assume about the binary: the `seawall up` command line,
 //! configuration keys, the links HTTP API, and how the registry and balancer report health. If a drill
 //! suddenly measures nonsense, look here first.
 //!
@@ -356,7 +356,7 @@ const FEED_SET: &[&str] =
     &["feed.write_rate.rate=60000/m", "feed.write_rate.burst=60000", "feed.shed.steps=[{}]"];
 
 /// A few writers write a lot, and all sessions reconnect at once.
-const CHAT_SET: &[&str] = &[
+pub(super) const CHAT_SET: &[&str] = &[
     "chat.rates.global.rate=10000/s",
     "chat.rates.global.burst=10000",
     "chat.rates.messages.rate=10000/s",
@@ -415,6 +415,8 @@ impl DisableArgs {
                 | Mechanism::Reload
                 | Mechanism::Validation
                 | Mechanism::Handover => {}
+                // Handled by the scenarios on several hosts.
+                Mechanism::Consistency => {}
             }
         }
         disabled

@@ -140,7 +140,7 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     Ok(evaluate(ctx.seed, started, &kills, totals, repaired, findings))
 }
 
-fn merge_report(totals: &mut WorkerReport, report: WorkerReport) {
+pub(super) fn merge_report(totals: &mut WorkerReport, report: WorkerReport) {
     totals.ledger.merge(report.ledger);
     totals.acknowledged += report.acknowledged;
     totals.abandoned += report.abandoned;

@@ -15,7 +15,7 @@ use super::common::{
     record_writes, start_load,
 };
 use super::fleet::Fleet;
-use super::traffic::{CREATE, FOLLOW, PRIMED, RESEND, Traffic, read_back};
+use super::traffic::{CREATE, FOLLOW, Links, PRIMED, RESEND, Traffic, read_back};
 use super::{
     Control, DrillError, NegativeControl, Options, Repeat, RepeatFuture, Report, RunContext, Scenario,
     Target, Value,
@@ -132,7 +132,7 @@ async fn has_lost_links(traffic: &Traffic, fleet: &Fleet, since: Mono) -> bool {
     let mut client = Traffic::connect(fleet.balancer());
     for link in traffic.ledger.all_acknowledged() {
         if link.at + Duration::from_secs(1) >= since
-            && read_back(&link, &mut client).await == ReadBack::Absent
+            && read_back(&Links, &link, &mut client).await == ReadBack::Absent
         {
             return true;
         }

@@ -98,13 +98,13 @@ fn missed_targets(report: &Report) -> String {
     if missed.is_empty() { "all targets met".to_owned() } else { missed.join("; ") }
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Joins the first and last line. In a process's stderr, the last line usually has the cause of its exit.
-fn first_and_last_line(text: &str) -> String {
+pub(super) fn first_and_last_line(text: &str) -> String {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let first = lines.next().unwrap_or_default().to_owned();
     lines.next_back().map_or(first.clone(), |last| format!("{first} {}", last.trim()))

@@ -11,7 +11,7 @@
 //! processes and holds all knowledge of flags, configuration keys and wire formats. The scenarios are
 //! `links_process_kill`, [`kill_moments`], `registry_process_kill`, `registry_histories`,
 //! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, [`chat_process_kill`],
-//! [`graph_process_kill`], [`feed_process_kill`], `feed_levels` and those in `balancer`.
+//! [`graph_process_kill`], [`feed_process_kill`], `feed_levels` and those in `balancer` and `hosts`.
 
 mod balancer;
 pub mod chat_process_kill;
@@ -20,6 +20,7 @@ mod feed_levels;
 pub mod feed_process_kill;
 mod fleet;
 pub mod graph_process_kill;
+mod hosts;
 pub mod kill_moments;
 mod links_overload;
 mod links_process_kill;
@@ -49,6 +50,7 @@ use std::time::Duration;
 use seawall_policy::{Clock, Rng};
 
 use crate::fault::process::ProcessError;
+use crate::rig::RigError;
 pub use report::{Event, Repeat, Report};
 pub use verdict::{Measure, Target, Value, Verdict};
 
@@ -101,7 +103,7 @@ pub enum Control {
 /// A mechanism that a drill can disable. Each variant describes the behaviour without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Mechanism {
-    /// The balancer does not retry on another backend.
+    /// The balancer does not retry on another backend, or a client on another balancer.
     Retry,
     /// The balancer drops its backends as soon as the registry is unreachable, or has no copy of the
     /// registry's configuration on disk.
@@ -112,7 +114,7 @@ pub enum Mechanism {
     Journal,
     /// The graph does not repair cross-shard writes interrupted by a crash.
     Repair,
-    /// The registry's disks lose the latest writes in a crash.
+    /// The registry's disks, or PostgreSQL, lose the latest writes in a crash.
     Fsync,
     /// Registry nodes take many seconds to start an election.
     Election,
@@ -138,6 +140,8 @@ pub enum Mechanism {
     Validation,
     /// The operator stops the old balancer before starting the new one.
     Handover,
+    /// Clients read the registry with `?stale`, and take the responses for fresh.
+    Consistency,
 }
 
 impl fmt::Display for Mechanism {
@@ -161,6 +165,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Reload => "reload",
             Mechanism::Validation => "validation",
             Mechanism::Handover => "handover",
+            Mechanism::Consistency => "consistency",
         })
     }
 }
@@ -188,10 +193,11 @@ impl FromStr for Mechanism {
             "reload" => Ok(Mechanism::Reload),
             "validation" => Ok(Mechanism::Validation),
             "handover" => Ok(Mechanism::Handover),
+            "consistency" => Ok(Mechanism::Consistency),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
                      fsync, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     timeout, reload, validation, handover"
+                     timeout, reload, validation, handover, consistency"
             ))),
         }
     }
@@ -251,6 +257,16 @@ pub enum DrillError {
         problem: String,
         timeout: Duration,
     },
+    /// The multi-host rig could not be built or changed.
+    #[error(transparent)]
+    Rig(#[from] RigError),
+    /// A drill on several hosts failed with `source`, and kept their logs.
+    #[error("the drill could not run (the hosts' logs are in {logs})")]
+    WithLogs {
+        logs: PathBuf,
+        #[source]
+        source: Box<DrillError>,
+    },
     /// A task of the load generator panicked.
     #[error("the load generator panicked")]
     Load(#[from] tokio::task::JoinError),
@@ -302,6 +318,10 @@ pub fn list() -> &'static [Scenario] {
             balancer::changes::BAD_CONFIG,
             balancer::changes::UPGRADE,
             balancer::store::SCENARIO,
+            hosts::power_loss::SCENARIO,
+            hosts::partition::SCENARIO,
+            hosts::database_restart::SCENARIO,
+            hosts::rolling_restart::SCENARIO,
         ]
     }
 }
@@ -431,7 +451,7 @@ mod tests {
         assert!("walls".parse::<Mechanism>().is_err());
         assert_eq!("ladder".parse::<Mechanism>().unwrap(), Mechanism::Degradation);
         let all = "retry cache shed journal repair fsync election spare recovery backup degradation grace bulkhead \
-             balancing timeout reload validation handover";
+             balancing timeout reload validation handover consistency";
         for name in all.split(' ') {
             assert_eq!(name.parse::<Mechanism>().unwrap().to_string(), name);
         }

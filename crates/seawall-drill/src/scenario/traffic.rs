@@ -1,19 +1,22 @@
-//! The links workload for drills: follow acknowledged links, create new ones, and resend earlier creates.
+//! The workload for drills: read acknowledged items, create new ones, and resend earlier creates. The items are
+//! links, or whatever another [`Api`] stores.
 //!
 //! Every write has an idempotency key and is recorded in the ledger before it is sent. Only acknowledged
-//! links are read, so *not found* is an error.
+//! items are read, so *not found* is an error.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::Full;
 use seawall_policy::{Clock, Rng};
 
 use super::DrillError;
 use super::fleet::wire;
 use crate::check::ledger::{AcknowledgedWrite, Ledger, ReadBack, Verification};
-use crate::client::Client;
 use crate::load::{Call, CallFuture, Failure, Operation, Workload};
+use crate::{Client, Endpoint};
 
 /// The operations' names in reports.
 pub(super) const FOLLOW: &str = "GET";
@@ -21,7 +24,7 @@ pub(super) const CREATE: &str = "POST with key";
 pub(super) const RESEND: &str = "POST again with the same key";
 
 /// Timeout per request: longer than any server-side retries, and about when a user would give up.
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Most writes per run: about 60 MB of ledger.
 const WRITES_MAX: usize = 200_000;
@@ -29,7 +32,50 @@ const WRITES_MAX: usize = 200_000;
 /// Links that exist before the load begins, so that there is something to follow.
 pub(super) const PRIMED: usize = 20;
 
+/// How a system creates an item with an idempotency key, and reads it by the id that it chose.
+pub(super) trait Api: Send + Sync {
+    fn create(&self, key: &str, content: &str) -> Request<Full<Bytes>>;
+
+    /// The new item's id.
+    fn parse_created(&self, key: &str, response: &Response<Bytes>) -> Result<String, Failure>;
+
+    fn read(&self, id: &str) -> Request<Full<Bytes>>;
+
+    /// The item's content; `None` if it does not exist.
+    fn parse_read(&self, response: &Response<Bytes>) -> Result<Option<String>, Failure>;
+
+    /// The error kinds of a read that finds other content, and of one that finds nothing.
+    fn read_errors(&self) -> [&'static str; 2] {
+        ["wrong content", "acknowledged item not found"]
+    }
+}
+
+pub(super) struct Links;
+
+impl Api for Links {
+    fn create(&self, key: &str, url: &str) -> Request<Full<Bytes>> {
+        wire::create(key, url)
+    }
+
+    fn parse_created(&self, _key: &str, response: &Response<Bytes>) -> Result<String, Failure> {
+        wire::parse_created(response)
+    }
+
+    fn read(&self, code: &str) -> Request<Full<Bytes>> {
+        wire::follow(code)
+    }
+
+    fn parse_read(&self, response: &Response<Bytes>) -> Result<Option<String>, Failure> {
+        Ok(wire::parse_redirect(response)?.map(str::to_owned))
+    }
+
+    fn read_errors(&self) -> [&'static str; 2] {
+        ["led elsewhere", "acknowledged link not found"]
+    }
+}
+
 pub(super) struct Traffic {
+    api: Box<dyn Api>,
     pub(super) ledger: Ledger,
     clock: Arc<dyn Clock>,
     /// Weights of follow, create and resend.
@@ -38,17 +84,21 @@ pub(super) struct Traffic {
 
 impl Traffic {
     pub(super) fn new(clock: Arc<dyn Clock>, mix: [u32; 3]) -> Traffic {
-        Traffic { ledger: Ledger::new(WRITES_MAX), clock, mix }
+        Traffic::with_api(Box::new(Links), clock, mix)
     }
 
-    pub(super) fn connect(balancer: SocketAddr) -> Client {
-        Client::new(balancer, TIMEOUT)
+    pub(super) fn with_api(api: Box<dyn Api>, clock: Arc<dyn Clock>, mix: [u32; 3]) -> Traffic {
+        Traffic { api, ledger: Ledger::new(WRITES_MAX), clock, mix }
+    }
+
+    pub(super) fn connect(balancer: impl Into<Endpoint>) -> Client {
+        Client::for_endpoint(balancer.into(), TIMEOUT)
     }
 
     /// Creates the initial links in sequence. If that fails, the drill is aborted.
     pub(super) async fn prime(
         &self,
-        balancer: SocketAddr,
+        balancer: impl Into<Endpoint>,
         links: usize,
         seed: u64,
     ) -> Result<(), DrillError> {
@@ -66,20 +116,21 @@ impl Traffic {
         Ok(())
     }
 
-    async fn create(&self, rng: &mut Rng, client: &mut Client) -> Result<(), Failure> {
+    /// Creates an item and returns its id.
+    pub(super) async fn create(&self, rng: &mut Rng, client: &mut Client) -> Result<String, Failure> {
         let key = format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64());
         let url = format!("https://example.com/drill/{key}");
         self.write(&key, &url, client).await
     }
 
-    async fn write(&self, key: &str, url: &str, client: &mut Client) -> Result<(), Failure> {
+    async fn write(&self, key: &str, url: &str, client: &mut Client) -> Result<String, Failure> {
         self.ledger.record_attempt(key, url).map_err(|_| Failure::WrongResponse("the ledger is full"))?;
-        let outcome = match client.send(wire::create(key, url), TIMEOUT).await {
-            Ok(response) => wire::parse_created(&response),
+        let outcome = match client.send(self.api.create(key, url), TIMEOUT).await {
+            Ok(response) => self.api.parse_created(key, &response),
             Err(error) => Err(Failure::from(&error)),
         };
         match outcome {
-            Ok(code) if self.ledger.record_ack(key, &code, self.clock.now()) => Ok(()),
+            Ok(code) if self.ledger.record_ack(key, &code, self.clock.now()) => Ok(code),
             Ok(_) => Err(Failure::WrongResponse("another code for the same key")),
             Err(failure) => {
                 match failure {
@@ -94,20 +145,21 @@ impl Traffic {
 
     async fn follow(&self, rng: &mut Rng, client: &mut Client) -> Result<(), Failure> {
         let link = self.ledger.sample(rng).ok_or(Failure::WrongResponse("nothing to follow"))?;
-        match read(&link, client).await? {
+        let [wrong, missing] = self.api.read_errors();
+        match read(self.api.as_ref(), &link, client).await? {
             Some(location) if location == link.content => Ok(()),
-            Some(_) => Err(Failure::WrongResponse("led elsewhere")),
-            None => Err(Failure::WrongResponse("acknowledged link not found")),
+            Some(_) => Err(Failure::WrongResponse(wrong)),
+            None => Err(Failure::WrongResponse(missing)),
         }
     }
 
     async fn resend(&self, rng: &mut Rng, client: &mut Client) -> Result<(), Failure> {
         let link = self.ledger.sample(rng).ok_or(Failure::WrongResponse("nothing to ask again"))?;
-        self.write(&link.key, &link.content, client).await
+        self.write(&link.key, &link.content, client).await.map(drop)
     }
 
     /// Retries every write with an unknown outcome once, with the same key.
-    pub(super) async fn retry_unknown(&self, balancer: SocketAddr) {
+    pub(super) async fn retry_unknown(&self, balancer: impl Into<Endpoint>) {
         let mut client = Traffic::connect(balancer);
         for (key, url) in self.ledger.unresolved() {
             // A write that fails again is reported as unknown.
@@ -116,21 +168,27 @@ impl Traffic {
     }
 
     /// Reads every acknowledged link back.
-    pub(super) async fn verify(&self, balancer: SocketAddr) -> Verification {
+    pub(super) async fn verify(&self, balancer: impl Into<Endpoint>) -> Verification {
         let mut client = Traffic::connect(balancer);
-        self.ledger.verify(self.clock.now(), async |link| read_back(link, &mut client).await).await
+        self.ledger
+            .verify(self.clock.now(), async |link| read_back(self.api.as_ref(), link, &mut client).await)
+            .await
     }
 }
 
-/// The link's current redirect target.
-async fn read(link: &AcknowledgedWrite, client: &mut Client) -> Result<Option<String>, Failure> {
-    let response = client.send(wire::follow(&link.value), TIMEOUT).await.map_err(|e| Failure::from(&e))?;
-    Ok(wire::parse_redirect(&response)?.map(str::to_owned))
+/// The item's current content.
+async fn read(
+    api: &dyn Api,
+    item: &AcknowledgedWrite,
+    client: &mut Client,
+) -> Result<Option<String>, Failure> {
+    let response = client.send(api.read(&item.value), TIMEOUT).await.map_err(|e| Failure::from(&e))?;
+    api.parse_read(&response)
 }
 
 /// Like [`read`], with the result converted for the ledger.
-pub(super) async fn read_back(link: &AcknowledgedWrite, client: &mut Client) -> ReadBack {
-    match read(link, client).await {
+pub(super) async fn read_back(api: &dyn Api, item: &AcknowledgedWrite, client: &mut Client) -> ReadBack {
+    match read(api, item, client).await {
         Ok(Some(location)) => ReadBack::Found(location),
         Ok(None) => ReadBack::Absent,
         Err(failure) => ReadBack::Unreadable(failure.kind()),
@@ -147,7 +205,7 @@ impl Workload for Traffic {
         Box::pin(async move {
             match operation {
                 0 => self.follow(&mut call.rng, client).await,
-                1 => self.create(&mut call.rng, client).await,
+                1 => self.create(&mut call.rng, client).await.map(drop),
                 _ => self.resend(&mut call.rng, client).await,
             }
         })

@@ -1,0 +1,144 @@
+//! The processes of the cluster, and the endpoints that lead to them.
+
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::setup::{self, GRAPH_PORT, READY_PORTS, Setup};
+use super::{NODES, POLL_INTERVAL};
+use crate::Endpoint;
+use crate::fault::process::Process;
+use crate::rig::{Host, Network, Postgres, Redis};
+use crate::scenario::fleet::wire;
+use crate::scenario::traffic::{TIMEOUT, Traffic};
+use crate::scenario::{DrillError, Mechanism, RunContext};
+
+/// Timeout for a process to become ready or to exit. Not a target: it only keeps a broken build from hanging the drill.
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// PostgreSQL's settings for `--without fsync`: it keeps acknowledged commits in memory for as long as it can.
+const WITHOUT_FSYNC: &[&str] = &["synchronous_commit=off", "wal_writer_delay=10s"];
+
+/// Dropping it kills every process.
+pub(super) struct Cluster<'a> {
+    ctx: &'a RunContext,
+    pub(super) network: &'a Network,
+    pub(super) setup: Setup,
+    processes: [Option<Process>; NODES],
+    pub(super) postgres: Postgres,
+    redis: Redis,
+}
+
+impl<'a> Cluster<'a> {
+    /// Starts PostgreSQL and Redis, and writes the nodes' configuration.
+    pub(super) fn create(ctx: &'a RunContext, network: &'a Network) -> Result<Cluster<'a>, DrillError> {
+        let (nodes, db) = (&network.hosts()[..NODES], &network.hosts()[NODES]);
+        let settings = if ctx.options.without.contains(&Mechanism::Fsync) { WITHOUT_FSYNC } else { &[] };
+        let redis = Redis::create(db, &[])?;
+        let postgres = Postgres::create(db, settings)?;
+        let setup = Setup::create(ctx, nodes, &postgres, &redis)?;
+        Ok(Cluster { ctx, network, setup, processes: Default::default(), postgres, redis })
+    }
+
+    pub(super) fn nodes(&self) -> &'a [Host] {
+        &self.network.hosts()[..NODES]
+    }
+
+    pub(super) fn db(&self) -> &'a Host {
+        &self.network.hosts()[NODES]
+    }
+
+    /// The system `name` through any balancer, without a token.
+    pub(super) fn balanced(&self, name: &str) -> Endpoint {
+        let endpoint = Endpoint::any_of(self.nodes().iter().map(|node| self.setup.balanced(node, name)));
+        if self.ctx.options.without.contains(&Mechanism::Retry) { endpoint.without_retry() } else { endpoint }
+    }
+
+    /// A system's own port on each node.
+    pub(super) fn direct(&self, port: u16) -> Vec<Endpoint> {
+        self.nodes().iter().map(|node| self.setup.direct(node, port)).collect()
+    }
+
+    /// Starts Seawall on a node, killing its earlier process if that still runs.
+    pub(super) fn start(&mut self, node: usize) -> Result<(), DrillError> {
+        self.processes[node] = None;
+        let host = &self.nodes()[node];
+        let args = self.setup.up_args(host);
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        self.processes[node] = Some(host.start("seawall", &self.ctx.options.binary, &args)?);
+        Ok(())
+    }
+
+    /// Starts all nodes together, because the registry needs a majority, and waits until they are ready.
+    pub(super) async fn start_all(&mut self) -> Result<(), DrillError> {
+        (0..NODES).try_for_each(|node| self.start(node))?;
+        for node in 0..NODES {
+            self.wait_ready(node).await?;
+        }
+        Ok(())
+    }
+
+    /// Kills all nodes and empties Redis, then starts again.
+    pub(super) async fn restart_without_caches(&mut self) -> Result<(), DrillError> {
+        self.processes = Default::default();
+        self.redis.start()?;
+        self.start_all().await
+    }
+
+    /// Sends SIGTERM and waits for the exit.
+    pub(super) async fn stop(&mut self, node: usize) -> Result<Option<ExitStatus>, DrillError> {
+        let Some(mut process) = self.processes[node].take() else { return Ok(None) };
+        process.terminate()?;
+        Ok(Some(process.wait_exit(PROCESS_TIMEOUT).await?))
+    }
+
+    /// Waits until every system of a node is ready.
+    ///
+    /// # Errors
+    /// Also if any node's process has exited.
+    pub(super) async fn wait_ready(&mut self, node: usize) -> Result<(), DrillError> {
+        let (host, clock) = (&self.nodes()[node], &self.ctx.clock);
+        let deadline = clock.now() + PROCESS_TIMEOUT;
+        for port in READY_PORTS {
+            let mut client = Traffic::connect(self.setup.direct(host, port));
+            while !client
+                .send(wire::get("/-/ready", host.name()), TIMEOUT)
+                .await
+                .is_ok_and(|r| setup::is_ready(&r))
+            {
+                self.processes.iter_mut().flatten().try_for_each(Process::check_alive)?;
+                if clock.now() > deadline {
+                    let problem = format!("{} was not ready ({})", host.name(), client.describe_attempts());
+                    return Err(DrillError::not_serving(problem, PROCESS_TIMEOUT));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until exactly one node's graph is ready and not a standby, and returns that node.
+    pub(super) async fn graph_leader(&self) -> Result<usize, DrillError> {
+        let mut clients: Vec<_> = self.direct(GRAPH_PORT).into_iter().map(Traffic::connect).collect();
+        let polling = async {
+            loop {
+                let mut leaders = Vec::new();
+                for (node, client) in clients.iter_mut().enumerate() {
+                    let response = client.send(wire::get("/-/ready", "graph"), TIMEOUT).await;
+                    if response.is_ok_and(|r| setup::is_ready(&r) && !setup::is_standby(&r)) {
+                        leaders.push(node);
+                    }
+                }
+                if let [leader] = leaders[..] {
+                    return leader;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let leader = timeout(PROCESS_TIMEOUT, polling).await;
+        leader.map_err(|_| {
+            DrillError::not_serving("the graph did not have exactly one leader", PROCESS_TIMEOUT)
+        })
+    }
+}

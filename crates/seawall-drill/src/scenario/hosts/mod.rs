@@ -1,0 +1,197 @@
+//! Drills on several hosts: three run `seawall up`, a fourth PostgreSQL and Redis, and a fifth the clients.
+//!
+//! [`setup`] creates the cluster as a user would, and [`cluster`] runs its processes. [`load`] uses all six systems
+//! through the balancers and records every request in a [`journal`]. Each scenario is a script of faults on a [`Run`].
+//! Afterwards every process is killed and Redis is emptied, so that no cache can hide a lost write, and all writes are
+//! read back.
+
+mod api;
+mod audit;
+mod cluster;
+pub(super) mod database_restart;
+mod fencing;
+mod journal;
+mod load;
+mod logs;
+pub(super) mod partition;
+pub(super) mod power_loss;
+mod registers;
+pub(super) mod rolling_restart;
+mod setup;
+mod staleness;
+
+use std::time::Duration;
+
+use seawall_policy::Mono;
+use tokio::time::sleep;
+
+use self::cluster::Cluster;
+use self::journal::{Phase, System};
+use self::load::Load;
+use super::matrix::{chain, first_and_last_line};
+use super::verdict::judge;
+use super::{DrillError, Repeat, RunContext, Scenario, Target, Value, Verdict};
+use crate::rig::Network;
+
+const NAMES: [&str; 5] = ["node1", "node2", "node3", "db", "client"];
+/// The first hosts run Seawall.
+const NODES: usize = 3;
+
+/// Between two checks of a condition. The journal has the exact times.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const FAILED_REQUESTS: &str = "failed requests";
+
+/// The time from a fault, or from its end, until `system` serves every operation again.
+const fn outage(system: System, at_most: Option<f64>) -> Target {
+    Target {
+        name: system.outage_measure(),
+        unit: "s",
+        at_most,
+        rationale: "until every operation succeeds again",
+    }
+}
+
+/// A cluster under load, and what has happened to it.
+struct Run<'a> {
+    ctx: &'a RunContext,
+    cluster: Cluster<'a>,
+    load: Load,
+    phases: Vec<Phase>,
+    events: Vec<(Mono, String)>,
+    repeat: Repeat,
+}
+
+impl Run<'_> {
+    fn now(&self) -> Mono {
+        self.ctx.clock.now()
+    }
+
+    fn note(&mut self, event: String) {
+        tracing::info!("{event}");
+        self.events.push((self.now(), event));
+    }
+
+    /// Begins a phase, to which the failures from now on belong.
+    fn begin(&mut self, event: String) -> Mono {
+        let start = self.now();
+        if let Some(previous) = self.phases.last_mut() {
+            previous.end = start;
+        }
+        self.phases.push(Phase { start, end: Mono(u64::MAX) });
+        self.note(event);
+        start
+    }
+
+    /// Picks a duration in seconds for a `--quick` or a full run.
+    fn seconds(&self, quick: u64, full: u64) -> Duration {
+        Duration::from_secs(if self.ctx.options.quick { quick } else { full })
+    }
+
+    /// How long a fault lasts, or the drill waits, if the cluster does not recover. Well above every target; a full
+    /// run can also measure an outage that ends with a timeout of one minute.
+    fn recovery_timeout(&self) -> Duration {
+        self.seconds(15, 90)
+    }
+
+    /// Waits until every system serves steadily, and at least until `min` after the start of the phase.
+    async fn wait_until_serving(&mut self, min: Duration) {
+        let start = self.phases.last().map_or(self.now(), |phase| phase.start);
+        sleep((start + min).since(self.now())).await;
+        let deadline = start + self.recovery_timeout().max(min);
+        while let Some(system) = self.load.journal.unsteady_system(start, self.now()) {
+            if self.now() > deadline {
+                return self.note(format!("{} is still not serving steadily", system.name()));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Starts Seawall on a node and waits until all its systems are ready.
+    async fn start_node(&mut self, node: usize) -> Result<(), DrillError> {
+        self.cluster.start(node)?;
+        self.cluster.wait_ready(node).await?;
+        self.note(format!("{} is ready", NAMES[node]));
+        Ok(())
+    }
+}
+
+/// Builds the rig and runs `script` on it. Blocks.
+fn run(
+    ctx: &RunContext,
+    scenario: &Scenario,
+    script: impl AsyncFnOnce(&mut Run<'_>) -> Result<(), DrillError> + Send,
+) -> Result<Repeat, DrillError> {
+    let dir = logs::unused_dir(&ctx.dir);
+    let network = Network::create_in(&dir, &NAMES)?;
+    let client = &network.hosts()[NODES + 1];
+    let result = client.enter(|| crate::block_on(measure(ctx, scenario, &network, script)))?;
+    let result = result.map_err(DrillError::setup("start a runtime"))?;
+    let has_passed = result.as_ref().is_ok_and(|repeat| {
+        let measures = judge(scenario.targets, std::slice::from_ref(repeat));
+        Verdict::worst_of(measures.iter().filter_map(|measure| measure.verdict)) == Verdict::Pass
+    });
+    let logs = match &ctx.options.keep {
+        Some(_) => Some(dir),
+        // A negative control is meant to fail.
+        None if has_passed || (result.is_ok() && !ctx.options.without.is_empty()) => None,
+        None => logs::keep(network.hosts()),
+    };
+    match (result, logs) {
+        (Ok(mut repeat), Some(logs)) => {
+            let at_s = repeat.events.last().map_or(0.0, |event| event.at_s);
+            let description = format!("the hosts' logs are in {}", logs.display());
+            repeat.events.push(super::Event { at_s, description });
+            Ok(repeat)
+        }
+        (Err(error), Some(logs)) => Err(DrillError::WithLogs { logs, source: Box::new(error) }),
+        (result, None) => result,
+    }
+}
+
+async fn measure(
+    ctx: &RunContext,
+    scenario: &Scenario,
+    network: &Network,
+    script: impl AsyncFnOnce(&mut Run<'_>) -> Result<(), DrillError>,
+) -> Result<Repeat, DrillError> {
+    let mut cluster = Cluster::create(ctx, network)?;
+    cluster.start_all().await?;
+    let load = Load::start(ctx, &cluster).await?;
+    let mut run =
+        Run { ctx, cluster, load, phases: Vec::new(), events: Vec::new(), repeat: Repeat::new(ctx.seed) };
+    let started = run.begin(format!("the load started at {}", ctx.clock.wall()));
+    run.wait_until_serving(run.seconds(2, 10)).await;
+    let outcome = script(&mut run).await;
+    if let Err(error) = &outcome {
+        run.note(format!("the drill stopped early: {}", first_and_last_line(&chain(error))));
+    }
+    run.note("the load stopped".to_owned());
+
+    let Run { mut cluster, load, phases, mut events, mut repeat, .. } = run;
+    let stopped = load.stop().await?;
+    events.extend(stopped.journal.describe_failures(&phases));
+    for system in System::ALL {
+        // The first phase has no fault.
+        let outages = phases[1..].iter().map(|phase| stopped.journal.outage(system, phase));
+        repeat.record(system.outage_measure(), Value::longest(outages));
+    }
+    repeat.record(FAILED_REQUESTS, Value::Measured(stopped.journal.failed_requests(|_| true) as f64));
+    let findings = audit::run(ctx, &mut cluster, stopped, &mut repeat).await;
+    events.extend(findings.into_iter().map(|finding| (ctx.clock.now(), finding)));
+    events.sort_by_key(|(at, _)| *at);
+    repeat.add_events(started, events);
+    if outcome.is_err() {
+        discard_passes(scenario, &mut repeat);
+    }
+    Ok(repeat)
+}
+
+/// A drill that skipped faults has not shown that a target is met. Its misses still count.
+fn discard_passes(scenario: &Scenario, repeat: &mut Repeat) {
+    for measure in judge(scenario.targets, std::slice::from_ref(repeat)) {
+        if measure.verdict == Some(Verdict::Pass) {
+            repeat.record(&measure.name, Value::NotMeasured("the drill stopped early".to_owned()));
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Drill: the graph leader's host is cut off in four ways, while clients can still reach it.
+
+use std::time::Duration;
+
+use futures_util::future::join3;
+use seawall_policy::Mono;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::cluster::Cluster;
+use super::fencing::Probe;
+use super::journal::System;
+use super::setup::RESP_PORT;
+use super::staleness::Readers;
+use super::{FAILED_REQUESTS, Run, audit, outage};
+use crate::Endpoint;
+use crate::rig::{Host, RigError};
+use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
+
+const STALE: &str = "unmarked stale reads";
+const CHECKED: &str = "reads checked";
+const FENCED: &str = "writes by a fenced owner";
+const FAILOVER: &str = "graph failover";
+
+pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
+    name: "host-partition",
+    title: "the graph leader's host loses PostgreSQL, is partitioned, is cut off one way, and is paused",
+    promise: "no stale read goes unmarked; a fenced owner writes nothing; no acknowledged write is lost (RPO 0)",
+    targets: &[
+        Target::at_most(STALE, 0.0, "reads", "a node that is cut off fails or marks its responses"),
+        Target::at_most(FENCED, 0.0, "writes", "the database rejects a former leader's writes"),
+        audit::LOST,
+        audit::DUPLICATED,
+        audit::WRONG,
+        Target::informational(FAILOVER, "s", "from the fault until another node acknowledges a write"),
+        outage(System::Balancer, None),
+        outage(System::Registry, None),
+        outage(System::Links, None),
+        outage(System::Chat, None),
+        outage(System::Graph, None),
+        outage(System::Feed, None),
+        Target::informational(FAILED_REQUESTS, "requests", "after the retry on another balancer"),
+        Target::informational(CHECKED, "reads", "responses that claimed to be fresh"),
+        audit::ACKNOWLEDGED,
+    ],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Consistency), breaks: &[STALE] }],
+    repeats: 1,
+    run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
+};
+
+#[derive(Clone, Copy)]
+enum Fault {
+    Database,
+    Partition,
+    OneWay,
+    Pause,
+}
+
+impl Fault {
+    fn describe(self) -> &'static str {
+        match self {
+            Fault::Database => "is cut off from PostgreSQL and Redis only",
+            Fault::Partition => "is cut off from all other servers",
+            Fault::OneWay => "can send to the other servers but receives nothing from them",
+            Fault::Pause => "gets SIGSTOP",
+        }
+    }
+
+    fn inject(self, cluster: &Cluster<'_>, victim: &Host) -> Result<(), RigError> {
+        let servers = cluster.nodes().iter().chain([cluster.db()]);
+        let others: Vec<&Host> = servers.filter(|host| host.ip() != victim.ip()).collect();
+        match self {
+            Fault::Database => cluster.network.partition(&[victim], &[cluster.db()]),
+            Fault::Partition => cluster.network.partition(&[victim], &others),
+            Fault::OneWay => cluster.network.cut(&others, &[victim]),
+            Fault::Pause => victim.pause(),
+        }
+    }
+}
+
+/// What one fault showed.
+struct Outcome {
+    failover: Option<Duration>,
+    /// Whether every register changed, without which no read could be stale.
+    has_changed_all: bool,
+    has_fenced_write: Option<bool>,
+}
+
+async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
+    let readers = Readers::start(run.ctx, &run.cluster).await?;
+    let mut outcomes = Vec::new();
+    let injecting = async {
+        // Time for the readers to fill the caches.
+        sleep(Duration::from_secs(1)).await;
+        for fault in [Fault::Database, Fault::Partition, Fault::OneWay, Fault::Pause] {
+            outcomes.push(inject(run, &readers, fault).await?);
+        }
+        Ok(())
+    };
+    let result = injecting.await;
+
+    let summary = readers.stop();
+    let stale = match summary.unchecked {
+        _ if summary.stale > 0 => Value::Measured(summary.stale as f64),
+        Some(system) => Value::NotMeasured(format!("{system} returned no fresh response")),
+        None if outcomes.iter().all(|outcome| outcome.has_changed_all) => Value::Measured(0.0),
+        None => Value::NotMeasured("a system accepted no write during a fault".to_owned()),
+    };
+    let fenced = match outcomes.iter().filter(|outcome| outcome.has_fenced_write == Some(true)).count() {
+        0 if outcomes.iter().any(|outcome| outcome.has_fenced_write.is_none()) => {
+            Value::NotMeasured("the graph had no other leader during a fault, or none after it".to_owned())
+        }
+        count => Value::Measured(count as f64),
+    };
+    run.repeat.record(STALE, stale);
+    run.repeat.record(FENCED, fenced);
+    run.repeat.record(CHECKED, Value::Measured(summary.checked as f64));
+    run.repeat.record(FAILOVER, Value::longest(outcomes.iter().map(|outcome| outcome.failover)));
+    run.events.extend(summary.events);
+    result
+}
+
+async fn inject(run: &mut Run<'_>, readers: &Readers, fault: Fault) -> Result<Outcome, DrillError> {
+    let node = run.cluster.graph_leader().await?;
+    let (victim, graphs) = (&run.cluster.nodes()[node], run.cluster.direct(RESP_PORT));
+    let limit = run.recovery_timeout();
+    // The time for which a stale response would be noticed.
+    let observation = run.seconds(1, 20);
+    // The timeout outlasts the fault, so that a paused process sees no closed connection.
+    let probe = Probe::prepare(graphs[node].clone(), 2 * (limit + observation)).await;
+    let mut probe =
+        probe.ok_or_else(|| DrillError::not_serving("the graph's leader accepted no write", limit))?;
+    let start = run.begin(format!("{}, the graph's leader, {}", victim.name(), fault.describe()));
+    fault.inject(&run.cluster, victim)?;
+
+    let [graph, registry, links] = &readers.watched;
+    let mut probing = JoinSet::new();
+    let failing_over = async {
+        let written = graph.write(Some(node), limit).await?;
+        probing.spawn(async move {
+            probe.write().await;
+            probe
+        });
+        Some(written)
+    };
+    let written: [Option<Mono>; 3] =
+        join3(failing_over, registry.write(Some(node), limit), links.write(Some(node), limit)).await.into();
+    let mut end = run.now();
+    for (watched, written) in readers.watched.iter().zip(written) {
+        let name = watched.register.system().name();
+        match written {
+            Some(at) => end = end.max(at + watched.register.lag_max() + observation),
+            None => run.note(format!("{name} accepted no write on the other nodes")),
+        }
+    }
+    run.events.extend(written[0].map(|at| (at, "another node leads the graph".to_owned())));
+    sleep(end.since(run.now())).await;
+
+    run.begin(format!("{} is back", victim.name()));
+    run.cluster.network.heal()?;
+    victim.resume()?;
+    let probe = probing.join_next().await.transpose()?;
+    run.cluster.wait_ready(node).await?;
+    run.wait_until_serving(Duration::from_secs(1)).await;
+    let has_fenced_write = match probe {
+        Some(probe) => probe.has_written(Endpoint::any_of(graphs), limit).await,
+        None => None,
+    };
+    if has_fenced_write == Some(true) {
+        run.note(format!("  {} wrote after it was replaced", victim.name()));
+    }
+    let failover = written[0].map(|at| at.since(start));
+    Ok(Outcome { failover, has_changed_all: written.iter().all(Option::is_some), has_fenced_write })
+}

@@ -1,0 +1,106 @@
+//! Creates the cluster with `seawall cluster init`. This module holds what the drills assume about the result.
+
+use std::fs;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use http::Response;
+
+use crate::rig::{Host, Postgres, Redis, RigError};
+use crate::scenario::fleet::CHAT_SET;
+use crate::scenario::{DrillError, RunContext};
+use crate::{Endpoint, Trust};
+
+const DOMAIN: &str = "seawall.test";
+const HTTPS_PORT: u16 = 8443;
+pub(super) const REGISTRY_PORT: u16 = 8500;
+pub(super) const LINKS_PORT: u16 = 7010;
+pub(super) const CHAT_PORT: u16 = 7020;
+pub(super) const GRAPH_PORT: u16 = 7030;
+pub(super) const RESP_PORT: u16 = 6380;
+/// The port with `/-/ready` of each system.
+pub(super) const READY_PORTS: [u16; 6] = [REGISTRY_PORT, 8081, LINKS_PORT, CHAT_PORT, GRAPH_PORT, 7040];
+
+/// The whole load comes from one address and one author.
+const SET: &[&str] = &[
+    "feed.write_rate.rate=60000/m",
+    "feed.write_rate.burst=60000",
+    // Only with a TTL does `Cache-Control` distinguish a fresh redirect from a stale one.
+    "links.cdn_ttl=1m",
+];
+
+/// The files that `cluster init` wrote.
+pub(super) struct Setup {
+    dir: PathBuf,
+    trust: Trust,
+    pub(super) admin_token: String,
+}
+
+impl Setup {
+    pub(super) fn create(
+        ctx: &RunContext,
+        nodes: &[Host],
+        postgres: &Postgres,
+        redis: &Redis,
+    ) -> Result<Setup, DrillError> {
+        let dir = nodes[0].dir().with_file_name("cluster");
+        let mut init = nodes[0].command(&ctx.options.binary);
+        init.args([
+            "cluster",
+            "init",
+            "--domain",
+            DOMAIN,
+            "--postgres",
+            &postgres.url(),
+            "--redis",
+            &redis.url(),
+        ]);
+        init.arg("--redis-ca-file")
+            .arg(redis.ca_file())
+            .arg("--out")
+            .arg(&dir)
+            .args(nodes.iter().map(Host::name));
+        let output = init.output().map_err(DrillError::setup("run seawall cluster init"))?;
+        if !output.status.success() {
+            let (command, stderr) =
+                ("seawall cluster init".to_owned(), String::from_utf8_lossy(&output.stderr));
+            return Err(RigError::Failed {
+                command,
+                status: output.status,
+                stderr: stderr.trim().to_owned(),
+            }
+            .into());
+        }
+        let trust = Trust::from_file(&dir.join("ca.pem")).map_err(DrillError::setup("read ca.pem"))?;
+        let token =
+            fs::read_to_string(dir.join("admin.token")).map_err(DrillError::setup("read admin.token"))?;
+        Ok(Setup { dir, trust, admin_token: token.trim().to_owned() })
+    }
+
+    /// The arguments that run every system on `node`.
+    pub(super) fn up_args(&self, node: &Host) -> Vec<String> {
+        let (config, data) = (self.dir.join(node.name()).join("seawall.toml"), node.dir().join("data"));
+        let (config, data) = (config.to_string_lossy(), data.to_string_lossy());
+        let set = SET.iter().chain(CHAT_SET).flat_map(|pair| ["--set", pair]);
+        ["up", "--config", &config, "--data", &data].into_iter().chain(set).map(str::to_owned).collect()
+    }
+
+    /// The system `name` through the balancer of `node`, without a token.
+    pub(super) fn balanced(&self, node: &Host, name: &str) -> Endpoint {
+        Endpoint::tls((node.ip(), HTTPS_PORT).into(), &format!("{name}.{DOMAIN}"), &self.trust)
+    }
+
+    /// A system's own port, with the admin token.
+    pub(super) fn direct(&self, node: &Host, port: u16) -> Endpoint {
+        Endpoint::tls((node.ip(), port).into(), node.name(), &self.trust).with_token(&self.admin_token)
+    }
+}
+
+/// Reads a response of `/-/ready`. A standby is ready too.
+pub(super) fn is_ready(response: &Response<Bytes>) -> bool {
+    response.status().is_success()
+}
+
+pub(super) fn is_standby(response: &Response<Bytes>) -> bool {
+    String::from_utf8_lossy(response.body()).contains("standby")
+}
