@@ -56,6 +56,8 @@ pub(crate) struct ExposureSection {
     pub(crate) anonymous_reads: Option<bool>,
     /// The proxies whose `X-Forwarded-For` is believed, besides this machine and peers.
     pub(crate) trusted_proxies: Vec<Network>,
+    /// Also accept the tokens that are stored in the registry.
+    pub(crate) shared_tokens: bool,
 }
 
 impl ExposureSection {
