@@ -5,8 +5,10 @@
 //! with [`Config::default`]. `config explain` prints those comments, so they are the reference.
 
 mod advice;
+mod environment;
 pub(crate) mod examples;
 mod node;
+pub(crate) mod paths;
 pub(crate) mod policies;
 mod preflight;
 pub(crate) mod renamed;
@@ -20,7 +22,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use toml::{Table, Value};
 use tracing_subscriber::EnvFilter;
 
+use self::environment::Environment;
 use self::node::{ExposureSection, Tls};
+use self::paths::RelativeTo;
 use self::source::Source;
 use crate::exit::Failure;
 use crate::up::System;
@@ -28,7 +32,7 @@ use crate::up::System;
 /// The shipped `seawall.toml`, which documents every key.
 // A symbolic link to the file in the repository's root: `cargo package` includes only files inside the crate.
 pub(crate) const SHIPPED: &str = include_str!("config/shipped.toml");
-/// Loaded if it exists and `--config` is not given.
+/// Loaded if it exists and neither `--config` nor `SEAWALL_CONFIG` names a file.
 const DEFAULT_FILE: &str = "seawall.toml";
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -68,6 +72,8 @@ pub(crate) struct Config {
 pub(crate) struct Up {
     /// The host name or IP address at which other machines reach this one.
     pub(crate) advertise: String,
+    /// Where the relative paths in the configuration file start.
+    pub(crate) paths_relative_to: RelativeTo,
     /// Worker threads in each system's runtime. A RESP port gets the same number again.
     pub(crate) workers: usize,
     /// Time allowed for in-flight work to finish after SIGTERM.
@@ -86,6 +92,7 @@ impl Default for Up {
     fn default() -> Up {
         Up {
             advertise: String::new(),
+            paths_relative_to: RelativeTo::WorkingDirectory,
             workers: 1,
             drain: Duration::from_secs(10),
             upgrade_timeout: Duration::from_secs(30),
@@ -170,12 +177,12 @@ fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>
 }
 
 impl Config {
-    /// Builds the configuration from the defaults, then the file, then each `--set`.
+    /// Builds the configuration from the defaults, then the file, then the environment, then each `--set`.
     ///
     /// # Errors
     /// All problems in the file and the overrides, each with its key.
     pub(crate) fn load(file: Option<&Path>, set: &[String]) -> Result<Config, Failure> {
-        Config::load_checked(file, set, |config| config.check(&System::ALL))
+        Config::load_for(file, set, &System::ALL)
     }
 
     /// Like [`Config::load`], but accepts invalid values in the sections of systems other than `systems`.
@@ -184,7 +191,7 @@ impl Config {
         set: &[String],
         systems: &[System],
     ) -> Result<Config, Failure> {
-        Config::load_checked(file, set, |config| config.check(systems))
+        Config::load_checked(file, &Environment::of_process(), set, |config| config.check(systems))
     }
 
     /// Like [`Config::load_for`], but also reports the addresses and files that would keep `systems` from starting.
@@ -193,18 +200,28 @@ impl Config {
         set: &[String],
         systems: &[System],
     ) -> Result<Config, Failure> {
-        Config::load_checked(file, set, |config| {
-            [config.check(systems), preflight::check(config, systems)].concat()
+        Config::load_checked(file, &Environment::of_process(), set, |config| config.check_start(systems))
+    }
+
+    /// Like [`Config::load_to_start`], for a file that another machine will run: this one's environment is ignored.
+    pub(crate) fn load_for_other_host(file: &Path) -> Result<Config, Failure> {
+        Config::load_checked(Some(file), &Environment::default(), &[], |config| {
+            config.check_start(&System::ALL)
         })
+    }
+
+    fn check_start(&self, systems: &[System]) -> Vec<String> {
+        [self.check(systems), preflight::check(self, systems)].concat()
     }
 
     fn load_checked(
         file: Option<&Path>,
+        environment: &Environment,
         set: &[String],
         check: impl Fn(&Config) -> Vec<String>,
     ) -> Result<Config, Failure> {
-        let source = read(file)?;
-        let mut problems = match Config::build(source.as_ref(), set) {
+        let source = read(file.or(environment.config_file()))?;
+        let mut problems = match Config::build(source.as_ref(), environment, set) {
             Ok(config) => {
                 let problems = check(&config);
                 if problems.is_empty() {
@@ -215,17 +232,21 @@ impl Config {
             Err(Failure::Config(problems)) => problems,
             Err(other) => return Err(other),
         };
+        let mut overridden: Vec<String> =
+            set.iter().filter_map(|s| Some(renamed::current_key(s.split_once('=')?.0.trim()))).collect();
+        environment.locate(&mut problems, &overridden);
         if let Some(source) = source {
-            source.locate(&mut problems, set);
+            overridden.extend(environment.keys());
+            source.locate(&mut problems, &overridden);
         }
         Err(Failure::Config(problems.iter().map(|problem| seawall_net::auth::redact(problem)).collect()))
     }
 
     /// Deserializes the file and the overrides, without validating the values.
-    fn build(source: Option<&Source>, set: &[String]) -> Result<Config, Failure> {
+    fn build(source: Option<&Source>, environment: &Environment, set: &[String]) -> Result<Config, Failure> {
         let mut problems = Vec::new();
         let (mut table, loaded) = match source {
-            Some(Source { name, text }) => {
+            Some(Source { name, text, .. }) => {
                 let table = parse(text, name)?;
                 let loaded = file::parse_within(text, name);
                 let result = loaded.map_err(|errors| problems.extend(policies::format_problems(&errors)));
@@ -239,6 +260,12 @@ impl Config {
         problems.extend(policies::duplicate_levels(&table));
         // Also resolve before the overrides, so that `--set` can change one key of a policy that the file
         // refers to by name.
+        problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
+        if let Some(source) = source {
+            problems.extend(paths::resolve(&mut table, &source.path).err());
+        }
+        problems.extend(environment.apply(&mut table));
+        // So that `--set` can change one key of a policy that the environment names.
         problems.extend(policies::resolve(&mut table, &loaded.set, &policy));
         for setting in set {
             if let Err(error) = apply_override(&mut table, setting) {
@@ -318,14 +345,14 @@ fn read(file: Option<&Path>) -> Result<Option<Source>, Failure> {
         None => return Ok(None),
     };
     match crate::input::read_to_string(path) {
-        Ok(text) => Ok(Some(Source { name: path.display().to_string(), text })),
+        Ok(text) => Ok(Some(Source { path: path.to_owned(), name: path.display().to_string(), text })),
         Err(e) => Err(Failure::Config(vec![format!("cannot read {}: {e}", path.display())])),
     }
 }
 
 /// The name of the configuration file, if it defines routes for the balancer.
 pub(crate) fn file_with_routes(file: Option<&Path>) -> Option<String> {
-    let Source { name, text } = read(file).ok()??;
+    let Source { name, text, .. } = read(file.or(Environment::of_process().config_file())).ok()??;
     parse(&text, &name).ok()?.get("balancer")?.get("route").map(|_| name)
 }
 
@@ -351,30 +378,34 @@ fn apply_override(table: &mut Table, setting: &str) -> Result<(), String> {
     let Some((key, text)) = setting.split_once('=') else {
         return Err(format!("--set {setting}: expected key=value, for example --set links.shards=4"));
     };
-    let value = format!("v = {text}")
-        .parse::<Table>()
-        .ok()
-        .and_then(|mut t| t.remove("v"))
-        .unwrap_or_else(|| Value::String(text.to_owned()));
+    let value = parse_value(text).unwrap_or_else(|| Value::String(text.to_owned()));
     let key = renamed::current_key(key.trim());
-    let mut path: Vec<&str> = key.split('.').collect();
-    let Some(last) = path.pop().filter(|l| !l.is_empty()) else {
-        return Err(format!("--set {setting}: the key is missing"));
-    };
-    if path.first().is_some_and(|first| policies::SECTIONS.contains(first)) {
+    let path: Vec<&str> = key.split('.').collect();
+    if policies::SECTIONS.contains(&path[0]) && path.len() > 1 {
         return Err(format!(
             "--set {setting}: policies cannot be defined with --set; define them in the configuration file"
         ));
     }
+    insert(table, &path, value).map_err(|error| format!("--set {setting}: {error}"))
+}
+
+fn parse_value(text: &str) -> Option<Value> {
+    format!("v = {text}").parse::<Table>().ok()?.remove("v")
+}
+
+/// Sets the key at `path`, creating its sections.
+pub(crate) fn insert(table: &mut Table, path: &[&str], value: Value) -> Result<(), String> {
+    let Some((last, sections)) = path.split_last().filter(|(last, _)| !last.is_empty()) else {
+        return Err("the key is missing".into());
+    };
     let mut current = table;
-    for part in path {
-        let next = current.entry(part).or_insert_with(|| Value::Table(Table::new()));
-        current = match next {
-            Value::Table(t) => t,
-            _ => return Err(format!("--set {setting}: {part} is a value, not a section")),
+    for part in sections {
+        current = match current.entry(*part).or_insert_with(|| Value::Table(Table::new())) {
+            Value::Table(section) => section,
+            _ => return Err(format!("{part} is a value, not a section")),
         };
     }
-    current.insert(last.to_owned(), value);
+    current.insert((*last).to_owned(), value);
     Ok(())
 }
 

@@ -1,9 +1,9 @@
 //! Adds the file, line and value to a problem, by looking up the key that the problem starts with.
 
+use std::path::PathBuf;
+
 use seawall_net::auth::redact;
 use toml::de::{DeTable, DeValue};
-
-use super::renamed;
 
 /// Longer values, such as a list of many backends, are left to the line number.
 const VALUE_LEN_MAX: usize = 80;
@@ -11,18 +11,17 @@ const VALUE_LEN_MAX: usize = 80;
 /// The text of a configuration file.
 #[derive(Debug, Clone)]
 pub(super) struct Source {
+    pub(super) path: PathBuf,
     pub(super) name: String,
     pub(super) text: String,
 }
 
 impl Source {
     /// Turns `KEY: advice` into `KEY: advice (FILE:LINE: key = value)`. A key that the file lacks gets the
-    /// line of its section. A key that one of the `set` overrides replaces is left alone.
-    pub(super) fn locate(&self, problems: &mut [String], set: &[String]) {
+    /// line of its section. The `overridden` keys are left alone.
+    pub(super) fn locate(&self, problems: &mut [String], overridden: &[String]) {
         let Ok(root) = DeTable::parse(&self.text) else { return };
         let root = DeValue::Table(root.into_inner());
-        let overridden: Vec<String> =
-            set.iter().filter_map(|s| Some(renamed::current_key(s.split_once('=')?.0.trim()))).collect();
         for problem in problems {
             let Some((key, message)) = problem.split_once(": ") else { continue };
             if overridden.iter().any(|outer| is_within(key, outer)) {
@@ -75,6 +74,6 @@ fn child<'v, 'i, 'p>(
 }
 
 /// Whether `key` is `outer` or a key below it.
-fn is_within(key: &str, outer: &str) -> bool {
+pub(super) fn is_within(key: &str, outer: &str) -> bool {
     key.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::process::Command;
 
 use crate::harness::{
-    Site, UpProcess, assert_contains, assert_exit, eventually, http_get, seawall, stdout_of,
+    Site, UpProcess, assert_contains, assert_exit, binary, eventually, http_get, seawall, stdout_of,
 };
 
 #[test]
@@ -122,6 +123,27 @@ fn config_explain_shows_default_and_current_value() {
     let output = seawall(&["config", "explain", "links.shards", "--set", "links.shards=4"]);
     assert_contains(&stdout_of(&output), &["default 1", "now     4"]);
     assert_eq!(seawall(&["config", "explain", "links.colour"]).status.code(), Some(2));
+}
+
+#[test]
+fn environment_names_the_file_and_sets_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("named.toml");
+    fs::write(&file, "links.shards = 2\nchat.shards = 2\n").unwrap();
+    let explain = |key, (name, value)| {
+        let mut command = Command::new(binary());
+        command
+            .args(["config", "explain", key])
+            .env("SEAWALL_CONFIG", &file)
+            .env(name, value)
+            .output()
+            .unwrap()
+    };
+    let shards = ("SEAWALL_LINKS__SHARDS", "3");
+    assert_contains(&stdout_of(&explain("links.shards", shards)), &["now     3"]);
+    assert_contains(&stdout_of(&explain("chat.shards", shards)), &["now     2"]);
+    let misspelt = explain("links.shards", ("SEAWALL_STORE__PASSWORD", "s3cret"));
+    assert!(!assert_exit(&misspelt, 78, &["SEAWALL_STORE__PASSWORD", "`password_file`"]).contains("s3cret"));
 }
 
 #[test]

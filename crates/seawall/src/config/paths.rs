@@ -1,0 +1,126 @@
+//! `up.paths_relative_to = "file"`: makes the file's relative paths start at its own directory, so that a directory
+//! with a configuration and its certificates works wherever it is copied.
+
+use std::path::Path;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
+
+/// The parameters of PostgreSQL and Redis URLs that name a file.
+const URL_FILES: [&str; 8] =
+    ["sslrootcert", "sslcert", "sslkey", "sslcrl", "passfile", "ssl_ca_certs", "ssl_certfile", "ssl_keyfile"];
+pub(crate) const ESCAPED_IN_URL: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum RelativeTo {
+    WorkingDirectory,
+    File,
+}
+
+/// Makes the paths in `table`, the contents of `file`, absolute if it asks for that.
+pub(super) fn resolve(table: &mut Table, file: &Path) -> Result<(), String> {
+    let setting = table.get("up").and_then(|up| up.get("paths_relative_to")).cloned();
+    if setting.and_then(|value| value.try_into().ok()) != Some(RelativeTo::File) {
+        return Ok(());
+    }
+    // Symbolic links stay unresolved: Kubernetes updates a mounted secret by replacing one.
+    let file = std::path::absolute(file).map_err(|error| format!("up.paths_relative_to: {error}"))?;
+    let dir = file.parent().and_then(Path::to_str);
+    let dir = dir.ok_or("up.paths_relative_to: move the file to a directory whose name is UTF-8")?;
+    for (key, value) in table {
+        visit(value, &[key], Path::new(dir));
+    }
+    Ok(())
+}
+
+fn visit(value: &mut Value, key: &[&str], dir: &Path) {
+    match value {
+        Value::Table(table) => {
+            table.iter_mut().for_each(|(name, value)| visit(value, &[key, &[name]].concat(), dir));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| visit(item, key, dir)),
+        Value::String(text) => {
+            if let Some(resolved) = resolved(text, key, dir) {
+                *text = resolved;
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The new value of `key`, if it holds a path.
+fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
+    let join = |path: &str| dir.join(path).display().to_string();
+    match key {
+        _ if text.is_empty() => None,
+        ["store", "url"] | ["links", "redis", "url"] => {
+            map_url_files(text, |_, path| Ok::<_, ()>(join(path))).ok()
+        }
+        ["balancer", .., "backends"] | ["balancer", .., "backends", "address"] => {
+            text.strip_prefix("unix:").map(|path| format!("unix:{}", join(path)))
+        }
+        // Header and parameter names are the user's, and may look like the keys below.
+        ["balancer", "route", ..] => None,
+        ["balancer", "access_log", "path"] => (text != "-").then(|| join(text)),
+        ["graph", "schema"] | ["registry", "backup", "dir"] | [.., "error_page"] => Some(join(text)),
+        _ => key.last()?.ends_with("_file").then(|| join(text)),
+    }
+}
+
+/// Replaces each file that a database URL names with `map(parameter, path)`.
+pub(crate) fn map_url_files<E>(
+    url: &str,
+    mut map: impl FnMut(&str, &str) -> Result<String, E>,
+) -> Result<String, E> {
+    let Some((base, query)) = url.rsplit_once('?') else { return Ok(url.to_owned()) };
+    let pairs = query.split('&').map(|pair| match pair.split_once('=') {
+        Some((name, path))
+            if URL_FILES.contains(&name) && !path.is_empty() && pair != "sslrootcert=system" =>
+        {
+            let path = map(name, &percent_decode_str(path).decode_utf8_lossy())?;
+            Ok(format!("{name}={}", utf8_percent_encode(&path, ESCAPED_IN_URL)))
+        }
+        _ => Ok(pair.to_owned()),
+    });
+    Ok(format!("{base}?{}", pairs.collect::<Result<Vec<_>, E>>()?.join("&")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_relative_paths_change_and_only_on_request() {
+        for (line, expected) in [
+            ("tls.cert_file = 'a.pem'", "tls.cert_file = '/etc/a b/a.pem'"),
+            ("graph.schema = '../s.toml'", "graph.schema = '/etc/a b/../s.toml'"),
+            (
+                "balancer.certificate = [{ key_file = 'k' }]",
+                "balancer.certificate = [{ key_file = '/etc/a b/k' }]",
+            ),
+            ("balancer.pool.p.error_page = 'e'", "balancer.pool.p.error_page = '/etc/a b/e'"),
+            (
+                "balancer.route = [{ backends = ['unix:s', 'a:1'], query.a_file = 'x', path = 'y' }]",
+                "balancer.route = [{ backends = ['unix:/etc/a b/s', 'a:1'], query.a_file = 'x', path = 'y' }]",
+            ),
+            (
+                "store.url = ['postgres://h/d?sslmode=require&sslkey=k%26&sslrootcert=system']",
+                "store.url = ['postgres://h/d?sslmode=require&sslkey=/etc/a%20b/k%26&sslrootcert=system']",
+            ),
+            ("tls.cert_file = '/a.pem'", "tls.cert_file = '/a.pem'"),
+            ("tls.cert_file = ''", "tls.cert_file = ''"),
+            ("balancer.access_log.path = '-'", "balancer.access_log.path = '-'"),
+        ] {
+            for (setting, expected) in [("file", expected), ("working-directory", line)] {
+                let parse =
+                    |line| format!("up.paths_relative_to = '{setting}'\n{line}").parse::<Table>().unwrap();
+                let mut table = parse(line);
+                resolve(&mut table, Path::new("/etc/a b/seawall.toml")).unwrap();
+                assert_eq!(table, parse(expected));
+            }
+        }
+    }
+}
