@@ -102,7 +102,14 @@ impl Process {
         fs::create_dir_all(&spec.dir).map_err(start_error)?;
         let (stdout, _) = output("stdout").map_err(start_error)?;
         let (stderr_file, stderr) = output("stderr").map_err(start_error)?;
-        let child = Command::new(&spec.binary)
+        let mut command = Command::new(&spec.binary);
+        // Inherited configuration could point a drill's processes at a production database.
+        let is_key =
+            |name: &str| name == "SEAWALL_CONFIG" || name.starts_with("SEAWALL_") && name.contains("__");
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_key)) {
+            command.env_remove(name);
+        }
+        let child = command
             .args(&spec.args)
             .envs(spec.env.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
