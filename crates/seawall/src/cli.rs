@@ -32,9 +32,15 @@ enum Noun {
         after_help = "  seawall up\n  seawall up balancer --to localhost:3000\n  seawall up links --set links.listen=127.0.0.1:7011"
     )]
     Up(Up),
-    /// Show the status of each system
-    #[command(after_help = "Exits 1 if a system does not respond or is not ready.")]
-    Status(StatusArgs),
+    /// Show the status of each system, on every host of the cluster
+    #[command(
+        after_help = "Exits 1 if a system does not respond or is neither ready nor a standby, or if a registry \
+                      cluster has a failed member or no leader."
+    )]
+    Status(cmd::status::StatusArgs),
+    /// Generate the configuration, certificates and tokens for several machines
+    #[command(subcommand)]
+    Cluster(cmd::cluster::Verb),
     /// Check, show or explain the configuration
     #[command(subcommand)]
     Config(ConfigVerb),
@@ -81,10 +87,10 @@ enum Noun {
 /// Where the configuration comes from.
 #[derive(Args, Clone)]
 pub(crate) struct ConfigSource {
-    /// Configuration file (default: ./seawall.toml, if it exists)
+    /// Configuration file (default: $SEAWALL_CONFIG, or ./seawall.toml if it exists)
     #[arg(id = "config", long = "config", value_name = "FILE", global = true)]
     pub(crate) file: Option<PathBuf>,
-    /// Override one configuration key
+    /// Override one configuration key; takes precedence over SEAWALL_SECTION__KEY variables
     #[arg(long, value_name = "KEY=VALUE", global = true)]
     pub(crate) set: Vec<String>,
 }
@@ -93,18 +99,6 @@ impl ConfigSource {
     pub(crate) fn load(&self) -> Result<Config, Failure> {
         Config::load(self.file.as_deref(), &self.set)
     }
-}
-
-#[derive(Args)]
-struct StatusArgs {
-    /// Systems to query (default: all)
-    #[arg(value_enum)]
-    systems: Vec<System>,
-    #[command(flatten)]
-    source: ConfigSource,
-    /// Print one JSON object
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Subcommand)]
@@ -145,7 +139,8 @@ impl Cli {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         match self.noun {
             Noun::Up(up) => up.run(),
-            Noun::Status(args) => cmd::status::run(&args.systems, &args.source, args.json),
+            Noun::Status(args) => cmd::status::run(&args),
+            Noun::Cluster(verb) => cmd::cluster::run(verb),
             Noun::Config(ConfigVerb::Check { systems, source, json }) => {
                 cmd::config::check(&systems, &source, json)
             }

@@ -4,6 +4,7 @@
 mod backoff;
 pub(crate) mod balancer;
 pub(crate) mod chat;
+pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod drill;
 pub(crate) mod feed;
@@ -12,6 +13,7 @@ pub(crate) mod graph;
 mod http;
 pub(crate) mod links;
 pub(crate) mod load;
+mod peers;
 pub(crate) mod policy;
 pub(crate) mod registry;
 pub(crate) mod status;

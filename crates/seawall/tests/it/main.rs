@@ -14,6 +14,8 @@ mod chat_cli;
 mod chat_crash;
 mod chat_page;
 mod chat_server;
+mod cluster_init;
+mod cluster_status;
 mod compat;
 mod configuration;
 mod connection_urls;

@@ -1,0 +1,125 @@
+//! The operator's directory: its list of hosts, and changes that a failure leaves unapplied.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+use super::names;
+use crate::exit::Failure;
+
+pub(super) const ADMIN_TOKEN: &str = "admin.token";
+pub(super) const METRICS_TOKEN: &str = "metrics.token";
+const MANIFEST: &str = "cluster.toml";
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Manifest {
+    pub(super) domain: String,
+    /// Not empty.
+    pub(super) hosts: Vec<String>,
+}
+
+impl Manifest {
+    pub(super) fn read(dir: &Path) -> Result<Manifest, Failure> {
+        let file = dir.join(MANIFEST);
+        let invalid = |error: &str| Failure::cannot_read(&file, error);
+        let text = fs::read_to_string(&file).map_err(|error| {
+            invalid(&format!("{error}; pass the directory that `seawall cluster init` wrote as --dir"))
+        })?;
+        let Manifest { domain, hosts } = toml::from_str(&text).map_err(|error| invalid(error.message()))?;
+        let domain = names::domain(&domain).map_err(|error| invalid(&format!("domain: {error}")))?;
+        let hosts: Result<Vec<_>, _> = hosts.iter().map(|host| names::host(host)).collect();
+        let hosts = hosts.map_err(|error| invalid(&format!("hosts: {error}")))?;
+        if hosts.is_empty() { Err(invalid("it lists no host")) } else { Ok(Manifest { domain, hosts }) }
+    }
+
+    pub(super) fn write(&self, dir: &Path) -> Result<(), Failure> {
+        let text = toml::to_string(self).map_err(Failure::internal)?;
+        write(
+            &dir.join(MANIFEST),
+            format!("# Read by `seawall cluster add` and `seawall cluster renew`.\n{text}"),
+        )
+    }
+}
+
+/// Keeps other `seawall cluster` commands out of `dir` until the result is dropped.
+pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
+    let handle = File::open(dir).map_err(|error| Failure::cannot_read(dir, error))?;
+    match handle.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => {
+            Err(Failure::Failed(format!("another `seawall cluster` command is using {}", dir.display())))
+        }
+        // Some network file systems have no locks.
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(handle),
+    }
+}
+
+/// Files that take their place in a directory only once all of them are written and checked.
+pub(super) struct Staging {
+    temporary: TempDir,
+    target: PathBuf,
+}
+
+impl Staging {
+    pub(super) fn new(target: &Path) -> Result<Staging, Failure> {
+        let temporary = tempfile::Builder::new().prefix(".new-").tempdir_in(target);
+        let temporary = temporary.map_err(|error| Failure::cannot_write(target, error))?;
+        Ok(Staging { temporary, target: target.to_owned() })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.temporary.path()
+    }
+
+    /// Creates a subdirectory.
+    pub(super) fn directory(&self, name: &str) -> Result<PathBuf, Failure> {
+        let dir = self.path().join(name);
+        create(&dir).map(|()| dir)
+    }
+
+    /// Moves the files into place. Each replaces its predecessor atomically, because a process may be watching it.
+    pub(super) fn commit(self) -> Result<(), Failure> {
+        merge(self.path(), &self.target).map_err(|error| Failure::cannot_write(&self.target, error))
+    }
+}
+
+fn merge(from: &Path, to: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()? {
+        let target = to.join(entry.file_name());
+        if target.is_dir() { merge(&entry.path(), &target)? } else { fs::rename(entry.path(), target)? }
+    }
+    File::open(to)?.sync_all()
+}
+
+/// Creates a directory that only its owner can enter.
+pub(super) fn create(dir: &Path) -> Result<(), Failure> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(|error| Failure::cannot_write(dir, error))
+}
+
+/// Creates a file that only its owner can read.
+pub(super) fn write(file: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+    write_with_mode(file, contents.as_ref(), 0o600)
+}
+
+/// Creates a file that holds no secret and is copied to where other users read it.
+pub(super) fn write_public(file: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+    write_with_mode(file, contents.as_ref(), 0o644)
+}
+
+fn write_with_mode(file: &Path, contents: &[u8], mode: u32) -> Result<(), Failure> {
+    let created = OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
+    let written = created.and_then(|mut handle| handle.write_all(contents).and_then(|()| handle.sync_all()));
+    written.map_err(|error| Failure::cannot_write(file, error))
+}
+
+pub(super) fn read(file: &Path) -> Result<String, Failure> {
+    crate::input::read_to_string(file).map_err(|error| Failure::cannot_read(file, error))
+}

@@ -1,0 +1,129 @@
+//! The files and keys that differ between hosts.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use seawall_net::access::Token;
+use seawall_net::tls::PEER_NAME;
+use toml::{Table, Value};
+
+use super::authority::Authority;
+use super::{directory, names};
+use crate::cmd::peers::with_port;
+use crate::config::{self, Config};
+use crate::exit::Failure;
+
+pub(super) const CONFIG: &str = "seawall.toml";
+pub(super) const NODE_CERTIFICATE: &str = "node.pem";
+pub(super) const BALANCER_CERTIFICATE: &str = "balancer.pem";
+/// The secret that the host presents.
+pub(super) const OWN_TOKEN: &str = "host.token";
+/// The hashes of the tokens that it accepts.
+pub(super) const TOKENS: &str = "tokens.jsonl";
+
+/// What one host's systems do on the others: register and hold leases, store the feed's posts, and rank them.
+/// `seawall status` needs the last one to see more than a verdict.
+const SCOPES: [&str; 4] = ["registry:write", "graph:write", "feed:read", "all:metrics"];
+/// Of RFC 5280.
+const COMMON_NAME_LEN_MAX: usize = 64;
+
+/// Creates a token, writes its secret to `file`, and returns its stored form.
+pub(super) fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<Token, Failure> {
+    let scopes =
+        scopes.iter().map(|scope| scope.parse()).collect::<Result<_, _>>().map_err(Failure::Internal)?;
+    let (secret, token) =
+        Token::generate(name, scopes).map_err(|error| Failure::Failed(error.to_string()))?;
+    directory::write(file, secret + "\n").map(|()| token)
+}
+
+pub(super) fn write_own_token(dir: &Path, host: &str) -> Result<Token, Failure> {
+    write_token(&dir.join(OWN_TOKEN), &format!("host-{}", host.replace(':', "-")), &SCOPES)
+}
+
+pub(super) fn write_certificates(
+    dir: &Path,
+    host: &str,
+    domain: &str,
+    ca: &Authority,
+) -> Result<(), Failure> {
+    let mut own = [host, "localhost", "127.0.0.1", PEER_NAME].map(str::to_owned).to_vec();
+    own.dedup();
+    let common_name = &host[..host.len().min(COMMON_NAME_LEN_MAX)];
+    directory::write(&dir.join(NODE_CERTIFICATE), ca.issue(common_name, own, &[ServerAuth, ClientAuth])?)?;
+    // It faces the public, so it has neither the peer name nor the right to act as a client.
+    let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).to_vec();
+    directory::write(&dir.join(BALANCER_CERTIFICATE), ca.issue("Seawall balancer", public, &[ServerAuth])?)
+}
+
+/// Writes `shared` with the keys of `host`, one of `hosts`, and checks that `seawall up` would accept the directory.
+pub(super) fn write_config(
+    dir: &Path,
+    shared: &Table,
+    host: &str,
+    hosts: &[String],
+) -> Result<Config, Failure> {
+    let mut table = shared.clone();
+    for (key, value) in own_keys(shared, host, hosts) {
+        set(&mut table, key, value)?;
+    }
+    let ip = host.parse::<IpAddr>().ok();
+    if let Some(ip) = ip {
+        set(&mut table, "registry.advertise", ip.to_string())?;
+    } else if let Some(Value::Table(registry)) = table.get_mut("registry") {
+        registry.remove("advertise");
+    }
+    if ip.is_some_and(|ip| ip.is_ipv6()) {
+        table.iter_mut().for_each(|(key, value)| listen_on_ipv6(key, value));
+    }
+    let text = toml::to_string(&table).map_err(Failure::internal)?;
+    let header = "`seawall config explain KEY` describes a key; those left out have their defaults.";
+    directory::write(&dir.join(CONFIG), format!("# Seawall on {host}.\n# {header}\n\n{text}"))?;
+    Config::load_for_other_host(&dir.join(CONFIG))
+}
+
+fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, Value)> {
+    let get = |key: &str| {
+        let (section, rest) = key.split_once('.')?;
+        rest.split('.').try_fold(shared.get(section)?, |value, name| value.get(name))
+    };
+    let port = |key, default: SocketAddr| {
+        get(key).and_then(|listen| listen.as_str()?.parse().ok()).unwrap_or(default).port()
+    };
+    let default = Config::default().registry;
+    let (http, raft) =
+        (port("registry.listen", default.listen), port("registry.cluster.listen", default.cluster.listen));
+    let others = || hosts.iter().map(String::as_str).filter(|other| *other != host);
+    let registries: Vec<_> = [host].into_iter().chain(others()).map(|host| with_port(host, http)).collect();
+    let mut keys = vec![
+        ("up.advertise", host.into()),
+        ("discovery.registry", registries.clone().into()),
+        ("registry.cluster.name", host.into()),
+        ("registry.cluster.address", with_port(host, raft).into()),
+        ("registry.cluster.join", others().map(|host| with_port(host, raft)).collect::<Vec<_>>().into()),
+    ];
+    if get("balancer.pool.registry").is_some() {
+        keys.push(("balancer.pool.registry.backends", registries.into()));
+    }
+    keys
+}
+
+/// Turns each `0.0.0.0:PORT` into `[::]:PORT`.
+fn listen_on_ipv6(key: &str, value: &mut Value) {
+    match value {
+        Value::Table(table) => table.iter_mut().for_each(|(key, value)| listen_on_ipv6(key, value)),
+        Value::Array(items) => items.iter_mut().for_each(|item| listen_on_ipv6(key, item)),
+        Value::String(text) if key.ends_with("listen") => {
+            if let Some(port) = text.strip_prefix("0.0.0.0:") {
+                *text = format!("[{}]:{port}", Ipv6Addr::UNSPECIFIED);
+            }
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn set(table: &mut Table, key: &str, value: impl Into<Value>) -> Result<(), Failure> {
+    let path: Vec<&str> = key.split('.').collect();
+    config::insert(table, &path, value.into())
+        .map_err(|error| Failure::Config(vec![format!("{key}: {error}")]))
+}

@@ -1,0 +1,31 @@
+//! The scrape configuration for a cluster.
+
+use std::path::Path;
+
+use super::authority::CA_CERTIFICATE;
+use super::directory::{self, METRICS_TOKEN};
+use crate::cmd::peers::with_port;
+use crate::config::Config;
+use crate::exit::Failure;
+use crate::up::System;
+
+const FILE: &str = "prometheus.yml";
+
+/// `config` gives the ports of all `hosts`.
+pub(super) fn write(dir: &Path, hosts: &[String], config: &Config) -> Result<(), Failure> {
+    let mut text = format!(
+        "# `seawall cluster add` rewrites this file. Copy it with {CA_CERTIFICATE} and {METRICS_TOKEN}, and list it\n\
+         # under scrape_config_files in Prometheus's configuration.\n\
+         scrape_configs:\n  \
+           - job_name: seawall\n    \
+             scheme: https\n    \
+             tls_config: {{ ca_file: {CA_CERTIFICATE} }}\n    \
+             authorization: {{ credentials_file: {METRICS_TOKEN} }}\n    \
+             static_configs:\n"
+    );
+    for host in hosts {
+        let targets = System::ALL.map(|system| with_port(host, system.ops_addr(config).port()));
+        text += &format!("      - targets: {targets:?}\n        labels: {{ host: {host:?} }}\n");
+    }
+    directory::write_public(&dir.join(FILE), text)
+}

@@ -1,0 +1,206 @@
+//! The files that `seawall cluster init`, `add` and `renew` write. Nothing here opens a connection.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use seawall_net::access::{Level, Resource, TokenFile, Tokens};
+use seawall_net::tls::PEER_NAME;
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::harness::{assert_contains, assert_exit, binary, json_of, stdout_of};
+
+const POSTGRES: &str = "postgres://app:s3cret%21@db.test/app?sslmode=disable";
+const HOSTS: &str = "192.0.2.1 192.0.2.2 192.0.2.3";
+
+/// An operator's working directory.
+struct Operator(TempDir);
+
+impl Operator {
+    fn new() -> Operator {
+        Operator(tempfile::tempdir().unwrap())
+    }
+
+    /// With a cluster of three hosts in `out`.
+    fn with_cluster() -> Operator {
+        let operator = Operator::new();
+        let output = operator.init(&format!("--redis redis://:s3cret@cache.test {HOSTS}"));
+        assert_contains(&stdout_of(&output), &["seawall status --config out/192.0.2.1/seawall.toml"]);
+        assert!(!format!("{output:?}").contains("s3cret") && !format!("{output:?}").contains("odd number"));
+        operator
+    }
+
+    fn run(&self, program: impl AsRef<Path>, args: &str) -> Output {
+        Command::new(program.as_ref()).args(args.split(' ')).current_dir(&self.0).output().unwrap()
+    }
+
+    fn seawall(&self, args: &str) -> Output {
+        self.run(binary(), args)
+    }
+
+    fn init(&self, args: &str) -> Output {
+        self.seawall(&format!("cluster init --out out --domain example.test --postgres {POSTGRES} {args}"))
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.0.path().join(file)
+    }
+
+    /// The contents of every file under `out`.
+    fn files(&self) -> BTreeMap<String, String> {
+        let names = stdout_of(&self.run("find", "out -type f"));
+        names.lines().map(|name| (name.to_owned(), fs::read_to_string(self.path(name)).unwrap())).collect()
+    }
+
+    fn verifies(&self, options: &str, file: &str) -> bool {
+        self.run("openssl", &format!("verify -x509_strict -CAfile out/ca.pem {options} {file}"))
+            .status
+            .success()
+    }
+}
+
+/// The names of the files that are new or different.
+fn changed(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<String> {
+    after
+        .iter()
+        .filter(|(name, text)| before.get(*name) != Some(text))
+        .map(|(name, _)| name.clone())
+        .collect()
+}
+
+#[test]
+fn host_directory_works_wherever_it_is_copied() {
+    let operator = Operator::with_cluster();
+    stdout_of(&operator.run("promtool", "check config out/prometheus.yml"));
+    fs::rename(operator.path("out/192.0.2.2"), operator.path("moved")).unwrap();
+    fs::remove_dir_all(operator.path("out")).unwrap();
+    stdout_of(&operator.seawall("config check --config moved/seawall.toml"));
+    let config = json_of(&operator.seawall("config show --json --config moved/seawall.toml"));
+    assert_eq!(
+        config["discovery"]["registry"],
+        json!(["192.0.2.2:8500", "192.0.2.1:8500", "192.0.2.3:8500"])
+    );
+    assert_eq!(config["registry"]["cluster"]["join"], json!(["192.0.2.1:8300", "192.0.2.3:8300"]));
+    assert_eq!(config["chat"]["gateway_url"], "wss://chat.example.test:8443");
+    assert_eq!(fs::read_to_string(config["store"]["password_file"].as_str().unwrap()).unwrap(), "s3cret!\n");
+}
+
+#[test]
+fn each_secret_is_private_and_only_where_it_is_needed() {
+    let operator = Operator::with_cluster();
+    let files = operator.files();
+    let holders = |secret: &str| -> Vec<&String> {
+        files.iter().filter(|(_, text)| text.contains(secret.trim())).map(|(name, _)| name).collect()
+    };
+    for name in ["out/ca.key", "out/admin.token", "out/metrics.token", "out/192.0.2.1/host.token"] {
+        assert_eq!(holders(&files[name]), [name]);
+    }
+    assert!(holders("s3cret").iter().all(|name| name.ends_with(".password")));
+    for name in
+        files.keys().filter(|name| !["ca.pem", ".service", ".yml"].iter().any(|end| name.ends_with(end)))
+    {
+        assert_eq!(fs::metadata(operator.path(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
+    }
+    let tokens = Tokens::default();
+    tokens.set_file(TokenFile::parse(&files["out/192.0.2.3/tokens.jsonl"]).unwrap());
+    for (file, system, level, expected) in [
+        ("admin.token", "chat", Level::Admin, true),
+        ("metrics.token", "links", Level::Metrics, true),
+        ("metrics.token", "links", Level::Read, false),
+        ("192.0.2.1/host.token", "graph", Level::Write, true),
+        ("192.0.2.1/host.token", "registry", Level::Admin, false),
+        ("192.0.2.1/host.token", "links", Level::Read, false),
+    ] {
+        let token = tokens.authenticate(files[&format!("out/{file}")].trim().as_bytes()).unwrap();
+        assert_eq!(token.allows(system, level, Resource::Whole), expected, "{file} {system} {level:?}");
+    }
+}
+
+#[test]
+fn openssl_accepts_the_certificates_for_their_names_and_uses_only() {
+    let operator = Operator::with_cluster();
+    let peer = format!("-verify_hostname {PEER_NAME}");
+    for (file, options, expected) in [
+        ("node", "-purpose sslserver -verify_ip 192.0.2.1", true),
+        ("node", "-purpose sslclient -verify_hostname localhost", true),
+        ("node", &peer, true),
+        ("node", "-verify_ip 192.0.2.2", false),
+        ("balancer", "-purpose sslserver -verify_hostname registry.example.test", true),
+        ("balancer", "-purpose sslclient", false),
+        ("balancer", &peer, false),
+    ] {
+        assert_eq!(
+            operator.verifies(options, &format!("out/192.0.2.1/{file}.pem")),
+            expected,
+            "{file} {options}"
+        );
+    }
+}
+
+#[test]
+fn bad_input_is_refused_and_leaves_nothing() {
+    let operator = Operator::new();
+    for (args, code, part) in [
+        ("../a", 2, "DNS name"),
+        ("a.test:22", 2, "without a user or a port"),
+        ("10.0.0.256", 2, "DNS name"),
+        ("0.0.0.0", 2, "one machine"),
+        ("a.test A.test.", 2, "twice"),
+        ("a.test localhost", 2, "cannot reach localhost"),
+        ("--days 0 a.test", 2, "--days"),
+        ("--redis rediss://cache.test --redis-ca-file missing.pem a.test", 2, "cannot read missing.pem"),
+        ("--redis redis://s3cret@cache.test a.test", 2, ":PASSWORD@HOST"),
+        ("--redis http://:s3cret@cache.test 192.0.2.1", 78, "links.redis"),
+    ] {
+        assert!(!assert_exit(&operator.init(args), code, &[part]).contains("s3cret"));
+        assert!(!operator.path("out").exists(), "{args}");
+    }
+    assert_exit(&operator.init("192.0.2.1 2001:db8::2"), 0, &["2 hosts tolerate no more failures than 1"]);
+    let before = operator.files();
+    assert_contains(&before["out/2001:db8::2/seawall.toml"], &["[::]:8443", "[2001:db8::2]:8300"]);
+    assert_exit(&operator.init(HOSTS), 1, &["not empty"]);
+    assert_exit(&operator.seawall("cluster add --offline --dir out 192.0.2.1"), 2, &["twice"]);
+    assert_exit(&operator.seawall("cluster renew --dir out 192.0.2.9"), 2, &["not a host"]);
+    assert_exit(&operator.seawall("cluster renew"), 1, &["--dir"]);
+    assert_eq!(operator.files(), before);
+}
+
+#[test]
+fn added_host_inherits_the_changes_of_the_first() {
+    let operator = Operator::with_cluster();
+    let first = operator.path("out/192.0.2.1/seawall.toml");
+    fs::write(&first, fs::read_to_string(&first).unwrap().replace("[links]\n", "[links]\nshards = 4\n"))
+        .unwrap();
+    let before = operator.files();
+    assert_exit(&operator.seawall("cluster add --offline --dir out 192.0.2.4"), 0, &["odd number"]);
+    let config = json_of(&operator.seawall("config show --json --config out/192.0.2.4/seawall.toml"));
+    assert_eq!((&config["links"]["shards"], &config["up"]["advertise"]), (&json!(4), &json!("192.0.2.4")));
+    assert!(operator.verifies("-verify_ip 192.0.2.4", "out/192.0.2.4/node.pem"));
+
+    let after = operator.files();
+    let mut others = changed(&before, &after);
+    others.retain(|name| !name.starts_with("out/192.0.2.4/") && !name.ends_with("/tokens.jsonl"));
+    assert_eq!(others, ["out/cluster.toml", "out/prometheus.yml"]);
+    let tokens = Tokens::default();
+    tokens.set_file(TokenFile::parse(&after["out/192.0.2.2/tokens.jsonl"]).unwrap());
+    let added = tokens.authenticate(after["out/192.0.2.4/host.token"].trim().as_bytes()).unwrap();
+    assert_eq!(added.name, "host-192.0.2.4");
+}
+
+#[test]
+fn renewal_replaces_only_the_certificates() {
+    let operator = Operator::with_cluster();
+    let before = operator.files();
+    let lasts_400_days =
+        || operator.run("openssl", "x509 -checkend 34560000 -in out/192.0.2.2/node.pem").status.success();
+    assert!(!lasts_400_days());
+    stdout_of(&operator.seawall("cluster renew --dir out --days 500 192.0.2.2"));
+    assert_eq!(changed(&before, &operator.files()), ["out/192.0.2.2/balancer.pem", "out/192.0.2.2/node.pem"]);
+    assert!(lasts_400_days() && operator.verifies("-verify_ip 192.0.2.2", "out/192.0.2.2/node.pem"));
+
+    fs::copy(Operator::with_cluster().path("out/ca.key"), operator.path("out/ca.key")).unwrap();
+    assert_exit(&operator.seawall("cluster renew --dir out"), 1, &["ca.key"]);
+}

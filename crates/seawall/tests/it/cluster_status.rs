@@ -1,0 +1,87 @@
+//! `seawall status` and `seawall cluster add`, from an operator's machine against three hosts.
+
+use std::process::Output;
+
+use seawall_testkit::hosts::network;
+use serde_json::{Value, json};
+
+use crate::harness::{assert_contains, assert_exit, binary, eventually, json_of, stdout_of};
+
+#[test]
+fn status_shows_every_host_including_those_that_are_down() {
+    let Some([a, b, c, operator]) = network(["a", "b", "c", "operator"]) else { return };
+    let run = |program: &str, args: &str| -> Output {
+        let mut command = operator.command(program);
+        command.args(args.split(' ')).current_dir(operator.dir());
+        command.env("SEAWALL_CONFIG", "out/10.0.0.1/seawall.toml").output().unwrap()
+    };
+    let program = binary().display().to_string();
+    let seawall = |args: &str| run(&program, args);
+    let status = |args: &str| -> Value {
+        let output = seawall(&format!("status --json {args}"));
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(report["healthy"], output.status.success(), "{report}");
+        report
+    };
+    let column = |report: &Value, list: &str, field: &str| -> Value {
+        report[list].as_array().unwrap().iter().map(|row| row[field].clone()).collect()
+    };
+    // Neither the registry nor the balancer opens the database.
+    let postgres = "postgres://app@10.0.0.4/app?sslmode=disable";
+    stdout_of(&seawall(&format!(
+        "cluster init --out out --domain test --postgres {postgres} 10.0.0.1 10.0.0.2 10.0.0.3"
+    )));
+
+    let down = status("registry");
+    assert_eq!(column(&down, "systems", "answers"), json!([false, false, false]));
+    assert_contains(&down["problems"].to_string(), &["cannot read the registry"]);
+    assert_exit(&seawall("cluster add --dir out 10.0.0.9"), 1, &["nothing was written", "--offline"]);
+    assert!(!operator.dir().join("out/10.0.0.9").exists());
+
+    let [_a, b_process, c_process] = [&a, &b, &c].map(|host| {
+        let config = operator.dir().join(format!("out/{}/seawall.toml", host.ip()));
+        let (config, data) = (config.display().to_string(), host.dir().join("data").display().to_string());
+        host.start("up", binary(), &["up", "registry", "balancer", "--config", &config, "--data", &data])
+            .unwrap()
+    });
+    let healthy = json_of(&seawall("status registry balancer --json --wait 2m"));
+    assert_eq!(column(&healthy, "systems", "healthy"), json!(vec![true; 6]));
+    eventually("all members are listed", || {
+        column(&status("registry"), "members", "name") == json!(["10.0.0.1", "10.0.0.2", "10.0.0.3"])
+    });
+    let text = stdout_of(&seawall("status registry balancer --wait 2m"));
+    assert_contains(
+        &text,
+        &["10.0.0.3  balancer  10.0.0.3:8081", env!("CARGO_PKG_VERSION"), "leader", "6 of 6"],
+    );
+
+    let curl = |args: &str| {
+        let token = std::fs::read_to_string(operator.dir().join("out/admin.token")).unwrap();
+        let options = format!("-fsS --noproxy * --cacert out/ca.pem --oauth2-bearer {}", token.trim());
+        stdout_of(&run("curl", &format!("{options} --resolve registry.test:8443:10.0.0.2 {args}")))
+    };
+    let instance = r#"{"Name":"links","Address":"10.0.0.4","Port":7011,"Check":{"TTL":"1h"}}"#;
+    curl(&format!("-X PUT -d {instance} https://10.0.0.1:8500/v1/agent/service/register"));
+    eventually("a critical instance is listed", || {
+        column(&status("links"), "systems", "address")
+            == json!(["10.0.0.1:7010", "10.0.0.2:7010", "10.0.0.3:7010", "10.0.0.4:7011"])
+    });
+    stdout_of(&seawall("cluster add --dir out 10.0.0.9"));
+    let shared = curl("https://registry.test:8443/v1/kv/seawall/tokens/host-10.0.0.9?raw");
+    assert!(
+        std::fs::read_to_string(operator.dir().join("out/10.0.0.9/tokens.jsonl")).unwrap().ends_with(&shared)
+    );
+    assert_contains(&shared, &["sha256"]);
+
+    c.silence().unwrap();
+    eventually("the silent host is shown as failed", || {
+        let report = status("registry");
+        column(&report, "systems", "healthy") == json!([true, true, false])
+            && report["problems"] == json!(["the registry member 10.0.0.3 has failed"])
+    });
+    eventually("--local ignores it", || status("registry --local")["healthy"] == true);
+    drop((b_process, c_process));
+    eventually("the loss of the quorum is shown", || {
+        status("registry")["problems"][0] == "the registry has no leader"
+    });
+}
