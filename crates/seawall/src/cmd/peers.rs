@@ -13,6 +13,7 @@ use seawall_net::host::chain;
 use seawall_net::tasks::Tasks;
 use seawall_net::tls::NodeTls;
 use seawall_net::transport::Connector;
+use serde_json::Value;
 
 use super::terminal::escape;
 use crate::config::Config;
@@ -77,12 +78,15 @@ impl PeerClient {
     }
 }
 
-/// The body of a successful response of the registry, whose errors are plain text.
+/// The body of a successful response. The registry's errors are plain text, except for those of authorisation.
 pub(super) fn success(response: Response<Bytes>) -> Result<Bytes, String> {
     if response.status().is_success() {
         return Ok(response.into_body());
     }
-    let text: String = String::from_utf8_lossy(response.body()).chars().take(MESSAGE_CHARS_MAX).collect();
+    let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let body = String::from_utf8_lossy(response.body());
+    let text: String =
+        problem["error"]["message"].as_str().unwrap_or(&body).chars().take(MESSAGE_CHARS_MAX).collect();
     Err(format!("{} ({})", escape(text.trim()), response.status().as_u16()))
 }
 

@@ -57,7 +57,10 @@ fn status_shows_every_host_including_those_that_are_down() {
 
     let curl = |args: &str| {
         let token = std::fs::read_to_string(operator.dir().join("out/admin.token")).unwrap();
-        let options = format!("-fsS --noproxy * --cacert out/ca.pem --oauth2-bearer {}", token.trim());
+        let options = format!(
+            "-fsS --retry 60 --retry-delay 1 --noproxy * --cacert out/ca.pem --oauth2-bearer {}",
+            token.trim()
+        );
         stdout_of(&run("curl", &format!("{options} --resolve registry.test:8443:10.0.0.2 {args}")))
     };
     let instance = r#"{"Name":"links","Address":"10.0.0.4","Port":7011,"Check":{"TTL":"1h"}}"#;

@@ -33,8 +33,13 @@ pub(super) enum Readiness {
 }
 
 impl Row {
+    /// Empty if it is unknown.
+    fn state(&self) -> &str {
+        if let Ok(Readiness::Detailed(ready)) = &self.result { &ready.state } else { "" }
+    }
+
     fn is_standby(&self) -> bool {
-        matches!(&self.result, Ok(Readiness::Detailed(ready)) if ready.state.starts_with("standby"))
+        self.state().starts_with("standby")
     }
 
     fn is_active(&self) -> bool {
@@ -123,6 +128,15 @@ impl Report {
             if self.rows_of(system).any(Row::is_standby) && !self.rows_of(system).any(Row::is_active) {
                 problems.push(format!("{} has standbys but no active instance", system.name()));
             }
+            // A balancer with an empty pool is still ready, which would end `--wait` before it can serve.
+            let empty = format!("pool {} has no backends", system.name());
+            let is_behind =
+                |row: &&Row| row.state().contains(&empty) && self.rows_of(system).any(Row::is_active);
+            problems.extend(self.rows_of(System::Balancer).filter(is_behind).map(
+                |Row { target, .. }| {
+                    format!("the balancer on {} has not discovered {}", target.host, system.name())
+                },
+            ));
         }
         problems
     }
