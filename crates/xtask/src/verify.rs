@@ -1,5 +1,7 @@
 //! `cargo xtask verify`: slow checks that take minutes, depend on timing, or need the release build.
 
+mod deploy;
+
 use std::time::Duration;
 
 use crate::run::{self, Failure};
@@ -31,6 +33,7 @@ const CHECKS: &[Check] = &[
     check!("fuzz", || fuzz::run(&["--replay".to_owned()])),
     check!("linters", lint::negative_control),
     check!("consul", consul),
+    check!("deploy", deploy::verify),
     check!("bench", || bench::run(&["--smoke".to_owned()])),
     check!("drills", drills),
     check!("install", install::verify),
