@@ -21,6 +21,7 @@ mod configuration;
 mod connection_urls;
 mod consul_clients;
 mod crash;
+mod deployment;
 mod discord_clients;
 mod discovery;
 mod discovery_hosts;
