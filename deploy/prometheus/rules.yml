@@ -42,9 +42,61 @@ groups:
       - record: instance:seawall_store_standby_lag_seconds:p95
         expr: |
           histogram_quantile(0.95, sum by (job, instance, le) (rate(seawall_store_standby_lag_seconds_bucket[5m])))
+      # The first of the balancer's certificates and the process's own to expire. The balancer's gauge is 0 without any.
+      - record: instance:seawall_certificate_expiry:timestamp_seconds
+        expr: min by (job, instance) ({__name__=~"seawall_.+_certificate_expiry_timestamp_seconds"} > 0)
       # Share of time that a shard's read connections are busy.
       - record: shard:seawall_store_readers_busy:ratio
         expr: rate(seawall_store_readers_busy_seconds_total[5m]) / seawall_store_readers
+
+      # A target is recognised as Seawall's by its earlier scrapes, so the job may have any name.
+      - alert: SeawallDown
+        expr: up == 0 and on (job, instance) last_over_time(seawall_build_info[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: does not respond"
+          action: Run `seawall status`, then check the machine and the log
+
+      - alert: SeawallAbsent
+        expr: absent(seawall_build_info)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No Seawall process responds"
+          action: Start the processes, or correct the scrape configuration and its token
+
+      - alert: SeawallNotReady
+        expr: '{__name__=~"seawall_[a-z]+_ready"} == 0'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: is not ready"
+          action: Run `seawall status`, which names the cause
+
+      - alert: SeawallQuorum
+        expr: seawall_registry_failure_tolerance == 0 and seawall_registry_is_leader == 1 and seawall_registry_voters > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: one more failure would stop the registry"
+          action: Run `seawall registry members`, then restore or replace the missing servers
+
+      - alert: SeawallQuorum
+        expr: seawall_registry_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the registry has no leader"
+          action: Run `seawall registry members`, then restore a majority of the servers
+
+      - alert: SeawallOpenFiles
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) seawall_build_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the limit on open files is in use"
+          action: Raise the limit, or run more instances
 
       - alert: SeawallLatency
         expr: instance:seawall_http_request_seconds:p95 > 0.2 or instance:seawall_resp_command_seconds:p95 > 0.2
@@ -158,22 +210,22 @@ groups:
           summary: "{{ $labels.instance }}: read connections of {{ $labels.shard }} are busy {{ $value | humanizePercentage }} of the time"
           action: "Find the slow queries first: more connections may only move the queue into the database"
 
-      # The gauge is 0 without certificates. ACME renews a 90-day certificate 30 days before it expires.
+      # ACME renews a 90-day certificate 30 days before it expires.
       - alert: SeawallCertificateExpiry
-        expr: (seawall_balancer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        expr: instance:seawall_certificate_expiry:timestamp_seconds - time() < 14 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
-          action: Replace the certificate's files, or find the reason for the failed ACME renewal in the log
+          action: Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log
 
       - alert: SeawallCertificateExpiry
-        expr: (seawall_balancer_certificate_expiry_timestamp_seconds > 0) - time() < 3 * 86400
+        expr: instance:seawall_certificate_expiry:timestamp_seconds - time() < 3 * 86400
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
-          action: Replace the certificate's files, or find the reason for the failed ACME renewal in the log
+          action: Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log
 
       - alert: SeawallTrafficSpike
         expr: seawall_balancer_spike_active == 1

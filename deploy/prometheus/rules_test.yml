@@ -21,7 +21,7 @@ tests:
       - {series: 'seawall_feed_http_request_seconds_bucket{instance="c", le="1.0"}', values: '0+600x40'}
       - {series: 'seawall_feed_http_request_seconds_bucket{instance="c", le="+Inf"}', values: '0+600x40'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallLatency", instance="b", severity="warning"}', value: 1}
@@ -40,7 +40,7 @@ tests:
       - {series: 'seawall_links_http_requests_total{instance="idle", class="3xx"}', values: '0x26 1x14'}
       - {series: 'seawall_links_http_requests_total{instance="idle", class="5xx"}', values: '0x26 1x14'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallErrors", instance="b", severity="warning"}', value: 1}
@@ -65,7 +65,7 @@ tests:
       # Another program's CPU metric must not trigger the alert.
       - {series: 'process_cpu_seconds_total{instance="other"}', values: '0+600x40'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallProcessor", instance="b", severity="warning"}', value: 1}
@@ -90,7 +90,7 @@ tests:
       - {series: 'seawall_feed_cache_hits_total{instance="c"}', values: '0+40x40'}
       - {series: 'seawall_feed_cache_misses_total{instance="c"}', values: '0+60x40'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallCacheHits", instance="b", severity="warning"}', value: 1}
@@ -121,7 +121,7 @@ tests:
       - {series: 'seawall_store_readers_busy_seconds_total{instance="c", shard="links-1"}', values: '0x40'}
       - {series: 'seawall_store_readers{instance="c", shard="links-1"}', values: '4x40'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallReplicationLag", instance="b", severity="warning"}', value: 1}
@@ -156,7 +156,7 @@ tests:
       - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="c", le="1.0"}', values: '0+500x40'}
       - {series: 'seawall_graph_resp_wait_seconds_bucket{instance="c", le="+Inf"}', values: '0+500x40'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallLatency", instance="b", severity="warning"}', value: 1}
@@ -170,11 +170,12 @@ tests:
     input_series:
       # Certificates that expire in 30, 10 and 2 days, and a balancer without any.
       - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="a"}', values: '2592000+0x40'}
-      - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="b"}', values: '864000+0x40'}
+      - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="b"}', values: '2592000+0x40'}
+      - {series: 'seawall_balancer_tls_certificate_expiry_timestamp_seconds{instance="b"}', values: '864000+0x40'}
       - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="c"}', values: '172800+0x40'}
       - {series: 'seawall_balancer_certificate_expiry_timestamp_seconds{instance="d"}', values: '0+0x40'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallCertificateExpiry", instance="b", severity="warning"}', value: 1}
@@ -186,7 +187,7 @@ tests:
       - {series: 'seawall_balancer_spike_active{instance="a"}', values: '0x40'}
       - {series: 'seawall_balancer_spike_active{instance="b"}', values: '0x20 1x20'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallTrafficSpike", instance="b", severity="warning"}', value: 1}
@@ -201,9 +202,67 @@ tests:
       - {series: 'seawall_balancer_config_rejected{instance="c"}', values: '0x90'}
       - {series: 'seawall_balancer_config_registry_down{instance="c"}', values: '1x90'}
     promql_expr_test:
-      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 80m
         exp_samples:
           - {labels: '{alertname="SeawallBalancerConfig", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallBalancerConfig", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallBalancerConfig", instance="c", severity="critical"}', value: 1}
+
+  - name: one process dies, then all of them
+    interval: 1m
+    input_series:
+      - {series: 'seawall_build_info{instance="a"}', values: '1x20 stale'}
+      - {series: 'up{instance="a"}', values: '1x20 0x20'}
+      - {series: 'seawall_build_info{instance="b"}', values: '1x5 stale'}
+      - {series: 'up{instance="b"}', values: '1x5 0x35'}
+      - {series: 'up{instance="other"}', values: '0x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="SeawallDown", instance="b", severity="critical"}', value: 1}
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallDown", instance="a", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallDown", instance="b", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallAbsent", severity="critical"}', value: 1}
+
+  - name: quorum, readiness and open files
+    interval: 1m
+    input_series:
+      - {series: 'seawall_registry_failure_tolerance{instance="a"}', values: '1x40'}
+      - {series: 'seawall_registry_is_leader{instance="a"}', values: '1x40'}
+      - {series: 'seawall_registry_has_leader{instance="a"}', values: '1x40'}
+      - {series: 'seawall_registry_voters{instance="a"}', values: '3x40'}
+      - {series: 'seawall_registry_failure_tolerance{instance="alone"}', values: '0x40'}
+      - {series: 'seawall_registry_is_leader{instance="alone"}', values: '1x40'}
+      - {series: 'seawall_registry_has_leader{instance="alone"}', values: '1x40'}
+      - {series: 'seawall_registry_voters{instance="alone"}', values: '1x40'}
+      - {series: 'seawall_registry_failure_tolerance{instance="b"}', values: '0x40'}
+      - {series: 'seawall_registry_is_leader{instance="b"}', values: '1x40'}
+      - {series: 'seawall_registry_has_leader{instance="b"}', values: '1x40'}
+      - {series: 'seawall_registry_voters{instance="b"}', values: '3x40'}
+      - {series: 'seawall_registry_failure_tolerance{instance="c"}', values: '0x40'}
+      - {series: 'seawall_registry_is_leader{instance="c"}', values: '0x40'}
+      - {series: 'seawall_registry_has_leader{instance="c"}', values: '0x40'}
+      - {series: 'seawall_registry_voters{instance="c"}', values: '3x40'}
+      - {series: 'seawall_build_info{instance="a"}', values: '1x40'}
+      - {series: 'seawall_build_info{instance="b"}', values: '1x40'}
+      - {series: 'seawall_links_ready{instance="a"}', values: '1x40'}
+      - {series: 'seawall_graph_ready{instance="c"}', values: '0x40'}
+      - {series: 'process_open_fds{instance="a"}', values: '700x40'}
+      - {series: 'process_max_fds{instance="a"}', values: '1000x40'}
+      - {series: 'process_open_fds{instance="b"}', values: '900x40'}
+      - {series: 'process_max_fds{instance="b"}', values: '1000x40'}
+      - {series: 'process_open_fds{instance="other"}', values: '900x40'}
+      - {series: 'process_max_fds{instance="other"}', values: '1000x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallQuorum", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallQuorum", instance="c", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallNotReady", instance="c", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallOpenFiles", instance="b", severity="warning"}', value: 1}

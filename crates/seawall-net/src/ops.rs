@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::IntoResponse;
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -13,7 +13,9 @@ use crate::host::{Host, Record, RestartHistory, State};
 use crate::problem::Problem;
 use crate::tasks::Tasks;
 use crate::telemetry::Scope;
+use crate::tls::NodeTls;
 
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The response body of `/-/ready`; read by `seawall status`.
@@ -54,6 +56,7 @@ pub struct Ops {
     metrics: Scope,
     restarts: RestartHistory,
     tasks: Tasks,
+    tls: Option<Arc<NodeTls>>,
     check: Option<Check>,
 }
 
@@ -68,6 +71,7 @@ impl Ops {
             metrics: metrics.clone(),
             restarts: life.clone(),
             tasks: tasks.clone(),
+            tls: host.node().tls.clone(),
             check: None,
         }
     }
@@ -82,10 +86,28 @@ impl Ops {
     /// Handles the request, or returns `None` if `path` is not an operational endpoint.
     #[must_use]
     pub fn handle(&self, method: &Method, path: &str) -> Option<Response<Body>> {
+        self.respond(method, path, || true)
+    }
+
+    /// Like [`Ops::handle`], but as Prometheus's own clients do, sends OpenMetrics only on request.
+    pub(crate) fn handle_request<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+        let accepts =
+            |value: &HeaderValue| value.to_str().is_ok_and(|list| list.contains("openmetrics-text"));
+        self.respond(request.method(), request.uri().path(), || {
+            request.headers().get_all(ACCEPT).iter().any(accepts)
+        })
+    }
+
+    fn respond(
+        &self,
+        method: &Method,
+        path: &str,
+        wants_openmetrics: impl Fn() -> bool,
+    ) -> Option<Response<Body>> {
         let response = match path {
             "/-/healthy" => text_response(StatusCode::OK, "text/plain; charset=utf-8", "ok\n".to_owned()),
             "/-/ready" => self.ready(),
-            "/metrics" => text_response(StatusCode::OK, OPENMETRICS, self.metrics.encode()),
+            "/metrics" => self.metrics(wants_openmetrics()),
             _ => return None,
         };
         if method == Method::GET || method == Method::HEAD {
@@ -95,18 +117,36 @@ impl Ops {
         Some(problem.into_response())
     }
 
-    fn ready(&self) -> Response<Body> {
+    fn metrics(&self, as_openmetrics: bool) -> Response<Body> {
+        self.metrics.gauge("ready", "1 if /-/ready reports ready").set(self.readiness().0.into());
+        if let Some(tls) = &self.tls {
+            let name = "tls_certificate_expiry_timestamp_seconds";
+            self.metrics.gauge(name, "When tls.cert_file expires").set(tls.not_after().0 / 1000);
+        }
+        if as_openmetrics {
+            text_response(StatusCode::OK, OPENMETRICS, self.metrics.encode())
+        } else {
+            text_response(StatusCode::OK, PROMETHEUS_TEXT, self.metrics.encode_text())
+        }
+    }
+
+    /// Whether requests should be sent here, and the state as text.
+    fn readiness(&self) -> (bool, String) {
         let state = if self.tasks.is_stopping() {
             State::Draining { left: self.tasks.connections() }
         } else {
             self.state.borrow().clone()
         };
         let check = self.check.as_ref().filter(|_| !self.tasks.is_stopping());
-        let (ready, state) = match check.and_then(|check| check()) {
+        match check.and_then(|check| check()) {
             Some(Condition::Standby(detail)) => (true, format!("standby: {detail}")),
             Some(Condition::NotReady(reason)) => (false, format!("not ready: {reason}")),
             None => (state.is_ready(), state.to_string()),
-        };
+        }
+    }
+
+    fn ready(&self) -> Response<Body> {
+        let (ready, state) = self.readiness();
         let ready = Ready {
             system: self.system.to_owned(),
             ready,

@@ -47,7 +47,7 @@ impl Engine {
                 (mpsc::channel(COMMANDS_MAX), oneshot::channel());
             let (own_host, connections, handler) =
                 (host.clone(), engine.connections.clone(), handler.clone());
-            host.tasks.critical_thread("proxy", move || match LocalRuntime::new() {
+            host.tasks.critical_thread("balancer-proxy", move || match LocalRuntime::new() {
                 Ok(runtime) => {
                     drop(started.send(Ok(())));
                     runtime.block_on(worker::run(own_host, connections, handler(index), commands));

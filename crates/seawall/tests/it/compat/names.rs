@@ -41,7 +41,7 @@ fn released_preset_names_still_resolve() {
 
 /// A line `SYSTEM METRIC TYPE` for each metric on a system's page, and `SYSTEM METRIC{LABEL}` for each of its labels.
 fn metrics(system: &str, addr: SocketAddr) -> BTreeSet<String> {
-    let page = request(addr, "GET", "/metrics", "", b"").into_text();
+    let page = request(addr, "GET", "/metrics", "Accept: application/openmetrics-text\r\n", b"").into_text();
     let (mut found, mut metric) = (BTreeSet::new(), "");
     for line in page.lines() {
         if let Some(declared) = line.strip_prefix("# TYPE ") {
