@@ -298,7 +298,14 @@ impl Degradation {
         let (from, to) = (change.from, change.to);
         // A failed probe is no news, and there are several a second.
         if from == breaker::State::Closed || to == breaker::State::Closed {
-            tracing::warn!(shard, ?kind, ?outcome, from = from.as_str(), to = to.as_str(), "breaker changed state");
+            tracing::warn!(
+                shard,
+                ?kind,
+                ?outcome,
+                from = from.as_str(),
+                to = to.as_str(),
+                "breaker changed state"
+            );
         }
     }
 

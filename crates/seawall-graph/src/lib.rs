@@ -98,7 +98,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let leadership = service.upstream().leadership().clone();
     let discovery = Discovery::start(deps.discovery, &host);
     let (discovery, state) =
-        discovery.for_store(NAME, http_addr, service.upstream().shards(), degradation.state()).await?;
+        discovery.for_store(NAME, http_addr, service.upstream().shard_set(), degradation.state()).await?;
 
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
@@ -107,7 +107,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         Forwarder::new(leadership.clone(), &host).with_instances(discovery.watch(NAME), http_addr);
     http_server.general = forwarder.with_stale_reads(is_read).wrap(http_server.general);
     let election = leadership.clone();
-    http_server.ops = Some(Ops::new(NAME, state.clone(), &host).with_check(move || election.status().condition()));
+    http_server.ops =
+        Some(Ops::new(NAME, state.clone(), &host).with_check(move || election.status().condition()));
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {

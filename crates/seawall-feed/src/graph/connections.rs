@@ -65,7 +65,11 @@ impl Connections {
             match &*slot {
                 Some(connection) if !connection.is_closed() => connection.clone(),
                 _ => {
-                    let opened = Connection::open(self.addr, CONNECT_TIMEOUT, &self.host.tasks).await;
+                    let (node, tasks) = (self.host.node(), &self.host.tasks);
+                    let (connector, token) = (node.connector(), node.tokens.credential());
+                    let opened =
+                        Connection::connect(&connector, self.addr, token.as_deref(), CONNECT_TIMEOUT, tasks)
+                            .await;
                     let opened = opened.map_err(|error| SendError { is_sent: false, reason: chain(&error) });
                     slot.insert(opened?).clone()
                 }

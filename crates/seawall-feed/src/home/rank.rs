@@ -91,7 +91,12 @@ impl RankerClient {
         let permit = breaker.admit(self.clock.now()).ok()?;
         let (outcome, ranking) = self.call(rank_request, deadline).await;
         if let Some(change) = breaker.report(permit, outcome, self.clock.now()) {
-            tracing::warn!(from = change.from.as_str(), to = change.to.as_str(), ?outcome, "ranker circuit breaker changed state");
+            tracing::warn!(
+                from = change.from.as_str(),
+                to = change.to.as_str(),
+                ?outcome,
+                "ranker circuit breaker changed state"
+            );
         }
         ranking
     }

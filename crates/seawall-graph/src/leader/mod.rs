@@ -282,7 +282,7 @@ impl Leader {
 }
 
 impl Upstream {
-    pub(crate) fn shards(&self) -> &seawall_store::ShardSet {
+    pub(crate) fn shard_set(&self) -> &seawall_store::ShardSet {
         &self.0.storage.set
     }
 
