@@ -15,6 +15,7 @@ pub mod lease;
 pub mod peers;
 pub mod pool;
 pub mod shards;
+pub mod tokens;
 
 use std::sync::Arc;
 

@@ -10,20 +10,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
+use axum::routing::get;
 use seawall_net::admission::Admission;
 use seawall_net::host::{Host, State};
 use seawall_net::ops::Ops;
 use seawall_net::server::{Limits, Server};
+use serde_json::json;
 use tokio::sync::watch;
 
-use crate::api::Api;
+use crate::api::{Api, LOCAL_TOKENS};
 use crate::config::Config;
 
 #[must_use]
 pub fn server(config: &Config, api: Arc<Api>, state: watch::Receiver<State>, host: &Host) -> Server<Api> {
+    let tokens = host.node().tokens.clone();
+    let list_tokens = async move || {
+        let (file, shared) = tokens.local();
+        Json(json!({"file": file, "shared": shared}))
+    };
     Server {
         exchange: api.clone(),
-        general: api.router(),
+        general: api.router().route(LOCAL_TOKENS, get(list_tokens)),
         admission: Admission::new(config.in_flight_max, &host.metrics),
         // Watchers hold their connections, so the limit is the sum of both.
         limits: Limits {

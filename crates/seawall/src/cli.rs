@@ -41,6 +41,8 @@ enum Noun {
     /// Generate the configuration, certificates and tokens for several machines
     #[command(subcommand)]
     Cluster(cmd::cluster::Verb),
+    /// Create, list and revoke API tokens
+    Token(cmd::token::TokenArgs),
     /// Check, show or explain the configuration
     #[command(subcommand)]
     Config(ConfigVerb),
@@ -140,6 +142,7 @@ impl Cli {
         match self.noun {
             Noun::Up(up) => up.run(),
             Noun::Status(args) => cmd::status::run(&args),
+            Noun::Token(args) => cmd::token::run(args),
             Noun::Cluster(verb) => cmd::cluster::run(verb),
             Noun::Config(ConfigVerb::Check { systems, source, json }) => {
                 cmd::config::check(&systems, &source, json)

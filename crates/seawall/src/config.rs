@@ -301,6 +301,7 @@ impl Config {
         }
         problems.extend(self.store.databases(None).err());
         problems.extend(self.tls.check());
+        problems.extend(self.exposure.check());
         problems.extend(self.store.check_connections_max());
         problems.extend(self.discovery.check());
         problems.extend(systems.iter().flat_map(|system| match system {

@@ -31,7 +31,8 @@ pub struct Tokens {
 #[derive(Default)]
 struct Sources {
     file: TokenFile,
-    shared: Vec<Token>,
+    /// `None` if this process does not use shared tokens.
+    shared: Option<Vec<Token>>,
     configured: Option<String>,
     process: Option<(String, Token)>,
 }
@@ -44,7 +45,7 @@ impl Tokens {
 
     /// Replaces the tokens that the cluster shares through the registry.
     pub fn set_shared(&self, tokens: Vec<Token>) {
-        self.update(|sources| sources.shared = tokens);
+        self.update(|sources| sources.shared = Some(tokens));
     }
 
     /// Sets the secret that this process is configured to present.
@@ -62,12 +63,19 @@ impl Tokens {
         change(&mut sources);
         let mut by_hash: HashMap<String, Arc<Token>> = HashMap::new();
         let process = sources.process.iter().map(|(_, token)| token);
-        for token in sources.file.tokens.iter().chain(&sources.shared).chain(process) {
+        for token in sources.file.tokens.iter().chain(sources.shared.iter().flatten()).chain(process) {
             if token.revoked || !by_hash.contains_key(&token.sha256) {
                 by_hash.insert(token.sha256.clone(), Arc::new(token.clone()));
             }
         }
         self.by_hash.store(Arc::new(by_hash));
+    }
+
+    /// The tokens from the token file, and whether shared tokens are accepted too.
+    #[must_use]
+    pub fn local(&self) -> (Vec<Token>, bool) {
+        let sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        (sources.file.tokens.clone(), sources.shared.is_some())
     }
 
     /// Whether no token is configured at all.

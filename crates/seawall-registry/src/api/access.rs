@@ -17,8 +17,8 @@ use crate::result::{ReadQuery, ReadResult};
 use crate::service::Registry;
 
 pub(super) const SYSTEM: &str = "registry";
-/// The cluster's token records. Whoever can change one can create a token with every scope.
-const TOKENS: &str = "seawall/tokens/";
+/// A caller that can change one of these keys can create a token with every scope.
+const TOKENS: &str = seawall_cluster::tokens::PREFIX;
 
 /// Consul's clients recognise a refusal by status 403 and by these two beginnings.
 const DENIED: &str = "Permission denied";

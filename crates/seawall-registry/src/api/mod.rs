@@ -15,7 +15,7 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
-use seawall_net::access::{Denial, Grant, Requirement};
+use seawall_net::access::{Denial, Grant, Level, Requirement};
 use seawall_net::admission::Admitted;
 use seawall_net::body::{BodyError, read_limited};
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
@@ -79,7 +79,10 @@ impl Exchange for Api {
     }
 
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
-        Requirement::Part(route::level(method.as_str(), path))
+        match path {
+            LOCAL_TOKENS => Requirement::Operator(Level::Admin),
+            _ => Requirement::Part(route::level(method.as_str(), path)),
+        }
     }
 
     fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response<Body> {
@@ -117,6 +120,9 @@ impl Exchange for Api {
         match held {}
     }
 }
+
+/// Lists the hashes in this process's token file, so that `seawall token` can revoke them for the whole cluster.
+pub(crate) const LOCAL_TOKENS: &str = "/-/tokens";
 
 async fn handle(
     State(api): State<Arc<Api>>,

@@ -19,3 +19,4 @@ pub(crate) mod registry;
 pub(crate) mod status;
 pub(crate) mod store;
 mod terminal;
+pub(crate) mod token;

@@ -61,6 +61,12 @@ pub(crate) struct ExposureSection {
 }
 
 impl ExposureSection {
+    pub(super) fn check(&self) -> Option<String> {
+        let advice =
+            "exposure.shared_tokens: also set exposure.token_file, with a token that may create the others";
+        (self.shared_tokens && !is_set(&self.token_file)).then(|| advice.into())
+    }
+
     /// Reads the token file. An empty path gives no tokens.
     pub(crate) fn tokens(&self) -> Result<TokenFile, String> {
         let file = &self.token_file;

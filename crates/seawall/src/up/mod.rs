@@ -152,6 +152,9 @@ impl Up {
         // Other systems may share the data directory with the balancer's process, and keep their process id.
         let pid_file = systems.contains(&System::Balancer).then(|| PidFile::new(&self.data));
         let (events_tx, mut events) = mpsc::channel(EVENTS_MAX);
+        if config.exposure.shared_tokens {
+            node::follow_shared_tokens(&shared).map_err(Failure::Failed)?;
+        }
         let config = Arc::new(config);
         let mut watching = Box::pin(node::watch_files(config.clone(), shared.listeners.node().clone()));
         let live_config = watch::Sender::new(config.clone());

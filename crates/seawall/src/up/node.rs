@@ -7,12 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::access::{Scope, Token};
+use seawall_net::host::{Failpoints, Host, RestartHistory};
 use seawall_net::listeners::{Exposure, Listeners, Purpose};
 use seawall_net::node::Node;
+use seawall_net::tasks::Tasks;
+use seawall_net::telemetry;
 use seawall_net::tls::NodeTls;
 use seawall_policy::Clock;
 
 use super::System;
+use super::supervise::Shared;
 use crate::config::{self, Config};
 
 /// How often the files are checked. Kubernetes and certificate renewers replace them without sending a signal.
@@ -57,6 +61,21 @@ fn load_tokens(config: &Config, node: &Node) -> Result<(), String> {
         config::tokens(&config.discovery.token_file).map_err(|e| format!("discovery.token_file: {e}"))?;
     node.tokens.set_configured(own.into_iter().next());
     Ok(())
+}
+
+/// Keeps the shared tokens current on the calling runtime, which outlives every system.
+pub(super) fn follow_shared_tokens(shared: &Shared) -> Result<(), String> {
+    let host = Host {
+        clock: shared.clock.clone(),
+        listeners: shared.listeners.clone(),
+        metrics: telemetry::Scope::new("up"),
+        tasks: Tasks::new(tokio::runtime::Handle::current()),
+        workers: 1,
+        seed: shared.seed,
+        life: RestartHistory::default(),
+        plants: Failpoints::default(),
+    };
+    seawall_cluster::tokens::follow(shared.discovery.clone(), &host)
 }
 
 /// Reads the files of the start-up configuration again. What is invalid keeps its last valid contents.

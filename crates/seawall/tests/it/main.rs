@@ -54,5 +54,6 @@ mod registry_cli;
 mod remote_cli;
 mod scopes;
 mod store_move;
+mod tokens;
 mod upgrade;
 mod webdriver;

@@ -17,7 +17,7 @@ use toml::Table;
 use super::authority::Authority;
 use super::directory::{self, ADMIN_TOKEN, Manifest, Staging};
 use super::{Existing, Validity, host, init, names, prometheus};
-use crate::cmd::http::{bearer_from_file, encode_segment};
+use crate::cmd::http::bearer_from_file;
 use crate::cmd::peers::{self, PeerClient};
 use crate::config::Config;
 use crate::exit::Failure;
@@ -106,7 +106,7 @@ fn copy_shared_files(from: &Path, to: &Path) -> Result<(), Failure> {
 /// Stores the token's hash in the registry, through the first of `hosts` that accepts it.
 fn share(token: &Token, config: &Config, hosts: &[String], token_file: &Path) -> Result<(), Failure> {
     let admin = bearer_from_file(token_file)?;
-    let path = format!("/v1/kv/seawall/tokens/{}", encode_segment(&token.name));
+    let path = format!("/v1/kv/{}{}", seawall_cluster::tokens::PREFIX, token.sha256);
     let put = async |client: &PeerClient, host: &str| {
         let addr = SocketAddr::new(client.resolve(host).await?[0], config.registry.listen.port());
         let response = client.call(addr, (Method::PUT, &path), Some(&admin), token.to_line().into()).await?;

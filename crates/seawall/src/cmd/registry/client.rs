@@ -11,7 +11,7 @@ use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 
 /// A client for the Consul API, whose errors are plain text and whose responses may be empty.
-pub(super) struct RegistryClient(pub(super) ApiClient);
+pub(in crate::cmd) struct RegistryClient(pub(in crate::cmd) ApiClient);
 
 impl RegistryClient {
     /// Returns a copy with a different timeout and response size limit.
@@ -20,7 +20,7 @@ impl RegistryClient {
     }
 
     /// Sends a request and returns the response, whatever its status.
-    pub(super) async fn send(
+    pub(in crate::cmd) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -44,7 +44,7 @@ impl RegistryClient {
 }
 
 /// Decodes a 200 response, or returns the registry's error. An empty body is `null`.
-pub(super) fn decode(response: &Response<Bytes>) -> Result<Value, Failure> {
+pub(in crate::cmd) fn decode(response: &Response<Bytes>) -> Result<Value, Failure> {
     match response.body() {
         _ if response.status() != StatusCode::OK => Err(response_error(response)),
         body if body.is_empty() => Ok(Value::Null),

@@ -4,7 +4,7 @@
 //! directory, for when no registry is running.
 
 mod backup;
-mod client;
+pub(super) mod client;
 mod job;
 mod kv;
 mod lock;

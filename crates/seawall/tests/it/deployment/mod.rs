@@ -25,12 +25,22 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(480);
 
 #[test]
 fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
-    let names = ["sw1.example.org", "sw2.example.org", "sw3.example.org", "sw4.example.org", "db.example.org", "laptop"];
+    let names = [
+        "sw1.example.org",
+        "sw2.example.org",
+        "sw3.example.org",
+        "sw4.example.org",
+        "db.example.org",
+        "laptop",
+    ];
     let Some((network, [hosts @ .., db, laptop])) = rig(names) else { return };
-    for (system, host) in ["links", "chat", "feed", "graph", "registry"].into_iter().zip(hosts[..3].iter().cycle()) {
+    for (system, host) in
+        ["links", "chat", "feed", "graph", "registry"].into_iter().zip(hosts[..3].iter().cycle())
+    {
         network.add_name(&format!("{system}.example.org"), host).unwrap();
     }
-    let (postgres, redis) = (Postgres::create(&db, &["fsync=off"]).unwrap(), Redis::create(&db, &[]).unwrap());
+    let (postgres, redis) =
+        (Postgres::create(&db, &["fsync=off"]).unwrap(), Redis::create(&db, &[]).unwrap());
     let work = laptop.dir();
     fs::copy(postgres.ca_file(), work.join("db-ca.pem")).unwrap();
     fs::copy(redis.ca_file(), work.join("redis-ca.pem")).unwrap();
@@ -40,7 +50,8 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
     let _managers = hosts.each_ref().map(|host| boot(host, &machines));
 
     let capture = Capture::start(&network).unwrap();
-    let blocks: String = PAGE.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+    let blocks: String =
+        PAGE.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let script = format!("trap 'echo \"failed: $BASH_COMMAND\" >&2' ERR\n{blocks}{}", include_str!("use.sh"));
     let environment = [
         format!("PATH={SCRIPTS}/bin:{}:/usr/sbin:/usr/bin:/sbin:/bin", binary().parent().unwrap().display()),
@@ -67,7 +78,10 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
     let packets = capture.finish().unwrap();
     let is_captured = |text: &str| memmem::find(&packets, text.as_bytes()).is_some();
     assert!(is_captured(IN_CLEAR), "the capture misses what is sent in clear");
-    assert!(!is_captured(CONTENT) && !is_captured("rust-lang.org"), "user content crossed the network in clear");
+    assert!(
+        !is_captured(CONTENT) && !is_captured("rust-lang.org"),
+        "user content crossed the network in clear"
+    );
     for file in secret_files(work, &hosts) {
         let text = read(&file);
         // Of a PEM file, the key's first line that is not the same in all keys.
@@ -80,7 +94,8 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
 }
 
 fn secret_files(work: &Path, hosts: &[Host]) -> Vec<PathBuf> {
-    let operator = "cluster/ca.key cluster/admin.token cluster/metrics.token shop.token bob.token carol.token";
+    let operator =
+        "cluster/ca.key cluster/admin.token cluster/metrics.token shop.token bob.token carol.token";
     let own = "host.token raft.key ticket.key node.pem balancer.pem postgres.password redis.password";
     let of_host = |host: &Host| {
         let dir = work.join("cluster").join(host.name());
@@ -109,7 +124,9 @@ fn boot(host: &Host, machines: &Path) -> Process {
     ] {
         create(file, Some(text), 0o644);
     }
-    stdout_of(&Command::new("mkfifo").args(["var/request", "var/response"]).current_dir(&root).output().unwrap());
+    stdout_of(
+        &Command::new("mkfifo").args(["var/request", "var/response"]).current_dir(&root).output().unwrap(),
+    );
 
     let path = format!("PATH={SCRIPTS}/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
     let mut enter = host.command("env");

@@ -1,0 +1,131 @@
+//! `seawall token create|list|revoke`, on a token file or on a cluster's registry.
+
+mod file;
+mod registry;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use seawall_net::access::{Scope, Token};
+use serde_json::json;
+
+use super::http::ServerArgs;
+use super::terminal::{self, escape};
+use crate::cli::ConfigSource;
+use crate::exit::Failure;
+
+const NAME_LEN_MAX: usize = 64;
+
+#[derive(Args)]
+#[command(
+    after_help = "Without --file, the tokens are kept in the registry. That needs a token with the scope \
+                        all:admin, and exposure.shared_tokens = true on every host."
+)]
+pub(crate) struct TokenArgs {
+    /// Use this token file (see exposure.token_file) instead of the registry
+    #[arg(long, value_name = "FILE", global = true, conflicts_with = "addr")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    remote: ServerArgs,
+    #[command(flatten)]
+    source: ConfigSource,
+    /// Print JSON, one value per line
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    /// Create a token and print it; only its hash is stored
+    #[command(after_help = "  seawall token create ci --scope links:write --file tokens > ci.token\n  \
+                            seawall token create web --scope registry:read --scope registry:write:key:web/")]
+    Create {
+        /// Name for lists and errors: letters, digits, `.`, `_` and `-`
+        #[arg(value_parser = name)]
+        name: String,
+        /// SYSTEM:LEVEL (repeatable). SYSTEM is registry, balancer, links, chat, graph, feed or all; LEVEL is metrics,
+        /// read, write or admin. registry:read and registry:write may end in :key:PREFIX or :service:PREFIX
+        #[arg(long, value_name = "SCOPE", required = true)]
+        scope: Vec<Scope>,
+    },
+    /// List the tokens' names and scopes
+    List,
+    /// Revoke a token; running servers refuse it within about a second
+    Revoke {
+        /// The token's name
+        name: String,
+    },
+}
+
+/// Where tokens are kept.
+trait Store {
+    fn list(&mut self) -> Result<Vec<Token>, Failure>;
+
+    /// Adds the token, or replaces the one with the same hash.
+    fn put(&mut self, token: &Token) -> Result<(), Failure>;
+}
+
+pub(crate) fn run(args: TokenArgs) -> Result<ExitCode, Failure> {
+    let mut store: Box<dyn Store + '_> = match &args.file {
+        Some(path) => Box::new(file::FileStore::open(path, matches!(args.verb, Verb::Create { .. }))?),
+        None => Box::new(registry::RegistryStore { remote: &args.remote, source: &args.source }),
+    };
+    let tokens = store.list()?;
+    let valid_named = |name: &str| -> Vec<Token> {
+        tokens.iter().filter(|token| token.name == name && !token.revoked).cloned().collect()
+    };
+    match args.verb {
+        Verb::Create { name, scope } => {
+            if !valid_named(&name).is_empty() {
+                return Err(Failure::Failed(format!(
+                    "a token named {name} exists; revoke it or choose another name"
+                )));
+            }
+            let (secret, token) = Token::generate(&name, scope).map_err(Failure::internal)?;
+            store.put(&token)?;
+            let created = json!({"name": name, "scopes": token.scopes, "token": secret});
+            terminal::print(args.json, &created, || secret.clone())?;
+        }
+        Verb::List => print_list(&tokens, args.json)?,
+        Verb::Revoke { name } => {
+            if tokens.iter().all(|token| token.name != name) {
+                return Err(Failure::Failed(format!(
+                    "no token is named {}; see `seawall token list`",
+                    escape(&name)
+                )));
+            }
+            for mut token in valid_named(&name) {
+                token.revoked = true;
+                store.put(&token)?;
+            }
+            terminal::print(args.json, &json!({"name": name, "revoked": true}), || "revoked".to_owned())?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_list(tokens: &[Token], as_json: bool) -> Result<(), Failure> {
+    let width = tokens.iter().map(|token| token.name.len()).fold("name".len(), usize::max);
+    if !as_json {
+        terminal::print_line(&format!("{:width$}  {:7}  scopes", "name", "state"))?;
+    }
+    for Token { name, scopes, revoked, .. } in tokens {
+        terminal::print(as_json, &json!({"name": name, "scopes": scopes, "revoked": revoked}), || {
+            let scopes: Vec<String> = scopes.iter().map(Scope::to_string).collect();
+            let state = if *revoked { "revoked" } else { "valid" };
+            escape(&format!("{name:width$}  {state:7}  {}", scopes.join(" ")))
+        })?;
+    }
+    Ok(())
+}
+
+fn name(text: &str) -> Result<String, String> {
+    let is_valid = (1..=NAME_LEN_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| format!("use 1 to {NAME_LEN_MAX} letters, digits, `.`, `_` and `-`"))
+}
