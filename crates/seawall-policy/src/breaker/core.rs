@@ -12,7 +12,7 @@ use crate::{Mono, Outcome};
 /// Keep it in a guard whose `Drop` reports [`Outcome::Abandoned`]: see "Hold the permit in a guard" in
 /// [`super`].
 #[derive(Debug)]
-#[must_use = "pass it to `report`, or a half-open probe slot leaks until `open.for` has passed"]
+#[must_use = "pass it to `report`, or a half-open probe slot leaks for `open.for` or longer"]
 pub struct Permit {
     pub(super) generation: u32,
     /// When the permit was issued, taken as the start of the call.
@@ -151,9 +151,9 @@ impl Core {
                 *taken += 1;
                 *latest = now;
             }
-            // If all slots stay taken for a whole open period, assume that the permits leaked. Any later
+            // If all slots stay taken for the probe timeout, assume that the permits leaked. Any later
             // reports for them are stale.
-            Phase::HalfOpen { latest, .. } if now < *latest + policy.open.for_ => return None,
+            Phase::HalfOpen { latest, .. } if now < *latest + policy.probe_timeout() => return None,
             Phase::Open { .. } | Phase::HalfOpen { .. } => {
                 self.enter(Phase::HalfOpen { taken: 1, succeeded: 0, latest: now });
             }
@@ -235,7 +235,9 @@ impl Core {
         RetryAt(match self.phase {
             Phase::Open { until } => until,
             Phase::Held => RetryAt::UNKNOWN.0,
-            Phase::HalfOpen { taken, latest, .. } if taken >= policy.admit() => latest + policy.open.for_,
+            Phase::HalfOpen { taken, latest, .. } if taken >= policy.admit() => {
+                latest + policy.probe_timeout()
+            }
             Phase::Closed { .. } | Phase::HalfOpen { .. } => Mono::default(),
         })
     }

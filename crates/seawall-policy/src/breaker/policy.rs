@@ -198,6 +198,12 @@ impl Policy {
         self.half_open.close_after.clamp(1, self.admit())
     }
 
+    /// How long a probe may take before its slot is given to another call: one open period, but 5 s where
+    /// `open.max` allows. With a short period, a callee that is slower than it could never close the breaker.
+    pub(super) fn probe_timeout(&self) -> Duration {
+        self.open.for_.max(self.open.max.min(Duration::from_secs(5)))
+    }
+
     /// The open period that follows one of length `last`.
     pub(super) fn next_open_period(&self, last: Duration) -> Duration {
         let grown = last.as_secs_f64() * self.open.growth.max(1.0);

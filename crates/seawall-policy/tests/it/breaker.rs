@@ -421,6 +421,15 @@ fn abandoned_probe_returns_its_slot() {
 }
 
 #[test]
+fn probe_slower_than_a_short_open_period_closes_the_breaker() {
+    let b = opened(Policy::consecutive_failures().fast_probe());
+    let slow = b.admit(at(64)).unwrap();
+    assert!(b.admit(at(66)).is_err());
+    b.report(slow, Success, at(67));
+    assert_eq!(b.state(at(67)), State::Closed);
+}
+
+#[test]
 fn leaked_probe_expires_after_one_open_period() {
     let b = opened(Policy::consecutive_failures());
     let lost = b.admit(at(64)).unwrap();

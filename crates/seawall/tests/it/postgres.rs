@@ -253,7 +253,8 @@ fn breakers_close_after_a_database_restart() {
     seawall_drill::block_on(server.start()).unwrap().unwrap();
     // A breaker that stays open says for how long.
     let is_back = |response: seawall_testkit::http::Response, status| {
-        assert!(matches!(response.header("retry-after"), None | Some("1")), "{response:?}");
+        let seconds: u32 = response.header("retry-after").map_or(0, |seconds| seconds.parse().unwrap());
+        assert!(seconds <= 5, "{response:?}");
         response.status == status
     };
     eventually("links reads again", || is_back(http_get(site.links, "/unknown"), 404));

@@ -40,9 +40,12 @@ pub(super) fn probe_longer_than_open_time(resolved: &ResolvedCall) -> Option<Fin
     })
 }
 
-/// Finds breakers that stay open for less time than they may need to trip. No preset does.
+/// Finds breakers that stay open for less time than they may need to trip. A `fast_probe` policy does so on
+/// purpose.
 pub(super) fn open_time_shorter_than_window(set: &Set) -> Vec<Finding> {
-    let too_short = set.defined::<breaker::Policy>().filter(|(_, policy)| policy.open.for_ < policy.window);
+    let too_short = set.defined::<breaker::Policy>().filter(|(_, policy)| {
+        policy.open.for_ < policy.window && policy.open != breaker::Policy::clone(policy).fast_probe().open
+    });
     too_short
         .map(|(name, policy)| {
             let [open, window] = [policy.open.for_, policy.window].map(duration::format);
