@@ -1,0 +1,245 @@
+//! Two hosts run the graph, the feed and chat on one PostgreSQL server. The first leads, and reaches the server
+//! through a proxy.
+
+use std::io::Read;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use seawall_drill::fault::proxy::Proxy;
+use seawall_drill::fault::{Stream, Toxic};
+use seawall_net::clock::SystemClock;
+use seawall_testkit::http::Response;
+use seawall_testkit::http::blocking::Connection;
+use seawall_testkit::servers::postgres::Cluster;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::chat_server::string;
+use crate::harness::{
+    CHAT_NO_SHEDDING, Site, UpProcess, assert_contains, eventually, http_get, json_of, request, seawall,
+};
+
+struct Hosts {
+    first: UpProcess,
+    registry: UpProcess,
+    proxy: Proxy,
+    _proxy_runtime: Runtime,
+    server: Cluster,
+    /// The path of an object in the graph.
+    object: String,
+    /// `Authorization` headers.
+    feed_user: String,
+    chat_user: String,
+    /// The path of a chat channel's messages.
+    messages: String,
+}
+
+fn start_host(registry: SocketAddr, url: &str) -> UpProcess {
+    let settings = [
+        format!("store.url={url}"),
+        "graph.shed.steps=[{}]".to_owned(),
+        "feed.shed.steps=[{}]".to_owned(),
+        "graph.deadline=30s".to_owned(),
+        "feed.deadline=30s".to_owned(),
+        "chat.deadline=30s".to_owned(),
+    ];
+    let settings = settings.iter().flat_map(|setting| ["--set", setting]);
+    let args: Vec<&str> = ["graph", "feed"].into_iter().chain(CHAT_NO_SHEDDING).chain(settings).collect();
+    Site { registry, ..Site::temporary() }.start(&args)
+}
+
+fn call(addr: SocketAddr, method: &str, path: &str, headers: &[&str], body: &Value) -> Response {
+    let headers = [headers, &["Content-Type: application/json"]].concat();
+    request(addr, method, path, "localhost", &headers, body.to_string().as_bytes())
+}
+
+fn state(addr: SocketAddr) -> String {
+    string(&http_get(addr, "/-/ready").json()["state"])
+}
+
+fn wait_for_state(addrs: &[SocketAddr], start: &str) {
+    for addr in addrs {
+        eventually(&format!("{addr} is {start}"), || state(*addr).starts_with(start));
+    }
+}
+
+/// Sends an inline RESP command and returns the first line of the reply.
+fn resp(addr: SocketAddr, command: &str) -> String {
+    use std::io::{BufRead, Write};
+    let (mut stream, mut line) = (Connection::open(addr).unwrap().stream, String::new());
+    stream.get_mut().write_all(format!("{command}\r\n").as_bytes()).unwrap();
+    stream.read_line(&mut line).unwrap();
+    line
+}
+
+impl Hosts {
+    fn start() -> Hosts {
+        let runtime = Runtime::new().unwrap();
+        let server = runtime.block_on(Cluster::start_new(&["fsync=off"])).unwrap();
+        let url = url::Url::parse(&server.url()).unwrap();
+        let direct = url.socket_addrs(|| None).unwrap()[0];
+        let proxy = runtime.block_on(Proxy::start(direct, 1, Arc::new(SystemClock::new()))).unwrap();
+        let registry = Site::temporary().start(&["registry"]);
+        let proxied = server.url().replace(&direct.to_string(), &proxy.address().to_string());
+        let first = start_host(registry.site.registry, &proxied);
+
+        let site = &first.site;
+        let object = json!({"type": "user", "fields": {"name": "old"}});
+        let object = call(site.graph, "POST", "/v1/objects", &[], &object).json();
+        let user =
+            call(site.feed, "POST", "/api/v1/users", &[], &json!({"handle": "ada", "name": "Ada"})).json();
+        let addr = site.chat.to_string();
+        let chat = |args: &[&str]| json_of(&seawall(&[&["chat", "--addr", &addr, "--json"], args].concat()));
+        let chat_user = format!("Authorization: {}", string(&chat(&["user", "create", "ann"])["token"]));
+        let channel = string(&chat(&["guild", "create", "town", "--owner", "ann"])["channels"][0]["id"]);
+        Hosts {
+            object: format!("/v1/objects/{}", string(&object["id"])),
+            feed_user: format!("Authorization: Bearer {}", string(&user["token"])),
+            chat_user,
+            messages: format!("/api/v10/channels/{channel}/messages"),
+            first,
+            registry,
+            proxy,
+            _proxy_runtime: runtime,
+            server,
+        }
+    }
+
+    fn start_standby(&self) -> UpProcess {
+        let second = start_host(self.registry.site.registry, &self.server.url());
+        wait_for_state(&[second.site.graph, second.site.feed], "standby");
+        second
+    }
+
+    fn cut(&self) {
+        self.proxy.set(Stream::Up, Toxic::Cut);
+        self.proxy.set(Stream::Down, Toxic::Cut);
+        let site = &self.first.site;
+        wait_for_state(&[site.graph, site.feed, site.chat], "not ready");
+    }
+
+    /// Writes `text` to each system, without idempotency keys.
+    fn write(&self, site: &Site, text: &str) -> [Response; 3] {
+        [
+            call(site.graph, "PATCH", &self.object, &[], &json!({"set": {"name": text}})),
+            call(site.feed, "POST", "/api/v1/posts", &[&self.feed_user], &json!({"text": text})),
+            call(site.chat, "POST", &self.messages, &[&self.chat_user], &json!({"content": text})),
+        ]
+    }
+
+    fn write_eventually(&self, site: &Site, text: &str) {
+        eventually("all systems accept writes", || self.write(site, text).iter().all(is_success));
+    }
+
+    fn name(&self, site: &Site) -> (Value, bool) {
+        let response = http_get(site.graph, &self.object);
+        (response.json()["fields"]["name"].clone(), response.header("seawall-stale").is_some())
+    }
+}
+
+fn is_success(response: &Response) -> bool {
+    (200..300).contains(&response.status)
+}
+
+#[test]
+fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
+    let hosts = Hosts::start();
+    let first = &hosts.first.site;
+    assert_eq!(hosts.name(first), (json!("old"), false));
+    hosts.cut();
+    hosts.proxy.clear_all();
+    wait_for_state(&[first.graph, first.feed, first.chat], "ready");
+    assert_contains(http_get(first.graph, "/metrics").text(), &["seawall_graph_reigns_total 1\n"]);
+
+    let second = hosts.start_standby();
+    let get = format!("OBJ.GET {}", hosts.object.rsplit('/').next().unwrap());
+    assert_contains(&resp(second.site.graph_resp, &get), &["-LOADING", &first.graph_resp.to_string()]);
+    assert_eq!(hosts.name(&second.site), (json!("old"), false));
+    hosts.cut();
+    hosts.write_eventually(&second.site, "new");
+    assert_eq!(hosts.name(first), (json!("old"), true));
+    assert_contains(&resp(first.graph_resp, &get), &["-LOADING"]);
+    let short = "X-Seawall-Deadline-Ms: 500";
+    let home = request(first.feed, "GET", "/api/v1/home", "localhost", &[&hosts.feed_user, short], b"");
+    assert!(home.status >= 500, "{home:?}");
+    let history = request(first.chat, "GET", &hosts.messages, "localhost", &[&hosts.chat_user, short], b"");
+    assert_eq!(history.header("seawall-stale"), Some("true"), "{history:?}");
+
+    hosts.proxy.clear_all();
+    wait_for_state(&[first.graph, first.feed], "standby");
+    assert_eq!(hosts.name(first), (json!("new"), false));
+    hosts.write_eventually(first, "newer");
+}
+
+#[test]
+fn stopped_leader_is_replaced_and_serves_no_unmarked_read_when_it_continues() {
+    let mut hosts = Hosts::start();
+    let second = hosts.start_standby();
+    assert_eq!(hosts.name(&hosts.first.site), (json!("old"), false));
+    let mut waiting = Connection::open(hosts.first.site.graph).unwrap();
+    hosts.first.process.pause().unwrap();
+    hosts.write_eventually(&second.site, "new");
+    waiting.send("GET", &hosts.object, "", b"").unwrap();
+    hosts.first.process.resume().unwrap();
+    let response = waiting.receive().unwrap();
+    let is_fresh = response.status == 200 && response.header("seawall-stale").is_none();
+    assert!(!is_fresh || response.json()["fields"]["name"] == "new", "{response:?}");
+}
+
+#[test]
+fn sigterm_hands_over_without_a_failed_request() {
+    let mut hosts = Hosts::start();
+    let second = hosts.start_standby();
+    let mut events = Connection::open(second.site.feed).unwrap();
+    events
+        .send("GET", "/api/v1/events", &format!("{}\r\nConnection: close\r\n", hosts.feed_user), b"")
+        .unwrap();
+    let mut start = [0; 12];
+    events.stream.read_exact(&mut start).unwrap();
+    assert_eq!(&start, b"HTTP/1.1 200");
+
+    let (rounds, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let mut first = std::mem::replace(&mut hosts.first, second);
+    let site = &hosts.first.site;
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            while !is_done.load(Ordering::SeqCst) {
+                for response in hosts.write(site, "during") {
+                    // The test's one user may exceed a rate limit.
+                    assert!(is_success(&response) || response.status == 429, "{response:?}");
+                }
+                rounds.fetch_add(1, Ordering::SeqCst);
+                std::thread::sleep(std::time::Duration::from_millis(20));
+            }
+        });
+        let wait_for_rounds = || {
+            let target = rounds.load(Ordering::SeqCst) + 2;
+            eventually("more writes", || load.is_finished() || rounds.load(Ordering::SeqCst) >= target);
+        };
+        wait_for_rounds();
+        first.process.terminate().unwrap();
+        let code = first.wait_exit();
+        wait_for_rounds();
+        is_done.store(true, Ordering::SeqCst);
+        assert_eq!(code, Some(0));
+    });
+    wait_for_state(&[site.graph, site.feed, site.chat], "ready");
+    let mut rest = String::new();
+    events.stream.read_to_string(&mut rest).unwrap();
+    assert_contains(&rest, &["event: here", "\r\n0\r\n\r\n"]);
+}
+
+#[test]
+fn feed_is_ready_only_while_it_can_use_the_graph() {
+    let site = Site::temporary();
+    let (_registry, _feed) = (site.start(&["registry"]), site.up(&["feed"]));
+    eventually("the feed responds", || std::net::TcpStream::connect(site.feed).is_ok());
+    wait_for_state(&[site.feed], "not ready: cannot use the graph: no instance");
+    let mut graph = site.start(&["graph"]);
+    wait_for_state(&[site.feed], "ready");
+    graph.process.kill().unwrap();
+    wait_for_state(&[site.feed], &format!("not ready: cannot use the graph: {}", site.graph_resp));
+    let _graph = site.start(&["graph"]);
+    wait_for_state(&[site.feed], "ready");
+}
