@@ -38,6 +38,7 @@ mod graph_clients;
 mod graph_crash;
 mod harness;
 mod imports;
+mod leadership;
 mod lifecycle;
 mod links_tiers;
 mod load;
