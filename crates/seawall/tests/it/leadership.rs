@@ -43,6 +43,9 @@ fn start_host(registry: SocketAddr, url: &str) -> UpProcess {
         "graph.deadline=30s".to_owned(),
         "feed.deadline=30s".to_owned(),
         "chat.deadline=30s".to_owned(),
+        "chat.rates.global.rate=1000/s".to_owned(),
+        "chat.rates.messages.rate=1000/s".to_owned(),
+        "feed.write_rate.rate=1000/s".to_owned(),
     ];
     let settings = settings.iter().flat_map(|setting| ["--set", setting]);
     let args: Vec<&str> = ["graph", "feed"].into_iter().chain(CHAT_NO_SHEDDING).chain(settings).collect();
@@ -206,8 +209,7 @@ fn sigterm_hands_over_without_a_failed_request() {
         let load = scope.spawn(|| {
             while !is_done.load(Ordering::SeqCst) {
                 for response in hosts.write(site, "during") {
-                    // The test's one user may exceed a rate limit.
-                    assert!(is_success(&response) || response.status == 429, "{response:?}");
+                    assert!(is_success(&response), "{response:?}");
                 }
                 rounds.fetch_add(1, Ordering::SeqCst);
                 std::thread::sleep(std::time::Duration::from_millis(20));
