@@ -10,6 +10,7 @@ use std::time::Duration;
 use http::Method;
 use seawall_policy::{Clock, Rng};
 use serde_json::Value as Json;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -32,9 +33,12 @@ use crate::scenario::{DrillError, RunContext};
 use crate::{Client, Endpoint};
 
 /// Requests per second. Outages are measured by operation, so each needs a few requests per second.
-const LINKS_RATE: f64 = 20.0;
-const ITEMS_RATE: f64 = 8.0;
-const OPERATION_RATE: f64 = 3.0;
+const LINKS_RATE: f64 = 12.0;
+const ITEMS_RATE: f64 = 5.0;
+const OPERATION_RATE: f64 = 2.0;
+/// Requests in flight, in seconds of their rate; further arrivals are skipped. Each timeout costs a new TLS handshake,
+/// so without a limit one stall can keep an unoptimised build overloaded for good.
+const IN_FLIGHT_SECONDS: f64 = 2.0;
 /// Weights of read, create and resend.
 const MIX: [u32; 3] = [50, 45, 5];
 const RESP_WORKERS: usize = 2;
@@ -135,8 +139,10 @@ impl Load {
 
         let journal = Arc::<Journal>::default();
         let mut schedules = Vec::new();
-        let mut start = |system, endpoint: Endpoint, workload: Arc<dyn Workload>, rate| {
-            let recorded = Recorded { system, workload, journal: journal.clone(), clock: ctx.clock.clone() };
+        let mut start = |system, endpoint: Endpoint, workload: Arc<dyn Workload>, rate: f64| {
+            let permits = Semaphore::new((rate * IN_FLIGHT_SECONDS) as usize);
+            let recorded =
+                Recorded { system, workload, permits, journal: journal.clone(), clock: ctx.clock.clone() };
             let schedule = Schedule::constant(rate, LOAD_MAX, rng.next_u64());
             start_schedule(ctx, endpoint, Arc::new(recorded), schedule).map(|running| schedules.push(running))
         };
@@ -222,6 +228,7 @@ async fn start_resp_workers(
 struct Recorded {
     system: System,
     workload: Arc<dyn Workload>,
+    permits: Semaphore,
     journal: Arc<Journal>,
     clock: Arc<dyn Clock>,
 }
@@ -233,6 +240,7 @@ impl Workload for Recorded {
 
     fn call<'a>(&'a self, operation: usize, call: Call, client: &'a mut Client) -> CallFuture<'a> {
         Box::pin(async move {
+            let _permit = self.permits.try_acquire().map_err(|_| Failure::Timeout)?;
             // Resends are too rare to time an outage by.
             let name =
                 Some(self.operations()[operation].name).filter(|name| *name != RESEND).unwrap_or(CREATE);

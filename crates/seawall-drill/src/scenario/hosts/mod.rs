@@ -94,17 +94,20 @@ impl Run<'_> {
         self.seconds(15, 90)
     }
 
-    /// Waits until every system serves steadily, and at least until `min` after the start of the phase.
-    async fn wait_until_serving(&mut self, min: Duration) {
+    /// Waits until every system serves steadily, and at least until `min` after the start of the phase. False on
+    /// timeout.
+    async fn wait_until_serving(&mut self, min: Duration) -> bool {
         let start = self.phases.last().map_or(self.now(), |phase| phase.start);
         sleep((start + min).since(self.now())).await;
         let deadline = start + self.recovery_timeout().max(min);
         while let Some(system) = self.load.journal.unsteady_system(start, self.now()) {
             if self.now() > deadline {
-                return self.note(format!("{} is still not serving steadily", system.name()));
+                self.note(format!("{} is still not serving steadily", system.name()));
+                return false;
             }
             sleep(POLL_INTERVAL).await;
         }
+        true
     }
 
     /// Starts Seawall on a node and waits until all its systems are ready.
@@ -161,8 +164,15 @@ async fn measure(
     let mut run =
         Run { ctx, cluster, load, phases: Vec::new(), events: Vec::new(), repeat: Repeat::new(ctx.seed) };
     let started = run.begin(format!("the load started at {}", ctx.clock.wall()));
-    run.wait_until_serving(run.seconds(2, 10)).await;
-    let outcome = script(&mut run).await;
+    // Failures that precede the first fault would be blamed on it.
+    let outcome = match run.wait_until_serving(run.seconds(2, 10)).await {
+        true => script(&mut run).await,
+        false => {
+            let problem =
+                "even without a fault (is the machine overloaded?), the load did not succeed steadily";
+            Err(DrillError::not_serving(problem, run.recovery_timeout()))
+        }
+    };
     if let Err(error) = &outcome {
         run.note(format!("the drill stopped early: {}", first_and_last_line(&chain(error))));
     }
@@ -171,8 +181,8 @@ async fn measure(
     let Run { mut cluster, load, phases, mut events, mut repeat, .. } = run;
     let stopped = load.stop().await?;
     events.extend(stopped.journal.describe_failures(&phases));
-    for system in System::ALL {
-        // The first phase has no fault.
+    // The first phase has no fault.
+    for system in System::ALL.into_iter().filter(|_| phases.len() > 1) {
         let outages = phases[1..].iter().map(|phase| stopped.journal.outage(system, phase));
         repeat.record(system.outage_measure(), Value::longest(outages));
     }
