@@ -416,7 +416,7 @@ impl DisableArgs {
                 | Mechanism::Validation
                 | Mechanism::Handover => {}
                 // Handled by the scenarios on several hosts.
-                Mechanism::Consistency => {}
+                Mechanism::Consistency | Mechanism::Reconnect => {}
             }
         }
         disabled

@@ -114,7 +114,7 @@ pub enum Mechanism {
     Journal,
     /// The graph does not repair cross-shard writes interrupted by a crash.
     Repair,
-    /// The registry's disks, or PostgreSQL, lose the latest writes in a crash.
+    /// The registry's disks lose the latest writes in a crash.
     Fsync,
     /// Registry nodes take many seconds to start an election.
     Election,
@@ -142,6 +142,8 @@ pub enum Mechanism {
     Handover,
     /// Clients read the registry with `?stale`, and take the responses for fresh.
     Consistency,
+    /// The nodes cannot connect to PostgreSQL for some seconds after its return.
+    Reconnect,
 }
 
 impl fmt::Display for Mechanism {
@@ -166,6 +168,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Validation => "validation",
             Mechanism::Handover => "handover",
             Mechanism::Consistency => "consistency",
+            Mechanism::Reconnect => "reconnect",
         })
     }
 }
@@ -194,10 +197,11 @@ impl FromStr for Mechanism {
             "validation" => Ok(Mechanism::Validation),
             "handover" => Ok(Mechanism::Handover),
             "consistency" => Ok(Mechanism::Consistency),
+            "reconnect" => Ok(Mechanism::Reconnect),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
                      fsync, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     timeout, reload, validation, handover, consistency"
+                     timeout, reload, validation, handover, consistency, reconnect"
             ))),
         }
     }
@@ -451,7 +455,7 @@ mod tests {
         assert!("walls".parse::<Mechanism>().is_err());
         assert_eq!("ladder".parse::<Mechanism>().unwrap(), Mechanism::Degradation);
         let all = "retry cache shed journal repair fsync election spare recovery backup degradation grace bulkhead \
-             balancing timeout reload validation handover consistency";
+             balancing timeout reload validation handover consistency reconnect";
         for name in all.split(' ') {
             assert_eq!(name.parse::<Mechanism>().unwrap().to_string(), name);
         }

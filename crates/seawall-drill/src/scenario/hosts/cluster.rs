@@ -17,9 +17,6 @@ use crate::scenario::{DrillError, Mechanism, RunContext};
 /// Timeout for a process to become ready or to exit. Not a target: it only keeps a broken build from hanging the drill.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// PostgreSQL's settings for `--without fsync`: it keeps acknowledged commits in memory for as long as it can.
-const WITHOUT_FSYNC: &[&str] = &["synchronous_commit=off", "wal_writer_delay=10s"];
-
 /// Dropping it kills every process.
 pub(super) struct Cluster<'a> {
     ctx: &'a RunContext,
@@ -34,9 +31,8 @@ impl<'a> Cluster<'a> {
     /// Starts PostgreSQL and Redis, and writes the nodes' configuration.
     pub(super) fn create(ctx: &'a RunContext, network: &'a Network) -> Result<Cluster<'a>, DrillError> {
         let (nodes, db) = (&network.hosts()[..NODES], &network.hosts()[NODES]);
-        let settings = if ctx.options.without.contains(&Mechanism::Fsync) { WITHOUT_FSYNC } else { &[] };
         let redis = Redis::create(db, &[])?;
-        let postgres = Postgres::create(db, settings)?;
+        let postgres = Postgres::create(db, &[])?;
         let setup = Setup::create(ctx, nodes, &postgres, &redis)?;
         Ok(Cluster { ctx, network, setup, processes: Default::default(), postgres, redis })
     }

@@ -29,10 +29,13 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::informational(FAILED_REQUESTS, "requests", "after the retry on another balancer"),
         audit::ACKNOWLEDGED,
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Fsync), breaks: &[audit::LOST.name] }],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Reconnect), breaks: &[LAST_ERROR] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
+
+/// For `--without reconnect`: longer than the target plus both attempts of a request.
+const RECONNECT_DELAY: Duration = Duration::from_secs(8);
 
 type Stop = fn(&mut Postgres) -> Result<(), RigError>;
 
@@ -50,6 +53,11 @@ async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
         run.cluster.postgres.start()?;
         returns.push(run.phases.len());
         run.begin("PostgreSQL accepts queries".to_owned());
+        if run.ctx.options.without.contains(&Mechanism::Reconnect) {
+            run.cluster.db().silence()?;
+            sleep(RECONNECT_DELAY).await;
+            run.cluster.db().restore()?;
+        }
         run.wait_until_serving(run.seconds(5, 20)).await;
     }
     run.load.drain().await?;

@@ -134,8 +134,6 @@ impl Load {
         let listeners = Arc::new(fixture.listeners.iter().map(listen).collect::<Vec<_>>());
         wait_all_live(&listeners, connecting, ctx.clock.as_ref()).await?;
         let (resp_shared, resp_workers) = start_resp_workers(ctx, cluster, &mut rng).await?;
-        // Without it, `--without fsync` would lose the users too.
-        cluster.postgres.psql("CHECKPOINT")?;
 
         let journal = Arc::<Journal>::default();
         let mut schedules = Vec::new();
