@@ -1,21 +1,18 @@
 //! The heads and bodies of forwarded requests and their responses.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::BoxError;
 use axum::body::{Body, HttpBody};
-use axum::extract::ConnectInfo;
 use axum::response::Response;
 use bytes::BytesMut;
 use futures_util::{FutureExt, StreamExt, stream};
 use http::header::{CONNECTION, CONTENT_TYPE, EXPECT, TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Version};
+use http::{HeaderMap, Version};
+use seawall_net::access::ClientAddr;
 use seawall_net::client::{Payload, ResponseBody};
 use seawall_net::problem::Problem;
-
-use crate::peers::X_FORWARDED_FOR;
 
 /// A request body up to this size is kept, so that it can be sent to another leader. A larger one is streamed.
 const BUFFERED_MAX: usize = 1 << 20;
@@ -48,20 +45,15 @@ pub(super) fn put_back(payload: &mut Payload, unread: Body) {
     }
 }
 
-/// The caller's head, without hop-by-hop headers and with the caller's address appended to `X-Forwarded-For`.
+/// The caller's head, without hop-by-hop headers and with the real client in `X-Forwarded-For`.
 pub(super) fn forwarded_head(original: &Parts) -> Parts {
     let mut head = original.clone();
     head.version = Version::HTTP_11;
     head.extensions.clear();
     remove_hop_by_hop(&mut head.headers);
     head.headers.remove(EXPECT);
-    if let Some(ConnectInfo(caller)) = original.extensions.get::<ConnectInfo<SocketAddr>>() {
-        let caller = caller.ip().to_canonical().to_string();
-        let earlier = head.headers.get_all(X_FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
-        let addresses = earlier.chain([caller.as_bytes()]).collect::<Vec<_>>().join(&b", "[..]);
-        if let Ok(addresses) = HeaderValue::from_bytes(&addresses) {
-            head.headers.insert(X_FORWARDED_FOR, addresses);
-        }
+    if let Some(client) = original.extensions.get::<ClientAddr>() {
+        client.write_headers(&mut head.headers);
     }
     head
 }

@@ -64,7 +64,7 @@ async fn standby_forwards_credentials_client_addresses_and_bodies_once() {
         let post = Request::post("/").header("host", "test").header("authorization", "Bearer secret");
         let post = post.header("x-forwarded-for", "192.0.2.1").body(vec![b'x'; size].into()).unwrap();
         let response = client.call(standby, post, HANG, 1024).await.unwrap();
-        assert_eq!(response.body(), &format!("a|Bearer secret|192.0.2.1, 127.0.0.1|{size}"));
+        assert_eq!(response.body(), &format!("a|Bearer secret|192.0.2.1|{size}"));
     }
     let again = request(standby, "GET", "/", "Seawall-Forwarded: true\r\n", b"").await;
     assert_eq!((again.status, &*again.error_code()), (503, "standby"));

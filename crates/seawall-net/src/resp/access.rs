@@ -8,7 +8,7 @@ use super::encoder::Reply;
 use crate::access::{Level, Resource, Token, TokenError, TokenFile, Tokens};
 use crate::auth;
 use crate::host::Host;
-use crate::listeners::WriteAccess;
+use crate::listeners::{Listeners, WriteAccess};
 
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -18,7 +18,7 @@ pub(super) struct PortAccess {
     system: &'static str,
     tokens: Arc<Tokens>,
     is_exposed: bool,
-    anonymous_reads: bool,
+    listeners: Listeners,
 }
 
 /// Who a connection is, and what it may do.
@@ -43,23 +43,26 @@ impl PortAccess {
             _ => host.node().tokens.clone(),
         };
         let is_exposed = matches!(writes, WriteAccess::Token(_));
-        PortAccess { system, tokens, is_exposed, anonymous_reads: host.node().anonymous_reads }
+        PortAccess { system, tokens, is_exposed, listeners: host.listeners.clone() }
     }
 
     /// Whether every client may do everything. Without anonymous reads, a loopback port needs tokens too, because
     /// RESP does not show that a client came through a proxy.
     pub(super) fn is_open(&self) -> bool {
-        !self.is_exposed && (self.anonymous_reads || self.tokens.is_empty())
+        !self.is_exposed && (self.listeners.anonymous_reads() || self.tokens.is_empty())
     }
 
     /// The level for listing other clients.
     pub(super) fn client_list_level(&self) -> Level {
-        if self.anonymous_reads { Level::Read } else { Level::Admin }
+        if self.listeners.anonymous_reads() { Level::Read } else { Level::Admin }
     }
 
     pub(super) fn anonymous(&self) -> Identity {
-        let level =
-            if self.is_open() { Some(Level::Admin) } else { self.anonymous_reads.then_some(Level::Read) };
+        let level = if self.is_open() {
+            Some(Level::Admin)
+        } else {
+            self.listeners.anonymous_reads().then_some(Level::Read)
+        };
         Identity { token: None, level, refusal: None }
     }
 

@@ -128,6 +128,10 @@ fn config_keys_in_messages_and_docs_exist() {
     for section in ["listener", "certificate", "pool", "acme"] {
         config["balancer"][section] = Value::Array(Vec::new());
     }
+    // A pool's messages name the keys of its own `tls` table, and get the pool's name in front later.
+    for key in ["server_name", "insecure_skip_verify"] {
+        config["tls"][key] = Value::Bool(true);
+    }
     let mut files = tree(&root.join("docs"));
     files.extend([root.join("README.md"), root.join("seawall.toml")]);
     for package in fs::read_dir(root.join("crates")).unwrap() {

@@ -18,7 +18,6 @@ use seawall_feed::api::{NewPost, NewUser, ReactRequest, SignUpResponse};
 use seawall_feed::model::{Item, Reaction};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
-use seawall_net::transport::Connector;
 use seawall_policy::{Clock, Rng};
 use serde::Serialize;
 use serde_json::Value;
@@ -59,6 +58,7 @@ pub(super) async fn run(feed: &FeedClient, args: &LoadArgs) -> Result<(), Failur
     let clock = Arc::new(SystemClock::new());
     let (_, target) = feed.api.server.connect().await?;
     let workload = FeedWorkload::set_up(feed, target, args, clock.wall().0).await?;
+    let target = seawall_drill::Endpoint::new(target, feed.api.server.connector.clone());
     let plan = Plan { schedule, target, in_flight_max: IN_FLIGHT, connect_timeout: REQUEST_TIMEOUT };
     let report = load::run(&plan, Arc::new(workload), clock, Stop::never()).await;
     feed.api.print(&report, || report.table().trim_end().to_owned())
@@ -74,7 +74,6 @@ struct SimulatedUser {
 struct FeedWorkload {
     /// All prepared requests, grouped by operation.
     requests: [Vec<RepeatedRequest>; OPERATIONS.len()],
-    connector: Connector,
 }
 
 impl FeedWorkload {
@@ -137,10 +136,7 @@ impl FeedWorkload {
                 &Value::Null,
             )?);
         }
-        Ok(FeedWorkload {
-            requests: [home, posts, reactions, shares],
-            connector: feed.api.server.connector.clone(),
-        })
+        Ok(FeedWorkload { requests: [home, posts, reactions, shares] })
     }
 }
 
@@ -186,10 +182,6 @@ impl Workload for FeedWorkload {
             Operation { name, weight: if requests.is_empty() { 0 } else { weight } }
         };
         OPERATIONS.iter().zip(&self.requests).map(operation).collect()
-    }
-
-    fn connector(&self) -> Connector {
-        self.connector.clone()
     }
 
     fn call<'a>(&'a self, operation: usize, mut call: Call, client: &'a mut Client) -> CallFuture<'a> {

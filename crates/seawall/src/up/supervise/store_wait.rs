@@ -9,6 +9,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use http::Method;
+use seawall_net::access::Requirement;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::{Endpoint, Fault, Host, State, chain};
 use seawall_net::listener_config::ListenerConfig;
@@ -102,7 +104,7 @@ impl SystemStore {
         // Its own tasks, so that stopping it does not stop the system.
         let host = Host { tasks: Tasks::new(Handle::current()), ..host.clone() };
         let server = Server {
-            exchange: Arc::new(Unavailable),
+            exchange: Arc::new(Unavailable(self.system)),
             general: Default::default(),
             admission: self.listener.admission(&host),
             limits: self.listener.limits(),
@@ -110,7 +112,12 @@ impl SystemStore {
         };
         let report = async {
             drop(state_changes.wait_for(|state| *state != State::Starting(OPENING)).await);
-            on_waiting(Endpoint { what, addr, try_it: format!("curl http://{addr}/-/ready") }).await;
+            on_waiting(Endpoint {
+                what,
+                addr,
+                try_it: format!("curl {}://{addr}/-/ready", host.node().scheme()),
+            })
+            .await;
             std::future::pending::<Infallible>().await
         };
         let open_then_stop = async {
@@ -170,10 +177,19 @@ fn intern(cause: String) -> &'static str {
 }
 
 /// Refuses every request.
-struct Unavailable;
+struct Unavailable(System);
 
 impl Exchange for Unavailable {
     type Held = Infallible;
+
+    fn system(&self) -> &'static str {
+        self.0.name()
+    }
+
+    /// The refusal reveals nothing, and a client should hear "try again" whatever its token.
+    fn requirement(&self, _: &Method, _: &str) -> Requirement {
+        Requirement::Public
+    }
 
     fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> Next<Infallible> {
         Next::Refuse(Problem::unavailable("the system is waiting for its store").retry_after(1))
