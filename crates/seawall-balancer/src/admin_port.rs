@@ -13,7 +13,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use http::header::CONNECTION;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use seawall_net::access::{Level, Requirement};
 use seawall_net::admission::Admission;
 use seawall_net::exchange::{self, Exchange, Finish, Head, InlineResponse, Step, Upstream};
@@ -44,9 +44,13 @@ struct Endpoints {
 }
 
 impl Endpoints {
-    fn handle(&self, method: &Method, path: &str) -> Option<Response> {
-        let response = self.running.handle(method, path)?;
-        if self.tasks.is_stopping() { self.stopping.handle(method, path) } else { Some(response) }
+    fn handle(&self, method: &Method, path: &str, headers: &HeaderMap) -> Option<Response> {
+        let response = self.running.handle_request(method, path, headers)?;
+        if self.tasks.is_stopping() {
+            self.stopping.handle_request(method, path, headers)
+        } else {
+            Some(response)
+        }
     }
 }
 
@@ -81,12 +85,12 @@ impl Exchange for Endpoints {
 
     /// The operational endpoints stay available when the port is at its limit.
     fn refused(&self, head: &Head<'_>, problem: Problem) -> Response {
-        self.handle(head.method, head.path).unwrap_or_else(|| problem.into_response())
+        self.handle(head.method, head.path, head.headers).unwrap_or_else(|| problem.into_response())
     }
 }
 
 async fn respond(State(endpoints): State<Arc<Endpoints>>, request: Request, next: Next) -> Response {
-    let mut response = match endpoints.handle(request.method(), request.uri().path()) {
+    let mut response = match endpoints.handle(request.method(), request.uri().path(), request.headers()) {
         Some(response) => response,
         // A change to this process would be acknowledged and lost.
         None if endpoints.tasks.is_stopping() && !request.method().is_safe() => {

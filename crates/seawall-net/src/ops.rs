@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::IntoResponse;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -90,12 +90,11 @@ impl Ops {
     }
 
     /// Like [`Ops::handle`], but as Prometheus's own clients do, sends OpenMetrics only on request.
-    pub(crate) fn handle_request<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+    #[must_use]
+    pub fn handle_request(&self, method: &Method, path: &str, headers: &HeaderMap) -> Option<Response<Body>> {
         let accepts =
             |value: &HeaderValue| value.to_str().is_ok_and(|list| list.contains("openmetrics-text"));
-        self.respond(request.method(), request.uri().path(), || {
-            request.headers().get_all(ACCEPT).iter().any(accepts)
-        })
+        self.respond(method, path, || headers.get_all(ACCEPT).iter().any(accepts))
     }
 
     fn respond(

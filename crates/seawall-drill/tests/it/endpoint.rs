@@ -74,8 +74,8 @@ async fn https_sends_host_and_token_and_verifies_the_certificate() {
         head.contains("host: links.test\r\n") && head.contains("authorization: Bearer s3cret\r\n"),
         "{head}"
     );
-    assert!(request("other.test", &own).await.unwrap_err().contains("not valid for name"));
-    assert!(request("links.test", &foreign).await.unwrap_err().contains("invalid peer certificate"));
+    assert!(request("other.test", &own).await.unwrap_err().contains("not valid for the host name"));
+    assert!(request("links.test", &foreign).await.unwrap_err().contains("from an unknown CA"));
 }
 
 #[tokio::test]

@@ -289,7 +289,9 @@ impl<E: Exchange> Port<E> {
             |response| if is_summary { summarize_readiness(response, exchange.system()) } else { response };
         // The operational endpoints stay available when everything else is shed.
         let ops = self.server.ops.as_ref();
-        if let Some(mut response) = ops.and_then(|o| o.handle_request(&request)) {
+        if let Some(mut response) =
+            ops.and_then(|o| o.handle_request(request.method(), request.uri().path(), request.headers()))
+        {
             response.extensions_mut().insert(Untimed);
             return Ok(redact(response));
         }

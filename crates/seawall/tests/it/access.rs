@@ -190,7 +190,7 @@ fn string_literals(source: &str) -> Vec<&str> {
 /// `section.name`, unless it is a file name, a host name, a command or a format string.
 fn looks_like_a_key(word: &str, config: &Value) -> bool {
     const NOT_KEYS: &str =
-        "md rs db toml json jsonl ndjson csv tsv txt js css log new html localhost example stdout stderr";
+        "md rs db toml json jsonl ndjson csv tsv txt js css log new html localhost example stdout stderr pem";
     const RESP_COMMANDS: [&str; 3] = ["graph.changes", "graph.ids", "graph.version"];
     let Some((section, _)) = word.split_once('.') else { return false };
     config[section].is_object()

@@ -70,11 +70,11 @@ fn status_shows_every_host_including_those_that_are_down() {
             == json!(["10.0.0.1:7010", "10.0.0.2:7010", "10.0.0.3:7010", "10.0.0.4:7011"])
     });
     stdout_of(&seawall("cluster add --dir out 10.0.0.9"));
-    let shared = curl("https://registry.test:8443/v1/kv/seawall/tokens/host-10.0.0.9?raw");
-    assert!(
-        std::fs::read_to_string(operator.dir().join("out/10.0.0.9/tokens.jsonl")).unwrap().ends_with(&shared)
-    );
-    assert_contains(&shared, &["sha256"]);
+    let tokens = std::fs::read_to_string(operator.dir().join("out/10.0.0.9/tokens.jsonl")).unwrap();
+    let added: Value = serde_json::from_str(tokens.lines().last().unwrap()).unwrap();
+    let key = format!("seawall/tokens/{}", added["sha256"].as_str().unwrap());
+    let shared = curl(&format!("https://registry.test:8443/v1/kv/{key}?raw"));
+    assert!(tokens.ends_with(&shared) && shared.contains("host-10.0.0.9"), "{shared}");
 
     c.silence().unwrap();
     eventually("the silent host is shown as failed", || {

@@ -206,6 +206,8 @@ fn cluster_by_name_serves_through_silence_stop_and_shutdown() {
 
     fs::write(edge.dir().join("own-token"), "not-a-known-token").unwrap();
     eventually("the replaced token is presented and refused", || {
-        fs::read_to_string(edge.dir().join("balancer-links.stderr")).unwrap().contains("returned 401")
+        fs::read_to_string(edge.dir().join("balancer-links.stderr"))
+            .unwrap()
+            .contains("the token is not known")
     });
 }

@@ -43,7 +43,7 @@ for host in sw{1,2,3,4}.example.org; do
     ssh root@$host seawall config show --config /etc/seawall/seawall.toml
 done
 [ "$(curl --cacert cluster/ca.pem --silent --output /dev/null --write-out '%{http_code}' \
-    https://registry.example.org:8443/v1/kv/note)" = 401 ]
+    https://registry.example.org:8443/v1/kv/note)" = 403 ]
 
 # The capture's negative control: a request without TLS, which the balancer refuses.
 curl --silent --output /dev/null "http://links.example.org:8443/$IN_CLEAR"

@@ -94,7 +94,9 @@ impl Secured {
             ["--config", file.to_str().unwrap(), "--set", &tokens, "--set", "chat.degradation=chat-manual"];
         let up = site.up(&[&common, args].concat());
 
-        let options = ClientOptions { ca_file: Some(node.ca_file), ..ClientOptions::default() };
+        // The client is a peer, which must gain it no scope.
+        let identity = Some((node.cert_file, node.key_file));
+        let options = ClientOptions { ca_file: Some(node.ca_file), identity, ..ClientOptions::default() };
         let connector = Connector::tls(client_config(&options).unwrap(), "localhost".try_into().unwrap());
         let host = seawall_testkit::host("test");
         let client = Client::with_connector(host.clock.clone(), host.tasks.clone(), connector);

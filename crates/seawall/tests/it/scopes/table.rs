@@ -73,7 +73,8 @@ async fn served_routes(secured: &Secured, port: &str, addr: SocketAddr) -> BTree
     let mut routes = BTreeSet::new();
     match port {
         "registry" => {
-            routes.extend(seawall_registry::api::route::routes().map(|(m, path)| format!("{m} {path}")))
+            routes.extend(seawall_registry::api::route::routes().map(|(m, path)| format!("{m} {path}")));
+            routes.insert("GET /-/tokens".to_owned());
         }
         "chat" => {
             routes.extend(seawall_chat::api::routes().iter().map(|(m, path)| format!("{m} /api/v10{path}")))
@@ -162,6 +163,10 @@ fn is_expected(
     let wants_user = (status == 401 && !body.contains("scope"))
         || response.headers().get("location").is_some_and(|to| to == "/login");
     let own = |level: &str| format!("{}:{level}", system(port));
+    if !is_direct && (requirement == "internal" || port == "ranker") {
+        let level = if port == "ranker" { requirement } else { "admin" };
+        return is_refused(needs(&own(level)).unwrap_or((403, vec!["peers_only".to_owned()])));
+    }
     match requirement {
         "public" => is_served,
         "ready" => is_served && body.contains("restarts") == (is_direct || needs(&own("metrics")).is_none()),
@@ -174,10 +179,7 @@ fn is_expected(
                 wants_user
             }
         }
-        "internal" => match needs(&own("admin")).filter(|_| !is_direct) {
-            Some(refusal) => is_refused(refusal),
-            None => matches!(status, 400 | 401) && !body.contains("scope"),
-        },
+        "internal" => matches!(status, 400 | 401) && !body.contains("scope"),
         "all:admin" => needs(requirement).map_or(is_served, is_refused),
         level => needs(&own(level)).map_or(is_served, is_refused),
     }
