@@ -66,7 +66,9 @@ impl Model {
                 *in_flight += 1;
                 false
             }
-            Phase::HalfOpen { .. } if now < Mono(self.latest) + self.policy.open.for_ => return None,
+            Phase::HalfOpen { .. } if now < Mono(self.latest) + probe_timeout(&self.policy.open) => {
+                return None;
+            }
             Phase::HalfOpen { .. } => true,
         };
         self.latest = now.0;
@@ -169,6 +171,11 @@ fn rule() -> impl Strategy<Value = Trip> {
             .prop_map(|(ms, (ratio, min))| Trip::Slow { slow: Duration::from_millis(ms), ratio, min }),
         1 => Just(Trip::External),
     ]
+}
+
+/// One open period, but 5 s where `open.max` allows.
+fn probe_timeout(open: &Open) -> Duration {
+    Duration::from_secs(5).clamp(open.for_, open.max)
 }
 
 fn policy() -> impl Strategy<Value = Policy> {
