@@ -42,6 +42,7 @@ impl Service {
             let position = storage.position(shard).await;
             positions.push(position.map_err(|e| {
                 Fault::because("cannot read the chat database; check whether its file is locked", e)
+                    .and_transient()
             })?);
         }
         let degradation = shedding.degradation.clone();

@@ -192,7 +192,11 @@ async fn open_leader(
     let set: ShardSet = set.map_err(|e| Fault::because("cannot open the graph", e))?;
     let storage = Storage::new(set, host.clock.clone());
     let schema = leader::choose_schema(&storage, file?).await;
-    let schema = schema.map_err(|e| Fault::because("cannot use the schema of the graph", e))?;
+    let schema = schema.map_err(|error| {
+        let is_transient = matches!(error, leader::SchemaError::Store(_));
+        let fault = Fault::because("cannot use the schema of the graph", error);
+        if is_transient { fault.and_transient() } else { fault }
+    })?;
     let leader = Arc::new(Leader::new(config, storage, schema, degradation.clone(), host, metrics.clone()));
     leader::start_election(&leader, address, host).await?;
     leader.start(host);

@@ -173,8 +173,9 @@ fn cache_settings(config: &Config, secret: &[u8; 16]) -> Settings {
 
 fn storage_fault(error: &StorageError) -> Fault {
     Fault::new(format!(
-        "cannot read or write the link store ({error:?}); check for a full disk or a locked file"
+        "cannot read or write the link store ({error:?}); check for a full disk, a locked file or an overloaded database"
     ))
+    .and_transient()
 }
 
 fn endpoint(scheme: &str, addr: SocketAddr) -> Endpoint {

@@ -154,6 +154,7 @@ pub struct Drained {
 pub struct Fault {
     message: String,
     is_final: bool,
+    is_transient: bool,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -161,7 +162,7 @@ impl Fault {
     /// A fault without a source error.
     #[must_use]
     pub fn new(message: impl Into<String>) -> Fault {
-        Fault { message: message.into(), is_final: false, source: None }
+        Fault { message: message.into(), is_final: false, is_transient: false, source: None }
     }
 
     /// A fault caused by `source`.
@@ -170,7 +171,7 @@ impl Fault {
         message: impl Into<String>,
         source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
     ) -> Fault {
-        Fault { message: message.into(), is_final: false, source: Some(source.into()) }
+        Fault { message: message.into(), is_final: false, is_transient: false, source: Some(source.into()) }
     }
 
     /// Marks the fault as final, so that the system is not restarted. Use it when another process has taken
@@ -179,6 +180,19 @@ impl Fault {
     pub fn and_final(mut self) -> Fault {
         self.is_final = true;
         self
+    }
+
+    /// Marks the fault as one that another attempt may not meet, such as a timeout of the database.
+    #[must_use]
+    pub fn and_transient(mut self) -> Fault {
+        self.is_transient = true;
+        self
+    }
+
+    /// Whether another attempt may succeed.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        self.is_transient
     }
 
     /// Whether the system must not be restarted.

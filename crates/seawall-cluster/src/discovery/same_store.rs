@@ -48,7 +48,7 @@ impl Discovery {
         mut state: watch::Receiver<State>,
     ) -> Result<(Discovery, watch::Receiver<State>), Fault> {
         let (host, registries) = (&self.inner.host, self.registries().clone());
-        let id = store_id(set, host).await?;
+        let id = store_id(set, host).await.map_err(Fault::and_transient)?;
         let (verdict, mut is_admitted) = watch::channel(None);
         let guard = Arc::new(StoreGuard { id: id.clone(), is_admitted: is_admitted.clone() });
         let (service, tasks) = (service.to_owned(), host.tasks.clone());

@@ -44,7 +44,7 @@ pub(crate) use self::lease::start_election;
 use self::locks::StripedLocks;
 use self::permits::ReadPermits;
 use self::schema::CurrentSchema;
-pub(crate) use self::schema::choose as choose_schema;
+pub(crate) use self::schema::{SchemaError, choose as choose_schema};
 use self::writes::CROSS_SHARD_MAX;
 use crate::cache::{Cache, CacheUsage};
 use crate::call::{AssocType, Edge, GraphError, Key, Object, Version, WriteRequest};

@@ -27,6 +27,9 @@ use store_wait::SystemStore;
 /// If a runtime takes longer than this to shut down, it is considered stuck and the process exits.
 pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
+/// Retries of a first start that failed on the database. With the back-off they span over a minute.
+const START_RETRIES_MAX: u64 = 6;
+
 /// Resources shared by all systems in the process.
 pub(super) struct Shared {
     pub(super) clock: Arc<dyn Clock>,
@@ -114,7 +117,7 @@ impl Supervisor {
                     tracing::info!(system = self.system.name(), connections_cut = left, "stopped");
                     return self.notify(Event::Stopped(self.system));
                 }
-                End::Failed(fault) if !has_started || fault.is_final() => {
+                End::Failed(fault) if fault.is_final() || !(has_started || self.may_retry_start(&fault)) => {
                     return self.notify(Event::StartFailed(self.system, chain(&fault)));
                 }
                 End::Failed(fault) => format!("failed: {}", chain(&fault)),
@@ -128,6 +131,14 @@ impl Supervisor {
                 return self.notify(Event::Stopped(self.system));
             }
         }
+    }
+
+    /// A database server is slow when several hosts start at once, and giving up would also stop this process's
+    /// registry and balancer. A local file that fails once will fail again.
+    fn may_retry_start(&self, fault: &Fault) -> bool {
+        fault.is_transient()
+            && !self.live_config.borrow().store.url.is_empty()
+            && self.history.record().restarts < START_RETRIES_MAX
     }
 
     fn runtime(&self) -> io::Result<Runtime> {

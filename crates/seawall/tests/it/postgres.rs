@@ -226,6 +226,21 @@ fn systems_wait_for_an_absent_database() {
 }
 
 #[test]
+fn start_is_retried_after_a_query_fails() {
+    let (server, setting) = server();
+    let site = Site::temporary();
+    drop(site.start(&["links", "--set", &setting]));
+    let schema = server.psql(b"SELECT schemaname FROM pg_tables WHERE tablename = 'links'").unwrap();
+    let rename =
+        |from, to| server.psql(format!("ALTER TABLE {}.{from} RENAME TO {to}", schema.trim()).as_bytes());
+    rename("links_secret", "hidden").unwrap();
+    let mut up = site.up(&["links", "--set", &setting]);
+    eventually("the first start has failed", || up.log().contains("restarting after a pause"));
+    rename("hidden", "links_secret").unwrap();
+    up.wait_ready(&[site.links]);
+}
+
+#[test]
 fn sigterm_stops_a_process_that_waits_for_the_registry() {
     let (_servers, settings) = two_servers();
     let site = Site::temporary();
