@@ -36,7 +36,7 @@ impl Authority {
         let mut params = params(&format!("Seawall test CA {}", NEXT_ID.fetch_add(1, Ordering::Relaxed)), &[]);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().expect("generate a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("generate a key");
         let ca_file = dir.path().join("ca.pem");
         std::fs::write(&ca_file, params.self_signed(&key).expect("sign the CA").pem()).expect("write the CA");
         Authority { dir, ca_file, issuer: Issuer::new(params, key) }
@@ -75,7 +75,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().expect("generate a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("generate a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("sign the certificate");
         let stem = self.dir.path().join(NEXT_ID.fetch_add(1, Ordering::Relaxed).to_string());
         let issued = Issued { cert: stem.with_extension("crt"), key: stem.with_extension("key") };

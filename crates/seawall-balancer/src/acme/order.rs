@@ -92,8 +92,12 @@ impl Issuer {
         if status != OrderStatus::Ready {
             return Err(rejection(&mut order).await?.into());
         }
-        let key = order.finalize().await?;
-        let pem = (key + order.poll_certificate(&POLLING).await?.as_str()).into_bytes();
+        // `Order::finalize` would choose P-384, which makes every handshake many times as expensive.
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let mut params = rcgen::CertificateParams::new([domain.to_owned()])?;
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        order.finalize_csr(params.serialize_request(&key)?.der()).await?;
+        let pem = (key.serialize_pem() + order.poll_certificate(&POLLING).await?.as_str()).into_bytes();
         let certificate = parse(domain, &pem)?;
         // Not a failure of the order: repeating it would only use up the CA's limit of certificates.
         if let Err(error) = self.store.write(&format!("{domain}.pem"), pem).await {

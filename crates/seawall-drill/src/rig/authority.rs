@@ -31,7 +31,7 @@ impl Authority {
         let mut params = params("Seawall rig CA", &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let pem = params.self_signed(&key)?.pem();
         fs::write(ca_file, pem).map_err(RigError::io(format!("write {}", ca_file.display())))?;
         Ok(Authority { ca_file: ca_file.to_owned(), issuer: Issuer::new(params, key) })
@@ -47,7 +47,7 @@ impl Authority {
         let mut params = params(names.first().copied().unwrap_or_default(), names)?;
         params.use_authority_key_identifier_extension = true;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         let files = Certificate { cert_file: dir.join("server.crt"), key_file: dir.join("server.key") };
         for (path, pem) in [(&files.cert_file, certificate.pem()), (&files.key_file, key.serialize_pem())] {

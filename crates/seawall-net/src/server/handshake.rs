@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use http::StatusCode;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
@@ -36,6 +36,10 @@ pub(super) async fn accept(mut tcp: TcpStream, tls: &NodeTls) -> io::Result<(Str
         tcp.shutdown().await?;
         tokio::io::copy(&mut tcp.take(DISCARD_MAX), &mut tokio::io::sink()).await?;
         return Err(io::Error::other("the client does not speak TLS"));
+    }
+    // Under overload the queue fills with clients that have given up. Their handshakes would keep it full.
+    if tcp.ready(Interest::READABLE).await?.is_read_closed() {
+        return Err(io::Error::other("the client closed the connection before the handshake"));
     }
     let stream = TlsAcceptor::from(tls.server()).accept(tcp).await.map_err(explain)?;
     let is_peer = tls.is_peer(stream.get_ref().1);

@@ -17,8 +17,8 @@ mod verify;
 
 use std::sync::{Arc, LazyLock};
 
-use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
+use rustls::{CipherSuite, NamedGroup};
 
 pub use certificate::Certificate;
 pub use client::{ClientOptions, client_config};
@@ -32,7 +32,8 @@ pub use tickets::TicketKeys;
 pub use verify::explain;
 
 /// ring's algorithms with AES-128-GCM first: it has fewer rounds than AES-256, and its key schedule uses
-/// SHA-256, which CPUs accelerate, instead of SHA-384.
+/// SHA-256, which CPUs accelerate, instead of SHA-384. X25519 comes first too, because a client's first key share
+/// decides the exchange, and ring's P-384 is portable code that takes many times as long.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let preferred = [
         CipherSuite::TLS13_AES_128_GCM_SHA256,
@@ -42,5 +43,19 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds without further tools")]
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| !preferred.contains(&suite.suite()));
+    provider
+        .kx_groups
+        .sort_by_key(|group| (group.name() != NamedGroup::X25519, group.name() == NamedGroup::secp384r1));
     Arc::new(provider)
 });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cheapest_key_exchange_is_offered_first() {
+        let groups: Vec<_> = PROVIDER.kx_groups.iter().map(|group| group.name()).collect();
+        assert_eq!(groups, [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1]);
+    }
+}

@@ -120,6 +120,15 @@ fn each_secret_is_private_and_only_where_it_is_needed() {
 }
 
 #[test]
+fn keys_are_p256() {
+    let operator = Operator::with_cluster();
+    for file in ["ca.pem", "192.0.2.1/node.pem", "192.0.2.1/balancer.pem"] {
+        let text = stdout_of(&operator.run("openssl", &format!("x509 -noout -text -in out/{file}")));
+        assert_contains(&text, &["NIST CURVE: P-256"]);
+    }
+}
+
+#[test]
 fn openssl_accepts_the_certificates_for_their_names_and_uses_only() {
     let operator = Operator::with_cluster();
     let peer = format!("-verify_hostname {PEER_NAME}");

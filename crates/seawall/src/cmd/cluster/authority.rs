@@ -1,4 +1,5 @@
-//! The cluster's certificate authority. All keys are ECDSA P-256.
+//! The cluster's certificate authority. All keys are ECDSA P-256: rcgen's default, P-384, makes a handshake
+//! many times as expensive.
 
 use std::path::Path;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub(super) struct Authority {
 impl Authority {
     /// Creates a CA in `dir`, whose certificates are valid for `days`.
     pub(super) fn create(dir: &Path, days: u32) -> Result<Authority, Failure> {
-        let key = KeyPair::generate().map_err(Failure::internal)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Failure::internal)?;
         let (mut params, now) = (ca_params(&key), now());
         set_validity(&mut params, now, now + DAY * CA_DAYS);
         directory::write_public(
@@ -88,7 +89,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages.to_vec();
         set_validity(&mut params, self.now, self.expiry);
-        let key = KeyPair::generate().map_err(Failure::internal)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Failure::internal)?;
         Ok(params.signed_by(&key, &self.issuer).map_err(Failure::internal)?.pem() + &key.serialize_pem())
     }
 }
