@@ -370,6 +370,12 @@ impl Shard {
         self.core().standbys.is_some()
     }
 
+    /// Whether the shard was opened from a SQLite file.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.core().file.is_some()
+    }
+
     /// The shard's index in its set, from 0.
     #[must_use]
     pub fn index(&self) -> u32 {
