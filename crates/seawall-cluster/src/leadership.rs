@@ -184,7 +184,23 @@ impl Leadership {
     }
 
     pub(crate) fn hold_until(&self, until: Mono) {
-        self.0.held_until.store(until.0, Ordering::Release);
+        self.0.held_until.fetch_max(until.0, Ordering::AcqRel);
+    }
+
+    /// When the lease ends or ended; `None` outside a term.
+    pub(crate) fn held_until(&self) -> Option<Mono> {
+        Some(Mono(self.0.held_until.load(Ordering::Acquire))).filter(|until| until.0 != 0)
+    }
+
+    /// Like [`Leadership::hold_until`], but does nothing outside a term.
+    pub(crate) fn extend_term(&self, until: Mono) {
+        let extend = |held: u64| (held != 0).then_some(held.max(until.0));
+        _ = self.0.held_until.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
+        self.publish();
+    }
+
+    pub(crate) fn end_term(&self) {
+        self.0.held_until.store(0, Ordering::Release);
     }
 
     /// Sets the role. With `until`, the store has confirmed it.

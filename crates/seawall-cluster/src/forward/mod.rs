@@ -8,6 +8,9 @@
 //!
 //! A request is forwarded at most once. A process that receives a forwarded request and does not lead returns it to
 //! the sender unprocessed, which then looks for the leader again.
+//!
+//! A leader may close the connection or fall silent after a write was sent, also during an orderly hand-over. The write
+//! can be sent to the next leader only if it is idempotent, so the standby gives it an idempotency key if it has none.
 
 mod message;
 
@@ -23,9 +26,9 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method};
 use seawall_net::client::{Client, Payload};
 use seawall_net::host::{Host, chain};
-use seawall_net::idempotency;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
+use seawall_net::{idempotency, random};
 use seawall_policy::Clock;
 use seawall_policy::deadline::{self, Deadline};
 use tokio::sync::{Semaphore, watch};
@@ -40,6 +43,8 @@ pub const STALE: HeaderName = HeaderName::from_static("seawall-stale");
 const FORWARDED: HeaderName = HeaderName::from_static("seawall-forwarded");
 /// Marks the refusal of a forwarded request.
 const NOT_LEADER: HeaderName = HeaderName::from_static("seawall-not-leader");
+/// The code of an error after which nothing was written, because this process does not lead.
+const STANDBY: &str = "standby";
 
 /// Requests that wait for a leader. Each keeps its admission permit, so this leaves some for stale reads.
 const HELD_MAX: usize = 1_024;
@@ -59,6 +64,7 @@ pub struct Forwarder {
     tasks: Tasks,
     held: Semaphore,
     may_be_stale: fn(&Method, &str) -> bool,
+    accepts_key: fn(&str) -> bool,
 }
 
 /// Why an attempt to forward produced no response.
@@ -78,6 +84,7 @@ impl Forwarder {
             tasks: host.tasks.clone(),
             held: Semaphore::new(HELD_MAX),
             may_be_stale: |_, _| false,
+            accepts_key: |_| false,
         }
     }
 
@@ -86,6 +93,13 @@ impl Forwarder {
     #[must_use]
     pub fn with_stale_reads(self, is_read: fn(&Method, &str) -> bool) -> Forwarder {
         Forwarder { may_be_stale: is_read, ..self }
+    }
+
+    /// Adds an idempotency key to forwarded writes that need one. `accepts_key` says for which paths a request with
+    /// a key may be repeated.
+    #[must_use]
+    pub fn with_generated_keys(self, accepts_key: fn(&str) -> bool) -> Forwarder {
+        Forwarder { accepts_key, ..self }
     }
 
     /// Counts every one of the system's `instances` but the one at `own` as a standby to hand over to.
@@ -126,6 +140,20 @@ impl Forwarder {
         let mut response = next.clone().run(request).await;
         response.headers_mut().insert(STALE, HeaderValue::from_static("true"));
         Ok(response)
+    }
+
+    /// Adds an idempotency key if the request needs and accepts one. Returns whether it did.
+    fn add_key(&self, request: &mut Request) -> bool {
+        let is_needed =
+            !request.method().is_idempotent() && !request.headers().contains_key(idempotency::KEY);
+        if is_needed
+            && (self.accepts_key)(request.uri().path())
+            && let Some(key) = random::hex_id().ok().and_then(|key| HeaderValue::try_from(key).ok())
+        {
+            request.headers_mut().insert(idempotency::KEY, key);
+            return true;
+        }
+        false
     }
 
     /// Tries until some leader, which may be this process, responds.
@@ -213,19 +241,28 @@ impl Forwarder {
 }
 
 async fn handle(State(forwarder): State<Arc<Forwarder>>, request: Request, next: Next) -> Response {
-    if is_forwarded(&request) {
+    let is_forwarded = is_forwarded(&request);
+    if is_forwarded {
         forwarder.leadership.set_has_standby(true);
     }
     match forwarder.try_serve(request, &next).await {
+        // The term ended while the request was being served.
+        Ok(response) if is_forwarded && is_standby_error(&response) => {
+            ([(NOT_LEADER, "true")], response).into_response()
+        }
         Ok(response) => response,
-        Err(request) if is_forwarded(&request) => {
+        Err(request) if is_forwarded => {
             forwarder.leadership.refresh();
             // An unread body would reset the connection, and the sender would not learn that it may retry.
             drop(message::buffer(request.into_body()).await);
             ([(NOT_LEADER, "true")], standby("this process is not the leader")).into_response()
         }
-        Err(request) => {
-            let response = forwarder.serve_through_leader(*request, &next).await.into_response();
+        Err(mut request) => {
+            let has_own_key = forwarder.add_key(&mut request);
+            let mut response = forwarder.serve_through_leader(*request, &next).await.into_response();
+            if has_own_key {
+                response.headers_mut().remove(idempotency::REPLAYED);
+            }
             let tasks = forwarder.tasks.clone();
             message::end_events_on(response, || async move { _ = tasks.stopping().await })
         }
@@ -236,6 +273,10 @@ fn is_forwarded(request: &Request) -> bool {
     request.headers().contains_key(FORWARDED)
 }
 
+fn is_standby_error(response: &Response) -> bool {
+    response.extensions().get::<Problem>().is_some_and(|problem| problem.code == STANDBY)
+}
+
 fn standby(message: &'static str) -> Problem {
-    Problem::unavailable(message).with_code("standby").retry_in(lease::RENEW)
+    Problem::unavailable(message).with_code(STANDBY).retry_in(lease::RENEW)
 }

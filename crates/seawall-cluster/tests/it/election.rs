@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use seawall_cluster::election::{Candidate, Election, Lease};
 use seawall_cluster::leadership::{Leadership, Role};
-use seawall_cluster::lease::{TTL, VALIDITY};
+use seawall_cluster::lease::{RENEW, TTL, VALIDITY};
 use seawall_net::host::Host;
 use seawall_net::ops::Condition;
 use seawall_policy::Wall;
@@ -21,6 +22,7 @@ const TICK: Duration = Duration::from_millis(1);
 pub(crate) struct Store {
     row: Arc<Mutex<Option<Lease>>>,
     pub(crate) clock: Arc<ManualClock>,
+    is_local: bool,
 }
 
 /// One process's route to the store.
@@ -29,6 +31,8 @@ pub(crate) struct Route {
     pub(crate) is_cut: AtomicBool,
     /// Writes are applied, but reported as failed.
     loses_replies: AtomicBool,
+    is_read_only: AtomicBool,
+    is_ineligible: AtomicBool,
     write_time: Mutex<Duration>,
     terms: AtomicU32,
 }
@@ -55,6 +59,9 @@ impl Candidate for Fake {
 
     async fn swap(&self, new: &Lease, seen: Option<&Lease>) -> Result<bool, &'static str> {
         let mut row = self.reach()?;
+        if self.1.is_read_only.load(Ordering::SeqCst) {
+            return Err("read-only");
+        }
         let is_unchanged = row.as_ref() == seen;
         if is_unchanged {
             *row = Some(new.clone());
@@ -66,6 +73,14 @@ impl Candidate for Fake {
     async fn delete(&self, holder: &str) -> Result<(), &'static str> {
         self.reach()?.take_if(|row| row.holder == holder);
         Ok(())
+    }
+
+    fn is_local(&self) -> bool {
+        self.0.is_local
+    }
+
+    fn is_eligible(&self) -> bool {
+        !self.1.is_ineligible.load(Ordering::SeqCst)
     }
 
     async fn begin_term(&self) -> Option<()> {
@@ -94,7 +109,7 @@ impl Member {
 
 impl Store {
     pub(crate) fn new() -> Store {
-        Store { row: Arc::default(), clock: ManualClock::new() }
+        Store { row: Arc::default(), clock: ManualClock::new(), is_local: false }
     }
 
     /// Adds a process that has polled once.
@@ -204,4 +219,51 @@ async fn stopping_leader_hands_over_and_leads_again_if_no_standby_does() {
     .await;
     a.leadership.resign().await;
     assert!(store.row.lock().unwrap().is_none() && !a.leadership.is_held());
+}
+
+#[tokio::test]
+async fn leader_that_can_only_read_a_local_store_serves_until_it_is_replaced() {
+    let store = Store { is_local: true, ..Store::new() };
+    let (a, election) = store.join("a").await;
+    let (b, mut b_election) = store.join("b").await;
+    a.route.is_read_only.store(true, Ordering::SeqCst);
+    a.host.tasks.critical("election", election.run());
+    store.clock.advance(TTL * 10);
+    eventually("a read extends the lease", async || a.role() == Role::Leader).await;
+
+    let mut takeover = Box::pin(b_election.poll());
+    assert!((&mut takeover).now_or_never().is_none(), "the successor waits for the read lease to end");
+    assert_eq!(store.row.lock().unwrap().as_ref().unwrap().address, "b");
+    assert!(!b.leadership.is_held() && b.route.terms.load(Ordering::SeqCst) == 0);
+    store.clock.advance(Duration::from_secs(1));
+    assert!(!a.leadership.is_held());
+    takeover.await;
+    assert_eq!(b.role(), Role::Leader);
+    eventually("the former leader follows", async || a.role() == Role::Standby("b".into())).await;
+}
+
+#[tokio::test]
+async fn ineligible_leader_hands_over_only_to_an_eligible_standby() {
+    let store = Store::new();
+    let (mut members, mut elections) = (Vec::new(), Vec::new());
+    for name in ["a", "b", "c"] {
+        let (member, election) = store.join(name).await;
+        member.route.is_ineligible.store(true, Ordering::SeqCst);
+        members.push(member);
+        elections.push(election);
+    }
+    let mut roles_after_polls = async || {
+        for _ in 0..10 {
+            store.clock.advance(RENEW);
+            for election in &mut elections {
+                election.poll().await;
+            }
+        }
+        let terms = |member: &Member| member.route.terms.load(Ordering::SeqCst);
+        members.iter().map(|member| (member.role(), terms(member))).collect::<Vec<_>>()
+    };
+    let follows = |leader: &str| Role::Standby(leader.into());
+    assert_eq!(roles_after_polls().await, [(Role::Leader, 1), (follows("a"), 0), (follows("a"), 0)]);
+    members[2].route.is_ineligible.store(false, Ordering::SeqCst);
+    assert_eq!(roles_after_polls().await, [(follows("c"), 1), (follows("c"), 0), (Role::Leader, 1)]);
 }

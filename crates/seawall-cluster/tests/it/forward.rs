@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
@@ -17,6 +18,7 @@ use seawall_net::exchange::RouterOnly;
 use seawall_net::host::Host;
 use seawall_net::listeners::{Bound, Exposure, Listeners, Purpose};
 use seawall_net::node::Node;
+use seawall_net::problem::Problem;
 use seawall_net::server::{Limits, Server};
 use seawall_net::tls::{ClientOptions, NodeTls, client_config};
 use seawall_net::transport::Connector;
@@ -47,8 +49,9 @@ fn serve_echo(name: &'static str, member: &Member, bound: Bound) -> SocketAddr {
         let header = |name| headers.get(name).map_or("-", |value| value.to_str().unwrap());
         format!("{name}|{}|{}|{}", header("authorization"), header("x-forwarded-for"), body.len())
     };
-    let router = Router::new().route("/", any(echo)).layer(DefaultBodyLimit::disable());
-    let forwarder = Forwarder::new(member.leadership.clone(), &member.host);
+    let router = Router::new().fallback(any(echo)).layer(DefaultBodyLimit::disable());
+    let forwarder =
+        Forwarder::new(member.leadership.clone(), &member.host).with_generated_keys(|path| path == "/keyed");
     serve(forwarder.with_stale_reads(|method, _| method.is_safe()).wrap(router), bound, &member.host)
 }
 
@@ -83,7 +86,7 @@ async fn requests_to_a_silent_leader_end_when_it_is_replaced() {
     let standby = serve_echo("b", &b, bind(&b.host));
     let take_over = async {
         let mut received = Vec::new();
-        for _ in 0..3 {
+        for _ in 0..4 {
             let (connection, _) = silent.accept().await.unwrap();
             connection.peek(&mut [0]).await.unwrap();
             received.push(connection);
@@ -92,14 +95,32 @@ async fn requests_to_a_silent_leader_end_when_it_is_replaced() {
         election.poll().await;
         received
     };
-    let (read, keyed, unkeyed, _open) = tokio::join!(
+    let (read, keyed, generated, unkeyed, _open) = tokio::join!(
         request(standby, "GET", "/", "", b""),
         request(standby, "POST", "/", "Idempotency-Key: k\r\n", b"abc"),
+        request(standby, "POST", "/keyed", "", b"abcd"),
         request(standby, "POST", "/", "", b"abc"),
         take_over,
     );
-    assert_eq!((read.text(), keyed.text()), ("b|-|-|0", "b|-|-|3"));
+    assert_eq!((read.text(), keyed.text(), generated.text()), ("b|-|-|0", "b|-|-|3", "b|-|-|4"));
     assert_eq!((unkeyed.status, &*unkeyed.error_code()), (503, "unknown_outcome"));
+}
+
+#[tokio::test]
+async fn request_that_outlasts_the_term_is_sent_again() {
+    let store = Store::new();
+    let bound = bind(&seawall_testkit::host("test"));
+    let (a, _) = store.join(&bound.addr.to_string()).await;
+    let (b, _) = store.join("b").await;
+    let is_fenced = Arc::new(AtomicBool::new(true));
+    let fenced_once = async move || match is_fenced.swap(false, Ordering::SeqCst) {
+        true => Err(Problem::unavailable("fenced").with_code("standby")),
+        false => Ok("written"),
+    };
+    let router = Router::new().fallback(fenced_once);
+    serve(Forwarder::new(a.leadership.clone(), &a.host).wrap(router), bound, &a.host);
+    let standby = serve_echo("b", &b, bind(&b.host));
+    assert_eq!(request(standby, "POST", "/", "", b"").await.text(), "written");
 }
 
 #[tokio::test]

@@ -6,21 +6,29 @@
 //! A term outlasts a lease that could not be renewed. If the row is still this process's when the store returns, no
 //! other process has led, and the term resumes with its caches.
 //!
+//! A leader that is not [eligible](Candidate::is_eligible) keeps serving, and offers the lease in the row. It releases
+//! the lease only once an eligible standby has accepted, so an outage that affects every process changes nothing.
+//!
 //! An idle election costs one transaction a second: the leader's renewal, or a standby's read.
+
+mod read_lease;
+mod row;
 
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_net::host::{Fault, Host};
+use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::Position;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+pub use self::row::Lease;
+use self::row::Offer;
 use crate::leadership::{Leadership, Role};
-use crate::lease::{Core, POLL_INTERVAL, RENEW, Row, Step, TTL, VALIDITY};
+use crate::lease::{Core, POLL_INTERVAL, RENEW, Step, TTL, VALIDITY};
 
 /// How long before the end of the shutdown grace period a leader that is still draining releases its lease; at most
 /// a quarter of that period.
@@ -29,54 +37,13 @@ const RELEASE_MARGIN: Duration = Duration::from_millis(500);
 const POLL_GAP: Duration = Duration::from_millis(100);
 /// How long a hand-over waits for requests in flight. Later writes are fenced.
 const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a stopping process leaves a free lease to others: longer than a standby's polling interval. After that
-/// it takes the lease, because it needs a leader to drain.
+/// How long a stopping or ineligible process leaves a free lease to others: longer than a standby's polling interval.
+/// After that it takes the lease, because any leader is better than none.
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(1_500);
+/// How long a leader is ineligible before it offers the lease. By then a standby has noticed an outage that they share.
+const OFFER_AFTER: Duration = Duration::from_millis(1_500);
 
 const UNREACHABLE: &str = "cannot reach the store";
-
-/// The contents of a lease row.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Lease {
-    /// Identifies the holding process; different for every start. After an `@` it names the network namespace.
-    pub holder: String,
-    /// The holder's HTTP address, and after a space each further address that standbys need.
-    pub address: String,
-    /// The secret that other processes present to the holder. Empty if the system's table has none.
-    pub key: String,
-    /// The last renewal, by the holder's clock. Other processes time on their own clocks how long it stays unchanged.
-    pub renewed_at: Wall,
-}
-
-impl Lease {
-    /// A lease for this process, with a random holder id and no key. The process must have bound `address`.
-    ///
-    /// # Errors
-    /// The operating system provides no random bytes.
-    pub fn new(address: String) -> Result<Lease, Fault> {
-        let namespace = network_namespace().map(|id| format!("@{id}")).unwrap_or_default();
-        let holder = format!("{}{namespace}", seawall_net::random::hex_id()?);
-        Ok(Lease { holder, address, ..Lease::default() })
-    }
-
-    /// Whether the holder of `other` has exited, because this one has bound its port. The address alone does not
-    /// prove that: every machine has a 127.0.0.1.
-    fn replaces(&self, other: &Lease) -> bool {
-        let [ours, theirs] = [self, other].map(|lease| lease.holder.split_once('@').map(|(_, id)| id));
-        self.address == other.address && ours.is_some() && ours == theirs
-    }
-
-    fn row(&self) -> Row<'_> {
-        Row { holder: &self.holder, address: &self.address, renewed_at: self.renewed_at }
-    }
-}
-
-/// Identifies this network namespace among those of all machines and boots.
-fn network_namespace() -> Option<String> {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
-    Some(format!("{}/{}", boot.trim(), namespace.display()))
-}
 
 /// A system's side of an election.
 pub trait Candidate: Send + Sync {
@@ -102,6 +69,16 @@ pub trait Candidate: Send + Sync {
     /// Deletes the row if `holder` still holds it.
     fn delete(&self, holder: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
+    /// Whether the row is in a local file. If so, the leader keeps serving for as long as it can read the row.
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    /// Whether this process could do the leader's work now. If not, it hands over to a standby that could.
+    fn is_eligible(&self) -> bool {
+        true
+    }
+
     /// Fences the previous leader and starts a term. After `None`, the next poll tries again.
     fn begin_term(&self) -> impl Future<Output = Option<Self::Term>> + Send;
 
@@ -120,7 +97,7 @@ pub trait Candidate: Send + Sync {
 /// Competes for a lease on behalf of a [`Candidate`].
 pub struct Election<C: Candidate> {
     system: &'static str,
-    candidate: C,
+    candidate: Arc<C>,
     leadership: Leadership,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
@@ -135,8 +112,14 @@ pub struct Election<C: Candidate> {
     has_seen_leader: bool,
     has_polled: bool,
     next_poll: Mono,
-    /// Since when a stopping process has seen the lease free.
+    /// Since when this process has been leaving a free lease to others.
     free_since: Option<Mono>,
+    ineligible_since: Option<Mono>,
+    /// The last holder offered the lease, so it is meant for an eligible process.
+    was_offered: bool,
+    /// The holder that this process replaced may still have a read lease.
+    must_delay_term: bool,
+    is_failing: bool,
     has_resigned: bool,
 }
 
@@ -152,11 +135,20 @@ enum RowState {
 
 impl<C: Candidate> Election<C> {
     /// Prepares to compete with the lease `ours`, and to report to `leadership`. `system` appears in log lines.
-    pub fn new(system: &'static str, candidate: C, ours: Lease, leadership: Leadership, host: &Host) -> Self {
+    pub fn new(
+        system: &'static str,
+        candidate: C,
+        mut ours: Lease,
+        leadership: Leadership,
+        host: &Host,
+    ) -> Self {
+        if candidate.is_local() {
+            ours.announce_read_leases();
+        }
         Self {
             system,
             changes: candidate.changes(),
-            candidate,
+            candidate: Arc::new(candidate),
             leadership,
             clock: host.clock.clone(),
             tasks: host.tasks.clone(),
@@ -169,6 +161,10 @@ impl<C: Candidate> Election<C> {
             has_polled: false,
             next_poll: Mono(0),
             free_since: None,
+            ineligible_since: None,
+            was_offered: false,
+            must_delay_term: false,
+            is_failing: false,
             has_resigned: false,
         }
     }
@@ -177,6 +173,12 @@ impl<C: Candidate> Election<C> {
     /// lease and keeps tracking the leader. Never returns.
     pub async fn run(mut self) {
         let (tasks, leadership) = (self.tasks.clone(), self.leadership.clone());
+        let (candidate, ours, clock) = (self.candidate.clone(), self.ours.clone(), self.clock.clone());
+        let extending = async {
+            if ours.uses_read_leases() {
+                read_lease::keep_extending(&*candidate, &ours.holder, &leadership, &*clock).await;
+            }
+        };
         let grace_ends = async {
             let grace = tasks.stopping().await;
             sleep(grace - RELEASE_MARGIN.min(grace / 4)).await;
@@ -192,7 +194,7 @@ impl<C: Candidate> Election<C> {
             leadership.finish_resignation();
             self.keep_polling().await;
         };
-        tokio::join!(electing, leadership.publish_expiries());
+        tokio::join!(electing, extending, leadership.publish_expiries());
     }
 
     async fn keep_polling(&mut self) {
@@ -217,7 +219,10 @@ impl<C: Candidate> Election<C> {
                 () = fenced => self.lose(),
                 _ = tasks.stopping(), if !is_stopping => {
                     is_stopping = true;
-                    self.hand_over().await;
+                    // A standby can take over while this process drains.
+                    if self.term.is_some() && self.leadership.has_standby() {
+                        self.hand_over().await;
+                    }
                 }
                 () = woken => {}
                 () = sleep(pause) => {}
@@ -230,8 +235,12 @@ impl<C: Candidate> Election<C> {
     /// [`Election::run`] to know the leader at start-up.
     pub async fn poll(&mut self) {
         self.changes.mark_unchanged();
-        let next_poll = self.try_poll().await.unwrap_or_else(|error| {
-            if self.row == RowState::MaybeOurs && self.leadership.is_held() {
+        self.ineligible_since =
+            (!self.candidate.is_eligible()).then(|| self.ineligible_since.unwrap_or(self.clock.now()));
+        let result = self.try_poll().await;
+        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        let next_poll = result.unwrap_or_else(|error| {
+            if self.term.is_some() && !was_failing {
                 tracing::warn!(system = self.system, ?error, "cannot renew the lease");
             } else {
                 tracing::debug!(system = self.system, ?error, "cannot read or write the lease");
@@ -261,7 +270,16 @@ impl<C: Candidate> Election<C> {
             self.lose();
         }
         match (step, row) {
-            (Step::Follow, Some(row)) if !is_replaced => Ok(self.follow(row, asked_at)),
+            (Step::Follow, Some(row)) if !is_replaced => {
+                let next_poll = self.follow(row.clone(), asked_at);
+                self.accept_offer(&row).await.map(|()| next_poll)
+            }
+            (Step::Ours, Some(row)) if row.offer() == Offer::Accepted && self.offer(now) == Offer::Open => {
+                tracing::warn!(system = self.system, "cannot serve; handing over to a standby that can");
+                (self.was_offered, self.free_since) = (true, None);
+                self.hand_over().await;
+                Ok(None)
+            }
             _ if self.leaves_to_others(now) => {
                 self.candidate.follow(None);
                 self.leadership.set_role(Role::Vacant, None);
@@ -272,23 +290,44 @@ impl<C: Candidate> Election<C> {
                 self.begin().await;
                 if self.term.is_some() { self.write(row).await } else { Ok(None) }
             }
-            (_, row) => self.write(row).await,
+            (Step::Ours, row) => self.write(row).await,
+            (_, row) => {
+                self.must_delay_term = !is_replaced && row.as_ref().is_some_and(Lease::uses_read_leases);
+                self.write(row).await
+            }
         }
     }
 
+    fn offer(&self, now: Mono) -> Offer {
+        let is_due = self.ineligible_since.is_some_and(|since| now.since(since) >= OFFER_AFTER);
+        if is_due { Offer::Open } else { Offer::None }
+    }
+
+    async fn accept_offer(&self, row: &Lease) -> Result<(), C::Error> {
+        let can_lead = self.ineligible_since.is_none() && !self.has_resigned && !self.tasks.is_stopping();
+        if row.offer() == Offer::Open && self.has_seen_leader && can_lead {
+            // The new time makes the holder's next renewal conflict, so that it reads the row.
+            let mut accepted = Lease { renewed_at: Wall(row.renewed_at.0 + 1), ..row.clone() };
+            accepted.set_offer(Offer::Accepted);
+            self.candidate.swap(&accepted, Some(row)).await?;
+        }
+        Ok(())
+    }
+
     fn leaves_to_others(&mut self, now: Mono) -> bool {
-        let is_leaving = self.tasks.is_stopping() && self.term.is_none();
+        let is_unwanted = self.was_offered && self.ineligible_since.is_some();
+        let is_leaving = (self.tasks.is_stopping() || is_unwanted) && self.term.is_none();
         self.has_resigned || is_leaving && now.since(*self.free_since.get_or_insert(now)) < SUCCESSOR_WAIT
     }
 
     fn follow(&mut self, row: Lease, asked_at: Mono) -> Option<Mono> {
         let previous = self.followed.replace(row.clone());
         self.has_seen_leader |= previous.as_ref().is_some_and(|previous| *previous != row);
-        let role = Role::Standby(row.address.as_str().into());
+        let role = Role::Standby(row.addresses().into());
         if previous.is_none_or(|previous| previous.holder != row.holder) {
-            tracing::info!(system = self.system, leader = row.address, "another process holds the lease");
+            tracing::info!(system = self.system, leader = row.addresses(), "another process holds the lease");
         }
-        self.free_since = None;
+        (self.was_offered, self.free_since) = (row.offer() != Offer::None, None);
         self.candidate.follow(Some(row));
         if !self.has_seen_leader {
             self.leadership.set_role(role, None);
@@ -304,9 +343,12 @@ impl<C: Candidate> Election<C> {
     /// Replaces `seen` with a new lease of ours. Returns when to renew it, or `None` if this process does not lead.
     async fn write(&mut self, seen: Option<Lease>) -> Result<Option<Mono>, C::Error> {
         // The time must change even if the clock stands still, or other processes would not see the renewal.
-        self.ours.renewed_at = Wall(self.clock.wall().0.max(self.ours.renewed_at.0 + 1));
+        let stored = seen.as_ref().filter(|seen| seen.holder == self.ours.holder);
+        let latest = self.ours.renewed_at.0.max(stored.map_or(i64::MIN, |stored| stored.renewed_at.0));
+        self.ours.renewed_at = Wall(self.clock.wall().0.max(latest + 1));
         self.row = RowState::MaybeOurs;
         let sent_at = self.clock.now();
+        self.ours.set_offer(self.offer(sent_at));
         let swapped = self.candidate.swap(&self.ours, seen.as_ref()).await;
         if !swapped.inspect_err(|_| self.leadership.set_problem("cannot write the lease to the store"))? {
             return Ok(None);
@@ -327,7 +369,12 @@ impl<C: Candidate> Election<C> {
     }
 
     async fn begin(&mut self) {
+        if self.must_delay_term {
+            sleep(read_lease::TAKEOVER_DELAY).await;
+            self.must_delay_term = false;
+        }
         self.term = self.candidate.begin_term().await;
+        self.was_offered = false;
         (self.followed, self.has_seen_leader) = (None, true);
         if self.term.is_none() {
             self.leadership.set_problem("cannot claim the shards in the store");
@@ -343,24 +390,22 @@ impl<C: Candidate> Election<C> {
 
     fn end(&mut self, is_lost: bool) {
         let Some(term) = self.term.take() else { return };
-        self.leadership.hold_until(Mono(0));
+        self.leadership.end_term();
         self.leadership.set_role(Role::Vacant, None);
         self.candidate.end_term(term, is_lost);
     }
 
-    /// At shutdown, lets a standby take over while this process drains.
     async fn hand_over(&mut self) {
-        if self.term.is_some() && self.leadership.has_standby() {
-            self.leadership.set_role(Role::Vacant, None);
-            drop(timeout(IN_FLIGHT_WAIT_MAX, self.leadership.idle()).await);
-            self.release().await;
-        }
+        self.leadership.set_role(Role::Vacant, None);
+        drop(timeout(IN_FLIGHT_WAIT_MAX, self.leadership.idle()).await);
+        self.release().await;
     }
 
     async fn release(&mut self) {
         // End the term first: nothing of ours may follow the next leader's start.
         self.end(false);
-        if self.row == RowState::NotOurs {
+        // A free lease is taken without a delay, so one that still needs it must expire instead.
+        if self.row == RowState::NotOurs || self.must_delay_term {
             return;
         }
         self.row = RowState::MaybeOurs;
