@@ -53,6 +53,10 @@ impl election::Candidate for Candidate {
         self.storage.lease_release(holder).await
     }
 
+    fn is_local(&self) -> bool {
+        self.storage.shards.get(0).is_local()
+    }
+
     async fn begin_term(&self) -> Option<Arc<OwnershipTerm>> {
         let epochs = self.storage.claim(SCOPE).await;
         let epochs =
