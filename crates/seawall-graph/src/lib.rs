@@ -105,7 +105,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let mut http_server = stack::http(&service, &config, &admission, &degradation, &host);
     let forwarder =
         Forwarder::new(leadership.clone(), &host).with_instances(discovery.watch(NAME), http_addr);
-    http_server.general = forwarder.with_stale_reads(is_read).wrap(http_server.general);
+    http_server.general =
+        forwarder.with_stale_reads(is_read).with_generated_keys(|_| true).wrap(http_server.general);
     let election = leadership.clone();
     http_server.ops =
         Some(Ops::new(NAME, state.clone(), &host).with_check(move || election.status().condition()));
@@ -238,11 +239,13 @@ async fn report_metrics(leader: Arc<Leader>, follower: Arc<Follower>, metrics: M
 }
 
 fn endpoints(http: SocketAddr, resp: SocketAddr, host: &Host) -> Vec<Endpoint> {
-    let (scheme, tls) = (host.node().scheme(), if host.node().tls.is_some() { " --tls" } else { "" });
+    let (scheme, tls) = (host.node().scheme(), host.node().tls.as_ref());
+    let ca = tls.map(|tls| format!(" --cacert {}", tls.files().ca_file.display())).unwrap_or_default();
+    let secure = tls.map(|_| format!(" --tls{ca} -a TOKEN")).unwrap_or_default();
     let redis_example =
-        format!("redis-cli{tls} -h {} -p {} OBJ.ADD user FIELDS name ann", resp.ip(), resp.port());
+        format!("redis-cli{secure} -h {} -p {} OBJ.ADD user FIELDS name ann", resp.ip(), resp.port());
     vec![
-        Endpoint { what: "graph, HTTP", addr: http, try_it: format!("curl {scheme}://{http}/v1/schema") },
+        Endpoint { what: "graph, HTTP", addr: http, try_it: format!("curl{ca} {scheme}://{http}/v1/schema") },
         Endpoint { what: "graph, RESP", addr: resp, try_it: redis_example },
     ]
 }

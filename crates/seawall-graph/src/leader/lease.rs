@@ -58,6 +58,10 @@ impl election::Candidate for Candidate {
         self.leader.storage.release_lease(holder).await
     }
 
+    fn is_local(&self) -> bool {
+        self.leader.storage.set.get(0).is_local()
+    }
+
     async fn begin_term(&self) -> Option<Arc<Term>> {
         let leader = &self.leader;
         let epochs = leader.storage.claim().await;
