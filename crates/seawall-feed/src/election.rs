@@ -2,7 +2,7 @@
 //! queue. Other processes stand by and forward requests to it.
 //!
 //! No fencing is needed: every job is idempotent, and a process that starts serving begins with an empty cache and
-//! rebuilds feeds from the graph.
+//! rebuilds feeds from the graph. A leader that cannot reach the graph hands over to a standby that can.
 
 use std::sync::Arc;
 
@@ -11,11 +11,13 @@ use seawall_store::Position;
 use tokio::sync::watch;
 
 use crate::cache::{CacheNode, FeedCache};
+use crate::graph::Graph;
 use crate::storage::{Storage, StorageError};
 
 pub(crate) struct Candidate {
     pub(crate) storage: Storage,
     pub(crate) cache: Arc<FeedCache>,
+    pub(crate) graph: Graph,
 }
 
 impl election::Candidate for Candidate {
@@ -36,6 +38,14 @@ impl election::Candidate for Candidate {
 
     async fn delete(&self, holder: &str) -> Result<(), StorageError> {
         self.storage.release_lease(holder).await
+    }
+
+    fn is_local(&self) -> bool {
+        self.storage.shards.get(0).is_local()
+    }
+
+    fn is_eligible(&self) -> bool {
+        self.graph.is_connected()
     }
 
     async fn begin_term(&self) -> Option<()> {

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::cache::{CacheNode, CacheStats, FeedCache};
 use crate::degradation::{Degradation, Signals};
-use crate::graph::Graph;
+use crate::graph::{Graph, Link};
 use crate::home::rank::RankerClient;
 use crate::metrics::Metrics;
 use crate::rank::CandidateSignals;
@@ -64,6 +64,8 @@ pub(crate) struct HealthMonitor {
     shards_last_readable: Mono,
     /// Whether the whole graph has been down since it was last healthy.
     was_down: bool,
+    /// Whether the graph had no usable leader at the last step.
+    is_gone: bool,
     /// Per shard, its commits and the length of its queue. An idle shard is not counted again.
     queues: Vec<(watch::Receiver<Position>, u64)>,
 }
@@ -113,6 +115,7 @@ impl HealthMonitor {
             tokens: host.node().tokens.clone(),
             shards_last_readable: host.clock.now(),
             was_down: false,
+            is_gone: false,
             client: Client::for_peers(host),
             graph_last_seen: host.clock.now(),
             clock: host.clock.clone(),
@@ -123,7 +126,13 @@ impl HealthMonitor {
     }
 
     pub(crate) async fn run(mut self, tasks: Tasks) {
-        while tasks.sleep(INTERVAL).await {
+        let mut link = self.graph.subscribe();
+        loop {
+            tokio::select! {
+                is_running = tasks.sleep(INTERVAL) => if !is_running { return },
+                // Writes are refused until the next step.
+                Ok(_) = link.wait_for(|link| matches!(link, Link::Up(_))), if self.is_gone => {}
+            }
             self.step().await;
         }
     }
@@ -181,6 +190,16 @@ impl HealthMonitor {
 
     /// Returns the fraction of the graph's shards that are degraded.
     async fn degraded_ratio(&mut self) -> Option<f64> {
+        self.is_gone = !self.graph.is_connected();
+        if self.is_gone {
+            // A leader without its lease still reports its shards, but its breakers see no calls.
+            let now = self.clock.now();
+            self.shards_last_readable = now;
+            let is_down = now.since(self.graph_last_seen) >= DOWN_AFTER;
+            self.was_down |= is_down;
+            return is_down.then_some(1.0);
+        }
+        self.graph_last_seen = self.clock.now();
         let instances = self.graphs.borrow().instances.clone();
         let shards = match instances.get(self.graph_index % instances.len().max(1)) {
             Some(instance) => self.fetch_shards(instance.addr).await,
@@ -189,16 +208,9 @@ impl HealthMonitor {
         let now = self.clock.now();
         let Some(shards) = shards.filter(|shards| !shards.is_empty()) else {
             self.graph_index = self.graph_index.wrapping_add(1);
-            if self.graph.problem().is_none() {
-                // The graph serves RESP, but has no health endpoint that responds.
-                self.graph_last_seen = now;
-                return self.was_down.then_some(0.0);
-            }
-            let is_down = now.since(self.graph_last_seen) >= DOWN_AFTER;
-            self.was_down |= is_down;
-            return is_down.then_some(1.0);
+            // The graph serves RESP, but has no health endpoint that responds.
+            return self.was_down.then_some(0.0);
         };
-        self.graph_last_seen = now;
         if !shards.iter().any(ShardHealth::is_unreadable) {
             self.shards_last_readable = now;
         }

@@ -152,7 +152,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     );
 
     let leadership = Leadership::new(clock.clone());
-    let candidate = Candidate { storage: storage.clone(), cache: cache.clone() };
+    let candidate = Candidate { storage: storage.clone(), cache: cache.clone(), graph: graph.clone() };
     let mut election =
         Election::new(NAME, candidate, Lease::new(addr.to_string())?, leadership.clone(), &host);
     election.poll().await;
@@ -185,7 +185,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),
     });
-    let forwarder = Forwarder::new(leadership.clone(), &host).with_instances(discovery.watch(NAME), addr);
+    let forwarder = Forwarder::new(leadership.clone(), &host)
+        .with_instances(discovery.watch(NAME), addr)
+        .with_generated_keys(accepts_key);
     let election = leadership.clone();
     let server = Server {
         exchange: Arc::new(stack::PortHandler),
@@ -218,6 +220,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let try_it = format!("open {}://{addr}/ in a browser", host.node().scheme());
     let endpoint = Endpoint { what: "feed", addr, try_it };
     Ok(Running::new(vec![endpoint], state, &host.tasks))
+}
+
+/// Whether a write to `path` may be repeated with the same idempotency key. Tokens and models would be added twice.
+fn accepts_key(path: &str) -> bool {
+    !path.ends_with("/token") && !path.starts_with("/api/v1/operator/")
 }
 
 /// Runs the worker on one shard's queue whenever this process holds the lease.

@@ -149,7 +149,7 @@ impl ApiCall {
         self.caller().await?.ok_or_else(|| problem(FeedError::Unauthenticated))
     }
 
-    fn idempotency_key(&self) -> Result<Option<&[u8]>, Problem> {
+    pub(crate) fn idempotency_key(&self) -> Result<Option<&[u8]>, Problem> {
         Ok(idempotency::key(&self.parts.headers)?.map(str::as_bytes))
     }
 

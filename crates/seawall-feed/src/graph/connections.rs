@@ -12,7 +12,8 @@ const READ_CONNECTIONS: usize = 2;
 const BULK_CONNECTIONS: usize = 4;
 /// Write connections, which bound concurrent writes.
 const WRITE_CONNECTIONS: usize = 16;
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longer than a probe, so that a slow instance counts as silent and not as refusing.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RequestClass {

@@ -48,8 +48,15 @@ pub(super) struct Locator {
 
 /// Why an instance cannot be used.
 struct ProbeError {
-    is_standby: bool,
+    cause: Cause,
     reason: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Standby,
+    Silent,
+    Refused,
 }
 
 impl Locator {
@@ -93,10 +100,18 @@ impl Locator {
         matches!(&*self.link.borrow(), Link::Up(current) if Arc::ptr_eq(current, leader))
     }
 
-    /// Completes once another instance is known to lead.
-    pub(super) async fn replaced(&self, leader: &Connections) {
-        let is_other = |link: &Link| matches!(link, Link::Up(current) if current.addr != leader.addr);
-        drop(self.subscribe().wait_for(is_other).await);
+    pub(super) fn is_up(&self) -> bool {
+        matches!(*self.link.borrow(), Link::Up(_))
+    }
+
+    /// Completes once another instance is known to lead, or the graph is down.
+    pub(super) async fn abandoned(&self, leader: &Connections) {
+        let is_abandoned = |link: &Link| match link {
+            Link::Up(current) => current.addr != leader.addr,
+            Link::Changing => false,
+            Link::Down(_) => true,
+        };
+        drop(self.subscribe().wait_for(is_abandoned).await);
     }
 
     /// Probes the leader now instead of at the next heartbeat.
@@ -149,7 +164,7 @@ impl Locator {
                     None
                 });
             }
-            self.report(&errors, self.host.clock.now().since(started_at));
+            self.report(&errors, previous, self.host.clock.now().since(started_at));
             tokio::select! {
                 Some((instance, result)) = probes.next() => {
                     let (addr, Err(error)) = (instance.addr, result) else { return instance };
@@ -158,7 +173,7 @@ impl Locator {
                         continue;
                     }
                     // A new connection presents the current token.
-                    let instance = if error.is_standby { instance } else { self.connections(addr) };
+                    let instance = if error.cause == Cause::Standby { instance } else { self.connections(addr) };
                     probes.push(probe_after(PROBE_INTERVAL, instance));
                     errors.insert(addr, Some(error));
                 }
@@ -169,10 +184,19 @@ impl Locator {
     }
 
     /// Publishes why the search has not succeeded, unless it is likely to succeed soon.
-    fn report(&self, errors: &BTreeMap<SocketAddr, Option<ProbeError>>, elapsed: Duration) {
-        let may_lead = |error: &Option<ProbeError>| error.as_ref().is_none_or(|error| error.is_standby);
+    fn report(
+        &self,
+        errors: &BTreeMap<SocketAddr, Option<ProbeError>>,
+        previous: Option<SocketAddr>,
+        elapsed: Duration,
+    ) {
+        let may_lead = |(addr, error): (&SocketAddr, &Option<ProbeError>)| {
+            // A standby that is taking over may be too busy for one probe.
+            let is_busy = |error: &ProbeError| error.cause == Cause::Silent && Some(*addr) != previous;
+            error.as_ref().is_none_or(|error| error.cause == Cause::Standby || is_busy(error))
+        };
         let is_changing = matches!(*self.link.borrow(), Link::Changing);
-        if is_changing && elapsed < FAILOVER_MAX && errors.values().any(may_lead) {
+        if is_changing && elapsed < FAILOVER_MAX && errors.iter().any(may_lead) {
             return;
         }
         let describe = |(addr, error): (_, &Option<ProbeError>)| {
@@ -192,7 +216,7 @@ impl Locator {
 
 impl ProbeError {
     fn named_leader(&self) -> Option<SocketAddr> {
-        self.reason.rsplit_once("the leader is ").filter(|_| self.is_standby)?.1.parse().ok()
+        self.reason.rsplit_once("the leader is ").filter(|_| self.cause == Cause::Standby)?.1.parse().ok()
     }
 }
 
@@ -213,10 +237,10 @@ async fn probe(instance: &Connections, checks_writes: bool) -> Result<(), ProbeE
         // The graph checks the permission first, and then rejects the id with `ERR`.
         pipeline.command(2).arg("OBJ.DELETE").arg("probe");
     }
-    let failed = |reason| ProbeError { is_standby: false, reason };
     let replies = timeout(PROBE_TIMEOUT, instance.send(RequestClass::Cached, &pipeline)).await;
     let replies =
-        replies.map_err(|_| failed("no response".to_owned()))?.map_err(|error| failed(error.reason))?;
+        replies.map_err(|_| ProbeError { cause: Cause::Silent, reason: "no response".to_owned() })?;
+    let replies = replies.map_err(|error| ProbeError { cause: Cause::Refused, reason: error.reason })?;
     let mut replies = replies.values();
     for index in 0..pipeline.len() {
         if let Some(Value::Error(message)) = replies.clone().next() {
@@ -224,7 +248,8 @@ async fn probe(instance: &Connections, checks_writes: bool) -> Result<(), ProbeE
             // An overloaded leader is still the leader.
             if !is_expected && !message.starts_with(b"TRYAGAIN") {
                 let reason = String::from_utf8_lossy(message).into_owned();
-                return Err(ProbeError { is_standby: message.starts_with(b"LOADING"), reason });
+                let cause = if message.starts_with(b"LOADING") { Cause::Standby } else { Cause::Refused };
+                return Err(ProbeError { cause, reason });
             }
         }
         replies.skip_value();

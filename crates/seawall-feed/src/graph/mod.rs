@@ -44,19 +44,21 @@ pub use write::RequestKey;
 
 use connections::{Connections, RequestClass};
 use decode::array;
-use locator::{Link, Locator};
+pub(crate) use locator::Link;
+use locator::Locator;
 
 /// Registry name of the graph's RESP port.
 const SERVICE: &str = "graph-resp";
-/// How long a call waits for the graph's next leader. A hand-over takes about a second.
-const LEADER_WAIT_MAX: Duration = Duration::from_secs(3);
-/// The end of a deadline that is not spent on that wait, so that the caller can still fall back.
+/// The end of a deadline that is not spent waiting for the graph's next leader, so that the caller can still fall back.
 const FALLBACK_RESERVE: Duration = Duration::from_millis(500);
 /// Pause before a call that no leader received is sent again.
 const RESEND_DELAY: Duration = Duration::from_millis(20);
-/// Timeout per attempt. A cached page takes 0.1 ms; a busy store reading from disk takes tens of
+/// Timeout per attempt of a read. A cached page takes 0.1 ms; a busy store reading from disk takes tens of
 /// milliseconds.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout per attempt of a write: longer than the graph's own two tries of 2 s. A repeat would only queue behind a
+/// slow commit, and the heartbeat notices a dead leader sooner.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// Suggested retry delay while the graph is unavailable.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -99,6 +101,11 @@ impl Graph {
     #[must_use]
     pub fn problem(&self) -> Option<Arc<str>> {
         self.0.locator.problem()
+    }
+
+    /// Whether the graph's leader responds to heartbeats.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.0.locator.is_up()
     }
 
     /// Notifies when [`Graph::problem`] may have changed.
@@ -164,10 +171,12 @@ impl Graph {
         pipeline: &Pipeline,
         deadline: Deadline,
     ) -> Result<PipelineReplies, FeedError> {
-        let policy = if class == RequestClass::Write { &self.0.write_retry } else { &self.0.read_retry };
+        let (policy, attempt_timeout) = match class {
+            RequestClass::Write => (&self.0.write_retry, WRITE_TIMEOUT),
+            _ => (&self.0.read_retry, READ_TIMEOUT),
+        };
         let (start, mut attempts, mut may_be_applied) = (self.0.clock.now(), 0, false);
-        let wait_until =
-            start + deadline.remaining(start).saturating_sub(FALLBACK_RESERVE).min(LEADER_WAIT_MAX);
+        let wait_until = start + deadline.remaining(start).saturating_sub(FALLBACK_RESERVE);
         self.0.budget.deposit(start);
         loop {
             let leader = self.0.locator.leader(wait_until.since(self.0.clock.now())).await;
@@ -181,7 +190,7 @@ impl Graph {
                 let unavailable = FeedError::Unavailable { retry_after: RETRY_AFTER };
                 return Err(if may_be_applied { FeedError::OutcomeUnknown } else { unavailable });
             };
-            let time_limit = remaining.min(ATTEMPT_TIMEOUT);
+            let time_limit = remaining.min(attempt_timeout);
             let error = match self.attempt_once(class, required, &leader, pipeline, time_limit).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -237,7 +246,7 @@ impl Graph {
                 Ok(Err(error)) => failed(Outcome::Unreachable, error.is_sent),
                 Err(_) => failed(Outcome::Timeout, true),
             },
-            () = self.0.locator.replaced(leader) => failed(Outcome::Unreachable, true),
+            () = self.0.locator.abandoned(leader) => failed(Outcome::Unreachable, true),
         };
         if result.as_ref().is_err_and(|error| error.outcome == Outcome::Unreachable) {
             self.0.locator.check_now();
@@ -246,16 +255,19 @@ impl Graph {
     }
 }
 
-/// Finds a transient error among the first `required` replies. Permanent errors are left to the caller.
+/// Finds a transient error among the first `required` replies, or the end of the leader's term in any reply: a term
+/// can end in the middle of a pipeline. Other errors are left to the caller.
 fn find_transient_error(mut replies: Replies<'_>, required: usize) -> Option<AttemptError> {
-    (0..required).find_map(|_| {
-        let first = replies.clone().next();
-        replies.skip_value();
-        match first {
-            Some(Value::Error(message)) => parse_transient_error(message),
-            _ => None,
+    for index in 0.. {
+        if let Value::Error(message) = replies.clone().next()?
+            && (index < required || message.starts_with(b"LOADING"))
+            && let Some(error) = parse_transient_error(message)
+        {
+            return Some(error);
         }
-    })
+        replies.skip_value();
+    }
+    None
 }
 
 fn parse_transient_error(message: &[u8]) -> Option<AttemptError> {
@@ -320,6 +332,12 @@ mod tests {
         };
         let transient = Some((Outcome::Overloaded, Some(Duration::from_millis(7))));
         assert_eq!([0, 1, 2, 3, 4, 9].map(find), [None, None, None, transient, transient, transient]);
+    }
+
+    #[test]
+    fn end_of_term_in_any_reply_fails_the_attempt() {
+        let replies = Replies::new(b":1\r\n*1\r\n:2\r\n-LOADING this process is a standby\r\n");
+        assert_eq!(find_transient_error(replies, 1).map(|error| error.outcome), Some(Outcome::Unreachable));
     }
 
     #[test]
