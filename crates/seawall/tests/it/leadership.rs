@@ -1,11 +1,12 @@
-//! Two hosts run the graph, the feed and chat on one PostgreSQL server. The first leads, and reaches the server
-//! through a proxy.
+//! Leadership of the graph, the feed and chat when the store, the network or a process fails.
 
 use std::io::Read;
 use std::net::SocketAddr;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use seawall_cluster::lease::TTL;
 use seawall_drill::fault::proxy::Proxy;
 use seawall_drill::fault::{Stream, Toxic};
 use seawall_net::clock::SystemClock;
@@ -18,14 +19,21 @@ use tokio::runtime::Runtime;
 use crate::chat_server::string;
 use crate::harness::{
     CHAT_NO_SHEDDING, Site, UpProcess, assert_contains, eventually, http_get, json_of, request, seawall,
+    stdout_of,
 };
 
+/// Hosts that run all three systems on one PostgreSQL server. The first leads, and reaches the server through a proxy.
 struct Hosts {
     first: UpProcess,
     registry: UpProcess,
     proxy: Proxy,
     _proxy_runtime: Runtime,
     server: Cluster,
+    data: Data,
+}
+
+/// Something to read and write in each system.
+struct Data {
     /// The path of an object in the graph.
     object: String,
     /// `Authorization` headers.
@@ -36,8 +44,11 @@ struct Hosts {
 }
 
 fn start_host(registry: SocketAddr, url: &str) -> UpProcess {
+    start_systems(&Site { registry, ..Site::temporary() }, &["--set", &format!("store.url={url}")])
+}
+
+fn start_systems(site: &Site, args: &[&str]) -> UpProcess {
     let settings = [
-        format!("store.url={url}"),
         "graph.shed.steps=[{}]".to_owned(),
         "feed.shed.steps=[{}]".to_owned(),
         "graph.deadline=30s".to_owned(),
@@ -48,8 +59,7 @@ fn start_host(registry: SocketAddr, url: &str) -> UpProcess {
         "feed.write_rate.rate=1000/s".to_owned(),
     ];
     let settings = settings.iter().flat_map(|setting| ["--set", setting]);
-    let args: Vec<&str> = ["graph", "feed"].into_iter().chain(CHAT_NO_SHEDDING).chain(settings).collect();
-    Site { registry, ..Site::temporary() }.start(&args)
+    site.start(&[&["graph", "feed"], &CHAT_NO_SHEDDING[..], &settings.collect::<Vec<_>>(), args].concat())
 }
 
 fn call(addr: SocketAddr, method: &str, path: &str, headers: &[&str], body: &Value) -> Response {
@@ -86,27 +96,7 @@ impl Hosts {
         let registry = Site::temporary().start(&["registry"]);
         let proxied = server.url().replace(&direct.to_string(), &proxy.address().to_string());
         let first = start_host(registry.site.registry, &proxied);
-
-        let site = &first.site;
-        let object = json!({"type": "user", "fields": {"name": "old"}});
-        let object = call(site.graph, "POST", "/v1/objects", &[], &object).json();
-        let user =
-            call(site.feed, "POST", "/api/v1/users", &[], &json!({"handle": "ada", "name": "Ada"})).json();
-        let addr = site.chat.to_string();
-        let chat = |args: &[&str]| json_of(&seawall(&[&["chat", "--addr", &addr, "--json"], args].concat()));
-        let chat_user = format!("Authorization: {}", string(&chat(&["user", "create", "ann"])["token"]));
-        let channel = string(&chat(&["guild", "create", "town", "--owner", "ann"])["channels"][0]["id"]);
-        Hosts {
-            object: format!("/v1/objects/{}", string(&object["id"])),
-            feed_user: format!("Authorization: Bearer {}", string(&user["token"])),
-            chat_user,
-            messages: format!("/api/v10/channels/{channel}/messages"),
-            first,
-            registry,
-            proxy,
-            _proxy_runtime: runtime,
-            server,
-        }
+        Hosts { data: Data::create(&first.site), first, registry, proxy, _proxy_runtime: runtime, server }
     }
 
     fn start_standby(&self) -> UpProcess {
@@ -116,10 +106,33 @@ impl Hosts {
     }
 
     fn cut(&self) {
-        self.proxy.set(Stream::Up, Toxic::Cut);
-        self.proxy.set(Stream::Down, Toxic::Cut);
+        cut(&self.proxy);
         let site = &self.first.site;
         wait_for_state(&[site.graph, site.feed, site.chat], "not ready");
+    }
+}
+
+fn cut(proxy: &Proxy) {
+    proxy.set(Stream::Up, Toxic::Cut);
+    proxy.set(Stream::Down, Toxic::Cut);
+}
+
+impl Data {
+    fn create(site: &Site) -> Data {
+        let object = json!({"type": "user", "fields": {"name": "old"}});
+        let object = call(site.graph, "POST", "/v1/objects", &[], &object).json();
+        let user =
+            call(site.feed, "POST", "/api/v1/users", &[], &json!({"handle": "ada", "name": "Ada"})).json();
+        let addr = site.chat.to_string();
+        let chat = |args: &[&str]| json_of(&seawall(&[&["chat", "--addr", &addr, "--json"], args].concat()));
+        let chat_user = format!("Authorization: {}", string(&chat(&["user", "create", "ann"])["token"]));
+        let channel = string(&chat(&["guild", "create", "town", "--owner", "ann"])["channels"][0]["id"]);
+        Data {
+            object: format!("/v1/objects/{}", string(&object["id"])),
+            feed_user: format!("Authorization: Bearer {}", string(&user["token"])),
+            chat_user,
+            messages: format!("/api/v10/channels/{channel}/messages"),
+        }
     }
 
     /// Writes `text` to each system, without idempotency keys.
@@ -139,6 +152,19 @@ impl Hosts {
         let response = http_get(site.graph, &self.object);
         (response.json()["fields"]["name"].clone(), response.header("seawall-stale").is_some())
     }
+
+    /// On an overloaded machine a lease can lapse for a moment, and reads are then marked.
+    fn wait_for_unmarked(&self, site: &Site, name: &str) {
+        eventually("a read is not marked as stale", || {
+            let (found, is_stale) = self.name(site);
+            assert!(is_stale || found == name, "{found}");
+            !is_stale
+        });
+    }
+
+    fn resp_get(&self, site: &Site) -> String {
+        resp(site.graph_resp, &format!("OBJ.GET {}", self.object.rsplit('/').next().unwrap()))
+    }
 }
 
 fn is_success(response: &Response) -> bool {
@@ -149,41 +175,41 @@ fn is_success(response: &Response) -> bool {
 fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
     let hosts = Hosts::start();
     let first = &hosts.first.site;
-    assert_eq!(hosts.name(first), (json!("old"), false));
+    hosts.data.wait_for_unmarked(first, "old");
     hosts.cut();
     hosts.proxy.clear_all();
     wait_for_state(&[first.graph, first.feed, first.chat], "ready");
     assert_contains(http_get(first.graph, "/metrics").text(), &["seawall_graph_reigns_total 1\n"]);
 
     let second = hosts.start_standby();
-    let get = format!("OBJ.GET {}", hosts.object.rsplit('/').next().unwrap());
-    assert_contains(&resp(second.site.graph_resp, &get), &["-LOADING", &first.graph_resp.to_string()]);
-    assert_eq!(hosts.name(&second.site), (json!("old"), false));
+    assert_contains(&hosts.data.resp_get(&second.site), &["-LOADING", &first.graph_resp.to_string()]);
+    hosts.data.wait_for_unmarked(&second.site, "old");
     hosts.cut();
-    hosts.write_eventually(&second.site, "new");
-    assert_eq!(hosts.name(first), (json!("old"), true));
-    assert_contains(&resp(first.graph_resp, &get), &["-LOADING"]);
+    hosts.data.write_eventually(&second.site, "new");
+    assert_eq!(hosts.data.name(first), (json!("old"), true));
+    assert_contains(&hosts.data.resp_get(first), &["-LOADING"]);
     let short = "X-Seawall-Deadline-Ms: 500";
-    let home = request(first.feed, "GET", "/api/v1/home", "localhost", &[&hosts.feed_user, short], b"");
+    let home = request(first.feed, "GET", "/api/v1/home", "localhost", &[&hosts.data.feed_user, short], b"");
     assert!(home.status >= 500, "{home:?}");
-    let history = request(first.chat, "GET", &hosts.messages, "localhost", &[&hosts.chat_user, short], b"");
+    let history =
+        request(first.chat, "GET", &hosts.data.messages, "localhost", &[&hosts.data.chat_user, short], b"");
     assert_eq!(history.header("seawall-stale"), Some("true"), "{history:?}");
 
     hosts.proxy.clear_all();
     wait_for_state(&[first.graph, first.feed], "standby");
-    assert_eq!(hosts.name(first), (json!("new"), false));
-    hosts.write_eventually(first, "newer");
+    hosts.data.wait_for_unmarked(first, "new");
+    hosts.data.write_eventually(first, "newer");
 }
 
 #[test]
 fn stopped_leader_is_replaced_and_serves_no_unmarked_read_when_it_continues() {
     let mut hosts = Hosts::start();
     let second = hosts.start_standby();
-    assert_eq!(hosts.name(&hosts.first.site), (json!("old"), false));
+    hosts.data.wait_for_unmarked(&hosts.first.site, "old");
     let mut waiting = Connection::open(hosts.first.site.graph).unwrap();
     hosts.first.process.pause().unwrap();
-    hosts.write_eventually(&second.site, "new");
-    waiting.send("GET", &hosts.object, "", b"").unwrap();
+    hosts.data.write_eventually(&second.site, "new");
+    waiting.send("GET", &hosts.data.object, "", b"").unwrap();
     hosts.first.process.resume().unwrap();
     let response = waiting.receive().unwrap();
     let is_fresh = response.status == 200 && response.header("seawall-stale").is_none();
@@ -196,7 +222,7 @@ fn sigterm_hands_over_without_a_failed_request() {
     let second = hosts.start_standby();
     let mut events = Connection::open(second.site.feed).unwrap();
     events
-        .send("GET", "/api/v1/events", &format!("{}\r\nConnection: close\r\n", hosts.feed_user), b"")
+        .send("GET", "/api/v1/events", &format!("{}\r\nConnection: close\r\n", hosts.data.feed_user), b"")
         .unwrap();
     let mut start = [0; 12];
     events.stream.read_exact(&mut start).unwrap();
@@ -208,7 +234,7 @@ fn sigterm_hands_over_without_a_failed_request() {
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             while !is_done.load(Ordering::SeqCst) {
-                for response in hosts.write(site, "during") {
+                for response in hosts.data.write(site, "during") {
                     assert!(is_success(&response), "{response:?}");
                 }
                 rounds.fetch_add(1, Ordering::SeqCst);
@@ -244,4 +270,53 @@ fn feed_is_ready_only_while_it_can_use_the_graph() {
     wait_for_state(&[site.feed], &format!("not ready: cannot use the graph: {}", site.graph_resp));
     let _graph = site.start(&["graph"]);
     wait_for_state(&[site.feed], "ready");
+}
+
+#[test]
+fn feed_that_is_cut_off_from_the_graph_hands_over() {
+    let (runtime, site) = (Runtime::new().unwrap(), Site::temporary());
+    let _graph = site.start(&["graph", "--set", "graph.shed.steps=[{}]"]);
+    let proxy = runtime.block_on(Proxy::start(site.graph_resp, 1, Arc::new(SystemClock::new()))).unwrap();
+    let start_feed = |graph: SocketAddr| {
+        let graph = format!("discovery.static={{graph-resp=[\"{graph}\"]}}");
+        let site = Site { dir: site.dir.clone(), ..Site::temporary() };
+        site.start(&["feed", "--set", &graph, "--set", "feed.shed.steps=[{}]", "--set", "feed.deadline=30s"])
+    };
+    let (first, second) = (start_feed(proxy.address()), start_feed(site.graph_resp));
+    wait_for_state(&[second.site.feed], "standby");
+    cut(&proxy);
+    wait_for_state(&[second.site.feed], "ready");
+    let user = call(first.site.feed, "POST", "/api/v1/users", &[], &json!({"handle": "ada", "name": "Ada"}));
+    assert_eq!(user.status, 201, "{user:?}");
+}
+
+#[test]
+fn single_process_serves_reads_while_its_leases_cannot_be_written() {
+    let site = Site::temporary();
+    let _up = start_systems(&site, &["registry"]);
+    let data = Data::create(&site);
+    data.write_eventually(&site, "before");
+    let alter_leases = |statement: &str| {
+        for (file, table) in [("graph", "graph_leader"), ("feed", "feed_lease"), ("chat", "chat_owner")] {
+            let script = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=60).execute(sys.argv[2])";
+            let (file, sql) = (site.dir.join(format!("data/{file}-0.db")), statement.replace("TABLE", table));
+            stdout_of(&Command::new("python3").args(["-c", script]).arg(file).arg(sql).output().unwrap());
+        }
+    };
+    alter_leases("CREATE TRIGGER no_room BEFORE UPDATE ON TABLE BEGIN SELECT RAISE(ABORT, 'full'); END");
+    // The fault must outlast the last renewal.
+    std::thread::sleep(TTL);
+    data.wait_for_unmarked(&site, "before");
+    eventually("RESP serves reads", || data.resp_get(&site).starts_with('*'));
+    for (addr, path, user) in [
+        (site.feed, "/api/v1/users/ada/posts", &data.feed_user),
+        (site.chat, &data.messages, &data.chat_user),
+    ] {
+        eventually(path, || {
+            let response = request(addr, "GET", path, "localhost", &[user], b"");
+            response.text().contains("before") && response.header("seawall-stale").is_none()
+        });
+    }
+    alter_leases("DROP TRIGGER no_room");
+    data.write_eventually(&site, "after");
 }

@@ -289,12 +289,26 @@ fn all_systems_run_through_pgbouncer() {
 
 #[test]
 fn idle_process_holds_few_connections_and_runs_few_transactions() {
-    const WINDOW: Duration = Duration::from_secs(10);
-    let (server, setting) = server();
+    let (server, _) = server();
+    assert_becomes_quiet(&server, &server.url().replace("/postgres", "/idle"));
+}
+
+#[test]
+fn idle_process_is_as_quiet_through_pgbouncer() {
+    let (server, _) = server();
+    // By default the pooler keeps the connections of the start-up for ten minutes, and round robin keeps them in use.
+    let settings = ["server_round_robin = 0", "server_idle_timeout = 2"];
+    let pooler = seawall_drill::block_on(PgBouncer::start(&server, &settings)).unwrap().unwrap();
+    assert_becomes_quiet(&server, &pooler.url("idle"));
+}
+
+/// Runs all systems on the new database `idle` at `url`, with so many shards that polling each would show.
+fn assert_becomes_quiet(server: &Cluster, url: &str) {
+    const WINDOW: Duration = Duration::from_secs(5);
     // Counted from another database.
     server.psql(b"CREATE DATABASE idle").unwrap();
-    let shards = ["links", "chat", "graph", "feed"].map(|system| format!("{system}.shards=4"));
-    let settings = shards.into_iter().chain([setting.replace("/postgres", "/idle")]);
+    let shards = ["links", "chat", "graph", "feed"].map(|system| format!("{system}.shards=8"));
+    let settings = shards.into_iter().chain([format!("store.url={url}")]);
     let settings: Vec<String> = settings.flat_map(|setting| ["--set".to_owned(), setting]).collect();
     let _up = Site::temporary().up_all(&up_args(&[], &settings));
     let sample = || -> [f64; 3] {
