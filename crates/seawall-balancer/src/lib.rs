@@ -124,7 +124,7 @@ async fn start_system(
     let mut updater =
         Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone(), acme_dir);
     controller.start(&mut updater).await.map_err(|errors| Fault::new(errors.join("; ")))?;
-    let endpoints = endpoints(&balancer.table().config, &updater.frontends, admin.addr);
+    let endpoints = endpoints(&balancer.table().config, &updater.frontends, admin.addr, host.node().scheme());
 
     let (state, state_rx) = watch::channel(State::Ready);
     let state_rx = controller.readiness(state_rx);
@@ -156,7 +156,7 @@ async fn start_engine(config: &Config, host: &Host, balancer: Arc<Balancer>) -> 
 }
 
 /// The default listener, the admin port, and then the other listeners.
-fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr) -> Vec<Endpoint> {
+fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr, admin_scheme: &str) -> Vec<Endpoint> {
     let route = config.route.iter().find(|route| !route.host.starts_with('*'));
     let host = route.map(|route| route.host.as_str());
     // The shortener has no page at its root.
@@ -179,6 +179,9 @@ fn endpoints(config: &Config, frontends: &Frontends, admin: SocketAddr) -> Vec<E
         Endpoint { what: if listener.name == DEFAULT_LISTENER { "traffic" } else { what }, addr, try_it }
     };
     let mut all: Vec<Endpoint> = frontends.addresses().map(endpoint).collect();
-    all.insert(1, Endpoint { what: "admin", addr: admin, try_it: format!("curl http://{admin}/backends") });
+    all.insert(
+        1,
+        Endpoint { what: "admin", addr: admin, try_it: format!("curl {admin_scheme}://{admin}/backends") },
+    );
     all
 }

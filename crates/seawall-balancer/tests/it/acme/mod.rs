@@ -119,6 +119,8 @@ fn certificate_is_renewed_and_survives_a_restart_without_the_ca() {
     for (name, mode) in [("", 0o700), ("account.json", 0o600), ("a.test.pem", 0o600)] {
         assert_eq!(store.join(name).metadata().unwrap().permissions().mode() & 0o777, mode, "{name}");
     }
+    let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(store.join("a.test.pem")).unwrap()).unwrap();
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
 
     let fixture = Fixture::launch_in(config, Default::default(), dir, TestClock::new());
     assert_eq!(served(pebble.https, "a.test"), renewed);
