@@ -14,7 +14,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::registries::Cursor;
+use super::registries::{Cursor, Failure};
 use super::{Discovery, same_store};
 
 /// An instance has this key in its metadata if its port speaks TLS with a node's certificate.
@@ -115,12 +115,12 @@ impl Discovery {
                     Ok(()) = is_admitted.changed() => return None,
                     () = tokio::time::sleep(pause) => {}
                 }
-                Some(registries.attempt(cursor, Method::PUT, path, body).await)
+                Some(registries.send_at(cursor, Method::PUT, path, body).await)
             };
             let result = tokio::select! {
                 result = next => result,
                 // An instance on that registry's own node would fail with it before the next heartbeat.
-                reason = lost, if is_registered => Some(Err(reason)),
+                failure = lost, if is_registered => Some(Err(failure)),
             };
             let Some(result) = result else { break };
             pause = match result {
@@ -138,10 +138,12 @@ impl Discovery {
                     Duration::ZERO
                 }
                 failure => {
-                    let reason = failure
-                        .map_or_else(|e| e, |response| format!("registry returned {}", response.status()));
+                    let failure = failure.map_or_else(
+                        |e| e,
+                        |response| Failure::refused(format!("registry returned {}", response.status())),
+                    );
                     // A longer pause could let the TTL expire.
-                    registries.on_failure(cursor, path, &reason).min(interval)
+                    registries.on_failure(cursor, path, &failure).min(interval)
                 }
             };
         }

@@ -11,6 +11,8 @@
 //! a registry, one of them sends it a small consistent read every second, and its failure ends all their waits.
 
 use std::convert::Infallible;
+use std::error::Error;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -51,7 +53,7 @@ const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pauses after each round in which every registry failed, before jitter. The last one repeats.
 const BACKOFF_MS: [u64; 3] = [100, 500, 1_000];
-/// Different causes that are logged during one outage.
+/// Different causes of refused requests that one caller logs until its next success.
 const CAUSES_MAX: usize = 16;
 
 /// A client for whichever of the configured registries responds. Cheap to clone.
@@ -71,6 +73,8 @@ pub(crate) struct RegistryList {
     pub(super) resolver: Resolver,
     pub(crate) clock: Arc<dyn Clock>,
     seed: u64,
+    /// Whether the log last said that no registry responds.
+    is_unreachable: AtomicBool,
 }
 
 struct Registry {
@@ -95,10 +99,22 @@ pub(crate) struct Cursor {
     logged: Vec<String>,
 }
 
-struct Failure {
+pub(super) struct Failure {
     reason: String,
     /// False if the registry cannot have acted on the request.
     reached: bool,
+    /// The registry is down or has no quorum. Otherwise the request, the token or a certificate is at fault.
+    is_outage: bool,
+}
+
+impl Failure {
+    fn outage(reason: String) -> Failure {
+        Failure { reason, reached: true, is_outage: true }
+    }
+
+    pub(super) fn refused(reason: String) -> Failure {
+        Failure { reason, reached: true, is_outage: false }
+    }
 }
 
 impl RegistryList {
@@ -127,7 +143,25 @@ impl RegistryList {
             resolver: Resolver::new(clock.clone()),
             clock,
             seed,
+            is_unreachable: AtomicBool::new(false),
         })
+    }
+
+    /// Logs one line when the last registry fails and one when the first is back, however many callers notice.
+    fn log_reachability(&self, result: Result<(), &Failure>) {
+        let have_all_failed =
+            || self.registries.iter().all(|registry| registry.has_failed.load(Ordering::Relaxed));
+        match result {
+            Ok(()) if self.is_unreachable.swap(false, Ordering::Relaxed) => {
+                tracing::info!("registry reachable again");
+            }
+            Err(Failure { reason, is_outage: true, .. })
+                if have_all_failed() && !self.is_unreachable.swap(true, Ordering::Relaxed) =>
+            {
+                tracing::warn!(reason, "registry unreachable or without a quorum, retrying");
+            }
+            _ => {}
+        }
     }
 
     /// A credential that is not meant for the registry goes there only if even reads would fail without it.
@@ -162,12 +196,11 @@ impl Registries {
             index = if cursor.position == position { index } else { 0 };
             let query = format!("{path}{separator}index={index}&wait={}s", WAIT.as_secs());
             let response = tokio::select! {
-                sent = self.send(cursor.position, Method::GET, &query, Bytes::new(), QUERY_TIMEOUT) => {
-                    sent.map_err(|failure| failure.reason)
-                }
-                reason = self.lost(cursor.position) => Err(reason),
+                sent = self.send(cursor.position, Method::GET, &query, Bytes::new(), QUERY_TIMEOUT) => sent,
+                failure = self.lost(cursor.position) => Err(failure),
             };
-            let pause = match response.and_then(|response| Ok((index_of(&response), parse(&response)?))) {
+            let parsed = |response| Ok((index_of(&response), parse(&response).map_err(Failure::refused)?));
+            let pause = match response.and_then(parsed) {
                 Ok((next, value)) => {
                     cursor.on_success(path);
                     // An index that goes backwards means that the registry was restored.
@@ -175,13 +208,13 @@ impl Registries {
                     publish(Ok(value));
                     if next == 0 { POLL_INTERVAL } else { QUERY_INTERVAL_MIN }
                 }
-                Err(reason) => {
+                Err(failure) => {
                     index = 0;
-                    let (pause, now) = (self.on_failure(&mut cursor, path, &reason), self.list.clock.now());
+                    let (pause, now) = (self.on_failure(&mut cursor, path, &failure), self.list.clock.now());
                     // A failover is not an outage, but going through several silent registries takes too long.
                     let is_slow = now.since(*failing_since.get_or_insert(now)) >= PROBE_TIMEOUT;
                     if is_slow || self.has_tried_all(&cursor) {
-                        publish(Err(reason));
+                        publish(Err(failure.reason));
                     }
                     pause
                 }
@@ -219,14 +252,23 @@ impl Registries {
         path: &str,
         body: Bytes,
     ) -> Result<Response<Bytes>, String> {
+        self.send_at(cursor, method, path, body).await.map_err(|failure| failure.reason)
+    }
+
+    /// Like [`Registries::attempt`], for callers that pass the error to [`Registries::on_failure`].
+    pub(super) async fn send_at(
+        &self,
+        cursor: &mut Cursor,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, Failure> {
         self.choose(cursor);
-        self.send(cursor.position, method, path, body, REQUEST_TIMEOUT)
-            .await
-            .map_err(|failure| failure.reason)
+        self.send(cursor.position, method, path, body, REQUEST_TIMEOUT).await
     }
 
     /// Waits until the registry at `position` stops responding or loses its quorum, and returns the cause.
-    pub(super) async fn lost(&self, position: usize) -> String {
+    pub(super) async fn lost(&self, position: usize) -> Failure {
         let Some(registry) = self.list.registries.get(position) else {
             return std::future::pending().await;
         };
@@ -249,12 +291,15 @@ impl Registries {
             () = probe => {}
             _ = lost.changed() => {}
         }
-        lost.borrow().clone()
+        Failure::outage(lost.borrow().clone())
     }
 
-    /// Logs a cause once per outage, then acts like [`Registries::advance`].
-    pub(super) fn on_failure(&self, cursor: &mut Cursor, path: &str, reason: &str) -> Duration {
-        if cursor.logged.len() < CAUSES_MAX && !cursor.logged.iter().any(|logged| logged == reason) {
+    /// Logs each cause of a refused request once, then acts like [`Registries::advance`].
+    pub(super) fn on_failure(&self, cursor: &mut Cursor, path: &str, failure: &Failure) -> Duration {
+        let reason = &failure.reason;
+        if failure.is_outage {
+            tracing::debug!(path, reason, "registry request failed, retrying");
+        } else if cursor.logged.len() < CAUSES_MAX && !cursor.logged.iter().any(|logged| logged == reason) {
             tracing::warn!(path, reason, "registry request failed, retrying");
             cursor.logged.push(reason.to_owned());
         }
@@ -299,7 +344,20 @@ impl Registries {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, Failure> {
-        let unsent = |reason: String| Failure { reason, reached: false };
+        let result = self.exchange(position, method, path, body, timeout).await;
+        self.list.log_reachability(result.as_ref().map(drop));
+        result
+    }
+
+    async fn exchange(
+        &self,
+        position: usize,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, Failure> {
+        let unsent = |reason: String| Failure { reason, reached: false, is_outage: false };
         let registry = self.list.registries.get(position);
         let registry = registry.ok_or_else(|| unsent("no registry is configured".to_owned()))?;
         let address = &registry.address;
@@ -321,6 +379,7 @@ impl Registries {
                 result.map_err(|error| Failure {
                     reason: format!("registry {address}: {}", chain(&error)),
                     reached: error.reached,
+                    is_outage: !is_tls_error(&error),
                 })
             }
             Err(reason) => Err(unsent(reason)),
@@ -339,17 +398,25 @@ impl Registries {
         }
         let (status, body) = (response.status(), String::from_utf8_lossy(response.body()));
         let excerpt: String = body.chars().filter(|c| !c.is_control()).take(EXCERPT_MAX).collect();
-        Err(Failure { reason: format!("registry {address} returned {status}: {excerpt}"), reached: true })
+        let reason = format!("registry {address} returned {status}: {excerpt}");
+        Err(if has_failed { Failure::outage(reason) } else { Failure::refused(reason) })
     }
 }
 
 impl Cursor {
     pub(super) fn on_success(&mut self, path: &str) {
         if !std::mem::take(&mut self.logged).is_empty() {
-            tracing::info!(path, "registry reachable again");
+            tracing::info!(path, "registry request succeeded again");
         }
         self.failures = 0;
     }
+}
+
+/// rustls reports a refused certificate, on either side, as invalid data.
+fn is_tls_error(error: &(dyn Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |&error| error.source()).any(|error| {
+        error.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::InvalidData)
+    })
 }
 
 fn index_of(response: &Response<Bytes>) -> u64 {
