@@ -234,3 +234,16 @@ fn refused_certificate_is_logged_with_its_cause() {
     let (_registry, (links, _ca)) = (up("registry"), up("links"));
     eventually("the cause is logged", || links.log().contains("the certificate is from an unknown CA"));
 }
+
+#[test]
+fn registry_outage_is_logged_once_however_many_requests_fail() {
+    let site = Site::temporary();
+    // It watches each of the default routes' services.
+    let balancer = site.up(&["balancer"]);
+    eventually("the outage is logged", || balancer.log().contains("registry unreachable"));
+    let _registry = site.in_subdirectory("registry").start(&["registry"]);
+    eventually("its end is logged", || balancer.log().contains("registry reachable again"));
+    let log = balancer.log();
+    let outage = log.split("registry reachable again").next().unwrap();
+    assert_eq!(outage.lines().filter(|line| line.contains("retrying")).count(), 1, "{log}");
+}
