@@ -85,6 +85,7 @@ async fn start_system(mut config: Config, deps: Deps<Config>) -> Result<Running,
     let discovery = Discovery::start(deps.discovery, &host);
     let (discovery, states) = discovery.for_store(NAME, addr, &service.storage.shards, states).await?;
 
+    service.hub.watch_for_cut_off(service.owner.clone(), discovery.watch(NAME), addr, &host);
     load::watch(&admission, &host);
     let owner = service.owner.clone();
     let router = stack::router(&service, &config, addr, &host);

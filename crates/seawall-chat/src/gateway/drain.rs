@@ -19,27 +19,32 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn drain(env: Arc<Env>, log: Arc<Log>, limiter: Arc<IdentifyLimiter>) {
     let grace = env.tasks.stopping().await;
     limiter.start_draining();
-    let connections = || -> Vec<Arc<Connection>> {
-        log.lock().index.sessions.values().filter_map(|session| session.lock().conn.clone()).collect()
-    };
-    let conns = connections();
-    if !conns.is_empty() {
-        tracing::info!(connections = conns.len(), "asking clients to reconnect");
-    }
     // Reserve the last third of the grace period for slow clients.
-    let interval = grace * 2 / 3 / DRAIN_WAVES;
-    for wave in conns.chunks(conns.len().div_ceil(DRAIN_WAVES as usize).max(1)) {
-        wave.iter().for_each(|conn| conn.send(RECONNECT));
-        tokio::time::sleep(interval).await;
-        wave.iter().for_each(|conn| _ = conn.close(CloseReason::Reconnect("Reconnect.")));
-    }
+    reconnect_in_waves(&log, grace * 2 / 3).await;
     // Keep disconnecting clients that resumed or identified meanwhile, until the process exits.
     loop {
-        for conn in connections().iter().filter(|conn| conn.phase() == Phase::Open) {
+        for conn in connections(&log).iter().filter(|conn| conn.phase() == Phase::Open) {
             conn.request_reconnect();
         }
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
+}
+
+/// Asks the clients that are connected now to reconnect, spread over at most `period`.
+pub(super) async fn reconnect_in_waves(log: &Log, period: Duration) {
+    let conns = connections(log);
+    if !conns.is_empty() {
+        tracing::info!(connections = conns.len(), "asking clients to reconnect");
+    }
+    for wave in conns.chunks(conns.len().div_ceil(DRAIN_WAVES as usize).max(1)) {
+        wave.iter().for_each(|conn| conn.send(RECONNECT));
+        tokio::time::sleep(period / DRAIN_WAVES).await;
+        wave.iter().for_each(|conn| _ = conn.close(CloseReason::Reconnect("Reconnect.")));
+    }
+}
+
+fn connections(log: &Log) -> Vec<Arc<Connection>> {
+    log.lock().index.sessions.values().filter_map(|session| session.lock().conn.clone()).collect()
 }
 
 #[cfg(test)]

@@ -1,14 +1,18 @@
 //! Builds the gateway's parts, starts their tasks, and is their interface to the rest of the crate.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use seawall_cluster::Snapshot;
 use seawall_net::exchange::Upgraded;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::Rng;
 use seawall_store::Position;
+use tokio::sync::watch;
 
 use super::adopt::{Adopter, JournalCache};
+use super::cut_off::{self, OtherGateways};
 use super::drain::drain;
 use super::env::Env;
 use super::flush::Flusher;
@@ -120,6 +124,19 @@ impl Hub {
             Housekeeping: env, log, flusher, sessions, views, presences, reporter, shedder, limiter, journal_cache
         ));
         Ok(Hub { replica, handler, sequencer, housekeeping })
+    }
+
+    /// Starts the task that sends clients to the other `instances` while this one, at `own`, is cut off.
+    pub(crate) fn watch_for_cut_off(
+        &self,
+        owner: Client,
+        instances: watch::Receiver<Snapshot>,
+        own: SocketAddr,
+        host: &Host,
+    ) {
+        let (log, others) = (self.housekeeping.log.clone(), OtherGateways::new(instances, own, host));
+        let is_ready = move || owner.condition().is_none();
+        host.tasks.critical("chat-cut-off", cut_off::run(host.tasks.clone(), log, others, is_ready));
     }
 
     /// Serves one connection until it closes.

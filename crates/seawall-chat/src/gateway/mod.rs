@@ -16,7 +16,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `hub` | builds the parts and starts their tasks |
-//! | `handler`, `sequencer`, `housekeeping`, `drain` | a connection, the event feed, timeouts, shutdown |
+//! | `handler`, `sequencer`, `housekeeping`, `drain`, `cut_off` | a connection, the event feed, timeouts, shutdown, partitions |
 //! | `identify`, `resume` (with `adopt`), `members` | a client's requests |
 //! | `sessions`, `view_loader`, `flush` | attach and end sessions, load their guilds, send their dispatches |
 //! | `log`, `reporter` | order and journal the entries; report presences to the owner process |
@@ -28,6 +28,7 @@ mod audience;
 mod compress;
 mod connection;
 pub mod cursor;
+mod cut_off;
 mod dirty;
 mod drain;
 pub mod entry;
