@@ -283,6 +283,7 @@ impl Failpoints {
         ("drop-invalidation", "the graph's follower drops invalidations for one key in four: reads go stale"),
         ("empty-stale-reads", "a restarted registry server serves stale reads before it has its state"),
         ("forget-watchers", "the registry skips waking watchers for one change in eight: they miss it"),
+        ("no-fencing", "a leader ignores the end of its lease, and the graph's writes carry no epoch"),
         ("no-journal", "the chat gateway keeps no journal: sessions cannot resume after a kill"),
         ("no-lock-delay", "the registry grants a lost lock at once"),
         (
