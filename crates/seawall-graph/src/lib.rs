@@ -191,7 +191,8 @@ async fn open_leader(
         .blocking(move || (files.open(storage::SET, shards, storage::SCHEMA), read_schema_file(&path)));
     let (set, file) = opening.await.map_err(|e| Fault::because("cannot open the graph", e))?;
     let set: ShardSet = set.map_err(|e| Fault::because("cannot open the graph", e))?;
-    let storage = Storage::new(set, host.clock.clone());
+    let mut storage = Storage::new(set, host.clock.clone());
+    storage.skips_fencing = host.plants.has("no-fencing");
     let schema = leader::choose_schema(&storage, file?).await;
     let schema = schema.map_err(|error| {
         let is_transient = matches!(error, leader::SchemaError::Store(_));

@@ -121,6 +121,8 @@ pub struct Election<C: Candidate> {
     must_delay_term: bool,
     is_failing: bool,
     has_resigned: bool,
+    /// The failpoint `no-fencing`.
+    ignores_expiry: bool,
 }
 
 /// What this process knows of the stored row.
@@ -166,6 +168,7 @@ impl<C: Candidate> Election<C> {
             must_delay_term: false,
             is_failing: false,
             has_resigned: false,
+            ignores_expiry: host.plants.has("no-fencing"),
         }
     }
 
@@ -257,6 +260,9 @@ impl<C: Candidate> Election<C> {
             && let Some(next) = self.write(Some(self.ours.clone())).await?
         {
             return Ok(Some(next));
+        }
+        if self.ignores_expiry && self.term.is_some() {
+            return Ok(None);
         }
         let asked_at = self.clock.now();
         let row = self.candidate.read().await.inspect_err(|_| self.leadership.set_problem(UNREACHABLE))?;
@@ -363,7 +369,7 @@ impl<C: Candidate> Election<C> {
         if self.term.is_none() {
             return Ok(None);
         }
-        self.leadership.hold_until(sent_at + VALIDITY);
+        self.leadership.hold_until(if self.ignores_expiry { Mono(u64::MAX) } else { sent_at + VALIDITY });
         self.leadership.set_role(Role::Leader, Some(sent_at + VALIDITY));
         Ok(Some(sent_at + RENEW))
     }

@@ -144,6 +144,8 @@ pub struct Storage {
     clock: Arc<dyn Clock>,
     /// Counter for generating the keys of cross-shard writes that have no idempotency key.
     key_counter: Arc<AtomicU64>,
+    /// The failpoint `no-fencing`.
+    pub(crate) skips_fencing: bool,
 }
 
 /// The logical shard of a new object that has an idempotency key but no placement. It depends only on the
@@ -199,7 +201,7 @@ impl PlannedWrite {
 impl Storage {
     #[must_use]
     pub fn new(set: ShardSet, clock: Arc<dyn Clock>) -> Storage {
-        Storage { set, clock, key_counter: Arc::default() }
+        Storage { set, clock, key_counter: Arc::default(), skips_fencing: false }
     }
 
     #[must_use]
@@ -292,8 +294,9 @@ impl Storage {
         &self,
         shard: &Shard,
         deadline: Deadline,
-        batch: Batch,
+        mut batch: Batch,
     ) -> Result<Committed, CommitError> {
+        batch.owned.take_if(|_| self.skips_fencing);
         if deadline.is_past(self.clock.now()) {
             return Err(CommitError::Storage(StorageError::Timeout));
         }
