@@ -43,7 +43,10 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::informational(CHECKED, "reads", "responses that claimed to be fresh"),
         audit::ACKNOWLEDGED,
     ],
-    controls: &[NegativeControl { control: Control::Without(Mechanism::Consistency), breaks: &[STALE] }],
+    controls: &[
+        NegativeControl { control: Control::Without(Mechanism::Consistency), breaks: &[STALE] },
+        NegativeControl { control: Control::Failpoint("no-fencing"), breaks: &[FENCED] },
+    ],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
@@ -89,10 +92,15 @@ struct Outcome {
 async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     let readers = Readers::start(run.ctx, &run.cluster).await?;
     let mut outcomes = Vec::new();
+    let faults: &[Fault] = match run.ctx.options.failpoint {
+        // That leader never steps down, so there can be one fault only. This one leaves it its database.
+        Some(_) => &[Fault::Pause],
+        None => &[Fault::Database, Fault::Partition, Fault::OneWay, Fault::Pause],
+    };
     let injecting = async {
         // Time for the readers to fill the caches.
         sleep(Duration::from_secs(1)).await;
-        for fault in [Fault::Database, Fault::Partition, Fault::OneWay, Fault::Pause] {
+        for &fault in faults {
             outcomes.push(inject(run, &readers, fault).await?);
         }
         Ok(())
