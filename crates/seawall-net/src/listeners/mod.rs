@@ -211,6 +211,11 @@ impl Listeners {
         self.0.table.release(Protocol::Tcp, bound_addr);
     }
 
+    /// Like [`Listeners::release_tcp`], for the sockets of all keys in the configuration section `section`.
+    pub fn release_section(&self, section: &str) {
+        self.0.table.entries().retain(|entry| entry.name.split('.').next() != Some(section));
+    }
+
     /// Like [`Listeners::release_tcp`], for UDP.
     pub fn release_udp(&self, bound_addr: SocketAddr) {
         self.0.table.release(Protocol::Udp, bound_addr);
