@@ -114,6 +114,8 @@ impl Supervisor {
             }
             let why = match end {
                 End::Stopped(Drained { left }) => {
+                    // Other systems may drain for long. A refused client fails over, but a queued one waits.
+                    self.shared.listeners.release_section(self.system.name());
                     tracing::info!(system = self.system.name(), connections_cut = left, "stopped");
                     return self.notify(Event::Stopped(self.system));
                 }
