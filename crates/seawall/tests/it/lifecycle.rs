@@ -1,6 +1,6 @@
 //! Start-up and graceful shutdown of `seawall up`.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -118,4 +118,23 @@ fn second_signal_aborts_slow_drain() {
     up.process.terminate().unwrap();
     assert_eq!(up.wait_exit(), Some(1), "{}", up.log());
     assert!(up.log().contains("a second shutdown signal"), "{}", up.log());
+}
+
+#[test]
+fn stopped_system_refuses_connections_while_another_still_drains() {
+    let site = Site::temporary();
+    let mut up = site.start(&["links", "chat", "--set", "up.drain=10m", "--set", "links.deadline=10m"]);
+    let mut stuck = TcpStream::connect(site.links).unwrap();
+    let head =
+        "POST /api/v1/links HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Length: 9\r\n";
+    write!(stuck, "{head}Expect: 100-continue\r\n\r\n").unwrap();
+    // The interim response shows that the request is in flight.
+    let mut status = [0; 12];
+    stuck.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 100");
+    up.process.terminate().unwrap();
+    eventually("chat's port is closed", || TcpStream::connect(site.chat).is_err());
+    assert!(up.process.check_alive().is_ok(), "{}", up.log());
+    drop(stuck);
+    assert_eq!(up.wait_exit(), Some(0), "{}", up.log());
 }
