@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use seawall_cluster::discovery::PEER_TLS_KEY;
 use seawall_cluster::{Freshness, Instance};
+use seawall_policy::retry::hedge;
 
 use crate::config::{Config, ProbeKind};
 use crate::pool::Settings;
@@ -20,6 +21,9 @@ pub(crate) const NAMES: [&str; 5] = ["links", "chat", "graph", "feed", "feed-ran
 const SERVER_ID_KEY: &str = "seawall-id";
 /// One probe interval, so that a backend which has recovered does not wait for its breaker.
 const BREAKER_OPEN: Duration = Duration::from_secs(1);
+/// Probes take seconds to notice a silent host. Until then a copy of each request goes to another one after this long:
+/// far above a redirect's or a commit's latency, and well below the second after which clients give up.
+const LINKS_HEDGE_AFTER: Duration = Duration::from_millis(250);
 
 fn is_own(service: &str, instance: &Instance) -> bool {
     NAMES.contains(&service) || instance.meta.contains_key(SERVER_ID_KEY)
@@ -37,6 +41,12 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
     let Some(service) = settings.own.service.as_deref() else { return };
     if instances.is_empty() || !instances.iter().all(|instance| is_own(service, instance)) {
         return;
+    }
+    // Only links has no leader, for which a copy would have to wait as well.
+    let spans_hosts = instances.iter().any(|instance| instance.addr.ip() != instances[0].addr.ip());
+    if service == "links" && spans_hosts && settings.own.hedge.is_none() {
+        let after = hedge::After::Fixed(LINKS_HEDGE_AFTER);
+        settings.own.hedge = Some(hedge::Policy { after, ..hedge::Policy::default() });
     }
     let probe = config.probe.for_pool(&settings.own.probe, Some(NAMES[0]));
     settings.trusts_probe = probe.kind == ProbeKind::Http && probe.asks_readiness();
@@ -69,6 +79,34 @@ mod tests {
     use crate::files::Files;
     use crate::fixture::{NOW, config};
     use crate::table::TableBuilder;
+
+    #[test]
+    fn links_on_several_hosts_is_hedged_unless_the_pool_has_its_own_policy() {
+        for (service, hosts, key, delay) in [
+            ("links", [1, 2], "", Some(LINKS_HEDGE_AFTER)),
+            ("links", [1, 2], "hedge = { after = '2s' }", Some(Duration::from_secs(2))),
+            ("links", [1, 1], "", None),
+            ("chat", [1, 2], "", None),
+        ] {
+            let instance = |(port, host): (u16, u8)| {
+                let (tags, meta) = Default::default();
+                Instance {
+                    id: port.to_string(),
+                    addr: ([10, 0, 0, host], port).into(),
+                    weight: 1,
+                    tags,
+                    meta,
+                }
+            };
+            let instances = (1..).zip(hosts).map(instance).collect();
+            let mut builder = TableBuilder::default();
+            builder.update_service(service, &Snapshot { instances, freshness: Freshness::Fresh });
+            let config = config(&format!("[[route]]\npool = 'p'\n[pool.p]\nservice = '{service}'\n{key}"));
+            let pool = builder.build(&config, &Files::default(), NOW).pools.remove(0);
+            let found = pool.hedge.as_ref().and_then(|hedge| hedge.wait(NOW, 1, true));
+            assert_eq!(found, delay, "{service} on {hosts:?} {key}");
+        }
+    }
 
     #[test]
     fn only_own_instances_get_the_current_certificate_and_other_defaults() {
