@@ -11,6 +11,7 @@ mod guard;
 mod handshake;
 mod head;
 mod metrics;
+mod pace;
 mod parse_errors;
 mod upgrade;
 
@@ -55,6 +56,7 @@ use guard::{Guard, Verdict};
 use handshake::Remote;
 pub use metrics::RequestMetrics;
 use metrics::Untimed;
+use pace::Pacer;
 use parse_errors::ParseErrorStream;
 use upgrade::PendingUpgrade;
 
@@ -122,6 +124,7 @@ struct Port<E> {
     client: Client,
     node: Node,
     guard: Guard,
+    handshakes: Pacer,
     tasks: Tasks,
     connections: Arc<Connections>,
     metrics: RequestMetrics,
@@ -140,6 +143,7 @@ impl<E: Exchange> Server<E> {
             client: Client::new(host.clock.clone(), host.tasks.clone()),
             node: host.node().clone(),
             guard: Guard::new(&bound, &host.listeners),
+            handshakes: Pacer::new(host.workers),
             tasks: host.tasks.clone(),
             draining: watch::Sender::new(false),
         });
@@ -194,7 +198,7 @@ async fn connection<E: Exchange>(
         None => (Stream::Plain(stream), false),
         Some(tls) => {
             // Boxed, so that the task of a connection without TLS stays small.
-            let accepting = Box::pin(handshake::accept(stream, tls));
+            let accepting = Box::pin(port.handshakes.run(handshake::accept(stream, tls)));
             let accepted = tokio::time::timeout(port.server.limits.head_timeout, accepting).await;
             match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(accepted) => accepted,
