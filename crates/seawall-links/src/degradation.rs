@@ -12,8 +12,8 @@
 //! cache is bypassed while the store is readable. If it is not, a possibly stale redirect is better than an
 //! error.
 //!
-//! The state never becomes "not ready": a process that serves from its cache is worth keeping in the
-//! balancer.
+//! A process that has lost the change streams of all its shards on a database server is not ready, so that balancers
+//! prefer one that can reach it. It still serves the requests that it gets.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -107,6 +107,12 @@ impl Degradation {
     #[must_use]
     pub fn trusts_cache(&self, shard: u32) -> bool {
         self.0.stream_connected[shard as usize].load(Ordering::Acquire)
+    }
+
+    /// Whether no shard's change stream is connected.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.0.stream_connected.iter().all(|connected| !connected.load(Ordering::Acquire))
     }
 
     fn set_stream_connected(&self, capability: Capability, shard: u32, connected: bool) {

@@ -41,7 +41,7 @@ use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::host::{End, Endpoint, Fault, Host, Running, Starting};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
-use seawall_net::ops::Ops;
+use seawall_net::ops::{Condition, Ops};
 use seawall_net::server::Server;
 use seawall_policy::deadline::Deadline;
 use seawall_store::cache::{Cache, Settings};
@@ -90,12 +90,18 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks));
+    // All processes that share a local file lose it together, so there would be no better one.
+    let (degradation, is_remote) = (service.degradation.clone(), !service.storage.shards().get(0).is_local());
+    let cut_off = move || {
+        let reason = "cannot reach the store; cached redirects are served and marked stale";
+        (is_remote && degradation.is_cut_off()).then(|| Condition::NotReady(reason.to_owned()))
+    };
     let server = Server {
         exchange: redirects.clone(),
         general: stack::router(redirects, api, &config, &host),
         admission,
         limits: config.listener.limits(),
-        ops: Some(Ops::new(NAME, state.clone(), &host)),
+        ops: Some(Ops::new(NAME, state.clone(), &host).with_check(cut_off)),
     };
     let server_host = host.clone();
     host.tasks.critical("links-http", async move {

@@ -119,14 +119,16 @@ pub(crate) async fn slow_path(
             service.metrics.record_redirect(labels);
         }
     };
-    match service.resolve(&code).await {
-        Ok((resolution, labels)) => {
+    match service.resolve_marked(&code).await {
+        Ok((resolution, labels, is_stale)) => {
             count(labels);
             let mut out = InlineResponse::default();
             // A stale link may have been deleted since, so it must not be cached.
-            let is_stale = labels.outcome == RedirectOutcome::Stale;
             let cache_control = if is_stale { NO_STORE } else { redirects.cache_control.clone() };
             write_response(&resolution, cache_control, &mut out);
+            if is_stale {
+                out.header(seawall_cluster::forward::STALE, HeaderValue::from_static("true"));
+            }
             out.into()
         }
         Err(error) => {

@@ -244,9 +244,17 @@ impl Service {
     /// # Errors
     /// [`LinkError::Store`] if the store fails and nothing is cached.
     pub async fn resolve(&self, text: &str) -> Result<(Resolution, RedirectLabels), LinkError> {
+        self.resolve_marked(text).await.map(|(resolution, labels, _)| (resolution, labels))
+    }
+
+    /// Like [`Service::resolve`], and also says whether the result is stale, which "not found" can be too.
+    pub(crate) async fn resolve_marked(
+        &self,
+        text: &str,
+    ) -> Result<(Resolution, RedirectLabels, bool), LinkError> {
         let Some(name) = Name::parse(text).filter(|n| !name::is_reserved(n.as_str())) else {
             let labels = RedirectLabels { outcome: RedirectOutcome::NotFound, tier: None };
-            return Ok((Resolution::NotFound, labels));
+            return Ok((Resolution::NotFound, labels, false));
         };
         let shard = self.shard_of(&name);
         let cache_trusted = self.degradation.trusts_cache(shard);
@@ -255,7 +263,7 @@ impl Service {
         let resolution = Resolution::from(fetched.value);
         let found = if fetched.is_stale { RedirectOutcome::Stale } else { RedirectOutcome::Found };
         let labels = redirect_labels(&resolution, found, fetched.tier);
-        Ok((resolution, labels))
+        Ok((resolution, labels, fetched.is_stale))
     }
 
     /// The cache's loader: reads a link from the store. A standby may serve the read if it has caught up with

@@ -132,6 +132,8 @@ pub enum StorageError {
     KeyReused,
     /// The breaker is open for this long.
     BreakerOpen(Duration),
+    /// A read failed or timed out, for this reason.
+    Unavailable(String),
     /// The store is overloaded.
     Busy,
     /// The store rejects writes: the disk is full, or it is fenced.
@@ -525,6 +527,9 @@ fn read_outcome(read: &Result<ReadResponse<Rows>, ReadError>) -> Outcome {
 fn read_error(error: ReadError) -> StorageError {
     match error {
         ReadError::Busy => StorageError::Busy,
+        ReadError::Deadline | ReadError::Engine(_) | ReadError::Lost => {
+            StorageError::Unavailable(error.to_string())
+        }
         other => StorageError::Internal(other.to_string()),
     }
 }

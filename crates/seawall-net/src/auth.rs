@@ -109,7 +109,7 @@ pub(crate) fn is_local_host(authority: &str) -> bool {
 #[must_use]
 pub fn redact(text: &str) -> String {
     let redact_url = |word: &str| {
-        let mut word = word.to_owned();
+        let mut word = crate::access::mask_token(word);
         // Use the last `@`, because passwords are often pasted unescaped.
         if let (Some(user), Some(host)) = (word.find("://").map(|at| at + 3), word.rfind('@'))
             && let Some(colon) = word.get(user..host).and_then(|credentials| credentials.find(':'))
@@ -217,6 +217,8 @@ mod tests {
             ),
             ("set store.password_file = x", "set store.password_file = x"),
             ("a@b://c", "a@b://c"),
+            ("cannot read sw_0123456789012345678901234567890123456789_-a: no", "cannot read sw_***: no"),
+            ("table sw_meta", "table sw_meta"),
         ] {
             assert_eq!(redact(text), redacted);
         }

@@ -22,7 +22,7 @@
 //! | 413 | `body_too_large` | more than `body_max` bytes |
 //! | 422 | `idempotency_key_reused` | the key was used for another URL within a day |
 //! | 500 | `internal` | a server error; see the log |
-//! | 503 | `store_unavailable` | the store's circuit breaker is open; retry after `Retry-After` |
+//! | 503 | `store_unavailable` | the store cannot be read, or its circuit breaker is open; retry after `Retry-After` |
 //! | 503 | `store_busy` | nothing was written; retry after `Retry-After` |
 //! | 503 | `store_read_only` | disk full, or another database has taken over; nothing was written |
 //! | 503 | `outcome_unknown` | the write may have committed; retry with the same Idempotency-Key |
@@ -83,8 +83,14 @@ fn store_problem(error: StorageError) -> Problem {
         StorageError::BreakerOpen(remaining) => {
             unavailable("store_unavailable", "the store is unavailable").retry_in(remaining)
         }
-        StorageError::Busy => unavailable("store_busy", "the store is overloaded; nothing was written")
-            .retry_after(BUSY_RETRY_SECONDS),
+        StorageError::Unavailable(reason) => {
+            tracing::debug!(reason, "cannot read the store");
+            unavailable("store_unavailable", "the store is unavailable").retry_after(BUSY_RETRY_SECONDS)
+        }
+        StorageError::Busy => {
+            unavailable("store_busy", "the store is overloaded or unreachable; nothing was written")
+                .retry_after(BUSY_RETRY_SECONDS)
+        }
         StorageError::ReadOnly => {
             unavailable("store_read_only", "the store is read-only; nothing was written")
                 .retry_after(READ_ONLY_RETRY_SECONDS)

@@ -15,5 +15,6 @@ pub(crate) use client::Hop;
 pub use network::Network;
 pub use requirement::{Denial, Grant, Requirement};
 pub use scope::{Level, Resource, SYSTEMS, Scope};
+pub(crate) use token::mask_token;
 pub use token::{Token, TokenFile};
 pub use tokens::{TokenError, Tokens};

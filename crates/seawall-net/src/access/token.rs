@@ -60,6 +60,19 @@ impl Token {
     }
 }
 
+/// Hides a generated token in `word`, such as one that was given in place of its file.
+pub(crate) fn mask_token(word: &str) -> String {
+    /// 32 bytes in base 64.
+    const SECRET_LEN: usize = 43;
+    let Some((before, rest)) = word.split_once(PREFIX) else { return word.to_owned() };
+    let after = rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+    if rest.len() - after.len() == SECRET_LEN {
+        format!("{before}{PREFIX}***{after}")
+    } else {
+        word.to_owned()
+    }
+}
+
 pub(super) fn hash(secret: &[u8]) -> String {
     digest(&SHA256, secret).as_ref().iter().fold(String::with_capacity(64), |mut text, byte| {
         // Writing to a string cannot fail.

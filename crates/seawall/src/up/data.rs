@@ -80,7 +80,11 @@ pub(super) fn storage(
     let store = if databases.is_empty() {
         local.clone()
     } else {
-        tracing::info!(?databases, "links, chat, graph and feed store their data in PostgreSQL");
+        let names: Vec<String> = databases.iter().map(ToString::to_string).collect();
+        tracing::info!(
+            databases = names.join(", "),
+            "links, chat, graph and feed store their data in PostgreSQL"
+        );
         Files::on_servers(
             options(),
             databases,

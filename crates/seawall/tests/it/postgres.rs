@@ -277,6 +277,27 @@ fn breakers_close_after_a_database_restart() {
 }
 
 #[test]
+fn links_without_its_database_is_not_ready_and_marks_cached_redirects() {
+    let (mut server, setting) = server();
+    let site = Site::temporary();
+    let _up = site.start(&["registry", "balancer", "links", "--set", &setting]);
+    site.wait_until_routed();
+    let path = format!("/{}", site.shorten("https://example.org/"));
+    let follow = |path: &str| request(site.balancer, "GET", path, "links.localhost", &[], b"");
+    assert_eq!(follow(&path).header("seawall-stale"), None);
+    seawall_drill::block_on(server.crash()).unwrap().unwrap();
+    assert_eq!(http_get(site.links, "/uncached").status, 503);
+    wait_for_cause(site.links, "cannot reach the store");
+    eventually("the balancer has seen it", || {
+        http_get(site.admin, "/backends").text().contains("returned 503")
+    });
+    let stale = follow(&path);
+    assert_eq!((stale.status, stale.header("seawall-stale")), (302, Some("true")));
+    seawall_drill::block_on(server.start()).unwrap().unwrap();
+    eventually("links is ready again", || http_get(site.links, "/-/ready").status == 200);
+}
+
+#[test]
 fn all_systems_run_through_pgbouncer() {
     let (server, _) = server();
     let pooler = seawall_drill::block_on(PgBouncer::start(&server, &[])).unwrap().unwrap();

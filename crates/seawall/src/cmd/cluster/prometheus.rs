@@ -14,8 +14,8 @@ const FILE: &str = "prometheus.yml";
 /// `config` gives the ports of all `hosts`.
 pub(super) fn write(dir: &Path, hosts: &[String], config: &Config) -> Result<(), Failure> {
     let mut text = format!(
-        "# `seawall cluster add` rewrites this file. Copy it with {CA_CERTIFICATE} and {METRICS_TOKEN}, and list it\n\
-         # under scrape_config_files in Prometheus's configuration.\n\
+        "# `seawall cluster add` rewrites this file. Copy it with {CA_CERTIFICATE} and {METRICS_TOKEN}. Use it as\n\
+         # Prometheus's configuration, or from version 2.43 list it under scrape_config_files.\n\
          scrape_configs:\n  \
            - job_name: seawall\n    \
              scheme: https\n    \

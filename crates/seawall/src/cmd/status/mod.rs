@@ -105,6 +105,9 @@ async fn fetch_readiness(
         true => error,
         false => format!("{error}; is `seawall up` running?"),
     })?;
+    if String::from_utf8_lossy(response.body()).contains("tls_required") {
+        return Err("this port speaks TLS; pass the server's configuration with --config".into());
+    }
     serde_json::from_slice(response.body())
         .map_err(|_| "unexpected response; another program is listening on this address".into())
 }
