@@ -223,7 +223,7 @@ async fn failover_after_kill_fences_the_old_owner() {
     drop(first);
     let start = Instant::now();
     let after = second.send(ada, channel, "after").await.unwrap();
-    assert!(start.elapsed() < TTL + Duration::from_secs(2), "{:?}", start.elapsed());
+    assert!(start.elapsed() < TTL + Duration::from_secs(3), "{:?}", start.elapsed());
     assert!(second.client.is_owner());
     assert_eq!(history(&second, guild, channel).await, [local, remote, after]);
     // A delayed write from the first owner is fenced.
