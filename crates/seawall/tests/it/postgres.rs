@@ -344,7 +344,6 @@ fn assert_becomes_quiet(server: &Cluster, url: &str) {
         std::thread::sleep(WINDOW);
         let [ended, after, connections] = sample();
         let rate = (after - before) / (ended - started);
-        eprintln!("{connections} connections, {rate:.1} transactions a second");
         connections <= 8.0 && rate <= 10.0
     });
 }
