@@ -44,8 +44,8 @@ struct Server {
 
 struct Selection {
     turn: AtomicUsize,
-    /// The servers' indexes. A response moves one to the front, and a failure to the back.
-    preference: Mutex<VecDeque<usize>>,
+    /// The servers' indexes, each with whether it has ever responded. A response moves one to the front.
+    preference: Mutex<VecDeque<(usize, bool)>>,
 }
 
 impl From<SocketAddr> for Endpoint {
@@ -62,7 +62,7 @@ impl Endpoint {
     }
 
     fn with_servers(servers: Vec<Server>) -> Endpoint {
-        let preference = Mutex::new((0..servers.len()).collect());
+        let preference = Mutex::new((0..servers.len()).map(|server| (server, false)).collect());
         let selection = Arc::new(Selection { turn: AtomicUsize::new(0), preference });
         Endpoint { servers, host: None, token: None, retries: true, selection }
     }
@@ -130,16 +130,24 @@ impl Endpoint {
 
     /// The server other than `failed` that responded last, or `failed` if it is the only one.
     pub(crate) fn alternative_to(&self, failed: usize) -> usize {
-        self.preference().iter().copied().find(|server| *server != failed).unwrap_or(failed)
+        self.preference().iter().map(|(server, _)| *server).find(|server| *server != failed).unwrap_or(failed)
     }
 
     pub(crate) fn report(&self, server: usize, has_responded: bool) {
         let mut preference = self.preference();
-        preference.retain(|other| *other != server);
-        if has_responded { preference.push_front(server) } else { preference.push_back(server) }
+        // A server whose backend is slow must not fall behind one that is down.
+        if !has_responded && preference.contains(&(server, true)) {
+            return;
+        }
+        preference.retain(|(other, _)| *other != server);
+        if has_responded {
+            preference.push_front((server, true))
+        } else {
+            preference.push_back((server, false))
+        }
     }
 
-    fn preference(&self) -> MutexGuard<'_, VecDeque<usize>> {
+    fn preference(&self) -> MutexGuard<'_, VecDeque<(usize, bool)>> {
         self.selection.preference.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -154,5 +162,21 @@ impl Endpoint {
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.servers.iter().map(|server| server.addr)).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_goes_to_the_server_that_responded_last_even_if_it_has_timed_out_since() {
+        let endpoint =
+            Endpoint::any_of([1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)).into()));
+        let (down, slow, failed) = (0, 1, 2);
+        for (server, has_responded) in [(down, true), (down, false), (slow, true), (slow, false)] {
+            endpoint.report(server, has_responded);
+        }
+        assert_eq!(endpoint.alternative_to(failed), slow);
     }
 }
