@@ -86,9 +86,12 @@ impl From<ReadError> for StorageError {
     fn from(error: ReadError) -> StorageError {
         match error {
             ReadError::Busy | ReadError::Deadline => StorageError::Busy,
-            ReadError::TooMany | ReadError::Invalid(_) | ReadError::Engine(_) | ReadError::Lost => {
-                StorageError::Failed(error.to_string())
+            // Usually a database that is restarting, so the client should try again.
+            ReadError::Engine(_) | ReadError::Lost => {
+                tracing::warn!(%error, "cannot read the store");
+                StorageError::Busy
             }
+            ReadError::TooMany | ReadError::Invalid(_) => StorageError::Failed(error.to_string()),
         }
     }
 }
@@ -118,5 +121,16 @@ impl From<StorageError> for ApiError {
                 ApiError::Internal
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreachable_database_is_not_an_internal_error() {
+        let error = StorageError::from(ReadError::Engine("connection refused".into()));
+        assert!(matches!(ApiError::from(error), ApiError::Overloaded));
     }
 }
