@@ -3,6 +3,7 @@
 //! Commits wake the follower within milliseconds, and it also polls once a second. Each tier has its own
 //! follower, so that a slow or unreachable Redis does not delay in-process invalidation.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,13 +19,16 @@ use crate::types::{Event, Position};
 const EVENTS_MAX: usize = 1000;
 /// Polling interval, in case a wake-up is lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A poll of a database server that takes this long counts as a lost stream until it completes. Waiting for the
+/// read's own timeout would leave the cache trusted for 7 s after the server has gone silent, instead of 4 s.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Pause after a failed poll.
 const FAILED_PAUSE: Duration = Duration::from_millis(200);
 
 /// The tier that a follower invalidates.
 pub(super) enum Subscriber {
     /// The in-process tier, with a callback that reports whether the change stream is readable.
-    Local(Box<dyn Fn(bool) + Send + Sync>),
+    Local(Arc<dyn Fn(bool) + Send + Sync>),
     Shared(Arc<SharedCache>),
 }
 
@@ -45,7 +49,21 @@ impl<E: Send + Sync + 'static> Follower<E> {
     pub(super) async fn run(mut self, tasks: Tasks) {
         let mut changed = self.shard.changed();
         loop {
-            let result = self.poll().await;
+            let on_silence = match &self.subscriber {
+                Subscriber::Local(on_poll) if !self.shard.is_local() => Some(on_poll.clone()),
+                _ => None,
+            };
+            let report_silence = async {
+                if let Some(on_poll) = on_silence {
+                    tokio::time::sleep(SILENCE_MAX).await;
+                    on_poll(false);
+                }
+                std::future::pending::<Infallible>().await
+            };
+            let result = tokio::select! {
+                result = self.poll() => result,
+                never = report_silence => match never {},
+            };
             if let Subscriber::Local(on_poll) = &self.subscriber {
                 on_poll(result.is_ok());
             }

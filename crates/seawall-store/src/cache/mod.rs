@@ -167,7 +167,7 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
     ) {
         // Earlier invalidations will never arrive.
         self.invalidate_all(shard.index(), from);
-        let mut subscribers = vec![Subscriber::Local(Box::new(on_poll))];
+        let mut subscribers = vec![Subscriber::Local(Arc::new(on_poll))];
         subscribers.extend(self.shared.clone().map(Subscriber::Shared));
         for subscriber in subscribers {
             let follower = Follower { cache: self.clone(), shard: shard.clone(), from, subscriber };
