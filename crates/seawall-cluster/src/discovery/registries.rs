@@ -58,7 +58,7 @@ const CAUSES_MAX: usize = 16;
 
 /// A client for whichever of the configured registries responds. Cheap to clone.
 ///
-/// It uses the node's certificate, and reads the token anew for each request.
+/// It uses the node's certificate, and reads the current token for each request.
 #[derive(Clone)]
 pub struct Registries {
     list: Arc<RegistryList>,
