@@ -23,6 +23,7 @@ use crate::error::OpenError;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::moving::forward;
+use crate::outdated::{Outdated, OutdatedFlag};
 use crate::queue::Queue;
 use crate::reader::{self, Reader, StandbyRoute};
 use crate::shard::{CommitWatcher, Core, RunningShard, Shard};
@@ -132,6 +133,19 @@ impl Files {
         self.inner.metrics.clone()
     }
 
+    /// Waits until `set` must be opened again. From then on its handles reject reads and writes, and
+    /// [`Files::open`] returns new ones. Never returns if the set is not open.
+    pub async fn outdated(&self, set: &str) -> Outdated {
+        let flag = {
+            let sets = self.inner.sets.lock().unwrap_or_else(PoisonError::into_inner);
+            sets.get(set).map(|(_, shards)| shards[0].running.core.outdated.clone())
+        };
+        match flag {
+            Some(flag) => flag.wait().await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Opens the files `<set>-<i>.db` or the PostgreSQL schemas `<set>_<i>`, creating and migrating them as
     /// needed. Blocks until done. A set that is already open in this process is not migrated again.
     ///
@@ -179,6 +193,9 @@ impl Inner {
     ) -> Result<ShardSet, OpenError> {
         // Held while opening: two systems must not both open a file for the first time.
         let mut sets = self.sets.lock().unwrap_or_else(PoisonError::into_inner);
+        if sets.get(set).is_some_and(|(_, shards)| shards[0].running.core.outdated.get().is_some()) {
+            sets.remove(set);
+        }
         let (found, open_shards) = match sets.get(set) {
             Some(open_shards) => open_shards,
             None => {
@@ -243,9 +260,9 @@ impl Inner {
                 schema_locations.into_iter().map(ShardLocation::Schema).collect()
             }
         };
-        let mut open_shards = Vec::new();
+        let (mut open_shards, outdated) = (Vec::new(), OutdatedFlag::default());
         for (index, location) in (0..).zip(locations) {
-            let running = Arc::new(self.start(set, index, &location)?);
+            let running = Arc::new(self.start(set, index, &location, &outdated)?);
             open_shards.push(OpenShard { location, running });
         }
         // Sync the directory, so that new files survive a power loss.
@@ -271,6 +288,7 @@ impl Inner {
         set: &'static str,
         index: u32,
         location: &ShardLocation,
+        outdated: &OutdatedFlag,
     ) -> Result<RunningShard, OpenError> {
         let database = match location {
             ShardLocation::File(_) => None,
@@ -300,6 +318,9 @@ impl Inner {
             fenced_by: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
             closed: AtomicBool::new(false),
+            outdated: outdated.clone(),
+            history: 0,
+            parent: None,
         });
         let no_thread = |source| OpenError::Thread { place: core.location.clone(), source };
         let watch = database.map(|(database, schema)| database.watch(&core, schema));
@@ -487,6 +508,12 @@ impl ShardSet {
     #[must_use]
     pub fn get(&self, index: u32) -> &Shard {
         &self.shards[index as usize]
+    }
+
+    /// Why the set must be opened again, if it must. See [`Files::outdated`].
+    #[must_use]
+    pub fn outdated(&self) -> Option<Outdated> {
+        self.shards[0].running.core.outdated.get()
     }
 
     /// All shards, in order.

@@ -18,6 +18,7 @@ use crate::changes::ChangesError;
 use crate::job_state::JobState;
 use crate::limits;
 use crate::metrics::Metrics;
+use crate::outdated::{OutdatedFlag, Parent};
 use crate::queue::Queue;
 use crate::reader::{ReadError, ReadKind, ReadRequest, StandbyRoute};
 use crate::sql::postgres::{Databases, Watch};
@@ -61,6 +62,10 @@ pub(crate) struct Core {
     pub(crate) fenced_by: AtomicU64,
     pub(crate) is_failing: AtomicBool,
     pub(crate) closed: AtomicBool,
+    pub(crate) outdated: OutdatedFlag,
+    /// See [`Shard::history`].
+    pub(crate) history: u64,
+    pub(crate) parent: Option<Parent>,
 }
 
 impl Core {
@@ -380,6 +385,21 @@ impl Shard {
     #[must_use]
     pub fn index(&self) -> u32 {
         self.index
+    }
+
+    /// Identifies the sequence of commits that the shard's positions refer to. It is 0 for a new shard, and takes
+    /// a new value whenever the shard may lack commits that it once had: after a restore, a promotion that lost
+    /// commits, or the rollback of a split. State derived from the shard and kept elsewhere, such as a saved
+    /// position, is valid only in the history that it was made in.
+    #[must_use]
+    pub fn history(&self) -> u64 {
+        self.core().history
+    }
+
+    /// The shard that this one was split from, if any.
+    #[must_use]
+    pub fn parent(&self) -> Option<Parent> {
+        self.core().parent
     }
 
     /// The epoch this handle writes in.

@@ -16,6 +16,7 @@ use seawall_net::process;
 use seawall_net::tasks::{Tasks, panic_text};
 use seawall_net::telemetry::{Registry, Scope};
 use seawall_policy::{Clock, restart};
+use seawall_store::Outdated;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 
@@ -26,6 +27,9 @@ use store_wait::SystemStore;
 
 /// If a runtime takes longer than this to shut down, it is considered stuck and the process exits.
 pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
+
+/// Time for requests to finish before a system restarts on a newly opened shard set. They fail at once on the old one.
+const REOPEN_GRACE: Duration = Duration::from_millis(100);
 
 /// Retries of a first start that failed on the database. With the back-off they span over a minute.
 const START_RETRIES_MAX: u64 = 6;
@@ -86,6 +90,13 @@ impl SystemThread {
     }
 }
 
+/// Why an incarnation is over.
+enum Exit {
+    Ended(End),
+    /// Its shards must be opened again, so it restarts without a pause.
+    Outdated(Outdated),
+}
+
 struct Supervisor {
     system: System,
     shared: Arc<Shared>,
@@ -112,6 +123,15 @@ impl Supervisor {
             if !self.shut_down(runtime) {
                 return self.notify(Event::Stuck(self.system));
             }
+            let end = match end {
+                Exit::Ended(end) => end,
+                Exit::Outdated(_) if self.stopped.borrow().is_some() => End::Stopped(Drained { left: 0 }),
+                Exit::Outdated(reason) => {
+                    tracing::warn!(system = self.system.name(), %reason, "restarting to reopen the store");
+                    self.history.record_restart(reason.to_string());
+                    continue;
+                }
+            };
             let why = match end {
                 End::Stopped(Drained { left }) => {
                     // Other systems may drain for long. A refused client fails over, but a queued one waits.
@@ -151,7 +171,7 @@ impl Supervisor {
             .build()
     }
 
-    fn run_once(&self, runtime: &Runtime, restart: &mut restart::Core, has_started: &mut bool) -> End {
+    fn run_once(&self, runtime: &Runtime, restart: &mut restart::Core, has_started: &mut bool) -> Exit {
         let tasks = Tasks::new(runtime.handle().clone());
         let host = Host {
             clock: self.shared.clock.clone(),
@@ -172,9 +192,9 @@ impl Supervisor {
             }
         };
         match catch_unwind(AssertUnwindSafe(|| runtime.block_on(start))) {
-            Err(panic) => End::Panicked { task: "start", message: panic_text(&*panic) },
-            Ok(None) => End::Stopped(Drained { left: 0 }),
-            Ok(Some(Err(fault))) => End::Failed(fault),
+            Err(panic) => Exit::Ended(End::Panicked { task: "start", message: panic_text(&*panic) }),
+            Ok(None) => Exit::Ended(End::Stopped(Drained { left: 0 })),
+            Ok(Some(Err(fault))) => Exit::Ended(End::Failed(fault)),
             Ok(Some(Ok(running))) => {
                 *has_started = true;
                 restart.started(self.shared.clock.now());
@@ -202,23 +222,28 @@ impl Supervisor {
         started
     }
 
-    async fn wait_for_exit(&self, running: &Running) -> End {
+    async fn wait_for_exit(&self, running: &Running) -> Exit {
         let mut stopped = self.stopped.clone();
         let mut ended = std::pin::pin!(running.ended());
-        let grace = tokio::select! {
-            end = ended.as_mut() => return end,
-            request = stopped.wait_for(Option::is_some) => request.ok().and_then(|g| *g).unwrap_or_default(),
+        // A system's set has the system's name.
+        let outdated = self.shared.storage.for_system(self.system).outdated(self.system.name());
+        let (grace, outdated) = tokio::select! {
+            biased;
+            reason = outdated => (REOPEN_GRACE, Some(reason)),
+            end = ended.as_mut() => return Exit::Ended(end),
+            request = stopped.wait_for(Option::is_some) => (request.ok().and_then(|g| *g).unwrap_or_default(), None),
         };
         running.stop(grace);
         // Allow one extra second for the system to report the connections it closed.
-        match tokio::time::timeout(grace + Duration::from_secs(1), ended).await {
+        let end = match tokio::time::timeout(grace + Duration::from_secs(1), ended).await {
             Ok(End::Stopped(drained)) => End::Stopped(drained),
             Ok(End::Failed(fault)) => {
                 tracing::warn!(system = self.system.name(), error = %chain(&fault), "failed while draining");
                 End::Stopped(Drained { left: 0 })
             }
             Ok(End::Panicked { .. }) | Err(_) => End::Stopped(Drained { left: 0 }),
-        }
+        };
+        outdated.map_or(Exit::Ended(end), Exit::Outdated)
     }
 
     /// Returns true if the runtime shut down in time.

@@ -1,0 +1,5 @@
+//! Backups.
+
+pub mod capture;
+pub mod config;
+pub mod sink;
