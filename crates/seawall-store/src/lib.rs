@@ -33,6 +33,7 @@ pub mod limits;
 pub mod log;
 mod metrics;
 pub mod moving;
+pub mod objects;
 mod outdated;
 mod queue;
 mod reader;

@@ -5,7 +5,7 @@
 //! reported, with its reason, only by a stage that then lacks a program.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread::JoinHandle;
 
@@ -33,6 +33,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("h2load", "nghttp2-client", BOTH, "an independent HTTP/2 client and load generator"),
     ("curl", "curl", TEST, "a standard HTTP client for compatibility tests"),
     ("openssl", "openssl", TEST, "an independent TLS client and key generator"),
+    ("age", "age", TEST, "decrypts backups independently"),
     ("pebble", "pebble", TEST, "an ACME certificate authority, with a DNS server for its validation"),
     ("ip", "iproute2", TEST, "builds the private networks of tests on several hosts"),
     ("tcpdump", "tcpdump", TEST, "captures the packets of those networks"),
@@ -117,6 +118,35 @@ fn is_installed(program: &str) -> bool {
         .chain(EXTRA_DIRS.iter().map(Into::into))
         .chain(versions.map(|version| version.path().join("bin")))
         .any(|dir| dir.join(program).is_file())
+}
+
+/// Installs conda-forge's `package` under the target directory unless it is there, and returns the path of `program`.
+pub(crate) fn from_conda(program: &str, package: &str) -> Result<PathBuf, Failure> {
+    let prefix = run::target_dir().join(program);
+    let binary = prefix.join("bin").join(program);
+    if !binary.exists() {
+        let mut create = run::command("timeout");
+        create.args([
+            INSTALL_SECONDS_MAX,
+            "micromamba",
+            "create",
+            "--yes",
+            "--quiet",
+            "--channel",
+            "conda-forge",
+        ]);
+        run::checked(create.args([package, "--prefix"]).arg(prefix))?;
+    }
+    Ok(binary)
+}
+
+/// The S3 service for tests, which Debian lacks. `None` without micromamba: the tests then look in PATH, or skip.
+pub(crate) fn seaweedfs() -> Result<Option<PathBuf>, Failure> {
+    match std::env::var_os("SEAWALL_WEED") {
+        Some(binary) => Ok(Some(binary.into())),
+        None if is_installed("weed") || !is_installed("micromamba") => Ok(None),
+        None => from_conda("weed", "seaweedfs=4.18").map(Some),
+    }
 }
 
 /// Installs `package` unless `program` is there, for a tool that only one command needs.

@@ -69,7 +69,9 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
 
     let skips = run::target_dir().join(SKIPS);
     files::write(&skips, "")?;
-    run::checked(runner().args(selection.packages()).args(selection.filter).env("SEAWALL_SKIPS", &skips))?;
+    let mut runner = runner();
+    runner.envs(crate::servers::seaweedfs()?.map(|binary| ("SEAWALL_WEED", binary)));
+    run::checked(runner.args(selection.packages()).args(selection.filter).env("SEAWALL_SKIPS", &skips))?;
     if selection == Selection::default() {
         run::checked(&mut run::cargo(["test", "--quiet", "--workspace", "--doc"]))?;
     }

@@ -74,17 +74,14 @@ fn simulator() -> Result<(), Failure> {
 
 /// Runs the registry's differential test against a live Consul as well as its recorded responses.
 fn consul() -> Result<(), Failure> {
-    let prefix = run::target_dir().join("consul");
-    let binary = std::env::var_os("SEAWALL_CONSUL").map_or_else(|| prefix.join("bin/consul"), Into::into);
-    if !binary.exists() {
-        let arguments =
-            ["create", "--yes", "--quiet", "--channel", "conda-forge", CONSUL_PACKAGE, "--prefix"];
-        run::checked(run::command("micromamba").args(arguments).arg(prefix)).map_err(|failure| {
+    let binary = match std::env::var_os("SEAWALL_CONSUL") {
+        Some(binary) => binary.into(),
+        None => servers::from_conda("consul", CONSUL_PACKAGE).map_err(|failure| {
             let advice =
                 format!("install micromamba, or set SEAWALL_CONSUL to the binary of {CONSUL_PACKAGE}");
             Failure::new(format!("{}; {advice}", failure.message))
-        })?;
-    }
+        })?,
+    };
     let test = ["xtask", "test", "-p", "seawall-registry", "consul::"];
     run::checked(run::cargo(test).env("SEAWALL_CONSUL", binary))
 }

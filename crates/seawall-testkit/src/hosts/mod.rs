@@ -34,8 +34,11 @@ pub fn rig<const N: usize>(names: [&str; N]) -> Option<(Network, [Host; N])> {
     }
 }
 
-/// Tells `cargo xtask test`, or the terminal under another runner. A test's thread has the test's name.
-fn record_skip(reason: &str) {
+/// Reports that the calling test is skipped: to `cargo xtask test`, or the terminal under another runner. A test's thread has the test's name.
+///
+/// # Panics
+/// If the record cannot be written.
+pub fn record_skip(reason: &str) {
     let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("unnamed"));
     let written = match std::env::var_os("SEAWALL_SKIPS") {
         Some(path) => {

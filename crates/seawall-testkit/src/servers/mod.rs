@@ -14,6 +14,7 @@ pub mod program;
 pub mod proxies;
 pub mod redis;
 pub mod seawall;
+pub mod seaweedfs;
 
 use std::ffi::OsString;
 use std::fs;

@@ -1,0 +1,137 @@
+//! Starts SeaweedFS as an S3 service that checks signatures.
+//!
+//! Debian does not have it. `cargo xtask test` installs it from conda-forge and sets `SEAWALL_WEED`.
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use seawall_drill::fault::process::free_ports;
+use serde_json::json;
+
+use super::program::Program;
+use super::{Server, temp_dir, wait_until, write};
+use crate::ServerError;
+use crate::tls::Authority;
+
+const WEED: Program = Program { name: "weed", package: "seaweedfs" };
+/// The bucket that exists.
+pub const BUCKET: &str = "backups";
+/// `ACCESS_KEY_ID:SECRET_ACCESS_KEY`.
+pub const CREDENTIALS: &str = "test-access-key:test-secret-key";
+
+/// A running SeaweedFS. Dropping it kills it.
+pub struct SeaweedFs {
+    server: Server,
+    tls_port: u16,
+    authority: Authority,
+    credentials_file: PathBuf,
+    ports: Vec<u16>,
+}
+
+impl SeaweedFs {
+    /// Starts it, or records that the calling test is skipped if it is not installed.
+    ///
+    /// # Panics
+    /// If it does not start.
+    pub async fn start() -> Option<SeaweedFs> {
+        let Some(binary) = std::env::var_os("SEAWALL_WEED").map(PathBuf::from).or_else(|| WEED.find().ok())
+        else {
+            crate::hosts::record_skip("SeaweedFS is not installed");
+            return None;
+        };
+        Some(SeaweedFs::start_binary(binary).await.expect("start SeaweedFS"))
+    }
+
+    async fn start_binary(binary: PathBuf) -> Result<SeaweedFs, ServerError> {
+        let (dir, authority) = (temp_dir()?, Authority::new());
+        let ports = free_ports(9).map_err(ServerError::io("find free ports"))?;
+        let (identities, credentials_file) = (dir.path().join("s3.json"), dir.path().join("credentials"));
+        let (id, secret) = CREDENTIALS.split_once(':').unwrap_or_default();
+        let identity = json!({"name": "test", "credentials": [{"accessKey": id, "secretKey": secret}], "actions": ["Admin"]});
+        write(&identities, &json!({ "identities": [identity] }).to_string())?;
+        write(&credentials_file, CREDENTIALS)?;
+        let certificate = authority.issue(&["localhost", "127.0.0.1"]);
+        let fixed = "server -s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none \
+                     -s3.port.iceberg=0 -master.volumeSizeLimitMB=256 -volume.max=100 -volume.minFreeSpace=0";
+        let mut args: Vec<OsString> = fixed.split(' ').map(Into::into).collect();
+        let listeners = "s3.port s3.port.https s3.port.grpc master.port master.port.grpc volume.port volume.port.grpc \
+                         filer.port filer.port.grpc";
+        args.extend(listeners.split(' ').zip(&ports).map(|(name, port)| format!("-{name}={port}").into()));
+        let paths = [
+            ("dir", dir.path().to_owned()),
+            ("s3.config", identities),
+            ("s3.cert.file", certificate.cert),
+            ("s3.key.file", certificate.key),
+            ("s3.localSocket", dir.path().join("s3.sock")),
+            ("filer.localSocket", dir.path().join("filer.sock")),
+        ];
+        args.extend(paths.iter().map(|(name, path)| format!("-{name}={}", path.display()).into()));
+        let [address, tls] = [ports[0], ports[1]].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let mut server =
+            Server::start_listening("weed", (binary, args), dir, address, &[address, tls]).await?;
+        // The first object also waits for the volumes.
+        let is_writable = || async {
+            curl(address, "", &["-X", "PUT"]);
+            curl(address, "/ready", &["-X", "PUT", "-d", "yes"]).is_some()
+        };
+        wait_until(&mut server.process, "write to SeaweedFS", is_writable).await?;
+        Ok(SeaweedFs { server, tls_port: tls.port(), authority, credentials_file, ports })
+    }
+
+    /// The address without TLS.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.server.address()
+    }
+
+    /// The URL with TLS, whose certificate is from [`SeaweedFs::ca_file`].
+    #[must_use]
+    pub fn tls_endpoint(&self) -> String {
+        format!("https://localhost:{}", self.tls_port)
+    }
+
+    #[must_use]
+    pub fn ca_file(&self) -> &Path {
+        self.authority.ca_file()
+    }
+
+    /// A file with [`CREDENTIALS`].
+    #[must_use]
+    pub fn credentials_file(&self) -> &Path {
+        &self.credentials_file
+    }
+
+    /// The response headers of an object in [`BUCKET`], as another client sees them.
+    #[must_use]
+    pub fn head(&self, key: &str) -> Option<String> {
+        curl(self.address(), &format!("/{key}"), &["--head"])
+    }
+}
+
+impl Drop for SeaweedFs {
+    /// It creates these sockets outside its directory, and no flag moves them.
+    fn drop(&mut self) {
+        for (service, index) in [("s3", 2), ("master", 4), ("volume", 6), ("filer", 8)] {
+            drop(std::fs::remove_file(format!("/tmp/seaweedfs-{service}-grpc-{}.sock", self.ports[index])));
+        }
+    }
+}
+
+fn curl(address: SocketAddr, path: &str, args: &[&str]) -> Option<String> {
+    let mut command = Command::new("curl");
+    command.args([
+        "--silent",
+        "--fail",
+        "--max-time",
+        "20",
+        "--aws-sigv4",
+        "aws:amz:us-east-1:s3",
+        "--user",
+        CREDENTIALS,
+    ]);
+    command.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]).args(args);
+    let output = command.arg(format!("http://{address}/{BUCKET}{path}")).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
