@@ -1,5 +1,46 @@
-//! Backups.
+//! Backups, continuous archiving and point-in-time restore.
+//!
+//! ```text
+//! data directory ──capture──► snapshot ────────────────────────────► snapshots/
+//!                         └─► checkpoint every 500 ms ──► spool ──► archive/GENERATION/
+//!
+//! restore = one snapshot + the following checkpoints of its generation, up to a time
+//! ```
+//!
+//! A *checkpoint* is a state of the whole data directory that is consistent across its files. A *generation* is an
+//! unbroken series of checkpoints, numbered from 0, which begins with a snapshot. Anything that could leave a hole,
+//! such as a restart, begins a new generation. A *segment* is an object that holds consecutive checkpoints.
+//!
+//! `capture` reads the directory, `format` encodes what it reads, and `repository` stores it. `catalog` is what a
+//! repository holds; the choice of a restore point and `retention` are pure functions of it. `archiver` runs in
+//! `seawall up`. Everything here blocks, and runs on its own threads.
 
+mod archiver;
 pub mod capture;
+pub mod catalog;
 pub mod config;
+mod error;
+mod format;
+pub mod keys;
+mod metrics;
+mod prune;
+mod repository;
+pub mod restore;
+pub mod retention;
 pub mod sink;
+pub mod snapshot;
+pub mod time;
+pub mod verify;
+
+pub use archiver::Archiver;
+pub use config::Config;
+pub use error::Error;
+pub use metrics::Metrics;
+pub use prune::PruneReport;
+pub use repository::Repository;
+
+/// The subdirectory of a data directory that belongs to this crate.
+pub const STATE_DIR: &str = "backup";
+
+/// Receives the bytes done and the expected total.
+pub type Progress<'a> = &'a dyn Fn(u64, u64);

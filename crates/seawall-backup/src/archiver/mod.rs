@@ -1,0 +1,187 @@
+//! Continuous archiving, scheduled snapshots, pruning and test restores, on threads of `seawall up`.
+//!
+//! ```text
+//! capture thread ──► spool (local files) ──► upload thread      one of each per generation
+//!        └─► snapshot thread, when one is due
+//! maintenance thread: prunes and verifies
+//! ```
+//!
+//! No system ever waits for these threads. While the repository is unreachable, changes collect in the spool. If that
+//! fills, the generation ends, and a new one starts when the repository is back.
+
+mod generation;
+mod maintenance;
+mod spool;
+mod upload;
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use seawall_net::host::chain;
+use seawall_net::tasks::panic_text;
+use seawall_policy::Clock;
+
+use crate::metrics::SourceMetrics;
+use crate::{Config, Error, Metrics, Repository, STATE_DIR};
+
+/// The pause before the first new generation after a failure. It doubles, since each costs a full snapshot.
+const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// How often a process tries the lock, or a repository that it could not open.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+type ConfigFiles = dyn Fn() -> Vec<PathBuf> + Send + Sync;
+type Finish = dyn Fn(&Path) -> Result<serde_json::Value, String> + Send + Sync;
+
+/// The handle of the archiving threads.
+pub struct Archiver {
+    stop: Arc<Stop>,
+    /// Disconnects when the last changes are uploaded.
+    done: Receiver<()>,
+}
+
+/// What the threads share.
+struct Context {
+    config: Config,
+    data: PathBuf,
+    config_files: Box<ConfigFiles>,
+    finish: Box<Finish>,
+    clock: Arc<dyn Clock>,
+    stop: Arc<Stop>,
+}
+
+impl Archiver {
+    /// Starts archiving `data`, as soon as no other process does. Failures are logged, counted and retried.
+    ///
+    /// `config_files` lists the files to add to a snapshot, and `finish` checks a test restore.
+    pub fn start(
+        config: Config,
+        data: PathBuf,
+        config_files: Box<ConfigFiles>,
+        finish: Box<Finish>,
+        clock: Arc<dyn Clock>,
+        metrics: Metrics,
+    ) -> Result<Archiver, Error> {
+        config.check_outside(&data).map_err(Error::Refused)?;
+        let path = data.join(STATE_DIR).join("lock");
+        let lock = fs::create_dir_all(data.join(STATE_DIR)).and_then(|()| File::create(&path));
+        let lock = lock.map_err(Error::file("create", &path))?;
+        let (stop, (running, done)) = (Arc::<Stop>::default(), mpsc::channel());
+        let context = Arc::new(Context { config, data, config_files, finish, clock, stop: stop.clone() });
+        spawn("backup", move || {
+            let _running = running;
+            while lock.try_lock().is_err() {
+                if !context.stop.sleep(POLL_INTERVAL) {
+                    return;
+                }
+            }
+            run(&context, &metrics.of("data"));
+        })?;
+        Ok(Archiver { stop, done })
+    }
+
+    /// Takes a last checkpoint and waits up to `timeout` for its upload. A test restore or a scheduled snapshot that
+    /// is still running ends with the process.
+    pub fn stop(self, timeout: Duration) {
+        self.stop.request();
+        if self.done.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Timeout) {
+            tracing::warn!("the last changes were not archived; the next start takes a snapshot");
+        }
+    }
+}
+
+/// Runs one generation after another until a stop is requested.
+fn run(context: &Arc<Context>, metrics: &SourceMetrics) {
+    let mut failures = FailureLog::new("cannot archive; no changes are being backed up");
+    let (mut pause, mut maintenance) = (RESTART_PAUSE_MIN, None);
+    loop {
+        let started = context.clock.now();
+        let result = match Repository::claim(&context.config, &context.data, context.clock.clone()) {
+            Ok(repository) => {
+                let (repository, shared, metrics) = (Arc::new(repository), context.clone(), metrics.clone());
+                maintenance.get_or_insert_with(|| maintenance::start(context, &repository, &metrics));
+                let result = spawn("backup-capture", move || generation::run(&shared, &repository, &metrics))
+                    .and_then(join);
+                let is_stable = context.clock.now().since(started) > RESTART_PAUSE_MAX;
+                pause = if is_stable { RESTART_PAUSE_MIN } else { (pause * 2).min(RESTART_PAUSE_MAX) };
+                result.map_err(|error| (error, pause))
+            }
+            Err(error) => Err((error, POLL_INTERVAL)),
+        };
+        let Err((error, pause)) = result else { return };
+        metrics.archive_failures.inc();
+        failures.record(&error, &*context.clock);
+        if !context.stop.sleep(pause) {
+            return;
+        }
+    }
+}
+
+fn spawn<T: Send + 'static>(
+    name: &str,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<T>, Error> {
+    let thread = thread::Builder::new().name(name.to_owned()).spawn(body);
+    thread.map_err(|error| Error::Refused(format!("cannot start a thread: {error}")))
+}
+
+fn join<T>(thread: JoinHandle<Result<T, Error>>) -> Result<T, Error> {
+    thread
+        .join()
+        .unwrap_or_else(|panic| Err(Error::Refused(format!("a thread panicked: {}", panic_text(&*panic)))))
+}
+
+/// The space on the disk of `path` that this user can fill.
+pub(crate) fn free_bytes(path: &Path) -> u64 {
+    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+#[derive(Default)]
+struct Stop {
+    is_requested: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Stop {
+    fn request(&self) {
+        *self.is_requested.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.changed.notify_all();
+    }
+
+    /// Returns false, without waiting further, once a stop is requested.
+    fn sleep(&self, time: Duration) -> bool {
+        let is_requested = self.is_requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let woken = self.changed.wait_timeout_while(is_requested, time, |is_requested| !*is_requested);
+        !*woken.unwrap_or_else(PoisonError::into_inner).0
+    }
+}
+
+/// Logs a failure that repeats at most once a minute.
+struct FailureLog {
+    effect: &'static str,
+    last_logged: Option<seawall_policy::Mono>,
+}
+
+impl FailureLog {
+    const INTERVAL: Duration = Duration::from_secs(60);
+
+    fn new(effect: &'static str) -> FailureLog {
+        FailureLog { effect, last_logged: None }
+    }
+
+    fn record(&mut self, error: &Error, clock: &dyn Clock) {
+        if self.last_logged.is_none_or(|time| clock.now().since(time) >= FailureLog::INTERVAL) {
+            tracing::error!(error = chain(error), "{}", self.effect);
+            self.last_logged = Some(clock.now());
+        }
+    }
+
+    /// Returns whether a failure was logged since the last success.
+    fn clear(&mut self) -> bool {
+        self.last_logged.take().is_some()
+    }
+}

@@ -1,0 +1,142 @@
+//! Times and periods as users and the repository write them.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime};
+use jiff::tz::Offset;
+use seawall_policy::{Wall, duration};
+use serde::{Deserialize, Deserializer, Serializer};
+
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The mean, so that seven years include their leap days.
+pub(crate) const YEAR: Duration = Duration::from_secs(24 * 3600 * 1461 / 4);
+
+/// Parses a time with a zone (`2026-11-20T14:03:07Z`), seconds since 1970 (`@1795183387`), or `10m ago`.
+///
+/// A time without a zone is refused: a wrong guess would silently restore another hour.
+pub fn parse(text: &str, now: Wall) -> Result<Wall, String> {
+    let text = text.trim();
+    if let Some(period) = text.strip_suffix("ago") {
+        return parse_period(period).map(|period| before(now, period));
+    }
+    if let Some(Ok(seconds)) = text.strip_prefix('@').map(str::parse::<f64>)
+        && (0.0..1e11).contains(&seconds)
+    {
+        return Ok(Wall((seconds * 1e3) as i64));
+    }
+    let compact = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
+    compact.parse::<Timestamp>().map(|time| Wall(time.as_millisecond())).map_err(|_| {
+        let reason = if text.parse::<DateTime>().is_ok() { "has no time zone" } else { "is not a time" };
+        format!("{text:?} {reason}; write 2026-11-20T14:03:07Z, \"2026-11-20 15:03:07+01:00\" or \"10m ago\"")
+    })
+}
+
+/// Parses a duration, or a whole number of days (`7d`), weeks (`2w`) or years (`1y`).
+pub fn parse_period(text: &str) -> Result<Duration, String> {
+    let in_units = |(suffix, unit): (char, Duration)| {
+        Some(unit * text.trim().strip_suffix(suffix)?.parse::<u16>().ok()?.into())
+    };
+    let long = [('d', DAY), ('w', 7 * DAY), ('y', YEAR)].into_iter().find_map(in_units);
+    long.or_else(|| duration::parse(text).ok())
+        .ok_or_else(|| format!("{text:?} is not a period; write \"90m\", \"24h\", \"7d\", \"2w\" or \"1y\""))
+}
+
+pub(crate) fn before(time: Wall, period: Duration) -> Wall {
+    Wall(time.0.saturating_sub(period.as_millis() as i64))
+}
+
+pub(crate) fn utc_date(time: Wall) -> Date {
+    utc(time).date()
+}
+
+fn utc(time: Wall) -> DateTime {
+    Offset::UTC.to_datetime(Timestamp::from_millisecond(time.0).unwrap_or_default())
+}
+
+/// A name that starts with `time`, so that names sort by it: `20261120T140307Z-9f2c41d0`.
+pub(crate) fn new_id(time: Wall) -> Result<String, crate::Error> {
+    let random = seawall_net::random::bytes().map_err(|fault| crate::Error::Refused(fault.to_string()))?;
+    Ok(format!("{}-{:08x}", utc(time).strftime("%Y%m%dT%H%M%SZ"), u32::from_ne_bytes(random)))
+}
+
+/// The time in a name from [`new_id`], to the second.
+pub(crate) fn of_id(id: &str) -> Option<Wall> {
+    id.split_once('-')?.0.parse::<Timestamp>().ok().map(|time| Wall(time.as_millisecond()))
+}
+
+/// For `#[serde(with)]`: a period in the syntax of [`parse_period`].
+pub(crate) mod period {
+    use super::{DAY, Deserialize, Deserializer, Duration, Serializer, YEAR, duration, parse_period};
+
+    pub(crate) fn serialize<S: Serializer>(period: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        let in_units = |(suffix, unit): (char, Duration)| {
+            let is_whole = *period >= unit && period.as_nanos().is_multiple_of(unit.as_nanos());
+            is_whole.then(|| format!("{}{suffix}", period.as_secs() / unit.as_secs()))
+        };
+        let long = [('y', YEAR), ('d', DAY)].into_iter().find_map(in_units);
+        serializer.serialize_str(&long.unwrap_or_else(|| duration::format(*period)))
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        parse_period(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}
+
+/// For `#[serde(with)]`: a time in RFC 3339.
+pub(crate) mod rfc3339 {
+    use super::{Deserialize, Deserializer, Serializer, Timestamp, Wall};
+
+    pub(crate) fn serialize<S: Serializer>(time: &Wall, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(time)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Wall, D::Error> {
+        let time = String::deserialize(deserializer)?.parse::<Timestamp>();
+        time.map(|time| Wall(time.as_millisecond())).map_err(serde::de::Error::custom)
+    }
+
+    pub(crate) mod optional {
+        use super::{Deserialize, Deserializer, Serializer, Wall};
+
+        #[derive(serde::Serialize, Deserialize)]
+        struct Time(#[serde(with = "super")] Wall);
+
+        pub(crate) fn serialize<S: Serializer>(
+            time: &Option<Wall>,
+            serializer: S,
+        ) -> Result<S::Ok, S::Error> {
+            serde::Serialize::serialize(&time.map(Time), serializer)
+        }
+
+        pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+            deserializer: D,
+        ) -> Result<Option<Wall>, D::Error> {
+            Ok(Option::<Time>::deserialize(deserializer)?.map(|time| time.0))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_need_a_zone() {
+        let (expected, now) = (Wall(1_795_183_387_000), Wall(1_795_183_987_000));
+        for text in [
+            "2026-11-20T14:03:07Z",
+            "2026-11-20 14:03:07 UTC",
+            "2026-11-20 15:03:07+01",
+            "2026-11-20 09:03:07 -0500",
+            "2026-11-20T15:03:07,000+01:00",
+            "@1795183387",
+            "10m ago",
+        ] {
+            assert_eq!(parse(text, now), Ok(expected), "{text}");
+        }
+        assert!(parse("2026-11-20 14:03:07", now).unwrap_err().contains("no time zone"));
+        assert!(parse("yesterday", now).unwrap_err().contains("not a time"));
+        assert_eq!(of_id(&new_id(expected).unwrap()), Some(expected));
+    }
+}

@@ -1,0 +1,6 @@
+//! Tests the archiver and the repository on a data directory of plain files.
+
+mod archive;
+mod damage;
+mod s3;
+mod support;
