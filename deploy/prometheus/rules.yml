@@ -227,6 +227,30 @@ groups:
           summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}"
           action: Run `seawall cluster renew`, replace the certificate's files, or find the reason for the failed ACME renewal in the log
 
+      # The backup series exist only in a process that has backup.url set and holds the data directory's archive lock.
+      - alert: SeawallBackupBehind
+        expr: time() - seawall_backup_archived_timestamp_seconds > 300
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: recent changes ({{ $labels.source }}) are not being backed up"
+          action: Find the cause in the log, and check that backup.url is reachable and has space
+
+      - alert: SeawallBackupUnverified
+        expr: time() - seawall_backup_verified_timestamp_seconds > 2 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: no backup ({{ $labels.source }}) of the last two days has been verified"
+          action: Run `seawall backup verify`
+
+      - alert: SeawallBackupFailing
+        expr: increase(seawall_backup_failures_total{operation!="archive"}[2h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a scheduled {{ $labels.operation }} of the backups ({{ $labels.source }}) failed"
+          action: Find the cause in the log, then run `seawall backup verify`
+
       - alert: SeawallTrafficSpike
         expr: seawall_balancer_spike_active == 1
         for: 1m

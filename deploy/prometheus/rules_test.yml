@@ -182,6 +182,22 @@ tests:
           - {labels: '{alertname="SeawallCertificateExpiry", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallCertificateExpiry", instance="c", severity="critical"}', value: 1}
 
+  - interval: 4m
+    input_series:
+      - {series: 'seawall_backup_archived_timestamp_seconds{instance="a"}', values: '0+240x20'}
+      - {series: 'seawall_backup_archived_timestamp_seconds{instance="b"}', values: '0x20'}
+      - {series: 'seawall_backup_verified_timestamp_seconds{instance="a"}', values: '-86400x20'}
+      - {series: 'seawall_backup_verified_timestamp_seconds{instance="c"}', values: '-180000x20'}
+      - {series: 'seawall_backup_failures_total{instance="a", operation="archive"}', values: '0+1x20'}
+      - {series: 'seawall_backup_failures_total{instance="d", operation="verify"}', values: '0+1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="SeawallBackupBehind", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallBackupUnverified", instance="c"}', value: 1}
+          - {labels: '{alertname="SeawallBackupFailing", instance="d"}', value: 1}
+
   - interval: 1m
     input_series:
       - {series: 'seawall_balancer_spike_active{instance="a"}', values: '0x40'}

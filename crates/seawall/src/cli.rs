@@ -64,6 +64,13 @@ enum Noun {
     /// Migrate data to another database, or verify its integrity
     #[command(subcommand)]
     Store(cmd::store::Verb),
+    /// Take, list, verify and prune backups
+    Backup(cmd::backup::BackupArgs),
+    /// Restore a backup into an empty directory, up to any archived second
+    #[command(
+        after_help = "  seawall restore --url /srv/backups --data ./restored --until 2026-11-20T14:03:07Z"
+    )]
+    Restore(cmd::backup::RestoreArgs),
     /// Inject faults into a test fleet and measure recovery against targets
     #[command(subcommand)]
     Drill(cmd::drill::Verb),
@@ -159,6 +166,8 @@ impl Cli {
             Noun::Graph(args) => cmd::graph::run(args),
             Noun::Feed(args) => cmd::feed::run(args),
             Noun::Store(verb) => cmd::store::run(verb),
+            Noun::Backup(args) => cmd::backup::run(args),
+            Noun::Restore(args) => cmd::backup::restore(args),
             Noun::Drill(verb) => cmd::drill::run(verb),
             Noun::Load(args) => cmd::load::run(args),
             Noun::Completions { shell } => cmd::generate::completions(Cli::command(), shell),

@@ -14,6 +14,7 @@ mod preflight;
 pub(crate) mod renamed;
 mod source;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -43,6 +44,7 @@ pub(crate) struct Config {
     pub(crate) tls: Tls,
     pub(crate) exposure: ExposureSection,
     pub(crate) store: Store,
+    pub(crate) backup: seawall_backup::Config,
     pub(crate) discovery: seawall_cluster::discovery::Section,
     pub(crate) registry: seawall_registry::Config,
     pub(crate) balancer: seawall_balancer::Config,
@@ -65,6 +67,9 @@ pub(crate) struct Config {
     /// Warnings about the policies.
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,
+    /// The file that was loaded, if any.
+    #[serde(skip)]
+    pub(crate) file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -210,6 +215,14 @@ impl Config {
         })
     }
 
+    /// The configuration file and the files that it names, for a backup. The keys to the backups are left out.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        let mut table = Table::try_from(self).unwrap_or_default();
+        table.remove("backup");
+        let files: BTreeSet<PathBuf> = self.file.iter().cloned().chain(paths::files(table)).collect();
+        files.into_iter().collect()
+    }
+
     fn check_start(&self, systems: &[System]) -> Vec<String> {
         [self.check(systems), preflight::check(self, systems)].concat()
     }
@@ -284,6 +297,7 @@ impl Config {
         config.warnings = policies::format_problems(&loaded.warnings);
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
+        config.file = source.map(|source| source.path.clone());
         Ok(config)
     }
 
@@ -303,6 +317,7 @@ impl Config {
         problems.extend(self.tls.check());
         problems.extend(self.exposure.check());
         problems.extend(self.store.check_connections_max());
+        problems.extend(self.backup.check());
         problems.extend(self.discovery.check());
         problems.extend(systems.iter().flat_map(|system| match system {
             System::Registry => self.registry.check(),

@@ -2,6 +2,7 @@
 //! accesses stored data directly.
 
 mod backoff;
+pub(crate) mod backup;
 pub(crate) mod balancer;
 pub(crate) mod chat;
 pub(crate) mod cluster;

@@ -91,7 +91,7 @@ pub(crate) struct VerifyArgs {
 
 /// The shard sets that can be stored in a database. The registry and the balancer always use the data
 /// directory.
-const SETS: [(&str, &[Migration]); 4] = [
+pub(crate) const SETS: [(&str, &[Migration]); 4] = [
     (seawall_links::storage::SET, seawall_links::storage::SCHEMA),
     (seawall_chat::storage::SET, seawall_chat::storage::SCHEMA),
     (seawall_graph::storage::SET, seawall_graph::storage::SCHEMA),

@@ -1,7 +1,7 @@
 //! `up.paths_relative_to = "file"`: makes the file's relative paths start at its own directory, so that a directory
 //! with a configuration and its certificates works wherever it is copied.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -31,22 +31,49 @@ pub(super) fn resolve(table: &mut Table, file: &Path) -> Result<(), String> {
     let dir = file.parent().and_then(Path::to_str);
     let dir = dir.ok_or("up.paths_relative_to: move the file to a directory whose name is UTF-8")?;
     for (key, value) in table {
-        visit(value, &[key], Path::new(dir));
+        visit(value, &[key], &mut |text, key| {
+            if let Some(resolved) = resolved(text, key, Path::new(dir)) {
+                *text = resolved;
+            }
+        });
     }
     Ok(())
 }
 
-fn visit(value: &mut Value, key: &[&str], dir: &Path) {
+/// The files that a configuration reads.
+pub(super) fn files(mut table: Table) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for (key, value) in &mut table {
+        visit(value, &[key], &mut |text, key| match key {
+            ["store", "url"] | ["links", "redis", "url"] => {
+                drop(map_url_files(text, |_, path| {
+                    files.push(path.into());
+                    Ok::<_, ()>(String::new())
+                }));
+            }
+            _ => files.extend((!text.is_empty() && names_input_file(key)).then(|| text.as_str().into())),
+        });
+    }
+    files
+}
+
+fn names_input_file(key: &[&str]) -> bool {
+    match key {
+        // Header and parameter names are the user's, and may look like the keys below.
+        ["balancer", "route", ..] => false,
+        ["graph", "schema"] | [.., "error_page"] => true,
+        _ => key.last().is_some_and(|name| name.ends_with("_file")),
+    }
+}
+
+/// Calls `on_text` with every string and its key.
+fn visit(value: &mut Value, key: &[&str], on_text: &mut dyn FnMut(&mut String, &[&str])) {
     match value {
         Value::Table(table) => {
-            table.iter_mut().for_each(|(name, value)| visit(value, &[key, &[name]].concat(), dir));
+            table.iter_mut().for_each(|(name, value)| visit(value, &[key, &[name]].concat(), on_text));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| visit(item, key, dir)),
-        Value::String(text) => {
-            if let Some(resolved) = resolved(text, key, dir) {
-                *text = resolved;
-            }
-        }
+        Value::Array(items) => items.iter_mut().for_each(|item| visit(item, key, on_text)),
+        Value::String(text) => on_text(text, key),
         _ => {}
     }
 }
@@ -62,11 +89,10 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
         ["balancer", .., "backends"] | ["balancer", .., "backends", "address"] => {
             text.strip_prefix("unix:").map(|path| format!("unix:{}", join(path)))
         }
-        // Header and parameter names are the user's, and may look like the keys below.
-        ["balancer", "route", ..] => None,
         ["balancer", "access_log", "path"] => (text != "-").then(|| join(text)),
-        ["graph", "schema"] | ["registry", "backup", "dir"] | [.., "error_page"] => Some(join(text)),
-        _ => key.last()?.ends_with("_file").then(|| join(text)),
+        ["registry", "backup", "dir"] => Some(join(text)),
+        ["backup", "url"] => (!text.contains("://")).then(|| join(text)),
+        _ => names_input_file(key).then(|| join(text)),
     }
 }
 

@@ -6,6 +6,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use seawall_backup::restore::STAGING_DIR;
 use seawall_cluster::shards;
 use seawall_net::host::Failpoints;
 use seawall_policy::Clock;
@@ -30,19 +31,15 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
     if let Err(error) = private::data_directory(data) {
         tracing::warn!(directory = %data.display(), %error, "cannot make the data directory private to its owner");
     }
+    if data.join(STAGING_DIR).exists() {
+        let data = data.display();
+        return Err(format!(
+            "a restore into {data} is running or was interrupted; let it finish, or run it again"
+        ));
+    }
     let file = data.join(FORMAT_FILE);
     match fs::read_to_string(&file) {
-        Ok(text) => match text.trim().parse::<u32>() {
-            Ok(found) if found <= FORMAT => Ok(()),
-            Ok(found) => Err(format!(
-                "the data directory {} has format {found} and this build reads up to {FORMAT}; use a \
-                     newer seawall",
-                data.display()
-            )),
-            Err(_) => {
-                Err(format!("{} must contain a number; is this a seawall data directory?", file.display()))
-            }
-        },
+        Ok(_) => check(data),
         Err(e) if e.kind() == ErrorKind::NotFound => {
             // Write atomically: several processes may start on the same empty directory at once.
             let temp_path = data.join(format!("{FORMAT_FILE}.{}", std::process::id()));
@@ -52,6 +49,22 @@ pub(super) fn prepare(data: &Path) -> Result<(), String> {
             fs::File::open(data).and_then(|dir| dir.sync_all()).map_err(unusable)
         }
         Err(e) => Err(unusable(e)),
+    }
+}
+
+/// Checks that `data` is a data directory that this build can read.
+pub(crate) fn check(data: &Path) -> Result<(), String> {
+    let file = data.join(FORMAT_FILE);
+    let text = fs::read_to_string(&file).map_err(|error| {
+        format!("cannot read {} ({error}); is this a seawall data directory?", file.display())
+    })?;
+    match text.trim().parse::<u32>() {
+        Ok(found) if found <= FORMAT => Ok(()),
+        Ok(found) => Err(format!(
+            "the data directory {} has format {found} and this build reads up to {FORMAT}; use a newer seawall",
+            data.display()
+        )),
+        Err(_) => Err(format!("{} must contain a number; is this a seawall data directory?", file.display())),
     }
 }
 

@@ -10,6 +10,7 @@
 //! State that survives a restart lives on the left; anything tied to a runtime is dropped on the right.
 
 mod advertise;
+pub(crate) mod backup;
 mod data;
 mod limits;
 mod logging;
@@ -38,7 +39,7 @@ use tokio::sync::{mpsc, watch};
 use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
-pub(crate) use data::random_seed;
+pub(crate) use data::{check as check_data_directory, random_seed};
 use main_pid::PidFile;
 use shortcut::Shortcut;
 use supervise::{Event, Shared, SystemThread};
@@ -113,13 +114,22 @@ impl Up {
             failpoints,
             workers: config.up.workers,
             file_problems: watch::Sender::new(Vec::new()),
+            backup_metrics: seawall_backup::Metrics::default(),
         });
         let predecessor = Predecessor::inherit(&shared.listeners).map_err(Failure::Failed)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
-        runtime.block_on(self.supervise_all(systems, config, shared, predecessor))
+        let live_config = watch::Sender::new(Arc::new(config));
+        let archiver =
+            backup::start(&self.data, live_config.subscribe(), &shared.clock, &shared.backup_metrics);
+        let archiver = archiver.map_err(Failure::Failed)?;
+        let outcome = runtime.block_on(self.supervise_all(systems, live_config, shared, predecessor));
+        if let Some(archiver) = archiver {
+            archiver.stop(backup::STOP_TIMEOUT);
+        }
+        outcome
     }
 
     /// The systems to run, in the order of the ready table.
@@ -142,10 +152,11 @@ impl Up {
     async fn supervise_all(
         &self,
         systems: Vec<System>,
-        config: Config,
+        live_config: watch::Sender<Arc<Config>>,
         shared: Arc<Shared>,
         mut predecessor: Option<Predecessor>,
     ) -> Result<ExitCode, Failure> {
+        let config = live_config.borrow().clone();
         let (drain, clock) = (config.up.drain, shared.clock.clone());
         let mut signals = Signals::listen()?;
         let binary = upgrade::binary_path().map_err(|e| format!("cannot find this program's path: {e}"));
@@ -155,9 +166,7 @@ impl Up {
         if config.exposure.shared_tokens {
             node::follow_shared_tokens(&shared).map_err(Failure::Failed)?;
         }
-        let config = Arc::new(config);
         let mut watching = Box::pin(node::watch_files(config.clone(), shared.listeners.node().clone()));
-        let live_config = watch::Sender::new(config.clone());
         let mut threads = BTreeMap::new();
         for system in &systems {
             let failed = |e| Failure::Failed(format!("cannot start a thread for {}: {e}", system.name()));

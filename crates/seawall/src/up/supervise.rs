@@ -45,6 +45,7 @@ pub(super) struct Shared {
     pub(super) workers: usize,
     /// Why the last reload of the file was rejected; empty if it was not.
     pub(super) file_problems: watch::Sender<Vec<String>>,
+    pub(super) backup_metrics: seawall_backup::Metrics,
 }
 
 /// An event from a supervisor to the main thread.
@@ -73,6 +74,7 @@ impl SystemThread {
         let (stop, stopped) = watch::channel(None);
         let metrics = Scope::new(system.name());
         metrics.attach(process::metrics());
+        metrics.attach(shared.backup_metrics.registry());
         if system.stores_data() {
             let mut store = Registry::default();
             shared.storage.for_system(system).metrics().register(&mut store);

@@ -5,6 +5,7 @@
 
 mod access;
 mod alerts;
+mod backup;
 mod bad_input;
 mod balancer_changes;
 mod balancer_drills;

@@ -1,0 +1,157 @@
+//! The backup commands for a data directory.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use indicatif::HumanBytes;
+use seawall_backup::catalog::{Catalog, Hold, Target};
+use seawall_backup::snapshot::{CONFIG_DIR, Source};
+use seawall_backup::verify::Extent;
+use seawall_backup::{Error, Repository};
+use seawall_net::clock::SystemClock;
+use seawall_net::host::chain;
+use seawall_policy::Wall;
+use serde_json::json;
+
+use super::progress::with_bar;
+use crate::cmd::terminal::{escape, print};
+use crate::config::Config;
+use crate::exit::Failure;
+use crate::up::backup::finish;
+
+fn failed(error: Error) -> Failure {
+    Failure::Failed(escape(&chain(&error)))
+}
+
+fn open(config: &Config) -> Result<Repository, Failure> {
+    Repository::open(&config.backup, Arc::new(SystemClock::new())).map_err(failed)
+}
+
+pub(super) fn back_up(config: &Config, data: &Path, json: bool) -> Result<(), Failure> {
+    crate::up::check_data_directory(data).map_err(Failure::Failed)?;
+    let repository = Repository::claim(&config.backup, data, Arc::new(SystemClock::new())).map_err(failed)?;
+    let source = Source { data: data.to_owned(), config_files: config.files() };
+    let snapshot =
+        with_bar("backing up", |progress| repository.back_up(&source, progress)).map_err(failed)?;
+    print(json, &snapshot, || {
+        let (bytes, stored) = (HumanBytes(snapshot.bytes), HumanBytes(snapshot.stored_bytes));
+        let encryption = if snapshot.encrypted { "encrypted" } else { "not encrypted" };
+        format!(
+            "snapshot {} is in {}: {bytes}, stored as {stored}, {encryption}",
+            snapshot.id,
+            repository.location()
+        )
+    })
+}
+
+pub(super) fn list(config: &Config, json: bool) -> Result<(), Failure> {
+    let catalog = open(config)?.catalog().map_err(failed)?;
+    let periods: Vec<_> = catalog.spans().into_iter().filter(|span| span.from < span.until).collect();
+    let Catalog { snapshots, holds, verified, .. } = &catalog;
+    let (problems, stored_bytes) = (catalog.problems(), catalog.stored_bytes());
+    let all = json!({
+        "snapshots": snapshots, "periods": periods, "holds": holds, "verified": verified,
+        "stored_bytes": stored_bytes, "problems": problems,
+    });
+    print(json, &all, || {
+        let mut lines = vec![format!("{:25}  {:24}  {:>10}  {:>10}", "SNAPSHOT", "TIME", "SIZE", "STORED")];
+        for snapshot in snapshots {
+            let [bytes, stored] =
+                [snapshot.bytes, snapshot.stored_bytes].map(|bytes| HumanBytes(bytes).to_string());
+            let notes = [snapshot.encrypted.then_some("encrypted"), snapshot.storage_class.as_deref()];
+            let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(", ");
+            lines.push(format!("{:25}  {}  {bytes:>10}  {stored:>10}  {notes}", snapshot.id, snapshot.time));
+        }
+        lines.push(String::new());
+        lines.extend(periods.iter().map(|span| format!("any second from {} to {}", span.from, span.until)));
+        lines.extend(holds.iter().map(|(name, hold)| format!("hold {name}: {}", describe_hold(hold))));
+        lines.push(match verified {
+            Some(verified) => format!("last verified {}", verified.time),
+            None => "never verified".to_owned(),
+        });
+        lines.push(format!("{} stored", HumanBytes(stored_bytes)));
+        lines.extend(problems.iter().map(|problem| format!("problem: {problem}")));
+        lines.iter().map(|line| escape(line.trim_end())).collect::<Vec<_>>().join("\n")
+    })
+}
+
+fn describe_hold(hold: &Hold) -> String {
+    let end = |time: Option<Wall>, open: &str| time.map_or_else(|| open.to_owned(), |time| time.to_string());
+    format!("from {} until {}", end(hold.from, "the first backup"), end(hold.until, "it is released"))
+}
+
+pub(super) fn verify(
+    config: &Config,
+    target: &Target,
+    quick: bool,
+    scratch: Option<&Path>,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    let repository = open(config)?;
+    let parent = scratch.map_or_else(std::env::temp_dir, Path::to_owned);
+    let scratch =
+        parent.join(format!("seawall-verify-{:016x}", crate::up::random_seed().map_err(Failure::Failed)?));
+    let extent = if quick { Extent::Target } else { Extent::All };
+    let verify = |progress: &dyn Fn(u64, u64)| {
+        repository.verify(target, extent, &scratch, &|dir| finish(dir, config), progress)
+    };
+    let result = with_bar("verifying", verify).map_err(failed)?;
+    print(json, &result, || {
+        let restored = result.restored.iter().map(|restored| {
+            format!("test restore of {} succeeded, from snapshot {}", restored.restored_to, restored.snapshot)
+        });
+        let problems = result.problems.iter().map(|problem| format!("problem: {}", escape(problem)));
+        let all_intact = (result.problems.is_empty() && !quick).then(|| "all backups are intact".to_owned());
+        restored.chain(problems).chain(all_intact).collect::<Vec<_>>().join("\n")
+    })?;
+    Ok(if result.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+pub(super) fn prune(config: &Config, dry_run: bool, json: bool) -> Result<(), Failure> {
+    let pruned = open(config)?.prune(dry_run).map_err(failed)?;
+    print(json, &pruned, || {
+        let verb = if dry_run { "would delete" } else { "deleted" };
+        let (snapshots, bytes) = (pruned.snapshots.len(), HumanBytes(pruned.stored_bytes));
+        let total = format!("{verb} {snapshots} snapshots and {} segments, {bytes}", pruned.segments);
+        pruned.snapshots.iter().map(|id| format!("{verb} {id}\n")).chain([total]).collect()
+    })
+}
+
+pub(super) fn hold(config: &Config, name: &str, hold: &Hold, json: bool) -> Result<(), Failure> {
+    open(config)?.hold(name, hold).map_err(failed)?;
+    print(json, hold, || format!("hold {name}: {}", describe_hold(hold)))
+}
+
+pub(super) fn release(config: &Config, name: &str, json: bool) -> Result<(), Failure> {
+    open(config)?.release(name).map_err(failed)?;
+    print(json, &json!({ "released": name }), || format!("released {name}"))
+}
+
+pub(super) fn restore(config: &Config, target: &Target, data: &Path, json: bool) -> Result<(), Failure> {
+    let repository = open(config)?;
+    let restore =
+        |progress: &dyn Fn(u64, u64)| repository.restore(target, data, &|dir| finish(dir, config), progress);
+    let restored = with_bar("restoring", restore).map_err(failed)?;
+    print(json, &restored, || {
+        let mut text = format!(
+            "restored {} to {}, from snapshot {}",
+            data.display(),
+            restored.restored_to,
+            restored.snapshot
+        );
+        if let Some(until) = target.until.filter(|until| *until > restored.restored_to) {
+            text += &format!("\nThe archive does not cover {until}. This is the closest backup before it.");
+        }
+        if data.join(CONFIG_DIR).exists() {
+            text += &format!(
+                "\nThe configuration file and the files that it names are in {}.",
+                data.join(CONFIG_DIR).display()
+            );
+        }
+        text + &format!(
+            "\nStop the old installation if it still runs, then: seawall up --data {}",
+            data.display()
+        )
+    })
+}

@@ -1,0 +1,193 @@
+//! `seawall backup` and `seawall restore`. They work on files and the repository, with or without a running process.
+
+mod data;
+mod progress;
+
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use seawall_backup::catalog::{Hold, Target};
+use seawall_net::clock::SystemClock;
+use seawall_policy::{Clock, Wall};
+use serde_json::json;
+
+use super::terminal::print;
+use crate::cli::ConfigSource;
+use crate::config::Config;
+use crate::exit::Failure;
+
+#[derive(Args)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    verb: Verb,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// The flags of all backup and restore commands.
+#[derive(Args)]
+struct Common {
+    /// Directory or s3://BUCKET/PREFIX that holds the backups (default: backup.url)
+    #[arg(long, visible_aliases = ["to", "from"], value_name = "URL", global = true)]
+    url: Option<String>,
+    /// age identity that encrypts and decrypts them (default: backup.identity_file)
+    #[arg(long, value_name = "FILE", global = true)]
+    identity_file: Option<PathBuf>,
+    #[command(flatten)]
+    source: ConfigSource,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    /// Take a snapshot now, whether or not the systems are running
+    #[command(after_help = "  seawall backup run --data ./seawall-data --url /srv/backups")]
+    Run {
+        /// Data directory
+        #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
+        data: PathBuf,
+    },
+    /// Show the snapshots, the periods that can be restored to the second, and the holds
+    List,
+    /// Restore into a scratch directory and check the result, then read all other backups
+    ///
+    /// Exits 1 if anything is damaged or missing.
+    Verify {
+        #[command(flatten)]
+        target: TargetArgs,
+        /// Read only what the test restore needs
+        #[arg(long)]
+        quick: bool,
+        /// Directory with room for the restored data (default: the system's temporary directory)
+        #[arg(long, value_name = "DIR")]
+        scratch: Option<PathBuf>,
+    },
+    /// Delete the backups that backup.keep and the holds no longer need
+    Prune {
+        /// Only show what would be deleted
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Place a legal hold, which keeps backups from being pruned
+    ///
+    /// Without --since and --until it covers all backups, including future ones.
+    #[command(
+        after_help = "  seawall backup hold case-114 --since 2026-11-01T00:00:00Z --until 2026-11-20T00:00:00Z"
+    )]
+    Hold {
+        /// Name of the hold
+        name: String,
+        /// Start of the period to keep
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        since: Option<Wall>,
+        /// End of the period to keep
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        until: Option<Wall>,
+    },
+    /// Remove a legal hold
+    Release {
+        /// Name of the hold
+        name: String,
+    },
+    /// Create an age identity for backup.identity_file, and print its public key
+    Keygen {
+        /// File to create
+        file: PathBuf,
+    },
+}
+
+#[derive(Args)]
+struct TargetArgs {
+    /// The moment to restore, such as 2026-11-20T14:03:07Z or "10m ago" (default: the newest)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<Wall>,
+    /// Restore this snapshot; with --until, start from it
+    #[arg(long, value_name = "ID")]
+    snapshot: Option<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreArgs {
+    /// Data directory to create; it must be empty or absent
+    #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
+    data: PathBuf,
+    #[command(flatten)]
+    target: TargetArgs,
+    #[command(flatten)]
+    common: Common,
+}
+
+fn parse_time(text: &str) -> Result<Wall, String> {
+    seawall_backup::time::parse(text, SystemClock::new().wall())
+}
+
+impl From<TargetArgs> for Target {
+    fn from(TargetArgs { until, snapshot }: TargetArgs) -> Target {
+        Target { until, snapshot }
+    }
+}
+
+impl Common {
+    /// The configuration, with the flags applied.
+    fn config(&self) -> Result<Config, Failure> {
+        let flags = [
+            ("url", self.url.clone()),
+            ("identity_file", self.identity_file.as_ref().map(|f| f.display().to_string())),
+        ];
+        let flags = flags
+            .into_iter()
+            .filter_map(|(key, value)| Some(format!("backup.{key}={}", toml::Value::String(value?))));
+        let set: Vec<String> = self.source.set.iter().cloned().chain(flags).collect();
+        let config = Config::load_for(self.source.file.as_deref(), &set, &[])?;
+        if !config.backup.is_enabled() {
+            return Err(Failure::Usage("no backup location: pass --url or set backup.url".to_owned()));
+        }
+        Ok(config)
+    }
+}
+
+pub(crate) fn run(BackupArgs { verb, common }: BackupArgs) -> Result<ExitCode, Failure> {
+    crate::private::new_files();
+    let (config, json) = (|| common.config(), common.json);
+    match verb {
+        Verb::Run { data } => data::back_up(&config()?, &data, json)?,
+        Verb::List => data::list(&config()?, json)?,
+        Verb::Verify { target, quick, scratch } => {
+            return data::verify(&config()?, &target.into(), quick, scratch.as_deref(), json);
+        }
+        Verb::Prune { dry_run } => data::prune(&config()?, dry_run, json)?,
+        Verb::Hold { name, since, until } => {
+            data::hold(&config()?, &name, &Hold { from: since, until }, json)?
+        }
+        Verb::Release { name } => data::release(&config()?, &name, json)?,
+        Verb::Keygen { file } => generate_key(&file, json)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) fn restore(RestoreArgs { data, target, common }: RestoreArgs) -> Result<ExitCode, Failure> {
+    crate::private::new_files();
+    data::restore(&common.config()?, &target.into(), &data, common.json)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn generate_key(file: &Path, json: bool) -> Result<(), Failure> {
+    let (identity, public_key) = seawall_backup::keys::generate();
+    // Replacing a key would make its backups unreadable.
+    let created = File::options().write(true).create_new(true).mode(0o600).open(file);
+    let written =
+        created.and_then(|mut out| out.write_all(identity.as_bytes()).and_then(|()| out.sync_all()));
+    written.map_err(|error| Failure::cannot_write(file, error))?;
+    print(json, &json!({ "public_key": public_key }), || {
+        let file = file.display();
+        format!(
+            "public key: {public_key}\nKeep a copy of {file} on another machine: the backups are unreadable without it."
+        )
+    })
+}

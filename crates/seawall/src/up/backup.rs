@@ -1,0 +1,49 @@
+//! Connects the backup crate to the systems, which it cannot import.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_backup::{Archiver, Metrics};
+use seawall_net::clock::SystemClock;
+use seawall_net::host::chain;
+use seawall_policy::Clock;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::cmd::store::SETS;
+use crate::config::Config;
+
+/// How long the last upload may delay the exit.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Starts archiving if `backup.url` is set.
+pub(super) fn start(
+    data: &Path,
+    live_config: watch::Receiver<Arc<Config>>,
+    clock: &Arc<dyn Clock>,
+    metrics: &Metrics,
+) -> Result<Option<Archiver>, String> {
+    let config = live_config.borrow().clone();
+    if !config.backup.is_enabled() {
+        return Ok(None);
+    }
+    if let Some(problem) = config.backup.check_files().into_iter().next() {
+        return Err(problem);
+    }
+    let (section, files) = (config.backup.clone(), Box::new(move || live_config.borrow().files()));
+    let finish = Box::new(move |dir: &Path| finish(dir, &config));
+    let archiver = Archiver::start(section, data.to_owned(), files, finish, clock.clone(), metrics.clone());
+    archiver.map(Some).map_err(|error| chain(&error))
+}
+
+/// Checks a rebuilt data directory and prepares it for `seawall up`. Returns a description of its contents.
+pub(crate) fn finish(dir: &Path, config: &Config) -> Result<Value, String> {
+    super::check_data_directory(dir)?;
+    let (clock, seed) = (Arc::new(SystemClock::new()), super::random_seed()?);
+    let report = seawall_backup::finish::finish(dir, &SETS, clock, seed).map_err(|error| chain(&error))?;
+    let registry = config.registry.clone().on_host(&config.up.advertise);
+    let registry =
+        seawall_registry::recovery::finish_restore(dir, &registry).map_err(|error| chain(&error))?;
+    Ok(json!({ "shards": report.shards, "registry": registry }))
+}
