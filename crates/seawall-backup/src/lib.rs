@@ -27,6 +27,7 @@ mod prune;
 mod repository;
 pub mod restore;
 pub mod retention;
+pub mod finish;
 pub mod sink;
 pub mod snapshot;
 pub mod time;

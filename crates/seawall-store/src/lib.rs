@@ -23,6 +23,8 @@
 
 #![warn(missing_docs)]
 
+#[doc(hidden)]
+pub mod archive;
 pub mod cache;
 mod changes;
 mod error;
