@@ -39,7 +39,6 @@ pub(super) fn start(
 
 /// Checks a rebuilt data directory and prepares it for `seawall up`. Returns a description of its contents.
 pub(crate) fn finish(dir: &Path, config: &Config) -> Result<Value, String> {
-    super::check_data_directory(dir)?;
     let (clock, seed) = (Arc::new(SystemClock::new()), super::random_seed()?);
     let report = seawall_backup::finish::finish(dir, &SETS, clock, seed).map_err(|error| chain(&error))?;
     let registry = config.registry.clone().on_host(&config.up.advertise);

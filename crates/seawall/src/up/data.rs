@@ -18,7 +18,7 @@ use crate::private;
 
 /// Version of the directory layout. Bumped when an older build could misread it; each file also has its own
 /// version.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = seawall_backup::finish::DIRECTORY_FORMAT;
 const FORMAT_FILE: &str = "format";
 
 /// Creates the directory, or checks that this build can use the existing one.
