@@ -90,6 +90,15 @@ pub fn force_new_cluster(data: &Path, config: &Config) -> Result<BackupSummary, 
     Ok(BackupSummary::new(&offline.0, &point))
 }
 
+/// Turns the registry in a data directory that was restored from a backup into a new single-node cluster, so that it
+/// neither waits for the old members nor disturbs them. Returns `None` if the directory has no registry state.
+pub fn finish_restore(data: &Path, config: &Config) -> Result<Option<BackupSummary>, ReplicaError> {
+    if recovery::is_empty(&data.join(RAFT_DIR)) {
+        return Ok(None);
+    }
+    force_new_cluster(data, config).map(Some)
+}
+
 fn open_dir(data: &Path) -> Result<Directory, ReplicaError> {
     let path = data.join(RAFT_DIR);
     Directory::open(&path).map_err(|source| ReplicaError::DataDir { path, source })
