@@ -6,7 +6,7 @@ use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use seawall_testkit::wait::{HANG, eventually_blocking};
 use tokio::runtime::Runtime;
 
-use crate::support::{Site, noise};
+use super::support::{Site, noise};
 
 fn site_on(s3: &SeaweedFs) -> Site {
     let mut site = Site::new();

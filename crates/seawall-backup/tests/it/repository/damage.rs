@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::support::Site;
+use super::support::Site;
 
 /// Asserts that verification reports `expected`, and that a restore is refused for the same reason.
 fn assert_detected(site: &Site, expected: &str) {

@@ -9,7 +9,7 @@ use seawall_policy::Wall;
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 
-use crate::support::{Site, accept, noise};
+use super::support::{Site, accept, noise};
 
 #[test]
 fn restore_reaches_each_moment_across_restarts_and_manual_snapshots() {
