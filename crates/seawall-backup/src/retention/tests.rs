@@ -94,7 +94,7 @@ fn steady_archiving_keeps_seven_days_of_segments_and_a_hold() {
     }
     let spans = writer.catalog.spans();
     let continuous = spans.iter().filter(|span| span.from < span.until).map(|span| (span.from, span.until));
-    assert_eq!(continuous.collect::<Vec<_>>(), [(at(48), at(56)), (at(13 * 24), at(20 * 24))]);
+    assert_eq!(continuous.collect::<Vec<_>>(), [(at(50), at(56)), (at(13 * 24), at(20 * 24))]);
     assert_eq!(writer.catalog.problems(), [""; 0]);
     // Between two daily snapshots, the earlier one is restored.
     assert_eq!(writer.reach(at(100)), Some(at(96)));

@@ -1,4 +1,6 @@
 //! Integration tests.
 
+#![cfg(test)]
+
 mod capture;
 mod repository;

@@ -82,7 +82,9 @@ impl Site {
 
     /// Writes `state`, waits until it is archived, and returns a moment at which it was current.
     pub(crate) fn archive(&self, state: &str) -> Wall {
-        self.write(state);
+        if fs::read(self.data.join("state")).unwrap() != state.as_bytes() {
+            self.write(state);
+        }
         eventually_blocking("the state is archived", || {
             self.restore(None).as_deref() == Ok(state.as_bytes())
         });
