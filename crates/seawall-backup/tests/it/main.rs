@@ -1,6 +1,6 @@
 //! Integration tests.
 
-#![cfg(test)]
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 mod capture;
 mod repository;
