@@ -51,6 +51,8 @@ pub struct StoreTargets {
     pub group_commit: Target,
     /// Throughput with fsync relative to throughput without.
     pub synced: Target,
+    /// Throughput with continuous archiving relative to throughput without.
+    pub archiving: Target,
     /// Rows on PostgreSQL against pgbench.
     pub postgres: Target,
     /// The longest write stall during a shard migration.
@@ -282,12 +284,13 @@ mod tests {
     fn targets_have_not_been_loosened() {
         let Targets { links, balancer, policy, chat, graph, feed, registry, store } =
             Targets::read().unwrap();
-        let StoreTargets { group_commit, synced, postgres, migration_pause } = store;
+        let StoreTargets { group_commit, synced, archiving, postgres, migration_pause } = store;
         let RegistryTargets { puts, puts_256_clients, reads, stale_reads } = registry;
         let GraphTargets { get, range, range_data, multi_get, add, stale } = graph;
         for (target, measure, threshold) in [
             (group_commit, Measure::PerSync, 16.0),
             (synced, Measure::OperationsPerSecond, 0.5),
+            (archiving, Measure::OperationsPerSecond, 0.9),
             (postgres, Measure::RelativePerCpuSecond, 1.0),
             (puts, Measure::RelativePerCpuSecond, 1.5),
             (puts_256_clients, Measure::RelativePerCpuSecond, 2.0),

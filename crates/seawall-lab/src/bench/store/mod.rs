@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! writers.rs     64 writers in a separate process, which isolates their fsyncs and CPU time
+//! archiving.rs   the same writers while their changes are archived
 //! pgbench.rs     the same rows on PostgreSQL, against pgbench
 //! cache.rs       an in-process cache hit, against a plain map
 //! migration.rs   migrates many rows while others are written
@@ -10,6 +11,7 @@
 //!
 //! `hk` is the shard-key hash.
 
+mod archiving;
 mod cache;
 mod migration;
 mod pgbench;
@@ -93,6 +95,7 @@ pub(super) fn run(
     let checks = [
         synced_throughput(targets, options, size, print)?,
         rows_per_sync(targets, options, size, print)?,
+        archiving::run(&targets.archiving, options, size, print)?,
         pgbench::run(&targets.postgres, options, size, cores, print)?,
         migration::run(&targets.migration_pause, options, size, print)?,
     ];
