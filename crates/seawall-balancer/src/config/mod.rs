@@ -139,11 +139,13 @@ impl Timeout {
 pub struct Admin {
     /// Listen address for the admin API, `/metrics` and the health endpoints.
     pub listen: SocketAddr,
+    /// Days for which the audit log keeps an entry; 0 keeps it forever.
+    pub audit_days: u32,
 }
 
 impl Default for Admin {
     fn default() -> Admin {
-        Admin { listen: SocketAddr::from(([127, 0, 0, 1], 8081)) }
+        Admin { listen: SocketAddr::from(([127, 0, 0, 1], 8081)), audit_days: 90 }
     }
 }
 
