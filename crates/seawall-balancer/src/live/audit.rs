@@ -1,20 +1,24 @@
-//! The audit log: one JSON line per change, appended to `audit.jsonl`, which is rotated once.
+//! The audit log: one JSON line per change, appended to `audit.jsonl`. A full file becomes
+//! `audit.N.jsonl`, where higher numbers are newer. Entries are deleted by age only, never to make room.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Duration;
 
+use seawall_net::host::Host;
 use seawall_policy::Wall;
 
 use super::api::AuditEntry;
-use super::directory::{Directory, if_found};
+use super::directory::{Directory, if_found, replace};
 
 const CURRENT: &str = "audit.jsonl";
-const ROTATED: &str = "audit.1.jsonl";
-/// About 30,000 entries in each of the two files.
+/// About 30,000 entries in each file.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 const DETAIL_CHARS_MAX: usize = 2_000;
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+const DAY_MS: i64 = 86_400_000;
 
 /// Appends an entry. The change has happened, so if the disk fails the entry goes to the process's log.
 pub(super) async fn record(directory: &Directory, time: Wall, action: &str, by: &str, detail: &str) {
@@ -28,7 +32,8 @@ pub(super) async fn record(directory: &Directory, time: Wall, action: &str, by: 
 fn append(dir: &Path, entry: &AuditEntry) -> io::Result<()> {
     let path = dir.join(CURRENT);
     if if_found(path.metadata())?.is_some_and(|file| file.len() >= BYTES_MAX) {
-        fs::rename(&path, dir.join(ROTATED))?;
+        let number = rotated(dir)?.last().map_or(1, |newest| newest.saturating_add(1));
+        fs::rename(&path, dir.join(rotated_name(number)))?;
     }
     let mut file = File::options().create(true).read(true).append(true).open(path)?;
     // A crash may have cut the last line short.
@@ -41,10 +46,34 @@ fn append(dir: &Path, entry: &AuditEntry) -> io::Result<()> {
     file.sync_data()
 }
 
+/// The numbers of the rotated files, oldest first.
+fn rotated(dir: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_prefix("audit.")?.strip_suffix(".jsonl"));
+        numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+fn rotated_name(number: u64) -> String {
+    format!("audit.{number}.jsonl")
+}
+
+/// The names of all files, oldest first.
+fn files(dir: &Path) -> io::Result<Vec<String>> {
+    Ok(rotated(dir)?.into_iter().map(rotated_name).chain([CURRENT.to_owned()]).collect())
+}
+
 /// The last `limit` entries, oldest first.
 pub(super) fn tail(dir: &Path, limit: usize) -> io::Result<Vec<AuditEntry>> {
     let mut entries = Vec::new();
-    for name in [CURRENT, ROTATED] {
+    for name in files(dir)?.iter().rev() {
+        if entries.len() == limit {
+            break;
+        }
         let bytes = if_found(fs::read(dir.join(name)))?.unwrap_or_default();
         let lines = bytes.rsplit(|byte| *byte == b'\n');
         let parsed = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
@@ -54,23 +83,100 @@ pub(super) fn tail(dir: &Path, limit: usize) -> io::Result<Vec<AuditEntry>> {
     Ok(entries)
 }
 
+/// Deletes the entries older than `days`, at start and then every hour. With 0 it deletes none.
+pub(super) async fn expire(directory: Directory, days: u32, host: Host) {
+    if days == 0 {
+        return;
+    }
+    loop {
+        let cutoff = Wall(host.clock.wall().0 - i64::from(days) * DAY_MS);
+        if let Err(error) = prune_all(&directory, cutoff).await {
+            tracing::warn!(error, "cannot delete old entries of the audit log");
+        }
+        if !host.tasks.sleep(PRUNE_INTERVAL).await {
+            return;
+        }
+    }
+}
+
+async fn prune_all(directory: &Directory, cutoff: Wall) -> Result<(), String> {
+    for name in directory.read(files).await? {
+        // Look first without the lock, and then take it for one file, so that changes never wait long.
+        let seen = name.clone();
+        if directory.read(move |dir| without_expired(dir, &seen, cutoff)).await?.is_some() {
+            directory.change(move |dir| prune(dir, &name, cutoff)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a file's expired entries atomically. Needs the lock.
+fn prune(dir: &Path, name: &str, cutoff: Wall) -> io::Result<()> {
+    match without_expired(dir, name, cutoff)? {
+        None => Ok(()),
+        Some(kept) if kept.is_empty() => fs::remove_file(dir.join(name)),
+        Some(kept) => replace(dir, name, &kept),
+    }
+}
+
+/// A file's content without the entries before `cutoff`; `None` if it has none. Each entry is judged by its own time,
+/// because the clock may have stepped back. An unreadable line goes with the entry before it.
+fn without_expired(dir: &Path, name: &str, cutoff: Wall) -> io::Result<Option<Vec<u8>>> {
+    let bytes = if_found(fs::read(dir.join(name)))?.unwrap_or_default();
+    let (mut kept, mut is_expired) = (Vec::new(), false);
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        if let Ok(entry) = serde_json::from_slice::<AuditEntry>(line) {
+            is_expired = entry.time_ms < cutoff.0;
+        }
+        if !is_expired {
+            kept.extend_from_slice(line);
+        }
+    }
+    Ok((kept.len() < bytes.len()).then_some(kept))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn add(dir: &Path, time_ms: i64, size: u64) {
+        append(dir, &AuditEntry { time_ms, detail: "x".repeat(size as usize), ..AuditEntry::default() })
+            .unwrap();
+    }
+
+    fn times(dir: &Path, limit: usize) -> Vec<i64> {
+        tail(dir, limit).unwrap().iter().map(|entry| entry.time_ms).collect()
+    }
+
     #[test]
-    fn log_survives_a_torn_line_and_is_rotated() {
+    fn neither_a_torn_line_nor_rotation_loses_entries() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         fs::write(dir.join(CURRENT), "{\"time_ms\":").unwrap();
-        let add = |time_ms, size| {
-            append(dir, &AuditEntry { time_ms, detail: "x".repeat(size), ..AuditEntry::default() }).unwrap();
-        };
-        let times = |limit| tail(dir, limit).unwrap().iter().map(|entry| entry.time_ms).collect::<Vec<_>>();
-        add(1, BYTES_MAX as usize);
-        add(2, BYTES_MAX as usize);
-        assert_eq!(times(9), [1, 2]);
-        add(3, 1);
-        assert_eq!((times(9), times(1)), (vec![2, 3], vec![3]));
+        add(dir, 1, BYTES_MAX);
+        add(dir, 2, BYTES_MAX);
+        add(dir, 3, 1);
+        assert_eq!(files(dir).unwrap(), ["audit.1.jsonl", "audit.2.jsonl", CURRENT]);
+        assert_eq!((times(dir, 9), times(dir, 1)), (vec![1, 2, 3], vec![3]));
+    }
+
+    #[tokio::test]
+    async fn only_entries_older_than_the_period_are_deleted() {
+        let (data, host) = (tempfile::tempdir().unwrap(), seawall_testkit::host("balancer"));
+        let directory = Directory::new(data.path(), ([127, 0, 0, 1], 1).into(), host.tasks.clone());
+        let dir = &directory.change(|dir| Ok(dir.to_owned())).await.unwrap();
+        let now = host.clock.wall().0;
+        let ago = |days| now - days * DAY_MS;
+        // The clock stepped back after the entry of 89 days ago.
+        for (days, size) in [(200, BYTES_MAX), (91, 1), (89, 1), (92, BYTES_MAX), (95, 1), (0, 1)] {
+            add(dir, ago(days), size);
+        }
+        // A stopping system still makes its first pass.
+        host.tasks.stop(Duration::ZERO);
+        expire(directory.clone(), 0, host.clone()).await;
+        assert_eq!(times(dir, 9).len(), 6);
+        expire(directory, 90, host).await;
+        assert_eq!(times(dir, 9), [ago(89), ago(0)]);
+        assert_eq!(files(dir).unwrap(), ["audit.2.jsonl", CURRENT]);
     }
 }

@@ -106,6 +106,10 @@ impl Controller {
             host.tasks.critical("balancer-config-key", key.clone().follow(host.clone(), sender));
         }
         let directory = Directory::new(data, file.admin.listen, host.tasks.clone());
+        host.tasks.critical(
+            "balancer-audit",
+            audit::expire(directory.clone(), file.admin.audit_days, host.clone()),
+        );
         let file_problems = load_problems.borrow().clone();
         let status = Status { config_key: name, file_problems, ..Status::default() };
         let view = View { status, current: Arc::default(), file, entry: None };
