@@ -18,13 +18,13 @@ use seawall_store::Position;
 use serde::{Deserialize, Serialize};
 use tantivy::collector::sort_key::{SortBySimilarityScore, SortByStaticFastValue};
 use tantivy::collector::{Count, TopDocs};
-use tantivy::indexer::IndexWriterOptions;
+use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
 use tantivy::query::{BooleanQuery, ConstScoreQuery, Occur, RangeQuery, TermQuery, TermSetQuery};
 use tantivy::schema::IndexRecordOption;
 use tantivy::{DocAddress, IndexReader, IndexWriter, Order, ReloadPolicy, Searcher, TantivyError, Term};
 
 use super::document::{CHANNEL, Fields, ID, IndexChange, TOKENIZER};
-use super::limits::{LIMIT_MAX, MERGE_THREADS, OFFSET_MAX, WRITER_BYTES_MAX};
+use super::limits::{DELETED_RATIO_MAX, LIMIT_MAX, MERGE_THREADS, OFFSET_MAX, WRITER_BYTES_MAX};
 use super::query::{Hit, Hits, Query, Sort};
 use super::tokenizer;
 use crate::id::Id;
@@ -144,6 +144,9 @@ impl Writer {
             .memory_budget_per_thread(WRITER_BYTES_MAX)
             .build();
         let writer = index.writer_with_options(options)?;
+        let mut merges = LogMergePolicy::default();
+        merges.set_del_docs_ratio_before_merge(DELETED_RATIO_MAX);
+        writer.set_merge_policy(Box::new(merges));
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
         let index = Arc::new(Index { reader, fields: Fields::new().0 });
         Ok(Writer { writer, index, _lock: lock })

@@ -7,6 +7,8 @@ use std::time::Duration;
 pub const WRITER_BYTES_MAX: usize = 32 << 20;
 /// Segment merge threads. One, because sending messages has priority over search.
 pub const MERGE_THREADS: usize = 1;
+/// A segment is rewritten once this share of its messages is deleted. Until then their words stay in its files.
+pub const DELETED_RATIO_MAX: f32 = 0.1;
 /// Maximum delay before an applied change is committed and becomes searchable.
 pub const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of pending changes that forces an earlier commit.
