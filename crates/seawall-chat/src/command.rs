@@ -10,6 +10,7 @@ use seawall_store::Position;
 use crate::id::Id;
 use crate::model::{Overwrite, User};
 use crate::permissions::Permissions;
+use crate::storage::{ReactionKey, Subject};
 
 /// A command from a user or the operator.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -70,6 +71,18 @@ pub enum Command {
     UpdateUser {
         username: Option<String>,
         global_name: Patch<String>,
+    },
+    /// Deletes an account (its user or the operator), and queues the erasure of its data.
+    DeleteUser {
+        user: Id,
+        /// Passes its guilds on to other members instead of refusing (operator only).
+        transfer_guilds: bool,
+    },
+    /// Sets how long messages are kept. Returns `{"days"}`.
+    SetRetention {
+        subject: Subject,
+        /// `None` keeps them forever.
+        days: Option<u32>,
     },
     /// Returns the DM channel with a user, creating it if needed.
     OpenDirect {
@@ -270,6 +283,30 @@ pub enum Command {
     /// process's process, so it has no wire form.
     #[serde(skip)]
     SyncProfile(Box<User>),
+    /// Only the owner's clean-up jobs send it, so it has no wire form either.
+    #[serde(skip)]
+    Purge(Purge),
+}
+
+/// What a clean-up job has found to delete in a guild or DM.
+#[derive(Debug, Clone)]
+pub enum Purge {
+    Messages {
+        channel: Id,
+        ids: Vec<Id>,
+    },
+    Reactions {
+        channel: Id,
+        keys: Vec<ReactionKey>,
+    },
+    /// The profiles of deleted users among a message's mentions.
+    Mentions {
+        channel: Id,
+        message: Id,
+        users: Vec<Id>,
+    },
+    /// A deleted user's rows in a guild, or its whole DM.
+    User(Id),
 }
 
 /// Channel settings to set. On creation `name` is required and absent fields have defaults.

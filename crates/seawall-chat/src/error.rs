@@ -55,6 +55,8 @@ pub enum ApiError {
     },
     #[error("The user is banned from this guild.")]
     Banned,
+    #[error("You must transfer ownership of any owned guilds before deleting your account")]
+    OwnsGuilds,
     /// One request moves several channels to other categories.
     #[error("Only one channel can have a parent_id modified at a time")]
     SeveralParents,
@@ -146,6 +148,7 @@ impl ApiError {
             | ApiError::TooManyReactions
             | ApiError::TooMany { .. }
             | ApiError::SeveralParents
+            | ApiError::OwnsGuilds
             | ApiError::EmptyMessage
             | ApiError::WrongChannelType
             | ApiError::BulkDelete(_)
@@ -188,6 +191,7 @@ impl ApiError {
             ApiError::TooLarge => 40005,
             ApiError::Banned => 40007,
             ApiError::SeveralParents => 40009,
+            ApiError::OwnsGuilds => 40011,
             ApiError::MissingAccess => 50001,
             ApiError::NotAuthor => 50005,
             ApiError::EmptyMessage => 50006,

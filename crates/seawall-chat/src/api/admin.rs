@@ -8,12 +8,17 @@
 //! | `POST /guilds` `{"name","owner_id"}` | 201 the guild, as in GUILD_CREATE |
 //! | `GET /guilds?user_id=` | the user's guilds, as `[{"id","name","owner_id","members"}]` |
 //! | `PUT /guilds/{guild_id}/members/{user_id}` | 201 the member; 204 if already a member |
+//! | `GET`, `PUT /guilds/{guild_id}/retention`, `/users/{user_id}/retention` | `{"days"}` |
+//! | `DELETE /users/{user_id}?transfer_guilds=`, `GET /deletions/{user_id}` | the deletion and its progress |
+//! | `GET /deletions?after=` | up to 1,000 deletions, by user id |
 //! | `GET /sessions?limit=` | this process's sessions, 1,000 by default |
 //! | `POST /sessions/{session_id}/kick` `{"how"}` | 204; see [`KickMode`] |
 //! | `GET /ladder` | this process's [`LadderReport`] |
 //! | `PUT /ladder` `{"level"}` | the same, after pinning the level; null unpins it |
 //!
 //! Errors have the usual format. The server lets only operators reach these paths (see `stack.rs`).
+
+mod retention;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +27,7 @@ use axum::Router;
 use axum::extract::{FromRequestParts, Query, RawPathParams, Request};
 use axum::handler::Handler;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post, put};
+use axum::routing::{delete, get, post, put};
 use http::{HeaderMap, StatusCode};
 use seawall_net::access::Denial;
 use seawall_net::degradation::LadderReport;
@@ -110,6 +115,7 @@ impl SessionsHandle {
 
 /// Builds the admin routes, for mounting at [`PREFIX`].
 pub(super) fn router() -> Router<Arc<Api>> {
+    let policy = || get(AdminEndpoint(retention::get_policy)).put(AdminEndpoint(retention::put_policy));
     Router::new()
         .route("/users", post(AdminEndpoint(create_user)).get(AdminEndpoint(find_user)))
         .route("/users/{user_id}/token", post(AdminEndpoint(reset_token)))
@@ -118,6 +124,11 @@ pub(super) fn router() -> Router<Arc<Api>> {
         .route("/ladder", get(AdminEndpoint(get_degradation)).put(AdminEndpoint(pin_degradation)))
         .route("/sessions", get(AdminEndpoint(list_sessions)))
         .route("/sessions/{session_id}/kick", post(AdminEndpoint(kick)))
+        .route("/guilds/{guild_id}/retention", policy())
+        .route("/users/{user_id}/retention", policy())
+        .route("/users/{user_id}", delete(AdminEndpoint(retention::delete_user)))
+        .route("/deletions", get(AdminEndpoint(retention::list_deletions)))
+        .route("/deletions/{user_id}", get(AdminEndpoint(retention::get_deletion)))
 }
 
 /// Whether `path` belongs to the admin API.

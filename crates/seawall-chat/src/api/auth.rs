@@ -13,8 +13,8 @@ use seawall_policy::{Clock, Mono};
 use crate::model::User;
 use crate::storage::{Storage, StorageError};
 
-/// How long a lookup is cached, including "no such token". A token reset through another process keeps
-/// working for up to this long. A reset through this process takes effect at once.
+/// How long a lookup is cached, including "no such token". A revoked token keeps working for up to this
+/// long only while this process is cut off from the owner's event feed.
 const TTL: Duration = Duration::from_secs(10);
 /// Cache capacity, at about 300 bytes per entry.
 const TOKENS_MAX: usize = 16_384;
@@ -58,7 +58,8 @@ impl TokenCache {
     ) -> Result<Option<Arc<Caller>>, StorageError> {
         let Some(token) = extract_token(headers) else { return Ok(None) };
         let now = clock.now();
-        let generation = self.generation.load(Ordering::Acquire);
+        let generation =
+            self.generation.load(Ordering::Acquire) + storage.revocations.load(Ordering::Acquire);
         if let Some(entry) =
             self.cache.get(token).filter(|e| now < e.expires_at && e.generation == generation)
         {

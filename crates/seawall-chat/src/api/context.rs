@@ -366,6 +366,8 @@ fn affects_replica(command: &Command) -> bool {
         Command::CreateUser { .. }
             | Command::ResetToken { .. }
             | Command::UpdateUser { .. }
+            | Command::DeleteUser { .. }
+            | Command::SetRetention { .. }
             | Command::OpenDirect { .. }
             | Command::Presence { .. }
     )

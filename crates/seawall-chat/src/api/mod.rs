@@ -14,6 +14,7 @@
 //! | `channels`, `invites` | channels, permission overwrites, typing, invites |
 //! | `messages`, `reactions` | messages, pins, reactions |
 //! | `search` | message search |
+//! | `retention` | retention policies, deleting the current user |
 //! | [`admin`] | operator endpoints |
 
 pub mod admin;
@@ -30,6 +31,7 @@ mod messages;
 mod meta;
 mod rate;
 mod reactions;
+mod retention;
 mod roles;
 mod search;
 mod users;
@@ -165,6 +167,7 @@ fn route_table() -> RouteTable {
     messages::register(&mut table);
     reactions::register(&mut table);
     search::register(&mut table);
+    retention::register(&mut table);
     table
 }
 

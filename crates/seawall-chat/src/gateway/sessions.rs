@@ -199,6 +199,7 @@ impl Sessions {
     /// Ends the sessions opened with a revoked token. Their records are left to the cleanup, since that token
     /// cannot resume them.
     pub(super) fn on_token_reset(&self, reset: &TokenReset) {
+        self.env.storage.revocations.fetch_add(1, std::sync::atomic::Ordering::AcqRel);
         let all = self.log.lock().index.by_user.get(&reset.user).cloned().unwrap_or_default();
         for session in all.iter().filter(|session| session.token_hash != reset.token_hash) {
             self.end_with(session, CloseReason::AuthenticationFailed);

@@ -281,6 +281,9 @@ impl GuildActor {
             }
             ActorState::Direct(channel) => {
                 for row in &plan.rows {
+                    if let RowChange::DirectDeleted(_) = row {
+                        return Some(Exit::Stop);
+                    }
                     if let RowChange::Recipients(_, recipients) = row {
                         channel.recipients.clone_from(recipients);
                     }
@@ -341,6 +344,7 @@ fn not_found_error(command: &Command) -> ApiError {
         Command::SyncProfile(_) => ApiError::UnknownMember,
         Command::UpdateGuild { .. }
         | Command::DeleteGuild { .. }
+        | Command::SetRetention { .. }
         | Command::CreateChannel { .. }
         | Command::ArrangeChannels { .. }
         | Command::ArrangeRoles { .. }

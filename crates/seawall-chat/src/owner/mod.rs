@@ -15,6 +15,7 @@
 //! resolved by retrying with the same idempotency key until the caller's deadline.
 
 mod actors;
+mod cleanup;
 mod create_message;
 pub mod decide;
 mod event_feed;
@@ -48,6 +49,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::actors::{AttemptError, AttemptResult};
+pub(crate) use self::cleanup::deletion_json;
 use self::event_feed::EventFeed;
 pub(crate) use self::event_feed::any as any_changed;
 use self::freshness::Silence;

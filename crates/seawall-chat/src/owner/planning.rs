@@ -30,6 +30,8 @@ impl GuildActor {
     pub(super) async fn plan(&self, request: &CommandRequest) -> PlanResult {
         match (&request.command, &self.state) {
             (Command::SyncProfile(user), _) => self.plan_profile_update(user),
+            (Command::Purge(purge), _) => self.plan_purge(purge).await,
+            (Command::SetRetention { days, .. }, _) => self.plan_retention(request.requester, *days),
             (_, ActorState::Guild(state)) => self.plan_guild_command(state, request).await,
             (_, ActorState::Direct(channel)) => self.plan_direct_command(channel, request).await,
         }

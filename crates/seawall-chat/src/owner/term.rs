@@ -13,6 +13,7 @@ use seawall_store::{Batch, Epoch, Op, OwnerEpoch, RejectReason, WriteOutcome};
 use tokio::sync::{broadcast, oneshot, watch};
 
 use super::actors::{ActorKey, Actors, AttemptError, AttemptResult, Envelope};
+use super::cleanup;
 use super::limits::{EPHEMERALS_MAX, Limits, PRESENCE_INTERVAL, RETRY_DELAY, WRITE_TIMEOUT};
 use super::presences::Presences;
 use super::writes::{self, WriteTarget};
@@ -20,7 +21,9 @@ use crate::command::{Command, CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::event::Event;
 use crate::id::{Id, IdGenerator};
-use crate::storage::{ChannelLocation, Committed, Storage, StorageError, hk_direct, hk_guild, hk_user};
+use crate::storage::{
+    ChannelLocation, Committed, Storage, StorageError, Subject, hk_direct, hk_guild, hk_user,
+};
 
 /// The fencing scope claimed on every shard.
 pub(super) const SCOPE: &str = "chat";
@@ -65,6 +68,8 @@ pub(super) struct OwnershipTerm {
     pub(super) presences: Mutex<Presences>,
     /// The version of the latest presence change.
     pub(super) presence_version: watch::Sender<u64>,
+    /// Wakes the clean-up jobs.
+    pub(super) cleanup_wake: watch::Sender<()>,
     /// One for each shard.
     epochs: Vec<Epoch>,
     id_generator: Mutex<IdGenerator>,
@@ -107,6 +112,7 @@ impl OwnershipTerm {
             ephemerals: broadcast::Sender::new(EPHEMERALS_MAX),
             presences: Mutex::default(),
             presence_version: watch::Sender::new(0),
+            cleanup_wake: watch::Sender::new(()),
             epochs,
             id_generator: Mutex::new(id_generator),
             lost: watch::Sender::new(false),
@@ -114,6 +120,7 @@ impl OwnershipTerm {
         });
         let ticking = term.clone();
         term.tasks.critical("chat-owner-presences", async move { ticking.tick().await });
+        cleanup::start(&term);
         term
     }
 
@@ -284,7 +291,12 @@ impl OwnershipTerm {
             return Ok(empty_response());
         }
         let actor_key = self.route(&request).await?;
-        self.call_actor(actor_key, request, deadline, is_retry).await
+        let adds_work = cleanup::adds_work(&request.command);
+        let result = self.call_actor(actor_key, request, deadline, is_retry).await;
+        if adds_work {
+            self.cleanup_wake.send_replace(());
+        }
+        result
     }
 
     /// Queues a request and waits for its result.
@@ -310,7 +322,9 @@ impl OwnershipTerm {
     async fn route(&self, request: &CommandRequest) -> Result<ActorKey, ApiError> {
         Ok(match &request.command {
             Command::CreateUser { .. } => ActorKey::UserCreation,
-            Command::ResetToken { user } => ActorKey::User(*user),
+            Command::ResetToken { user }
+            | Command::DeleteUser { user, .. }
+            | Command::SetRetention { subject: Subject::User(user), .. } => ActorKey::User(*user),
             Command::UpdateUser { .. } | Command::Presence { .. } => {
                 ActorKey::User(request.requester.ok_or(ApiError::Unauthorized)?)
             }
@@ -322,6 +336,7 @@ impl OwnershipTerm {
             }
             Command::UpdateGuild { guild, .. }
             | Command::DeleteGuild { guild }
+            | Command::SetRetention { subject: Subject::Guild(guild), .. }
             | Command::CreateChannel { guild, .. }
             | Command::ArrangeChannels { guild, .. }
             | Command::ArrangeRoles { guild, .. }
@@ -355,8 +370,8 @@ impl OwnershipTerm {
                 let invite = self.storage.invite(code).await?.ok_or(ApiError::UnknownInvite)?;
                 ActorKey::Guild(invite.guild_id)
             }
-            // Sent straight to each of the user's guilds, never routed.
-            Command::SyncProfile(_) => return Err(ApiError::Internal),
+            // Sent straight to their actors, never routed.
+            Command::SyncProfile(_) | Command::Purge(_) => return Err(ApiError::Internal),
         })
     }
 }

@@ -12,14 +12,14 @@ use serde_json::json;
 use super::actors::{ActorKey, AttemptError, AttemptResult, Envelope};
 use super::decide::{self, Context, Plan, guilds, users};
 use super::term::OwnershipTerm;
-use super::writes;
+use super::{cleanup, writes};
 use crate::command::{Command, CommandRequest, CommandResponse, Patch};
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::model::User;
 use crate::storage::{
-    self, ChannelLocation, TokenReset, fold_case, hk_channel, hk_direct, hk_name, hk_user, idempotency_key,
-    ops,
+    self, ChannelLocation, Subject, TokenReset, fold_case, hk_channel, hk_direct, hk_name, hk_user,
+    idempotency_key, ops,
 };
 
 /// Handles one request and sends its result.
@@ -52,6 +52,12 @@ impl Handler<'_> {
             Command::UpdateUser { username, global_name } => {
                 self.update_user(request, requester.ok_or(ApiError::Unauthorized)?, username, global_name)
                     .await
+            }
+            Command::DeleteUser { user, transfer_guilds } => {
+                cleanup::delete_user(self.term, requester, user, transfer_guilds, self.deadline).await
+            }
+            Command::SetRetention { subject: Subject::User(user), days } => {
+                cleanup::set_user_retention(self.term, requester, user, days, self.deadline).await
             }
             Command::OpenDirect { recipient } => {
                 self.open_direct(requester.ok_or(ApiError::Unauthorized)?, recipient).await

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::decide::{LookupRow, Plan, RowChange};
 use crate::event::Event;
 use crate::id::Id;
-use crate::storage::{self, ChannelLocation, hk_channel, hk_invite, hk_user, ops};
+use crate::storage::{self, ChannelLocation, Subject, hk_channel, hk_invite, hk_user, ops};
 
 /// Saves a response with the idempotency key, so that a retry gets the same one.
 const SAVE_RESPONSE: Sql = Sql { name: "save a response", text: "SELECT CAST($1 AS TEXT)" };
@@ -125,6 +125,8 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
         }
         RowChange::Pin(channel, message, at) => ops::message_pin(location, *channel, *message, *at),
         RowChange::Recipients(channel, users) => ops::direct_put(*channel, users),
+        RowChange::DirectDeleted(channel) => storage::direct_delete(*channel),
+        RowChange::Retention(guild, days, version) => Subject::Guild(*guild).set(*days, *version, now),
         RowChange::Reaction(channel, message, emoji, user, at) => {
             ops::reaction_add(location, *channel, *message, emoji, *user, *at)
         }

@@ -6,6 +6,7 @@
 //! process's lease, and the deletion of unreachable rows. `hk` is the shard-key hash.
 
 mod changes;
+mod deletions;
 mod directs;
 mod error;
 mod guilds;
@@ -14,13 +15,16 @@ mod lease;
 mod messages;
 pub mod ops;
 mod placement;
+mod retention;
 mod rows;
+mod scan;
 mod schema;
 mod sessions;
 mod sweep;
 mod users;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use quick_cache::sync::Cache;
@@ -36,6 +40,8 @@ use tokio::time::timeout;
 
 pub(crate) use changes::token_reset_event;
 pub use changes::{Change, SessionMove, TOPIC, TokenReset, event, parse_event};
+pub use deletions::Deletion;
+pub(crate) use deletions::{direct_delete, direct_lookup_delete};
 pub use directs::DIRECTS_MAX;
 pub use error::{ChangeStreamError, Committed, StorageError};
 pub use invites::INVITES_MAX;
@@ -44,6 +50,9 @@ pub use placement::{
     ChannelLocation, fold_case, hk_channel, hk_direct, hk_guild, hk_invite, hk_name, hk_session, hk_user,
     idempotency_key, nonce_key,
 };
+pub use retention::{Retention, Subject};
+pub use scan::ReactionKey;
+pub(crate) use scan::{MessageUsers, ScanKey, progress_put};
 pub use schema::{SCHEMA, SET};
 pub use seawall_cluster::election::Lease;
 pub use sessions::SessionRecord;
@@ -67,6 +76,8 @@ pub struct Storage {
     clock: Arc<dyn Clock>,
     /// Never invalidated, because a channel never moves.
     locations: Cache<Id, ChannelLocation>,
+    /// Counts the token revocations that this process has learnt of; cached lookups from before one are stale.
+    pub(crate) revocations: AtomicU64,
 }
 
 impl Storage {
@@ -80,7 +91,12 @@ impl Storage {
 
     #[must_use]
     pub fn new(shards: ShardSet, clock: Arc<dyn Clock>) -> Storage {
-        Storage { shards, clock, locations: Cache::new(LOCATION_CACHE_CAPACITY) }
+        Storage {
+            shards,
+            clock,
+            locations: Cache::new(LOCATION_CACHE_CAPACITY),
+            revocations: AtomicU64::new(0),
+        }
     }
 
     #[must_use]

@@ -233,4 +233,38 @@ pub const SCHEMA: &[Migration] = &[
             PRIMARY KEY (hk, guild_id, user_id)
         );",
     },
+    Migration {
+        version: 3,
+        sql: "
+        -- id is a guild or a user. Without a row, messages are kept forever.
+        CREATE TABLE chat_retention (
+            hk BIGINT NOT NULL,
+            id BIGINT NOT NULL,
+            is_guild BOOLEAN NOT NULL,
+            days BIGINT NOT NULL,
+            version BIGINT NOT NULL,
+            swept_at BIGINT NOT NULL,
+            due_at BIGINT NOT NULL,
+            PRIMARY KEY (hk, id)
+        );
+        CREATE INDEX chat_retention_due ON chat_retention (is_guild, due_at);
+        CREATE TABLE chat_deletions (
+            hk BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            username TEXT,
+            requested_at BIGINT NOT NULL,
+            finished_at BIGINT,
+            messages BIGINT NOT NULL,
+            PRIMARY KEY (hk, user_id)
+        );
+        CREATE INDEX chat_deletions_user ON chat_deletions (user_id);
+        CREATE INDEX chat_deletions_pending ON chat_deletions (requested_at) WHERE finished_at IS NULL;
+        -- The progress of each running sweep, placed by its name.
+        CREATE TABLE chat_sweeps (
+            hk BIGINT NOT NULL,
+            name TEXT NOT NULL,
+            state TEXT NOT NULL,
+            PRIMARY KEY (hk, name)
+        );",
+    },
 ];

@@ -29,6 +29,7 @@ mod rest_rates;
 mod rest_rich;
 mod rest_support;
 mod rest_unsupported;
+mod retention;
 mod search;
 mod search_model;
 mod search_rest;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use seawall_chat::api;
 use serde_json::{Value, json};
 
-use self::Payload::{Content, Empty, Messages, Name, Nick, Overwrite, Positions, Recipient};
+use self::Payload::{Content, Days, Empty, Messages, Name, Nick, Overwrite, Positions, Recipient};
 use crate::rest_support::{Account, Chat, chat, text};
 
 /// HTTP status and Discord error code, which is 0 on success.
@@ -31,6 +31,7 @@ enum Payload {
     Positions,
     Messages,
     Recipient,
+    Days,
 }
 
 struct Row {
@@ -99,6 +100,12 @@ const ROUTES: &[Row] = &[
     row("DELETE", "/users/@me/guilds/{guild_id}", Empty, [NO_GUILD, NO_CONTENT, NO_CONTENT, (403, 50013)]),
     open("GET", "/users/@me/channels", Empty, OK),
     open("POST", "/users/@me/channels", Recipient, OK),
+    open("GET", "/users/@me/retention", Empty, OK),
+    open("PUT", "/users/@me/retention", Days, OK),
+    // The owner has to transfer its guild first.
+    row("POST", "/users/@me/delete", Empty, [NO_CONTENT, NO_CONTENT, NO_CONTENT, (400, 40011)]),
+    in_guild("GET", "/guilds/{guild_id}/retention", Empty, OK),
+    manage("PUT", "/guilds/{guild_id}/retention", Days, OK),
     open("POST", "/guilds", Name, CREATED),
     in_guild("GET", "/guilds/{guild_id}", Empty, OK),
     manage("PATCH", "/guilds/{guild_id}", Name, OK),
@@ -252,6 +259,7 @@ impl Fixture {
 
     fn body(&self, row: &Row) -> Value {
         match row.payload {
+            Days => json!({ "days": 30 }),
             Empty => Value::Null,
             Name => json!({ "name": "another name" }),
             Content => json!({ "content": "words" }),

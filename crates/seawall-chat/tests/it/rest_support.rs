@@ -78,7 +78,7 @@ pub(crate) async fn chat_with_operator_token() -> Chat {
         .await
 }
 
-async fn start(rates: Rates, host: Host) -> Chat {
+pub(crate) async fn start(rates: Rates, host: Host) -> Chat {
     let data = tempfile::tempdir().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config {

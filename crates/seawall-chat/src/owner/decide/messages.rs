@@ -315,7 +315,7 @@ pub fn update(
 }
 
 /// Stores an edited message. Its event is shared by all recipients, so no reaction has `me` set.
-fn plan_edit(channel_ref: ChannelRef<'_>, message: Message) -> Plan {
+pub(super) fn plan_edit(channel_ref: ChannelRef<'_>, message: Message) -> Plan {
     let reply = raw(&message);
     let dispatch =
         message_event(channel_ref, EventKind::MessageUpdate, &without_own_reactions(message.clone()));

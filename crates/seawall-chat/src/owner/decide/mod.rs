@@ -15,6 +15,7 @@ pub mod invites;
 pub mod members;
 pub mod mentions;
 pub mod messages;
+pub mod purge;
 pub mod reactions;
 pub mod roles;
 mod timeouts;
@@ -66,6 +67,10 @@ pub enum RowChange {
     Reaction(Id, Id, String, Id, Wall),
     /// Updates the profiles of a DM's recipients.
     Recipients(Id, Vec<User>),
+    /// Deletes a DM; its messages are swept afterwards.
+    DirectDeleted(Id),
+    /// Sets or removes a retention policy: guild, days, version.
+    Retention(Id, Option<u32>, Id),
     /// Removes reactions: channel, message, emoji (or all), user (or all).
     ReactionRemoved(Id, Id, Option<String>, Option<Id>),
 }

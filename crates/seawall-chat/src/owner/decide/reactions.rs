@@ -10,7 +10,7 @@ use crate::id::Id;
 use crate::model::{Emoji, Message};
 use crate::permissions::Permissions;
 
-fn reaction_json(channel_ref: ChannelRef<'_>, message: Id, emoji: Option<&str>) -> Value {
+pub(super) fn reaction_json(channel_ref: ChannelRef<'_>, message: Id, emoji: Option<&str>) -> Value {
     let mut d = json!({ "channel_id": channel_ref.channel(), "message_id": message });
     if let (Some(name), Value::Object(fields)) = (emoji, &mut d) {
         fields.insert("emoji".to_owned(), json!(Emoji { id: None, name: name.to_owned() }));

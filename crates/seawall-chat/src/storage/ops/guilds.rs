@@ -5,8 +5,8 @@ use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
 use crate::model::{Ban, Channel, Guild, Member, Role};
-use crate::storage::hk_guild;
 use crate::storage::rows::{expect_any, expect_one, to_json};
+use crate::storage::{Subject, hk_guild};
 
 const INSERT: Sql = Sql {
     name: "insert a guild",
@@ -116,7 +116,8 @@ pub fn guild_delete(guild: Id) -> Vec<Op> {
     let args = || vec![hk_guild(guild).into(), guild.into()];
     let all =
         [&DELETE_ROLES, &DELETE_CHANNELS, &DELETE_MEMBERS, &DELETE_BANS, &DELETE_INVITES, &DELETE_TIMEOUTS];
-    std::iter::once(expect_one(&DELETE, args())).chain(all.map(|sql| expect_any(sql, args()))).collect()
+    let rest = all.map(|sql| expect_any(sql, args()));
+    [expect_one(&DELETE, args()), Subject::Guild(guild).clear()].into_iter().chain(rest).collect()
 }
 
 /// Upserts a role. Returns its id.

@@ -1,0 +1,184 @@
+//! Scans for the clean-up jobs, and their saved progress. Every read covers a bounded range of a primary key.
+//!
+//! Scans go by shard-key hash (`hk`) across all shards, not shard by shard, so a saved position stays valid when a
+//! shard is split.
+
+use seawall_policy::Wall;
+use seawall_store::{Op, ReadError, Row, Rows, Sql, Value, hk};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::rows::{expect_any, id, json, list, opt_id, to_json};
+use super::{ChannelLocation, Storage, StorageError, read_shard};
+use crate::id::Id;
+
+const CHANNELS: Sql = Sql {
+    name: "a page of all channels",
+    text: "SELECT hk, channel_id, guild_id FROM chat_homes WHERE (hk, channel_id) > ($1, $2)
+           ORDER BY hk, channel_id LIMIT $3",
+};
+const MESSAGES: Sql = Sql {
+    name: "the users in a range of messages",
+    text: "SELECT id, author_id, mentions FROM chat_messages
+           WHERE hk = $1 AND channel_id = $2 AND id > $3 AND id < $4 ORDER BY id LIMIT $5",
+};
+const REACTIONS: Sql = Sql {
+    name: "a page of a channel's reactions",
+    text: "SELECT message_id, emoji, user_id FROM chat_reactions
+           WHERE hk = $1 AND channel_id = $2 AND (message_id, emoji, user_id) > ($3, $4, $5)
+           ORDER BY message_id, emoji, user_id LIMIT $6",
+};
+const PIN_TIMES: Sql = Sql {
+    name: "the times of a channel's pins",
+    text:
+        "SELECT id, pinned_at FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND pinned_at IS NOT NULL
+           ORDER BY pinned_at DESC",
+};
+const PROGRESS: Sql =
+    Sql { name: "a sweep's progress", text: "SELECT state FROM chat_sweeps WHERE hk = $1 AND name = $2" };
+const PROGRESS_PUT: Sql = Sql {
+    name: "save a sweep's progress",
+    text: "INSERT INTO chat_sweeps (hk, name, state) VALUES ($1, $2, $3)
+           ON CONFLICT (hk, name) DO UPDATE SET state = $3",
+};
+const PROGRESS_DELETE: Sql =
+    Sql { name: "delete a sweep's progress", text: "DELETE FROM chat_sweeps WHERE hk = $1 AND name = $2" };
+
+/// A position in a scan of all guilds or channels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScanKey {
+    pub(crate) hk: i64,
+    pub(crate) id: Id,
+}
+
+impl ScanKey {
+    pub(crate) const START: ScanKey = ScanKey { hk: i64::MIN, id: Id(0) };
+
+    pub(super) fn parse(row: &Row) -> Result<ScanKey, StorageError> {
+        Ok(ScanKey { hk: row.int(0)?, id: id(row, 1)? })
+    }
+
+    /// How much of a scan precedes this key. Hashes are uniform, so this counts guilds or channels, not rows.
+    pub(crate) fn percent(self) -> u8 {
+        ((u128::from(self.hk.abs_diff(i64::MIN)) * 100) >> 64) as u8
+    }
+}
+
+/// The users that a message names.
+pub(crate) struct MessageUsers {
+    pub(crate) id: Id,
+    pub(crate) author: Id,
+    pub(crate) mentions: Vec<Id>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct ReactionKey {
+    pub message: Id,
+    pub emoji: String,
+    pub user: Id,
+}
+
+#[derive(Deserialize)]
+struct Mention {
+    id: Id,
+}
+
+/// The write that saves a sweep's progress, or deletes it, with its shard-key hash.
+pub(crate) fn progress_put(name: &str, state: Option<&impl Serialize>) -> (i64, Op) {
+    let hk = hk(name.as_bytes());
+    let op = match state {
+        Some(state) => expect_any(&PROGRESS_PUT, vec![hk.into(), name.into(), to_json(state)]),
+        None => expect_any(&PROGRESS_DELETE, vec![hk.into(), name.into()]),
+    };
+    (hk, op)
+}
+
+impl Storage {
+    pub(crate) async fn progress<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StorageError> {
+        let found = self.read(&PROGRESS, hk(name.as_bytes()), vec![name.into()]).await?;
+        found.rows.first().map(|row| json(row, 0)).transpose()
+    }
+
+    /// The next `max` channels, including DMs and deleted channels.
+    pub(crate) async fn channels_after(
+        &self,
+        after: ScanKey,
+        max: usize,
+    ) -> Result<Vec<(ScanKey, ChannelLocation)>, StorageError> {
+        let parse = |row| {
+            Ok((
+                ScanKey::parse(row)?,
+                opt_id(row, 2)?.map_or(ChannelLocation::Direct, ChannelLocation::Guild),
+            ))
+        };
+        let rows = self.merged(&CHANNELS, vec![after.hk.into(), after.id.into()], max).await?;
+        rows.iter().map(parse).collect()
+    }
+
+    /// At most `max` messages between two ids, both excluded; fewer if they are large. Only an empty result marks
+    /// the end.
+    pub(crate) async fn message_users(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+        (after, before): (Id, Id),
+        mut max: u32,
+    ) -> Result<Vec<MessageUsers>, StorageError> {
+        let rows = loop {
+            let args = vec![channel.into(), after.into(), before.into(), i64::from(max).into()];
+            match self.read_raw(&MESSAGES, location.hk(channel), args).await {
+                Err(ReadError::TooMany) if max > 1 => max /= 2,
+                found => break found?.rows,
+            }
+        };
+        let parse = |row| {
+            let mentions = list::<Mention>(row, 2)?.into_iter().map(|user| user.id).collect();
+            Ok(MessageUsers { id: id(row, 0)?, author: id(row, 1)?, mentions })
+        };
+        rows.iter().map(parse).collect()
+    }
+
+    pub(crate) async fn reactions_after(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+        after: ReactionKey,
+        max: u32,
+    ) -> Result<Vec<ReactionKey>, StorageError> {
+        let mut args = vec![channel.into(), after.message.into(), after.emoji.into(), after.user.into()];
+        args.push(i64::from(max).into());
+        let found = self.read(&REACTIONS, location.hk(channel), args).await?;
+        let parse = |row| {
+            Ok(ReactionKey { message: id(row, 0)?, emoji: Row::text(row, 1)?.to_owned(), user: id(row, 2)? })
+        };
+        found.rows.iter().map(parse).collect()
+    }
+
+    /// The pinned messages of a channel with the time of pinning, the latest first.
+    pub(crate) async fn pin_times(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+    ) -> Result<Vec<(Id, Wall)>, StorageError> {
+        let found = self.read(&PIN_TIMES, location.hk(channel), vec![channel.into()]).await?;
+        found.rows.iter().map(|row| Ok((id(row, 0)?, Wall(row.int(1)?)))).collect()
+    }
+
+    /// Runs a statement on every shard and returns the first `max` rows of all, ordered by their first two columns,
+    /// which must be integers. `max` is bound as the last argument.
+    pub(super) async fn merged(
+        &self,
+        sql: &'static Sql,
+        mut args: Vec<Value>,
+        max: usize,
+    ) -> Result<Rows, StorageError> {
+        args.push((max as i64).into());
+        let mut all = Rows::new();
+        for shard in self.shards.iter() {
+            all.extend(read_shard(shard, sql, args.clone()).await?.rows);
+            all.sort_by_key(|row| (row.int(0).ok(), row.int(1).ok()));
+            all.truncate(max);
+        }
+        Ok(all)
+    }
+}
