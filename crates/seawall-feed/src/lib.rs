@@ -27,6 +27,7 @@ pub mod cache;
 mod config;
 pub mod degradation;
 mod election;
+mod erasure;
 pub mod error;
 pub mod fanout;
 pub mod graph;
@@ -173,6 +174,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     for shard in 0..config.shards {
         host.tasks.critical("feed-worker", run_worker(worker.clone(), shard, leadership.clone()));
     }
+    erasure::start(service.clone(), config.listener.deadline, &leadership, &discovery, &host);
     let monitored = (degradation, ranker, cache, storage);
     let monitor = HealthMonitor::new(monitored, metrics.clone(), graph.clone(), &discovery, &host);
     host.tasks.critical("feed-vitals", monitor.run(host.tasks.clone()));

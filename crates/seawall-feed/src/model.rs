@@ -91,6 +91,13 @@ pub struct Item {
     pub your_reaction: Option<Reaction>,
 }
 
+impl Item {
+    /// Whether a user is its author or sharer.
+    pub(crate) fn names(&self, user: Id) -> bool {
+        self.author.id == user || self.shared_by.as_ref().is_some_and(|sharer| sharer.id == user)
+    }
+}
+
 /// A reference-counted [`Item`], optionally with its pre-serialised JSON.
 #[derive(Debug, Clone)]
 pub struct CachedItem(Arc<(Item, Option<Box<RawValue>>)>);
@@ -279,6 +286,34 @@ pub struct Explanation {
     pub points: Vec<(crate::rank::Reason, f32)>,
     /// Version of the ranking model.
     pub model: u64,
+}
+
+/// A deleted account, and how far the erasure of its data has come.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Deletion {
+    /// The account's id.
+    pub user_id: Id,
+    /// The state of the erasure.
+    pub state: DeletionState,
+    /// Posts, comments, associations and notifications deleted so far.
+    pub items: u64,
+    /// When the account was deleted, in Unix seconds.
+    pub requested_at: u32,
+    /// When the erasure finished, in Unix seconds.
+    #[schema(required)]
+    pub finished_at: Option<u32>,
+}
+
+/// The state of an erasure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DeletionState {
+    /// It has not begun.
+    Queued,
+    /// It is deleting the account's data.
+    Running,
+    /// No data is left.
+    Done,
 }
 
 /// Serialises an `Arc<[CachedItem]>` as a JSON array.

@@ -8,6 +8,7 @@
 //! | `Idempotency-Key` | a write repeated with the same key within 24 h is applied once |
 //! | `ETag`, `If-None-Match` | an unchanged feed returns 304 without a body |
 
+mod deletions;
 pub(crate) mod events;
 mod operator;
 mod posts;

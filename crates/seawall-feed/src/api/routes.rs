@@ -14,10 +14,10 @@ use super::operator::PinRequest;
 use super::posts::HomeParams;
 use super::{
     Api, ModelInfo, NewComment, NewModel, NewPost, NewUser, PageParams, ProfileUpdate, ReactRequest,
-    SignUpResponse, Token, TokenOptions, UseModel, events, operator, posts, users,
+    SignUpResponse, Token, TokenOptions, UseModel, deletions, events, operator, posts, users,
 };
 use crate::id::Id;
-use crate::model::{Author, Comment, Explanation, FeedPage, Item, Notification, Timeline, User};
+use crate::model::{Author, Comment, Deletion, Explanation, FeedPage, Item, Notification, Timeline, User};
 
 /// Security of a public read: a token is optional.
 const PUBLIC: &[&str] = &["", "token"];
@@ -43,6 +43,7 @@ pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<A
     add_post_actions(&mut routes);
     add_notifications(&mut routes);
     add_operator(&mut routes);
+    add_deletions(&mut routes);
     routes.with_document(document, "getOpenApi")
 }
 
@@ -171,6 +172,24 @@ fn add_operator(routes: &mut Routes<Arc<Api>>) {
 
     let op = new("put", "/api/v1/operator/models/in-use", "useModel", "Activate a stored model");
     routes.add(op.body::<UseModel>().returns::<UseModel>(200, "The active version."), operator::use_model);
+}
+
+fn add_deletions(routes: &mut Routes<Arc<Api>>) {
+    let operator = |method, path, id, summary| Operation::new(method, path, id, summary).security(OPERATOR);
+    let accepted = "Its tokens are revoked and its profile is gone. The rest is erased in the background.";
+
+    let op = Operation::new("delete", "/api/v1/users/{who}", "deleteUser", "Delete the caller's own account");
+    routes.add(op.returns::<Deletion>(202, accepted), deletions::delete_own);
+
+    let op = operator("delete", "/api/v1/operator/users/{who}", "deleteAnyUser", "Delete an account");
+    routes.add(op.returns::<Deletion>(202, accepted), deletions::delete_any);
+
+    let op = operator("get", "/api/v1/operator/deletions", "getDeletions", "List deleted accounts");
+    routes
+        .add(op.query::<PageParams>().returns::<Timeline<Deletion>>(200, "A page, by id."), deletions::list);
+
+    let op = operator("get", "/api/v1/operator/deletions/{who}", "getDeletion", "Read an erasure's progress");
+    routes.add(op.returns::<Deletion>(200, "The deletion."), deletions::show);
 }
 
 /// An operation that responds with 204.

@@ -231,6 +231,12 @@ impl CacheNode {
         }
     }
 
+    /// Drops a reader's feed and ends their event streams.
+    pub fn remove_reader(&self, reader: Id) {
+        self.feeds.remove(&reader);
+        lock(&self.subscribers).remove(&reader);
+    }
+
     pub fn clear(&self) {
         self.feeds.clear();
     }

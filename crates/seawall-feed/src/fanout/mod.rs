@@ -53,7 +53,7 @@ const READERS_PER_PUSH: usize = 1_000;
 /// Fan-out continues up to this multiple of the celebrity threshold, because feeds built before the author
 /// crossed it do not fetch their posts yet.
 const CELEBRITY_MARGIN: f64 = 1.1;
-const JOB_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the queue is read again after a failure. Otherwise only a commit wakes the worker.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -218,6 +218,12 @@ impl Worker {
             NotificationKind::Commented { .. } | NotificationKind::Shared { .. } => 2.0,
             NotificationKind::Followed => 0.5,
         };
+        for user in [notification.from, to] {
+            // The job may have waited in the queue until after the account was erased.
+            if self.storage.deletion(user).await?.is_some() {
+                return Ok(JobOutcome::Completed);
+            }
+        }
         let is_new = self.storage.add_notification(to, &notification).await?;
         self.cache.node_for(to).wake(to);
         if !is_new {

@@ -158,6 +158,11 @@ impl Hydrator {
         }
     }
 
+    pub(super) fn forget_user(&self, user: Id) {
+        self.posts.retain(|_, cached| !cached.value.as_ref().is_some_and(|item| item.names(user)));
+        self.readers.remove(&user);
+    }
+
     /// Hydrates a page for a reader. Without a reader, nothing is blocked or hidden.
     pub async fn hydrate(
         &self,

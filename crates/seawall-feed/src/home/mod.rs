@@ -368,6 +368,12 @@ impl HomeFeeds {
         self.deps.cache.node_for(reader).remove_author(reader, author);
     }
 
+    /// Drops the cached copies of a deleted user's posts and shares, which would be served while the graph is down.
+    pub fn forget_user(&self, user: Id) {
+        self.last_pages.retain(|reader, page| *reader != user && !page.iter().any(|item| item.names(user)));
+        self.hydrator().forget_user(user);
+    }
+
     /// Removes a post from the reader's fallback page.
     pub fn remove_post(&self, reader: Id, post: Id) {
         if let Some(last) = self.last_pages.get(&reader) {

@@ -6,6 +6,7 @@
 //! that reached only the graph still appears when a feed is next built.
 
 mod comments;
+mod deletion;
 mod posts;
 mod users;
 
@@ -18,6 +19,7 @@ use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::rate::{self, Keyed};
 use seawall_policy::{Clock, Mono, Rng};
+use tokio::sync::Notify;
 
 use crate::cache::FeedCache;
 use crate::degradation::Degradation;
@@ -67,6 +69,8 @@ pub struct Service {
     follow_limiter: Keyed,
     write_limiter: Keyed,
     rng: Mutex<Rng>,
+    /// Wakes the erasure job.
+    pub(crate) deletion_queued: Notify,
 }
 
 impl Service {
@@ -78,6 +82,7 @@ impl Service {
             follow_limiter: Keyed::new(&deps.follow_rate, seed),
             write_limiter: Keyed::new(&deps.write_rate, seed ^ 1),
             rng: Mutex::new(Rng::new(seed)),
+            deletion_queued: Notify::new(),
             deps,
         })
     }

@@ -88,6 +88,10 @@ impl Service {
         }
         let fields = [("name", Some(name)), ("handle", Some(handle))];
         let id = self.deps.graph.add("user", None, &fields, key, deadline).await?;
+        // The graph remembers the key for a day, so a replay would bring back a deleted account's id.
+        if storage.deletion(id).await?.is_some() {
+            return Err(FeedError::KeyReused);
+        }
         let token = self.issue_token(id, false, deadline).await?;
         match storage.claim_handle(handle, id, key, deadline).await? {
             ClaimResult::Claimed => {

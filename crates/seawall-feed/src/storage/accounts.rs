@@ -24,7 +24,7 @@ const ADD_TOKEN: Sql = Sql {
     text: "INSERT INTO feed_tokens (hk, user_id, hash, created_at) VALUES ($1, $2, $3, $4)
            ON CONFLICT (hk, user_id, hash) DO NOTHING",
 };
-const DELETE_TOKENS: Sql = Sql {
+pub(super) const DELETE_TOKENS: Sql = Sql {
     name: "delete the tokens of a user",
     text: "DELETE FROM feed_tokens WHERE hk = $1 AND user_id = $2",
 };

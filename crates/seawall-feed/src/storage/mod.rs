@@ -2,6 +2,7 @@
 //! graph. This is the only module with SQL. Rows are routed by `hk`, the shard-key hash.
 
 mod accounts;
+mod deletions;
 mod lease;
 mod models;
 mod notifications;
@@ -25,6 +26,8 @@ use crate::error::FeedError;
 use crate::id::Id;
 
 pub use accounts::{Account, ClaimResult, format_token, token_user};
+pub(crate) use deletions::NotificationKey;
+pub use deletions::StoredDeletion;
 pub use models::{MODELS_MAX, StoredModel};
 pub use notifications::{NOTIFICATIONS_MAX, NotificationKind, StoredNotification};
 pub use queue::{Job, JobOutcome, Priority, QueueCursor, QueuedJob};

@@ -67,4 +67,24 @@ pub const SCHEMA: &[Migration] = &[Migration {
         -- Equal for repeats of one action, such as a like that is undone and redone. NULL in rows of version 1.
         ALTER TABLE feed_notices ADD COLUMN dedup_key TEXT;
         CREATE UNIQUE INDEX feed_notices_dedup ON feed_notices (hk, user_id, dedup_key);",
+}, Migration {
+    version: 3,
+    sql: "
+        CREATE TABLE feed_deletions (
+            hk BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            handle TEXT,
+            requested_at BIGINT NOT NULL,
+            finished_at BIGINT,
+            items BIGINT NOT NULL,
+            PRIMARY KEY (hk, user_id)
+        );
+        CREATE INDEX feed_deletions_user ON feed_deletions (user_id);
+        CREATE INDEX feed_deletions_pending ON feed_deletions (requested_at) WHERE finished_at IS NULL;
+        -- At most one row, at a fixed hash: the progress of the running erasure.
+        CREATE TABLE feed_erasure (
+            hk BIGINT NOT NULL,
+            state TEXT NOT NULL,
+            PRIMARY KEY (hk)
+        );",
 }];

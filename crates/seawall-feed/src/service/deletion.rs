@@ -1,0 +1,56 @@
+//! Deleting an account: the part that happens before the response. [`crate::erasure`] does the rest.
+
+use std::sync::atomic::Ordering;
+
+use seawall_policy::deadline::Deadline;
+
+use super::Service;
+use crate::error::FeedError;
+use crate::id::Id;
+use crate::storage::StoredDeletion;
+
+impl Service {
+    /// Revokes a user's tokens, hides the account and queues the erasure of its data. Repeating it succeeds.
+    ///
+    /// # Errors
+    /// [`FeedError::UserNotFound`], or the write fails.
+    pub async fn delete_account(&self, user: Id, deadline: Deadline) -> Result<StoredDeletion, FeedError> {
+        let storage = &self.deps.storage;
+        if let Some(deletion) = storage.deletion(user).await? {
+            return Ok(deletion);
+        }
+        let handle = self.author(user, deadline).await?.handle;
+        let begun = storage.begin_deletion(user, &handle, deadline).await;
+        // Also after an error, since the write may have committed.
+        self.end_sessions(user);
+        self.deletion_queued.notify_one();
+        begun?;
+        // After a restore, this line may be the only record of the deletion.
+        tracing::info!(%user, "account deleted");
+        let requested_at = self.deps.clock.wall();
+        let deletion =
+            StoredDeletion { user, requested_at, finished_at: None, items: 0, handle: Some(handle) };
+        if let Err(error) = self.remove_account(&deletion, deadline).await {
+            tracing::debug!(%user, %error, "cannot remove the profile yet; the erasure will");
+        }
+        Ok(deletion)
+    }
+
+    /// Deletes the profile and the user's own rows. Posts, shares and comments are not shown without the profile.
+    pub(crate) async fn remove_account(
+        &self,
+        deletion: &StoredDeletion,
+        deadline: Deadline,
+    ) -> Result<(), FeedError> {
+        self.deps.storage.delete_account_rows(deletion).await?;
+        self.end_sessions(deletion.user);
+        self.deps.graph.delete(deletion.user, deadline).await?;
+        self.deps.home_feeds.forget_user(deletion.user);
+        Ok(())
+    }
+
+    fn end_sessions(&self, user: Id) {
+        self.token_generation.fetch_add(1, Ordering::AcqRel);
+        self.deps.cache.node_for(user).remove_reader(user);
+    }
+}

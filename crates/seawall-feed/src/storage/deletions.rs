@@ -1,0 +1,214 @@
+//! Stores the records of deleted accounts and the progress of their erasure. `hk` is the shard-key hash.
+
+use seawall_policy::Wall;
+use seawall_policy::deadline::Deadline;
+use seawall_store::{Op, Row, Rows, Sql, Value, hk};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::accounts::DELETE_TOKENS;
+use super::{Storage, StorageError, StoredNotification, batch, expect_any, hk_user, read_shard};
+use crate::id::Id;
+
+/// The shard key of the one row of `feed_erasure`.
+const ERASURE: &[u8] = b"erasure";
+
+const FIND: Sql = Sql {
+    name: "a deletion",
+    text: "SELECT user_id, requested_at, finished_at, items, handle FROM feed_deletions
+           WHERE hk = $1 AND user_id = $2",
+};
+const LIST: Sql = Sql {
+    name: "a page of deletions",
+    text: "SELECT user_id, requested_at, finished_at, items, handle FROM feed_deletions
+           WHERE user_id > $1 ORDER BY user_id LIMIT $2",
+};
+const PENDING: Sql = Sql {
+    name: "the unfinished deletions",
+    text: "SELECT requested_at, user_id FROM feed_deletions WHERE finished_at IS NULL
+           ORDER BY requested_at LIMIT $1",
+};
+const BEGIN: Sql = Sql {
+    name: "begin a deletion",
+    text: "INSERT INTO feed_deletions (hk, user_id, handle, requested_at, items) VALUES ($1, $2, $3, $4, 0)
+           ON CONFLICT (hk, user_id) DO NOTHING",
+};
+const FINISH: Sql = Sql {
+    name: "finish a deletion",
+    text: "UPDATE feed_deletions SET handle = NULL, finished_at = $3, items = $4 WHERE hk = $1 AND user_id = $2",
+};
+const RELEASE_HANDLE: Sql = Sql {
+    name: "release a handle",
+    text: "DELETE FROM feed_handles WHERE hk = $1 AND handle = $2 AND user_id = $3",
+};
+const DELETE_OWN_NOTIFICATIONS: Sql = Sql {
+    name: "delete the notifications of a user",
+    text: "DELETE FROM feed_notices WHERE hk = $1 AND user_id = $2",
+};
+const ALL_NOTIFICATIONS: Sql = Sql {
+    name: "a page of all notifications",
+    text: "SELECT hk, user_id, id, body FROM feed_notices WHERE (hk, user_id, id) > ($1, $2, $3)
+           ORDER BY hk, user_id, id LIMIT $4",
+};
+const DELETE_NOTIFICATION: Sql = Sql {
+    name: "delete a notification",
+    text: "DELETE FROM feed_notices WHERE hk = $1 AND user_id = $2 AND id = $3",
+};
+const PROGRESS: Sql =
+    Sql { name: "the erasure's progress", text: "SELECT state FROM feed_erasure WHERE hk = $1" };
+const SAVE_PROGRESS: Sql = Sql {
+    name: "save the erasure's progress",
+    text: "INSERT INTO feed_erasure (hk, state) VALUES ($1, $2) ON CONFLICT (hk) DO UPDATE SET state = $2",
+};
+const DELETE_PROGRESS: Sql =
+    Sql { name: "delete the erasure's progress", text: "DELETE FROM feed_erasure WHERE hk = $1" };
+
+/// The record of a deleted account. It is kept, so that deletions can be listed and repeated after a restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredDeletion {
+    pub user: Id,
+    pub requested_at: Wall,
+    pub finished_at: Option<Wall>,
+    /// Items deleted; set when it finishes.
+    pub items: u64,
+    /// The handle to release; removed when it finishes.
+    pub handle: Option<String>,
+}
+
+/// A notification's primary key. A scan in this order spans all shards, so its position survives a split.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NotificationKey([i64; 3]);
+
+impl NotificationKey {
+    pub(crate) const START: NotificationKey = NotificationKey([i64::MIN, 0, 0]);
+
+    fn args(self) -> Vec<Value> {
+        self.0.map(Value::from).into()
+    }
+}
+
+fn user_op(sql: &'static Sql, user: Id, other_args: impl IntoIterator<Item = Value>) -> Op {
+    expect_any(sql, [hk_user(user).into(), user.to_sql().into()].into_iter().chain(other_args).collect())
+}
+
+impl Storage {
+    /// Records a deletion and revokes the user's tokens. Idempotent.
+    pub async fn begin_deletion(
+        &self,
+        user: Id,
+        handle: &str,
+        deadline: Deadline,
+    ) -> Result<(), StorageError> {
+        let begin = user_op(&BEGIN, user, [handle.into(), self.clock.wall().0.into()]);
+        let ops = vec![begin, user_op(&DELETE_TOKENS, user, [])];
+        self.write(batch(hk_user(user), None, ops), deadline).await.map(drop)
+    }
+
+    /// Deletes a deleted user's handle, tokens and own notifications.
+    pub(crate) async fn delete_account_rows(&self, deletion: &StoredDeletion) -> Result<(), StorageError> {
+        let user = deletion.user;
+        if let Some(handle) = deletion.handle.as_deref() {
+            let hk = hk(handle.as_bytes());
+            let release = expect_any(&RELEASE_HANDLE, vec![hk.into(), handle.into(), user.to_sql().into()]);
+            self.write_background(hk, vec![release]).await?;
+        }
+        let ops = vec![user_op(&DELETE_TOKENS, user, []), user_op(&DELETE_OWN_NOTIFICATIONS, user, [])];
+        self.write_background(hk_user(user), ops).await
+    }
+
+    pub(crate) async fn finish_deletion(&self, user: Id, items: u64) -> Result<(), StorageError> {
+        let finish = user_op(&FINISH, user, [self.clock.wall().0.into(), items.cast_signed().into()]);
+        self.write_background(hk_user(user), vec![finish]).await
+    }
+
+    pub async fn deletion(&self, user: Id) -> Result<Option<StoredDeletion>, StorageError> {
+        self.read(&FIND, hk_user(user), vec![user.to_sql().into()]).await?.first().map(parse).transpose()
+    }
+
+    /// Lists at most `max` deletions, by user id.
+    pub async fn deletions(
+        &self,
+        after: Option<Id>,
+        max: usize,
+    ) -> Result<Vec<StoredDeletion>, StorageError> {
+        self.merged(&LIST, vec![after.map_or(0, Id::to_sql).into()], max).await?.iter().map(parse).collect()
+    }
+
+    /// Lists at most `max` unfinished deletions with their times, the longest waiting first.
+    pub(crate) async fn pending_deletions(&self, max: usize) -> Result<Vec<(Wall, Id)>, StorageError> {
+        let rows = self.merged(&PENDING, Vec::new(), max).await?;
+        rows.iter().map(|row| Ok((Wall(row.int(0)?), user_id(row, 1)?))).collect()
+    }
+
+    /// Lists the next `max` notifications of all users, each with the user that caused it.
+    pub(crate) async fn scan_notifications(
+        &self,
+        after: NotificationKey,
+        max: usize,
+    ) -> Result<Vec<(NotificationKey, Option<Id>)>, StorageError> {
+        let parse = |row: &Row| {
+            let notification = serde_json::from_str::<StoredNotification>(row.text(3)?).ok();
+            Ok((NotificationKey([row.int(0)?, row.int(1)?, row.int(2)?]), notification.map(|n| n.from)))
+        };
+        self.merged(&ALL_NOTIFICATIONS, after.args(), max).await?.iter().map(parse).collect()
+    }
+
+    pub(crate) async fn delete_notification(&self, key: NotificationKey) -> Result<(), StorageError> {
+        self.write_background(key.0[0], vec![expect_any(&DELETE_NOTIFICATION, key.args())]).await
+    }
+
+    pub(crate) async fn erasure_progress<T: DeserializeOwned>(&self) -> Result<Option<T>, StorageError> {
+        let rows = self.read(&PROGRESS, hk(ERASURE), Vec::new()).await?;
+        let Some(row) = rows.first() else { return Ok(None) };
+        serde_json::from_str(row.text(0)?)
+            .map_err(|e| StorageError::Failed(format!("cannot parse the erasure's progress: {e}")))
+    }
+
+    /// Saves the erasure's progress; `None` deletes it.
+    pub(crate) async fn save_erasure_progress(&self, state: Option<String>) -> Result<(), StorageError> {
+        let hk = hk(ERASURE);
+        let op = match state {
+            Some(state) => expect_any(&SAVE_PROGRESS, vec![hk.into(), state.into()]),
+            None => expect_any(&DELETE_PROGRESS, vec![hk.into()]),
+        };
+        self.write_background(hk, vec![op]).await
+    }
+
+    async fn write_background(&self, hk: i64, ops: Vec<Op>) -> Result<(), StorageError> {
+        self.write(batch(hk, None, ops), self.background_deadline()).await.map(drop)
+    }
+
+    /// Runs a statement on every shard and returns the first `max` rows of all, ordered by their leading integer
+    /// columns. `max` is bound as the last argument.
+    async fn merged(
+        &self,
+        sql: &'static Sql,
+        mut args: Vec<Value>,
+        max: usize,
+    ) -> Result<Rows, StorageError> {
+        args.push((max as i64).into());
+        let mut all = Rows::new();
+        for shard in self.shards.iter() {
+            all.extend(read_shard(shard, sql, args.clone()).await?);
+            // The sort is stable, and rows that are equal in both columns come from one shard, in order.
+            all.sort_by_key(|row| (row.int(0).ok(), row.int(1).ok()));
+            all.truncate(max);
+        }
+        Ok(all)
+    }
+}
+
+fn user_id(row: &Row, column: usize) -> Result<Id, StorageError> {
+    Id::try_from(row.int(column)?)
+        .map_err(|e| StorageError::Failed(format!("a deletion's row is corrupt: {e}")))
+}
+
+fn parse(row: &Row) -> Result<StoredDeletion, StorageError> {
+    Ok(StoredDeletion {
+        user: user_id(row, 0)?,
+        requested_at: Wall(row.int(1)?),
+        finished_at: row.opt_int(2)?.map(Wall),
+        items: row.int(3)?.cast_unsigned(),
+        handle: row.opt_text(4)?.map(str::to_owned),
+    })
+}
