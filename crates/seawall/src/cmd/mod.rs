@@ -7,6 +7,7 @@ pub(crate) mod balancer;
 pub(crate) mod chat;
 pub(crate) mod cluster;
 pub(crate) mod config;
+mod confirm;
 pub(crate) mod drill;
 pub(crate) mod feed;
 pub(crate) mod generate;

@@ -1,4 +1,4 @@
-//! `seawall chat user|bot|guild|channel|invite|send|tail|sessions|kick`.
+//! `seawall chat user|bot|guild|channel|invite|send|tail|sessions|kick|deletions`.
 //!
 //! Operator commands call `/api/admin`, which needs no token from the same machine unless the server sets
 //! `exposure.token_file`. User and bot commands use the Discord REST API and gateway with the account's
@@ -6,6 +6,7 @@
 
 mod client;
 mod operator;
+mod retention;
 mod session;
 mod tail;
 mod user;
@@ -25,7 +26,7 @@ use client::ChatClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user or bot whose token is in --token-file or \
-     SEAWALL_CHAT_TOKEN.\nOperator commands (user, bot, guild create|add, sessions, kick) need no token on \
+     SEAWALL_CHAT_TOKEN.\nOperator commands (user, bot, guild create|add, sessions, kick, deletions) need no token on \
      the server's own machine.\nFrom another machine, or if the server sets exposure.token_file, pass one \
      of its tokens with --token-file or SEAWALL_TOKEN_FILE.";
 
@@ -46,13 +47,13 @@ pub(crate) struct ChatArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Create users and reset their tokens (operator)
+    /// Create and delete users, reset their tokens and set their retention (operator)
     #[command(subcommand)]
     User(AccountVerb),
-    /// Create bots and reset their tokens (operator)
+    /// Create and delete bots, reset their tokens and set their retention (operator)
     #[command(subcommand)]
     Bot(AccountVerb),
-    /// Create guilds and add members (operator), or list your guilds
+    /// Create guilds and add members (operator), list your guilds, or set a guild's retention
     #[command(subcommand)]
     Guild(GuildVerb),
     /// Create and list channels
@@ -82,6 +83,12 @@ enum Verb {
         after_help = "  seawall chat kick 3f6c… --tcp\n\n`seawall chat sessions` lists session ids. The default is --reconnect."
     )]
     Kick(KickArgs),
+    /// List deleted accounts and the progress of their erasure (operator)
+    Deletions {
+        /// Show only the account with this id
+        #[arg(value_parser = parse_id)]
+        user: Option<String>,
+    },
 }
 
 #[derive(Subcommand)]
@@ -101,6 +108,19 @@ enum AccountVerb {
     Token {
         /// Username or id
         name: String,
+    },
+    /// Delete an account with its messages, reactions, memberships and DMs
+    #[command(after_help = "  seawall chat user delete alice --wait\n  seawall chat user delete @me --yes")]
+    Delete(retention::DeleteArgs),
+    /// Show or set how long an account's messages are kept
+    #[command(
+        after_help = "  seawall chat user retention alice --days 30\n  seawall chat user retention @me --forever"
+    )]
+    Retention {
+        /// Username or id; `@me` is the authenticated user, and needs no operator
+        name: String,
+        #[command(flatten)]
+        period: retention::PeriodArgs,
     },
 }
 
@@ -125,6 +145,18 @@ enum GuildVerb {
     },
     /// List the guilds of the authenticated user
     List,
+    /// Show or set how long a guild's messages are kept; setting it needs ADMINISTRATOR
+    #[command(after_help = "  seawall chat guild retention 1573512735910526983 --days 90")]
+    Retention {
+        /// Guild id
+        #[arg(value_parser = parse_id)]
+        guild: String,
+        #[command(flatten)]
+        period: retention::PeriodArgs,
+        /// Act as the operator instead of as a member
+        #[arg(long)]
+        operator: bool,
+    },
 }
 
 #[derive(Subcommand)]
@@ -227,6 +259,10 @@ pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
             }
             Verb::Guild(GuildVerb::Add { guild, user }) => operator::add_member(&chat, &guild, &user).await?,
             Verb::Guild(GuildVerb::List) => user::guilds(&chat).await?,
+            Verb::Guild(GuildVerb::Retention { guild, period, operator }) => {
+                retention::guild(&chat, &guild, &period, operator).await?
+            }
+            Verb::Deletions { user } => retention::deletions(&chat, user.as_deref()).await?,
             Verb::Channel(verb) => user::channel(&chat, verb).await?,
             Verb::Invite(verb) => user::invite(&chat, verb).await?,
             Verb::Send(args) => user::send(&chat, args).await?,

@@ -4,7 +4,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::client::{ChatClient, as_list, text};
-use super::{AccountVerb, KickArgs};
+use super::{AccountVerb, KickArgs, retention};
 use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
@@ -28,6 +28,8 @@ pub(super) async fn account(chat: &ChatClient, verb: AccountVerb, bot: bool) -> 
                 chat.operator(Method::POST, &format!("/users/{user}/token"), Some(&json!({}))).await?;
             print_credentials(chat, &json!(user), &created)
         }
+        AccountVerb::Delete(args) => retention::delete(chat, &args).await,
+        AccountVerb::Retention { name, period } => retention::account(chat, &name, &period).await,
     }
 }
 
@@ -88,7 +90,7 @@ pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failu
     Ok(())
 }
 
-async fn resolve_user(chat: &ChatClient, user: &str) -> Result<String, Failure> {
+pub(super) async fn resolve_user(chat: &ChatClient, user: &str) -> Result<String, Failure> {
     if user.len() >= ID_DIGITS_MIN && user.bytes().all(|b| b.is_ascii_digit()) {
         return Ok(user.to_owned());
     }

@@ -1,9 +1,10 @@
-//! `seawall feed user|post|follow|unfollow|home|level|model|train|load`.
+//! `seawall feed user|post|follow|unfollow|home|level|model|deletions|train|load`.
 //!
 //! An ordinary client of the HTTP API. User commands send the user's token. Operator commands need no token
 //! on the server's own machine unless the server sets `exposure.token_file`.
 
 mod client;
+mod deletion;
 mod interactions;
 mod load;
 mod operator;
@@ -23,7 +24,7 @@ use client::FeedClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user whose token is in --token, --token-file or \
-     SEAWALL_FEED_TOKEN.\nOperator commands (level, model) need no token on the server's own machine.\nFrom \
+     SEAWALL_FEED_TOKEN.\nOperator commands (level, model, deletions) need no token on the server's own machine.\nFrom \
      another machine, or if the server sets exposure.token_file, pass one of its tokens with --token-file \
      or SEAWALL_TOKEN_FILE.";
 
@@ -47,7 +48,7 @@ pub(crate) struct FeedArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Create users and show profiles
+    /// Create and delete users, and show profiles
     #[command(subcommand)]
     User(user::UserVerb),
     /// Create a post and print its id
@@ -93,6 +94,11 @@ enum Verb {
     /// List, add and switch ranking models (operator)
     #[command(subcommand)]
     Model(operator::ModelVerb),
+    /// List deleted accounts and the progress of their erasure (operator)
+    Deletions {
+        /// Show only the account with this id
+        user: Option<seawall_feed::id::Id>,
+    },
     /// Train a ranking model from an interaction log; exits 3 if it does not beat chronological order
     #[command(
         after_help = "  seawall feed train --interactions record.txt --report --out model.json\n  seawall feed model add model.json"
@@ -122,6 +128,7 @@ pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
             Verb::Home { limit, latest } => user::home(&feed, limit, latest).await,
             Verb::Level { pin, release } => operator::level(&feed, pin, release).await,
             Verb::Model(verb) => operator::model(&feed, verb).await,
+            Verb::Deletions { user } => deletion::list(&feed, user).await,
             Verb::Load(args) => load::run(&feed, &args).await,
             Verb::Train(_) => Ok(()),
         }

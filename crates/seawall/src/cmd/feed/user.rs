@@ -7,6 +7,7 @@ use seawall_feed::model::{FeedPage, Item, Relation, User};
 use serde_json::json;
 
 use super::client::{Auth, FeedClient};
+use super::deletion;
 use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
@@ -26,6 +27,9 @@ pub(super) enum UserVerb {
         /// Handle or id; `me` is the authenticated user
         user: String,
     },
+    /// Delete an account with its posts, comments, reactions, follows and notifications
+    #[command(after_help = "  seawall feed user delete ada --wait\n  seawall feed user delete me --yes")]
+    Delete(deletion::DeleteArgs),
 }
 
 pub(super) async fn run(feed: &FeedClient, verb: UserVerb) -> Result<(), Failure> {
@@ -36,6 +40,7 @@ pub(super) async fn run(feed: &FeedClient, verb: UserVerb) -> Result<(), Failure
                 feed.call(Auth::Anonymous, Method::POST, "/users", Some(&request)).await?;
             feed.api.print(&created, || escape(&created.token))
         }
+        UserVerb::Delete(args) => deletion::delete(feed, &args).await,
         UserVerb::Show { user: target } => {
             let user: User =
                 feed.get(Auth::OptionalUser, &format!("/users/{}", encode_segment(&target))).await?;
