@@ -26,6 +26,7 @@ mod deployment;
 mod discord_clients;
 mod discovery;
 mod discovery_hosts;
+mod erasure;
 mod feed;
 mod feed_changes;
 mod feed_cli;
