@@ -43,6 +43,8 @@ pub(crate) fn configure(connection: &Connection) -> rusqlite::Result<()> {
     connection.pragma_update(None, "synchronous", "FULL")?;
     // The bundled build enables foreign keys, but other supported engines make them costly or forbid them.
     connection.pragma_update(None, "foreign_keys", false)?;
+    // Zeroes deleted rows in pages that are written anyway. ON would also write every freed page.
+    connection.pragma_update(None, "secure_delete", "FAST")?;
     connection.pragma_update(None, "wal_autocheckpoint", limits::CHECKPOINT_PAGES)?;
     connection.pragma_update(None, "journal_size_limit", limits::WAL_BYTES_KEPT)
 }
