@@ -51,7 +51,7 @@ pub(super) fn is_database(path: &str) -> bool {
 /// Whether a file is only ever appended to: segments of the registry's log, and the balancer's audit log.
 pub(super) fn is_append_only(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
-    name.ends_with(".log") || name == "audit.jsonl"
+    name.ends_with(".log") || (name.starts_with("audit.") && name.ends_with(".jsonl"))
 }
 
 /// Whether a file or directory is left out.

@@ -1,7 +1,5 @@
 //! Captures real stores, and rebuilds and checks their checkpoints.
 
-#![allow(clippy::unwrap_used, reason = "test helpers")]
-
 mod files;
 mod finishing;
 mod processes;
