@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use rusqlite::Connection;
 
+use crate::history;
 use crate::limits;
 use crate::moving::forward;
 use crate::reader::ReadError;
@@ -107,7 +108,9 @@ impl Watcher {
         match newest(&self.connection) {
             Ok(position) => {
                 self.remote = None;
-                core.advance_to(position);
+                if core.check_history(history::in_file(&self.connection)?) {
+                    core.advance_to(position);
+                }
             }
             Err(error) => {
                 let Ok(Some(location)) = forward::moved_to(&self.connection) else {

@@ -43,7 +43,6 @@ pub struct Parent {
 pub(crate) struct OutdatedFlag(watch::Sender<Option<Outdated>>);
 
 impl OutdatedFlag {
-    #[allow(dead_code, reason = "not raised yet")]
     pub(crate) fn raise(&self, reason: Outdated) {
         self.0.send_if_modified(|current| current.is_none() && current.replace(reason).is_none());
     }

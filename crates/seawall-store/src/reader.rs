@@ -31,7 +31,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Why a read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Too many reads are waiting.
+    /// Too many reads are waiting, or the set is about to be opened again.
     #[error("the shard is busy")]
     Busy,
     /// The read, or the wait for its position, took longer than [`limits::READ_TIME_MAX`].
@@ -225,8 +225,9 @@ impl Reader {
         let now = self.core.clock.now();
         // If the engine cannot be read, only deadlines end the wait.
         let newest = self.engine.newest(now + limits::POLL_TIME_MAX).unwrap_or_default();
+        let is_outdated = self.core.is_outdated();
         let is_ready = |(at_least, request): &mut (Position, ReadRequest)| {
-            *at_least <= newest || now >= request.deadline || request.is_abandoned()
+            is_outdated || *at_least <= newest || now >= request.deadline || request.is_abandoned()
         };
         self.parked.extract_if(.., is_ready).map(|(_, request)| request).collect()
     }
@@ -242,6 +243,9 @@ impl Reader {
     fn handle(&mut self, request: ReadRequest) {
         if request.is_abandoned() {
             return;
+        }
+        if self.core.is_outdated() {
+            return request.reject(ReadError::Busy);
         }
         let started = self.core.clock.now();
         let is_ok = match request.kind {

@@ -1,7 +1,8 @@
 //! The shard API: write, read, follow changes, fence.
 //!
 //! A [`Shard`] is a cheap handle that carries the shard's epoch from when the set was opened. Every write
-//! uses that epoch, so a fenced handle stays fenced even if the process opens the set again.
+//! uses that epoch, so a fenced handle stays fenced even if the process opens the set again. Once the set is
+//! [outdated](crate::Files::outdated), its handles reject every read and write as busy.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -96,8 +97,11 @@ impl Core {
 
 /// Awaits a read's reply with a timeout. Readers enforce the deadline themselves, except while connecting to
 /// an unresponsive host.
-async fn await_reply<T>(receiver: oneshot::Receiver<T>) -> Result<T, ReadError> {
+async fn await_reply<T>(core: &Core, receiver: oneshot::Receiver<T>) -> Result<T, ReadError> {
     let result = timeout(limits::READ_TIME_MAX, receiver).await;
+    if core.is_outdated() {
+        return Err(ReadError::Busy);
+    }
     result.map_err(|_| ReadError::Deadline)?.map_err(|_| ReadError::Lost)
 }
 
@@ -218,9 +222,10 @@ impl Shard {
         let (core, state, bytes) = (self.core(), JobState::new(), work.size());
         let (reply, receiver) = oneshot::channel();
         let job = Job { work, epoch: self.epoch, deadline, state: state.clone(), reply };
-        let outcome = match core.writes.push(job, bytes) {
-            Ok(()) => self.await_outcome(receiver, &state, [deadline.since(core.clock.now()), grace]).await,
-            Err(_) => WriteOutcome::Rejected(RejectReason::Busy),
+        let outcome = if core.is_outdated() || core.writes.push(job, bytes).is_err() {
+            WriteOutcome::Rejected(RejectReason::Busy)
+        } else {
+            self.await_outcome(receiver, &state, [deadline.since(core.clock.now()), grace]).await
         };
         match &outcome {
             WriteOutcome::Committed { .. } => {}
@@ -271,7 +276,7 @@ impl Shard {
         });
         let (reply, receiver) = oneshot::channel();
         self.enqueue_read(ReadKind::Rows { freshness, sql, args, reply })?;
-        await_reply(receiver).await?
+        await_reply(self.core(), receiver).await?
     }
 
     /// Returns the events after `from` in commit order: at most `max`, within [`limits::ROWS_MAX`] and
@@ -282,12 +287,13 @@ impl Shard {
     pub async fn changes(&self, from: Position, max: usize) -> Result<Vec<(Position, Event)>, ChangesError> {
         let core = self.core();
         let newest = *core.newest.borrow();
-        if core.newest.receiver_count() > 0 && core.tail.is_end(from, newest, core.clock.now()) {
+        let is_followed = core.newest.receiver_count() > 0 && !core.is_outdated();
+        if is_followed && core.tail.is_end(from, newest, core.clock.now()) {
             return Ok(Vec::new());
         }
         let (reply, receiver) = oneshot::channel();
         self.enqueue_read(ReadKind::Changes { from, max, reply })?;
-        await_reply(receiver).await?
+        await_reply(core, receiver).await?
     }
 
     /// Subscribes to commits: immediately for this process, within [`limits::WATCH_EVERY`] for others. The
@@ -417,6 +423,9 @@ impl Shard {
     }
 
     fn enqueue_read(&self, kind: ReadKind) -> Result<(), ReadError> {
+        if self.core().is_outdated() {
+            return Err(ReadError::Busy);
+        }
         let request = ReadRequest { deadline: self.core().clock.now() + limits::READ_TIME_MAX, kind };
         let for_primary = request.offer(&self.running.core);
         for_primary.map_or(Ok(()), |request| self.core().reads.push(request, 0)).map_err(|_| ReadError::Busy)

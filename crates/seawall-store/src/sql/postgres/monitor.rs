@@ -26,6 +26,7 @@ use super::driver::TimedOut;
 use super::pool::Pool;
 use super::session::Session;
 use super::{Failure, is_lock_timeout};
+use crate::history;
 use crate::limits;
 use crate::shard::Core;
 use crate::types::Position;
@@ -243,11 +244,12 @@ fn no_response(_: TimedOut) -> String {
     "the server does not respond".to_owned()
 }
 
-/// A query for each shard's index in `shards`, its position, and the position of its last event.
+/// A query for each shard's index in `shards`, its position, the position of its last event, and its history.
 fn positions_sql(shards: &[&Watched]) -> String {
     let select = |(index, Watched { schema, .. }): (usize, &Watched)| {
         format!(
-            r#"SELECT {index}, seq, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l))
+            r#"SELECT {index}, seq, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l)),
+                      (SELECT value FROM "{schema}".sw_meta WHERE name = 'history')
                FROM "{schema}".sw_shard"#
         )
     };
@@ -258,10 +260,18 @@ fn positions_sql(shards: &[&Watched]) -> String {
 fn record(shards: &[&Watched], rows: &Rows, started: Mono) -> bool {
     let parse = |row: &Row| {
         let position = |column| Some(Position(row.int(column).ok()? as u64));
-        Some((*shards.get(row.int(0).ok()? as usize)?, position(1)?, position(2)?))
+        Some((
+            *shards.get(row.int(0).ok()? as usize)?,
+            position(1)?,
+            position(2)?,
+            history::parse(row.text(3).ok()),
+        ))
     };
     let mut has_new_events = false;
-    for (shard, newest, last_event) in rows.iter().filter_map(parse) {
+    for (shard, newest, last_event, history) in rows.iter().filter_map(parse) {
+        if !shard.core.check_history(history) {
+            continue;
+        }
         shard.is_isolated.store(false, Ordering::Relaxed);
         has_new_events |= shard.core.tail.record_poll(started, last_event, newest);
         if let Some(standbys) = &shard.core.standbys {
