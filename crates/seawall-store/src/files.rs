@@ -319,7 +319,7 @@ impl Inner {
             is_failing: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             outdated: outdated.clone(),
-            history: 0,
+            history: crate::history::load(location, &self.options.clock)?,
             parent: None,
         });
         let no_thread = |source| OpenError::Thread { place: core.location.clone(), source };

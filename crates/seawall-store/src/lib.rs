@@ -29,6 +29,7 @@ pub mod cache;
 mod changes;
 mod error;
 mod files;
+mod history;
 mod housekeeping;
 mod job_state;
 pub mod limits;

@@ -251,7 +251,7 @@ impl Writer {
 
     fn delete_expired(&mut self) {
         let now = self.core.clock.now();
-        if now < self.housekeeping_at {
+        if now < self.housekeeping_at || self.core.is_outdated() {
             return;
         }
         let epoch = Epoch(self.core.epoch.load(Ordering::Acquire));
@@ -264,12 +264,13 @@ impl Writer {
 }
 
 impl Core {
-    /// Returns the jobs that are within their deadline and still awaited. Expired jobs are rejected with
-    /// `reason`.
+    /// Returns the jobs that are within their deadline and still awaited. Expired jobs, and all jobs of
+    /// an outdated set, are rejected with `reason`.
     pub(crate) fn drop_expired(&self, group: Vec<Job>, reason: &RejectReason) -> Vec<Job> {
         let now = self.clock.now();
+        let is_live = |job: &Job| now < job.deadline && !self.is_outdated();
         let (live, expired): (Vec<Job>, Vec<Job>) =
-            group.into_iter().filter(|job| !job.reply.is_closed()).partition(|job| now < job.deadline);
+            group.into_iter().filter(|job| !job.reply.is_closed()).partition(is_live);
         for job in expired {
             self.send_reply((job.reply, WriteOutcome::Rejected(reason.clone())));
         }

@@ -11,6 +11,7 @@ mod databases;
 mod disks;
 mod files;
 mod grouping;
+mod history;
 mod log;
 mod moving;
 mod pgbouncer;

@@ -11,6 +11,7 @@ mod bulk;
 mod database;
 mod driver;
 mod group;
+pub(crate) mod history;
 mod maintenance;
 mod monitor;
 mod move_source;
