@@ -30,6 +30,7 @@ mod changes;
 mod error;
 mod files;
 mod history;
+mod hold;
 mod housekeeping;
 mod job_state;
 pub mod limits;

@@ -9,6 +9,7 @@ mod cache;
 mod conformance;
 mod databases;
 mod disks;
+mod failover;
 mod files;
 mod grouping;
 mod history;

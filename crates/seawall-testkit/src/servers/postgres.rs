@@ -107,6 +107,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Stops it as `pg_ctl stop` and Patroni do: it ends all sessions, and sends its standbys the rest of the log.
+    pub async fn stop(&mut self) -> Result<(), ServerError> {
+        let Some(mut process) = self.process.take() else { return Ok(()) };
+        process.interrupt()?;
+        process.wait_exit(crate::wait::HANG).await?;
+        Ok(())
+    }
+
     /// Pauses or resumes all its processes. While frozen, it accepts connections but never responds.
     pub fn freeze(&mut self, frozen: bool) -> Result<(), ServerError> {
         let Some(process) = &mut self.process else { return Ok(()) };

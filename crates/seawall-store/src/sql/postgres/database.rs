@@ -48,11 +48,17 @@ impl Databases {
         database.pool.add_set(set);
         database.clone()
     }
+
+    /// For how much longer any database holds calls for a switchover.
+    pub(crate) fn hold_left(&self) -> std::time::Duration {
+        let by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        by_name.values().map(|database| database.pool.hold_left()).max().unwrap_or_default()
+    }
 }
 
 /// Dropping it closes the connections and ends the threads, without waiting for one that is connecting.
 pub(crate) struct Database {
-    pool: Arc<Pool>,
+    pub(super) pool: Arc<Pool>,
     pub(super) monitor: Arc<Monitor>,
     /// Present if the URL lists several hosts.
     pub(crate) standbys: Option<Arc<Standbys>>,

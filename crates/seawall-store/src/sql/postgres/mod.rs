@@ -21,6 +21,7 @@ mod read;
 mod schema;
 mod server;
 mod session;
+mod trace;
 mod transaction;
 mod values;
 mod write;
