@@ -17,13 +17,13 @@ use tokio_postgres::error::{DbError, Severity};
 use tokio_postgres::{AsyncMessage, Client};
 
 use super::backend_key::announced_pid;
-use super::server::{Server, ServerError};
+use super::server::{Primary, Server, ServerError};
 use crate::limits;
 
 /// How often the deadline is checked while waiting for the server.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The deadline passed before the server responded.
+/// The deadline passed, or a standby was promoted, before the server responded.
 #[derive(Debug)]
 pub(super) struct TimedOut;
 
@@ -31,7 +31,6 @@ type Messages = Pin<Box<dyn Stream<Item = Result<AsyncMessage, tokio_postgres::E
 
 pub(super) struct Driver {
     pub(super) link: Link,
-    clock: Arc<dyn Clock>,
     /// `None` only while dropping.
     runtime: Option<Runtime>,
 }
@@ -52,6 +51,12 @@ pub(super) struct Link {
     pub(super) is_notified: bool,
     /// Whether a wait timed out after at least [`limits::POLL_TIME_MAX`].
     is_silent: bool,
+    /// The error with which the server ended the connection while no request was pending.
+    pub(super) goodbye: Option<tokio_postgres::Error>,
+    /// The server's timeline, if it is the primary among several hosts; otherwise 0.
+    pub(super) timeline: i64,
+    primary: Option<Arc<Primary>>,
+    clock: Arc<dyn Clock>,
 }
 
 impl Driver {
@@ -60,7 +65,7 @@ impl Driver {
             .enable_all()
             .build()
             .map_err(|error| server.no_runtime(error))?;
-        let (client, mut connection) = runtime.block_on(server.connect())?;
+        let (client, mut connection, timeline) = runtime.block_on(server.connect(&**clock))?;
         let link = Link {
             messages: Some(Box::pin(futures_util::stream::poll_fn(move |cx| connection.poll_message(cx)))),
             name: server.to_string(),
@@ -69,21 +74,25 @@ impl Driver {
             has_echo: false,
             is_notified: false,
             is_silent: false,
+            goodbye: None,
+            timeline,
+            primary: server.primary().cloned(),
+            clock: clock.clone(),
         };
-        Ok((client, Driver { link, clock: clock.clone(), runtime: Some(runtime) }))
+        Ok((client, Driver { link, runtime: Some(runtime) }))
     }
 
-    /// Drives I/O until `work` completes or the deadline passes.
+    /// Drives I/O until `work` completes, the deadline passes or the server is superseded.
     pub(super) fn drive<T>(
         &mut self,
         mut work: Pin<&mut impl Future<Output = T>>,
         deadline: Mono,
     ) -> Result<T, TimedOut> {
-        let Driver { link, clock, runtime } = self;
-        let started = clock.now();
+        let Driver { link, runtime } = self;
+        let started = link.clock.now();
         runtime.as_ref().ok_or(TimedOut)?.block_on(async {
-            loop {
-                let tick = tokio::time::sleep(DEADLINE_CHECK_INTERVAL.min(deadline.since(clock.now())));
+            while !link.is_superseded() {
+                let tick = tokio::time::sleep(DEADLINE_CHECK_INTERVAL.min(deadline.since(link.clock.now())));
                 let mut tick = pin!(tick);
                 let step = std::future::poll_fn(|cx| {
                     link.poll(cx);
@@ -94,11 +103,11 @@ impl Driver {
                 });
                 match step.await {
                     Some(output) => return Ok(output),
-                    None if clock.now() >= deadline => break,
+                    None if link.clock.now() >= deadline => break,
                     None => {}
                 }
             }
-            link.is_silent = clock.now().since(started) >= limits::POLL_TIME_MAX;
+            link.is_silent = link.clock.now().since(started) >= limits::POLL_TIME_MAX;
             Err(TimedOut)
         })
     }
@@ -127,9 +136,9 @@ impl Driver {
         });
     }
 
-    /// Whether the server closed the connection or went silent, so that its other connections are suspect.
+    /// Whether the server closed the connection, went silent or is superseded, so that its other connections are suspect.
     pub(super) fn is_lost(&self) -> bool {
-        self.link.messages.is_none() || self.link.is_silent
+        self.link.messages.is_none() || self.link.is_silent || self.link.is_superseded()
     }
 }
 
@@ -144,6 +153,18 @@ impl Drop for Driver {
 }
 
 impl Link {
+    /// Whether a promoted standby has taken the server's place.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.primary.as_ref().is_some_and(|primary| primary.supersedes(self.timeline))
+    }
+
+    /// Starts a hold if `error` announces a shutdown.
+    pub(super) fn note(&self, error: &tokio_postgres::Error) {
+        if let Some(primary) = self.primary.as_ref().filter(|_| !self.is_superseded()) {
+            primary.note(error, self.clock.now());
+        }
+    }
+
     /// Drives pending I/O. Drops a closed connection, so that its pending queries fail.
     fn poll(&mut self, cx: &mut Context<'_>) {
         while let Some(messages) = &mut self.messages {
@@ -157,7 +178,12 @@ impl Link {
                     self.is_notified |= !is_own;
                 }
                 Poll::Ready(Some(Ok(_))) => {}
-                Poll::Ready(Some(Err(_)) | None) => self.messages = None,
+                Poll::Ready(Some(Err(error))) => {
+                    self.messages = None;
+                    self.note(&error);
+                    self.goodbye = error.code().is_some().then_some(error);
+                }
+                Poll::Ready(None) => self.messages = None,
                 Poll::Pending => return,
             }
         }

@@ -3,23 +3,26 @@
 //! A thread checks a connection out for one transaction. The most recently used one is reused first, so the
 //! surplus after a burst grows old and is closed. When one connection finds the server gone, all others are
 //! discarded too: after a restart or a failover each would otherwise cost a caller its deadline.
+//!
+//! During a switchover a checkout waits for the new primary instead of failing. The shards' queues bound the number
+//! of calls that wait behind it.
 
+use std::io;
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use futures_util::future::select;
 use seawall_policy::{Clock, Mono};
+use tokio::sync::oneshot;
 
 use super::budget::{Budget, Class};
-use super::driver::TimedOut;
 use super::server::{Server, ServerError};
-use super::session::{Session, call_no_args};
-use super::transaction::first_int;
+use super::session::Session;
 use crate::limits;
 use crate::metrics::Metrics;
-use crate::types::Sql;
 
 /// Connections of the budget that are not pooled: the monitor's, and the one that opens a set.
 const UNPOOLED: usize = 2;
@@ -30,18 +33,14 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A connection that was idle for longer is checked before use. The check is a system call, not a query.
 const CHECK_AFTER: Duration = Duration::from_millis(10);
 
-/// The primary's timeline: the first eight digits of its WAL file names.
-const TIMELINE: Sql = Sql {
-    name: "the primary's timeline",
-    text: "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int8",
-};
+/// How often a held checkout tries the hosts itself, in case the old primary comes back. It learns of a promotion
+/// at once, and frequent logins would slow the standbys down.
+const HELD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Pool {
     pub(super) server: Server,
     pub(super) clock: Arc<dyn Clock>,
     metrics: Metrics,
-    /// The primary's timeline, if the URL has standbys; 0 until it is known. Each promotion starts a new one.
-    timeline: Option<AtomicI64>,
     state: Mutex<State>,
 }
 
@@ -51,6 +50,8 @@ struct State {
     idle: Vec<(Session, Mono)>,
     /// Raised when the server is lost. Connections from earlier generations are not reused.
     generation: u64,
+    /// Dropping it ends the thread that watches the standbys.
+    watcher: Option<oneshot::Sender<()>>,
 }
 
 /// Why there is no connection.
@@ -62,12 +63,12 @@ pub(super) enum CheckoutError {
 
 impl Pool {
     pub(super) fn new(server: &Server, size: usize, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Pool {
-        let state = State { budget: Budget::new(size - UNPOOLED), idle: Vec::new(), generation: 0 };
+        let state =
+            State { budget: Budget::new(size - UNPOOLED), idle: Vec::new(), generation: 0, watcher: None };
         Pool {
             server: server.clone(),
             clock: clock.clone(),
             metrics: metrics.clone(),
-            timeline: server.standbys().map(|_| AtomicI64::new(0)),
             state: Mutex::new(state),
         }
     }
@@ -76,11 +77,17 @@ impl Pool {
         self.lock().budget.add_set(set);
     }
 
+    /// The primary's timeline, if the URL has standbys; 0 until it is known. Each promotion starts a new one.
     pub(super) fn timeline(&self) -> i64 {
-        self.timeline.as_ref().map_or(0, |timeline| timeline.load(Ordering::Acquire))
+        self.server.primary().map_or(0, |primary| primary.timeline())
     }
 
-    /// Waits for a connection. Connecting may take longer than the deadline, if the first hosts are silent.
+    /// For how much longer calls are held for a switchover.
+    pub(super) fn hold_left(&self) -> Duration {
+        self.server.primary().map_or(Duration::ZERO, |primary| primary.hold_left(self.clock.now()))
+    }
+
+    /// Waits for a connection. Connecting may take longer than the deadline, if a host is silent.
     pub(super) fn checkout(self: &Arc<Pool>, class: Class, deadline: Mono) -> Result<Lease, CheckoutError> {
         self.take_permit(class, deadline)?;
         let mut lease = Lease { pool: self.clone(), class, generation: 0, session: None, is_reusable: false };
@@ -97,7 +104,7 @@ impl Pool {
                 return Ok(lease);
             }
         }
-        lease.session = Some(self.connect().map_err(CheckoutError::Server)?);
+        lease.session = Some(self.connect_or_hold(deadline).map_err(CheckoutError::Server)?);
         Ok(lease)
     }
 
@@ -127,14 +134,46 @@ impl Pool {
 
     /// Opens a connection to the primary, without a permit.
     pub(super) fn connect(&self) -> Result<Session, ServerError> {
-        let mut session = Session::open_shared(&self.server, &self.clock)?;
-        if let Some(timeline) = &self.timeline {
-            let output = session.run(&[call_no_args(&TIMELINE)], self.clock.now() + limits::CONNECT_TIME_MAX);
-            let results = output.map_err(|TimedOut| self.server.no_response())?.results;
-            let found = results.first().and_then(|result| first_int(&result.rows));
-            timeline.store(found.unwrap_or(0), Ordering::Release);
+        self.watch_standbys().map_err(|error| self.server.no_runtime(error))?;
+        Session::open_shared(&self.server, &self.clock)
+    }
+
+    fn connect_or_hold(&self, deadline: Mono) -> Result<Session, ServerError> {
+        let may_wait = || !self.hold_left().is_zero() && self.clock.now() < deadline;
+        loop {
+            let timeline = self.timeline();
+            let error = match self.connect() {
+                Ok(session) => return Ok(session),
+                Err(error) => error,
+            };
+            let retry_at = self.clock.now() + HELD_RETRY_INTERVAL;
+            while may_wait() && self.timeline() == timeline && self.clock.now() < retry_at {
+                thread::sleep(DEADLINE_CHECK_INTERVAL);
+            }
+            if !may_wait() {
+                return Err(error);
+            }
         }
-        Ok(session)
+    }
+
+    /// Starts the thread that notices promotions, unless it runs or the URL has only one host.
+    fn watch_standbys(&self) -> io::Result<()> {
+        let mut state = self.lock();
+        if state.watcher.as_ref().is_some_and(|stop| !stop.is_closed()) || self.server.primary().is_none() {
+            return Ok(());
+        }
+        let (server, clock, (stop, stopped)) = (self.server.clone(), self.clock.clone(), oneshot::channel());
+        thread::Builder::new().name("store-promotion".to_owned()).spawn(move || {
+            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => {
+                    runtime.block_on(select(pin!(server.watch_standbys(&*clock)), stopped));
+                    runtime.shutdown_background();
+                }
+                Err(error) => tracing::error!(%server, %error, "cannot watch the standbys for a promotion"),
+            }
+        })?;
+        state.watcher = Some(stop);
+        Ok(())
     }
 
     /// Closes the connections that have been idle for too long.

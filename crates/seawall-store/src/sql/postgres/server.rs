@@ -2,12 +2,13 @@
 //! standby.
 //!
 //! `conninfo` splits the string, `settings` gives the parameters their meaning, and `connect` reaches one host with
-//! the help of `password` and `tls`. Files are read and names are resolved for each connection.
+//! the help of `password` and `tls`. `primary` chooses among several hosts. Files are read and names are resolved for each connection.
 
 mod connect;
 mod conninfo;
 mod error;
 mod password;
+mod primary;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -19,12 +20,15 @@ use std::sync::atomic::AtomicBool;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use seawall_policy::Clock;
 use tokio_postgres::Socket;
 use tokio_postgres::config::TargetSessionAttrs;
 
-use connect::Connected;
 pub(super) use error::ServerErrorKind;
 pub use error::{ServerError, UrlError};
+use primary::Opened;
+pub(super) use primary::Primary;
 use settings::{Env, Settings};
 use tls::SslMode;
 
@@ -41,6 +45,7 @@ pub struct Server {
     target: TargetSessionAttrs,
     /// Whether an unencrypted connection to another machine has been logged.
     has_warned: Arc<AtomicBool>,
+    primary: Arc<Primary>,
 }
 
 impl std::fmt::Debug for Server {
@@ -78,6 +83,7 @@ impl Server {
             settings: Arc::new(settings),
             target: TargetSessionAttrs::ReadWrite,
             has_warned: Arc::default(),
+            primary: Arc::default(),
         })
     }
 
@@ -118,18 +124,24 @@ impl Server {
         self.target == TargetSessionAttrs::ReadOnly
     }
 
-    /// Connects to the first host that accepts writes, or to the nearest standby. Each address gets the URL's
-    /// `connect_timeout`, by default [`CONNECT_TIME_MAX`](crate::limits::CONNECT_TIME_MAX).
-    pub(super) fn connect(&self) -> BoxFuture<'_, Connected> {
-        let hosts = &self.settings.hosts;
-        let attempts: Vec<_> = hosts.iter().map(|host| self.connect_host(host)).collect();
-        let concurrency = if self.is_standby() { hosts.len() } else { 1 };
-        let mut attempts = futures_util::stream::iter(attempts).buffer_unordered(concurrency);
+    /// What is known about the primary, if this connects to the primary among several hosts.
+    pub(super) fn primary(&self) -> Option<&Arc<Primary>> {
+        (self.settings.hosts.len() > 1 && !self.is_standby()).then_some(&self.primary)
+    }
+
+    /// Connects to the primary, or to the nearest standby. Each address gets the URL's `connect_timeout`, by default
+    /// [`CONNECT_TIME_MAX`](crate::limits::CONNECT_TIME_MAX).
+    pub(super) fn connect<'a>(&'a self, clock: &'a dyn Clock) -> BoxFuture<'a, Result<Opened, ServerError>> {
+        if let Some(primary) = self.primary() {
+            return Box::pin(self.connect_primary(primary, clock));
+        }
+        let mut attempts: FuturesUnordered<_> =
+            self.settings.hosts.iter().map(|host| self.connect_host(host)).collect();
         Box::pin(async move {
             let mut errors = Vec::new();
             while let Some(attempt) = attempts.next().await {
                 match attempt {
-                    Ok(connected) => return Ok(connected),
+                    Ok((client, connection)) => return Ok((client, connection, 0)),
                     Err(error) => errors.push(error),
                 }
             }

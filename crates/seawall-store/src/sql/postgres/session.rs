@@ -24,6 +24,7 @@ use tokio_postgres::{Client, RowStream, Statement};
 use super::driver::Driver;
 pub(super) use super::driver::TimedOut;
 use super::server::{Server, ServerError};
+use super::trace::{self, Trace};
 use super::transaction::Abort;
 use super::{Failure, direct_use_lock, is_server_lost, values};
 use crate::limits;
@@ -112,7 +113,8 @@ impl Session {
             [(&pid, Type::INT4), (&statement, Type::TEXT), (&idle, Type::TEXT)];
         let deadline = clock.now() + limits::CONNECT_TIME_MAX;
         let set = driver.drive(pin!(client.query_typed(SETTINGS, &args)), deadline);
-        let set = set.map_err(|TimedOut| server.no_response())?.map_err(|error| server.classify(error))?;
+        let set = set.map_err(|TimedOut| server.no_response())?.inspect_err(|error| driver.link.note(error));
+        let set = set.map_err(|error| server.classify(error))?;
         Ok(Session {
             client,
             driver,
@@ -234,7 +236,10 @@ impl Session {
     }
 
     fn note(&mut self, failure: Option<&Failure>) {
-        self.has_lost_server |= matches!(failure, Some(Failure::Engine(error)) if is_server_lost(error));
+        if let Some(Failure::Engine(error)) = failure {
+            self.has_lost_server |= is_server_lost(error);
+            self.driver.link.note(error);
+        }
     }
 
     /// Runs `work` on the raw client, for COPY streams and dynamic queries.
@@ -324,14 +329,55 @@ impl Session {
     /// its standby reports success.
     pub(super) fn commit(&mut self, deadline: Mono) -> CommitOutcome {
         self.driver.link.has_warning = false;
-        match self.driver.drive(pin!(self.client.batch_execute("COMMIT")), deadline) {
-            Ok(Ok(())) if !self.driver.link.has_warning => CommitOutcome::Durable,
-            Ok(Ok(())) | Err(TimedOut) => CommitOutcome::Unknown(None),
-            Ok(Err(error)) => CommitOutcome::Unknown(Some(error)),
+        let result = self.driver.drive(pin!(self.client.batch_execute("COMMIT")), deadline);
+        self.outcome_of(result)
+    }
+
+    /// Like [`Session::commit`]. If the server has standbys, also returns what it takes to find out the outcome from
+    /// a promoted one. That costs no further round trip.
+    pub(super) fn commit_traced(&mut self, deadline: Mono) -> (CommitOutcome, Trace) {
+        let timeline = self.driver.link.timeline;
+        if timeline == 0 {
+            return (self.commit(deadline), Trace::None);
+        }
+        if self.driver.link.is_superseded() {
+            return (CommitOutcome::Unknown(None), Trace::NotCommitted);
+        }
+        self.driver.link.has_warning = false;
+        let (client, identity) = (&self.client, RefCell::new(None));
+        // Kept outside, because the COMMIT may never get a response.
+        let identify =
+            async { *identity.borrow_mut() = Some(client.query_typed(trace::IDENTIFY, &[]).await) };
+        let result = self.driver.drive(pin!(join(identify, client.batch_execute("COMMIT"))), deadline);
+        let outcome = self.outcome_of(result.map(|((), committed)| committed));
+        match identity.take() {
+            Some(Ok(rows)) => (outcome, Trace::identified(&rows, timeline)),
+            // The server rolls back after an error, and reports that COMMIT as a success.
+            Some(Err(error)) => {
+                self.driver.link.note(&error);
+                let is_aborted = error.code().is_some() || self.driver.link.goodbye.is_some();
+                (
+                    CommitOutcome::Unknown(Some(error)),
+                    if is_aborted { Trace::NotCommitted } else { Trace::None },
+                )
+            }
+            None => (outcome, Trace::None),
         }
     }
 
-    /// The same, with an unknown outcome as an error.
+    fn outcome_of(&mut self, commit: Result<Result<(), tokio_postgres::Error>, TimedOut>) -> CommitOutcome {
+        match commit {
+            Ok(Ok(())) if !self.driver.link.has_warning => CommitOutcome::Durable,
+            Ok(Ok(())) | Err(TimedOut) => CommitOutcome::Unknown(None),
+            Ok(Err(error)) => {
+                self.has_lost_server |= is_server_lost(&error);
+                self.driver.link.note(&error);
+                CommitOutcome::Unknown(Some(error))
+            }
+        }
+    }
+
+    /// Like [`Session::commit`], with an unknown outcome as an error.
     pub(super) fn commit_by(&mut self, deadline: Mono, server: &Server) -> Result<(), ServerError> {
         match self.commit(deadline) {
             CommitOutcome::Durable => Ok(()),

@@ -74,7 +74,7 @@ impl WriteConnection {
         self.transact(vec![job], |session, _, _, deadline| maintenance::raise_epoch(session, to, deadline))
     }
 
-    /// Runs jobs in a transaction and replies to them. Any failure before COMMIT is sent is retried on a new
+    /// Runs jobs in a transaction and replies to them. One that is known not to have committed is retried on a new
     /// connection, until no caller is waiting.
     fn transact(
         &mut self,
@@ -96,7 +96,9 @@ impl WriteConnection {
                 Err(CheckoutError::Busy) => continue,
                 Err(CheckoutError::Server(error)) => {
                     self.redirect_if_moved(&mut group, false)?;
-                    self.core.record_write_failure(&chain(&error));
+                    if self.database.pool.hold_left().is_zero() {
+                        self.core.record_write_failure(&chain(&error));
+                    }
                     self.back_off();
                     continue;
                 }
@@ -113,8 +115,7 @@ impl WriteConnection {
             }
             match result {
                 Ok((outcomes, Some(last))) => {
-                    self.finish(session, group, outcomes, last, now);
-                    return Ok(());
+                    group = self.finish(session, group, outcomes, last, now);
                 }
                 Ok((outcomes, None)) => {
                     session.release();
@@ -179,16 +180,16 @@ impl WriteConnection {
         self.backoff = (self.backoff * 2).min(limits::CONNECT_PAUSE_MAX);
     }
 
-    /// Commits, then replies. Waits until the latest deadline in the group.
+    /// Commits, then replies. Waits until the latest deadline in the group. Returns the jobs to run again.
     fn finish(
         &mut self,
         mut session: Lease,
-        group: Vec<Job>,
+        mut group: Vec<Job>,
         outcomes: Vec<WriteOutcome>,
         last: Position,
         started: Mono,
-    ) {
-        let core = &self.core;
+    ) -> Vec<Job> {
+        let core = &self.core.clone();
         let epoch = Core::max_epoch(&group);
         let positions: u64 = group.iter().filter(|j| j.epoch == epoch).map(|j| j.work.positions()).sum();
         let has_events =
@@ -200,15 +201,34 @@ impl WriteConnection {
         let ack_early = core.ack_before_commit && group.iter().all(Job::has_key);
         let deadline =
             group.iter().map(|job| job.deadline).fold(core.clock.now() + limits::GROUP_TIME_MIN, Mono::max);
-        let mut waiting: Vec<_> = group.into_iter().map(|job| job.reply).zip(outcomes).collect();
         if ack_early {
-            waiting.drain(..).for_each(|pending| core.send_reply(pending));
+            group
+                .drain(..)
+                .zip(outcomes.clone())
+                .for_each(|(job, outcome)| core.send_reply((job.reply, outcome)));
             std::thread::sleep(FAILPOINT_PAUSE);
         }
-        let committed = session.commit(deadline);
-        let is_durable = matches!(committed, CommitOutcome::Durable);
+        let (committed, trace) = session.commit_traced(deadline);
+        let (is_committed, error) = match committed {
+            CommitOutcome::Durable => {
+                session.release();
+                (Some(true), None)
+            }
+            CommitOutcome::Unknown(error) => {
+                // The COMMIT may hang for long and must not be cancelled, so the connection is abandoned.
+                drop(session);
+                let error = error.map(|error| chain(&error));
+                (trace.resolve(&self.database.pool, (core.set, Access::Write), deadline), error)
+            }
+        };
+        if is_committed == Some(false) {
+            tracing::warn!(shard = core.name, error, "commit did not take effect, retrying");
+            group.iter().for_each(|job| job.state.requeue());
+            self.back_off();
+            return group;
+        }
+        let is_durable = is_committed.is_some();
         if is_durable {
-            session.release();
             core.tail.record_commit(Position(last.0.saturating_sub(positions)), last, has_events);
             if has_events {
                 self.database.monitor.announce();
@@ -216,14 +236,12 @@ impl WriteConnection {
             // Notify followers first, so that a caller with a reply can rely on them being notified.
             core.advance_to(last);
         }
-        for (reply, outcome) in waiting {
-            core.send_reply((reply, if is_durable { outcome } else { unconfirmed_outcome(outcome) }));
+        for (job, outcome) in group.into_iter().zip(outcomes) {
+            core.send_reply((job.reply, if is_durable { outcome } else { unconfirmed_outcome(outcome) }));
         }
-        if let CommitOutcome::Unknown(error) = committed {
-            let error = error.map(|error| chain(&error));
+        if !is_durable {
             tracing::warn!(shard = core.name, error, "commit outcome unknown; reported to its callers");
-            // The COMMIT may hang for long and must not be cancelled, so the connection is abandoned.
-            return;
+            return Vec::new();
         }
         if has_changes {
             core.metrics.commits.inc();
@@ -231,6 +249,7 @@ impl WriteConnection {
         core.metrics.commit_seconds.observe(core.clock.now().since(started).as_secs_f64());
         core.record_write_success();
         self.backoff = limits::CONNECT_PAUSE_MIN;
+        Vec::new()
     }
 
     pub(crate) fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {

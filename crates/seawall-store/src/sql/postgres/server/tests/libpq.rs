@@ -125,7 +125,8 @@ impl Fixture {
 }
 
 async fn session(server: &Server) -> Result<String, String> {
-    let (client, connection) = server.connect().await.map_err(|error| chain(&error))?;
+    let (client, connection, _) =
+        server.connect(&seawall_net::clock::SystemClock::new()).await.map_err(|error| chain(&error))?;
     tokio::select! {
         row = client.query_one(SESSION, &[]) => Ok(row.unwrap().get(0)),
         closed = connection => panic!("the connection ended: {closed:?}"),
