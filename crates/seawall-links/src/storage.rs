@@ -19,7 +19,7 @@ use seawall_store::{
     ReadResponse, RejectReason, Row, Rows, Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::allocator::Block;
 use crate::config::Config;
@@ -393,7 +393,7 @@ impl Storage {
     ) -> Result<ReadResponse<Rows>, StorageError> {
         let started = self.clock.now();
         let guard = &self.guards[shard.index() as usize].reads;
-        let read = timeout(READ_TIMEOUT, async {
+        let read = shard.timeout(READ_TIMEOUT, async {
             if let Some(slow) = &self.slow {
                 let _permit = slow.acquire().await;
                 sleep(SLOW_READ).await;
@@ -440,7 +440,8 @@ impl Storage {
         let classify = |written: &WriteOutcome| write_outcome(written, deadline, self.clock.now());
         let write = async {
             // A timeout does not cancel the write, so the outcome is unknown.
-            timeout(WRITE_TIMEOUT, shard.write(batch.clone(), deadline.at))
+            shard
+                .timeout(WRITE_TIMEOUT, shard.write(batch.clone(), deadline.at))
                 .await
                 .unwrap_or(WriteOutcome::Unknown)
         };

@@ -36,7 +36,6 @@ use seawall_store::{
     ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 pub(crate) use changes::token_reset_event;
 pub use changes::{Change, SessionMove, TOPIC, TokenReset, event, parse_event};
@@ -186,7 +185,7 @@ async fn read_shard(
     args: Vec<Value>,
 ) -> Result<ReadResponse<Rows>, ReadError> {
     let read = shard.read(Freshness::Primary, sql, args);
-    timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
+    shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
 }
 
 /// A batch without fencing or events.

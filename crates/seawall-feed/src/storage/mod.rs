@@ -20,7 +20,6 @@ use seawall_store::{
     Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::error::FeedError;
 use crate::id::Id;
@@ -166,7 +165,7 @@ impl Storage {
 
 async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, StorageError> {
     let reading = shard.read(Freshness::Primary, sql, args);
-    let read = timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline));
+    let read = shard.timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline));
     Ok(read.map(|fresh| fresh.rows)?)
 }
 

@@ -31,7 +31,6 @@ use seawall_store::{
     Shard, ShardSet, Sql, Value, WriteOutcome,
 };
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 pub use error::{ShardError, StorageError};
 pub use seawall_cluster::election::Lease;
@@ -261,7 +260,7 @@ impl Storage {
         args: Vec<Value>,
     ) -> Result<ReadResponse<Rows>, ReadError> {
         let reading = shard.read(Freshness::Primary, sql, args);
-        timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline))
+        shard.timeout(READ_TIMEOUT, reading).await.unwrap_or(Err(ReadError::Deadline))
     }
 
     /// Commits a batch. If the outcome is unknown and time remains, resubmits it once to resolve that,
@@ -303,8 +302,9 @@ impl Storage {
         // A caller with no time to spare must not make the shard look as if it failed.
         let writing = shard.write_with_grace(batch, deadline.at, WRITE_TIMEOUT);
         // A timeout does not cancel the write, so its outcome is unknown.
-        match Committed::from_written(timeout(WRITE_TIMEOUT, writing).await.unwrap_or(WriteOutcome::Unknown))
-        {
+        match Committed::from_written(
+            shard.timeout(WRITE_TIMEOUT, writing).await.unwrap_or(WriteOutcome::Unknown),
+        ) {
             Err(CommitError::Storage(StorageError::Busy)) if deadline.is_past(self.clock.now()) => {
                 Err(CommitError::Storage(StorageError::Timeout))
             }

@@ -1,7 +1,6 @@
 //! Store queries. Each is a single statement, so it sees a consistent snapshot. `hk` is the shard-key hash.
 
 use seawall_store::{ChangesError, Position, ReadError, Row, Rows, Sql, Value};
-use tokio::time::timeout;
 
 use super::plan::EdgeKey;
 use super::rows::{atype, data, id, int, otype, time, time_columns, version};
@@ -126,7 +125,7 @@ impl Storage {
         let max = max.min(CHANGE_BATCH_MAX);
         // Read this before the changes: if they are then exhausted, everything up to here is covered.
         let newest = *self.watch_position(index).borrow();
-        let events = match timeout(READ_TIMEOUT, shard.changes(from, max)).await {
+        let events = match shard.timeout(READ_TIMEOUT, shard.changes(from, max)).await {
             Err(_) => return Err(StorageError::Timeout),
             Ok(Err(ChangesError::TooOld { .. })) => {
                 return Ok(ChangeBatch::Missed { now: self.position(index).await? });
