@@ -57,13 +57,15 @@ pub struct Core {
     /// The last observed holder and renewal time, and when they were first observed.
     seen: Option<(String, Wall, Mono)>,
     has_observed: bool,
+    /// Whether the wait for that renewal to expire has started over.
+    has_restarted: bool,
 }
 
 impl Core {
     /// Creates the state machine for the process named `me`, listening on `address`.
     #[must_use]
     pub fn new(me: String, address: String) -> Core {
-        Core { me, address, seen: None, has_observed: false }
+        Core { me, address, seen: None, has_observed: false, has_restarted: false }
     }
 
     /// Decides what to do about the current row. `now` must be taken after the row was read.
@@ -79,10 +81,21 @@ impl Core {
             Some((holder, at, since)) if holder == row.holder && *at == row.renewed_at => *since,
             _ => {
                 self.seen = Some((row.holder.to_owned(), row.renewed_at, now));
+                self.has_restarted = false;
                 now
             }
         };
         if now.since(since) >= TTL { Step::Take } else { Step::Follow }
+    }
+
+    /// Gives the holder a full [`TTL`] again, because the store has stalled and it could not renew either. Only once
+    /// per renewal, so that a slow store cannot keep a dead holder in place.
+    pub(crate) fn restart_wait(&mut self, now: Mono) {
+        if let Some((_, _, since)) = &mut self.seen
+            && !std::mem::replace(&mut self.has_restarted, true)
+        {
+            *since = now;
+        }
     }
 
     /// When the other process's lease that was observed last expires, unless it is renewed.
@@ -149,6 +162,16 @@ mod tests {
         assert_eq!(core.observe(Some(unrenewed), at(0)), Step::Follow);
         assert_eq!(core.observe(Some(unrenewed), at(2999)), Step::Follow);
         assert_eq!(core.observe(Some(unrenewed), at(3000)), Step::Take);
+    }
+
+    #[test]
+    fn stall_of_the_store_restarts_the_wait_once() {
+        let mut core = core();
+        core.observe(Some(row("other", 0)), at(0));
+        for (now, step) in [(4000, Step::Follow), (6999, Step::Follow), (7000, Step::Take)] {
+            core.restart_wait(at(now));
+            assert_eq!(core.observe(Some(row("other", 0)), at(now)), step, "{now}");
+        }
     }
 
     #[test]

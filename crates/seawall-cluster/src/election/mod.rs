@@ -43,6 +43,9 @@ const SUCCESSOR_WAIT: Duration = Duration::from_millis(1_500);
 /// How long a leader is ineligible before it offers the lease. By then a standby has noticed an outage that they share.
 const OFFER_AFTER: Duration = Duration::from_millis(1_500);
 
+/// A read of the row that takes this long was held, as during a switchover of the database.
+const STALL_MIN: Duration = Duration::from_millis(500);
+
 const UNREACHABLE: &str = "cannot reach the store";
 
 /// A system's side of an election.
@@ -267,6 +270,9 @@ impl<C: Candidate> Election<C> {
         let asked_at = self.clock.now();
         let row = self.candidate.read().await.inspect_err(|_| self.leadership.set_problem(UNREACHABLE))?;
         let now = self.clock.now();
+        if now.since(asked_at) >= STALL_MIN {
+            self.core.restart_wait(now);
+        }
         // Only once: a process that starts later on the same port cannot do so while this one runs.
         let is_first = !std::mem::replace(&mut self.has_polled, true);
         let is_replaced = is_first && row.as_ref().is_some_and(|row| self.ours.replaces(row));

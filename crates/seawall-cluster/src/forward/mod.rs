@@ -41,6 +41,8 @@ use crate::{Snapshot, lease};
 pub const STALE: HeaderName = HeaderName::from_static("seawall-stale");
 /// Marks a request that a standby has forwarded.
 const FORWARDED: HeaderName = HeaderName::from_static("seawall-forwarded");
+/// The value of [`FORWARDED`] from a standby that cannot reach the store either, and so will find no other leader.
+const CUT_OFF: &str = "cut-off";
 /// Marks the refusal of a forwarded request.
 const NOT_LEADER: HeaderName = HeaderName::from_static("seawall-not-leader");
 /// The code of an error after which nothing was written, because this process does not lead.
@@ -132,7 +134,7 @@ impl Forwarder {
         let is_lapsed = self.leadership.status().role == Role::Lapsed;
         // The sender of a forwarded request may find a leader instead.
         if !is_lapsed
-            || is_forwarded(&request)
+            || request.headers().get(FORWARDED).is_some_and(|sender| sender != CUT_OFF)
             || !(self.may_be_stale)(request.method(), request.uri().path())
         {
             return Err(Box::new(request));
@@ -207,7 +209,8 @@ impl Forwarder {
     ) -> Result<Response, AttemptError> {
         let remaining = deadline.remaining(self.clock.now());
         let mut head = message::forwarded_head(head);
-        head.headers.insert(FORWARDED, HeaderValue::from_static("true"));
+        let sender = if self.leadership.status().problem.is_some() { CUT_OFF } else { "true" };
+        head.headers.insert(FORWARDED, HeaderValue::from_static(sender));
         let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX).max(1);
         head.headers.insert(deadline::HEADER, HeaderValue::from(remaining_ms));
         let sending = self.client.send(leader, head, payload, CONNECT_TIMEOUT, remaining + RESPONSE_GRACE);
