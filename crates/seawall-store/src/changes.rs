@@ -86,8 +86,8 @@ impl Watcher {
     /// Polls while there are subscribers, until the shard is closed.
     pub(crate) fn run(mut self) {
         while !self.core.closed.load(Ordering::Acquire) {
-            if self.core.newest.receiver_count() == 0 {
-                std::thread::park();
+            if !self.core.is_watched() {
+                std::thread::park_timeout(limits::HEARTBEAT_EVERY);
                 continue;
             }
             if let Err(error) = self.poll() {
@@ -114,6 +114,9 @@ impl Watcher {
             }
             Err(error) => {
                 let Ok(Some(location)) = forward::moved_to(&self.connection) else {
+                    if crate::sql::schema::is_retired(&self.connection) {
+                        core.record_retired();
+                    }
                     return Err(error.into());
                 };
                 let watch = core.databases.get(&location.server, core.set).watch(core, &location.schema)?;

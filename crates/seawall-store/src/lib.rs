@@ -10,7 +10,7 @@
 //! [`Shard::write`] puts a batch on a bounded queue, and `writer` commits a group of batches in one
 //! transaction: `sql::group` on SQLite, `sql::postgres` on PostgreSQL. `reader` serves reads, and `changes`
 //! wakes change stream followers. `files` opens each shard once per process, and `shard_map` locates shards
-//! across several databases. [`moving`] moves a live shard to another database. [`cache`] adds cache tiers
+//! across several databases. [`moving`] moves or splits a live shard, and `layout` finds the result. [`cache`] adds cache tiers
 //! for read-heavy workloads.
 //!
 //! ## What is absent
@@ -33,6 +33,7 @@ mod history;
 mod hold;
 mod housekeeping;
 mod job_state;
+mod layout;
 pub mod limits;
 pub mod log;
 mod metrics;

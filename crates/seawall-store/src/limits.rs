@@ -260,6 +260,9 @@ pub const SOAK_PAUSE: Duration = Duration::from_millis(100);
 /// again.
 pub const READ_LOCATIONS_MAX: u32 = 4;
 
+/// Times that opening a set reads its shards again because a cutover is under way. Each needs up to two.
+pub const SURVEYS_MAX: u32 = 6;
+
 /// Switchover attempts.
 pub const SWITCH_TRIES_MAX: u32 = 100;
 

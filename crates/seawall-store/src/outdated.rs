@@ -47,6 +47,11 @@ impl OutdatedFlag {
         self.0.send_if_modified(|current| current.is_none() && current.replace(reason).is_none());
     }
 
+    /// Whether anything is waiting for it.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.0.receiver_count() > 0
+    }
+
     pub(crate) fn get(&self) -> Option<Outdated> {
         *self.0.borrow()
     }

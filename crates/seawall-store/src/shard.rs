@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use seawall_policy::placement::spread::Shards;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use crate::changes::ChangesError;
 use crate::job_state::JobState;
+use crate::layout::Placement;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::outdated::{OutdatedFlag, Parent};
@@ -164,7 +164,7 @@ pub struct Shard {
     pub(crate) index: u32,
     pub(crate) hk_min: i64,
     /// Maps shard-key hashes to shards.
-    pub(crate) placement: Arc<Shards>,
+    pub(crate) placement: Arc<Placement>,
 }
 
 impl std::fmt::Debug for Shard {

@@ -8,6 +8,7 @@
 mod backend_key;
 mod budget;
 mod bulk;
+mod control;
 mod database;
 mod driver;
 mod group;
@@ -34,12 +35,13 @@ use seawall_policy::placement::hash::hk;
 use tokio_postgres::error::SqlState;
 
 pub(crate) use bulk::BulkConnection;
+pub(crate) use control::{NOTIFY, control, schemas};
 pub(crate) use database::Databases;
 pub(crate) use monitor::Watch;
 pub(crate) use move_source::PostgresSource;
 pub(crate) use move_target::{PostgresTarget, drop_copy, finish_switchover, open_moved};
 pub(crate) use read::{ReadConnection, StandbyConnection};
-pub(crate) use schema::{epoch, is_colocated, open_shard, shards};
+pub(crate) use schema::{Epochs, is_colocated, open_shard, shards};
 use server::ServerErrorKind;
 pub use server::{Server, ServerError, UrlError};
 pub(crate) use write::WriteConnection;

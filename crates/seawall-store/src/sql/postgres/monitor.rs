@@ -156,7 +156,7 @@ impl Poller {
         let is_requested = self.monitor.is_poll_due.swap(false, Ordering::AcqRel);
         let link = self.session.as_mut().map(|session| &mut session.driver.link);
         let is_notified = link.is_some_and(|link| std::mem::take(&mut link.is_notified));
-        if !announce && !is_requested && shards.iter().all(|shard| shard.core.newest.receiver_count() == 0) {
+        if !announce && !is_requested && !shards.iter().any(|shard| shard.core.is_watched()) {
             let is_unused = now.since(self.polled_at) >= limits::CONNECTION_IDLE_MAX;
             self.session.take_if(|session| is_unused || session.is_lost());
             return limits::HEARTBEAT_EVERY;
@@ -288,6 +288,11 @@ fn isolate(shards: &[&Watched], failure: &Failure) {
     // A lock is usually brief. What is known of the shards stays valid until it expires.
     let is_locked = matches!(failure, Failure::Engine(error) if is_lock_timeout(error));
     for shard in shards {
+        let names_it =
+            |error: &tokio_postgres::Error| chain(error).contains(&format!("{}.sw_shard", shard.schema));
+        if matches!(failure, Failure::Engine(error) if super::is_inactive(error) && names_it(error)) {
+            shard.core.record_inactive_schema();
+        }
         shard.is_isolated.store(true, Ordering::Relaxed);
         if !is_locked {
             shard.core.tail.record_failure();

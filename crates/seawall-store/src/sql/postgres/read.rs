@@ -109,6 +109,7 @@ impl ReadConnection {
                 Err(SnapshotError::Read(error)) => return Err(error),
                 Err(SnapshotError::Engine(error)) if is_inactive(&error) => {
                     self.is_inactive = true;
+                    self.core.record_inactive_schema();
                     return Err(ReadError::Engine(with_advice(&error)));
                 }
                 Err(SnapshotError::Engine(_)) if std::mem::take(&mut may_retry) => {}

@@ -126,6 +126,8 @@ impl WriteConnection {
                 }
                 Err(Abort::TimedOut) => self.core.record_write_failure(&NO_RESPONSE),
                 Err(Abort::Locked) => self.evict_silent_writer(session),
+                // The next round rejects the jobs.
+                Err(Abort::Inactive(_)) if self.core.file.is_none() => self.core.record_retired(),
                 Err(Abort::Inactive(error)) => {
                     drop(session);
                     self.redirect_if_moved(&mut group, true)?;
