@@ -240,6 +240,62 @@ pub enum OpenError {
         /// Why no registry could be reached.
         why: String,
     },
+    /// The shard count is not one that the set has had.
+    #[error(
+        "{set} was created with {created} shards and now has {current}, not {asked}; set the number back to {created}"
+    )]
+    ShardsAfterSplit {
+        /// The set.
+        set: String,
+        /// The shard count at creation.
+        created: u32,
+        /// The current shard count.
+        current: u32,
+        /// The requested shard count.
+        asked: u32,
+    },
+    /// A cutover replaced the shard while it was being opened.
+    #[error("{place} has just been replaced by other shards; try again")]
+    Retired {
+        /// The file, or the schema and its server.
+        place: String,
+    },
+    /// A file of a set that was split is missing.
+    #[error("{} is missing; restore the data directory from a backup", path.display())]
+    MissingFile {
+        /// The file.
+        path: PathBuf,
+    },
+    /// No configured database has a schema of a set that was split or rebalanced.
+    #[error(
+        "no database in store.url has the schema {schema}; add its database to store.url, or restore a backup"
+    )]
+    MissingSchema {
+        /// The schema.
+        schema: String,
+    },
+    /// Two databases have the same shard.
+    #[error("{first} and {second} are the same shard; remove the copy's database from store.url")]
+    Duplicate {
+        /// One schema and its server.
+        first: String,
+        /// The other.
+        second: String,
+    },
+    /// The shard is older than the cutover that made it current.
+    #[error(
+        "{place} lacks the last changes of the cutover that made it current; restore all shards to one point in time"
+    )]
+    Incomplete {
+        /// The file, or the schema and its server.
+        place: String,
+    },
+    /// A shard's record of its set's layout is damaged.
+    #[error("{place} has an invalid record of its set's shards; restore it from a backup")]
+    Layout {
+        /// The file, or the schema and its server.
+        place: String,
+    },
     /// Any other SQLite error.
     #[error("cannot open {}; {}", path.display(), sqlite::advice(source))]
     Engine {
@@ -266,7 +322,9 @@ impl OpenError {
     pub fn is_transient(&self) -> bool {
         match self {
             OpenError::Server(error) => error.is_transient(),
-            OpenError::NoRegistry { .. } | OpenError::MapUnavailable { .. } => true,
+            OpenError::NoRegistry { .. } | OpenError::MapUnavailable { .. } | OpenError::Retired { .. } => {
+                true
+            }
             _ => false,
         }
     }

@@ -14,16 +14,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use rusqlite::ErrorCode;
-use seawall_policy::placement::spread::{Shards, Spread};
+use seawall_policy::placement::spread::Spread;
 use seawall_policy::{Clock, Rng};
 use tokio::sync::watch;
 
 use crate::changes::Watcher;
 use crate::error::OpenError;
+use crate::layout::{Layout, Placement, Storage, Survey};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::moving::forward;
-use crate::outdated::{Outdated, OutdatedFlag};
+use crate::outdated::{Outdated, OutdatedFlag, Parent};
 use crate::queue::Queue;
 use crate::reader::{self, Reader, StandbyRoute};
 use crate::shard::{CommitWatcher, Core, RunningShard, Shard};
@@ -78,8 +79,10 @@ struct Inner {
     servers: Option<Servers>,
     databases: Arc<Databases>,
     metrics: Metrics,
-    sets: Mutex<HashMap<&'static str, (Spread, Vec<OpenShard>)>>,
+    sets: Mutex<HashMap<&'static str, OpenSet>>,
 }
+
+type OpenSet = ((Spread, Layout), Vec<OpenShard>);
 
 struct OpenShard {
     location: ShardLocation,
@@ -149,6 +152,8 @@ impl Files {
     /// Opens the files `<set>-<i>.db` or the PostgreSQL schemas `<set>_<i>`, creating and migrating them as
     /// needed. Blocks until done. A set that is already open in this process is not migrated again.
     ///
+    /// `shards` is the count for a new set. One that was split has more, and accepts any count that it has had.
+    ///
     /// # Panics
     /// If the migration versions are not strictly increasing.
     pub fn open(
@@ -178,7 +183,12 @@ impl Files {
         }
         // Use a separate thread: the caller may be inside a runtime, where connecting to a server must not
         // block.
-        let open = || self.inner.open(set, spread, shards, schema);
+        let open = || {
+            let mut results = (0..limits::SURVEYS_MAX).map(|_| self.inner.open(set, spread, shards, schema));
+            // A cutover may retire a shard while it is being opened.
+            let settled = results.find(|result| !matches!(result, Err(OpenError::Retired { .. })));
+            settled.unwrap_or_else(|| Err(OpenError::Retired { place: format!("a shard of {set}") }))
+        };
         thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
@@ -193,27 +203,34 @@ impl Inner {
     ) -> Result<ShardSet, OpenError> {
         // Held while opening: two systems must not both open a file for the first time.
         let mut sets = self.sets.lock().unwrap_or_else(PoisonError::into_inner);
-        if sets.get(set).is_some_and(|(_, shards)| shards[0].running.core.outdated.get().is_some()) {
-            sets.remove(set);
-        }
-        let (found, open_shards) = match sets.get(set) {
+        let is_outdated =
+            sets.get(set).is_some_and(|(_, shards)| shards[0].running.core.outdated.get().is_some());
+        let _outdated =
+            CloseInBackground(is_outdated.then(|| sets.remove(set)).flatten().map(|(_, shards)| shards));
+        let ((found, layout), open_shards) = match sets.get(set) {
             Some(open_shards) => open_shards,
             None => {
-                let open_shards = self.open_all(set, spread, shards, schema)?;
-                sets.entry(set).or_insert((spread, open_shards))
+                let (layout, open_shards) = self.open_all(set, spread, shards, schema)?;
+                sets.entry(set).or_insert(((spread, layout), open_shards))
             }
         };
         let place = || open_shards[0].running.core.location.clone();
-        if open_shards.len() != shards as usize {
+        if layout.generation > 0 {
+            layout.check_count(set, shards)?;
+        } else if open_shards.len() != shards as usize {
             return Err(OpenError::Shards { place: place(), found: open_shards.len() as i64, asked: shards });
         }
         if *found != spread {
             let found = found.as_str().to_owned();
             return Err(OpenError::Spread { place: place(), found, asked: spread.as_str() });
         }
-        let placement = Arc::new(Shards::new(spread, shards));
-        let handles = (0..shards).zip(open_shards).map(|(index, OpenShard { location, running })| {
-            let epoch = self.epoch(location)?;
+        let (placement, mut epochs) = (Arc::new(Placement::new(spread, layout)), postgres::Epochs::default());
+        let handles = (0..).zip(open_shards).map(|(index, OpenShard { location, running })| {
+            let epoch = self.epoch(location, &mut epochs).inspect_err(|error| {
+                if matches!(error, OpenError::Retired { .. }) {
+                    running.core.record_retired();
+                }
+            })?;
             running.core.epoch.store(epoch.0, Ordering::Release);
             let (running, placement) = (running.clone(), placement.clone());
             Ok(Shard { running, epoch, index, hk_min: placement.hk_min(index), placement })
@@ -221,19 +238,19 @@ impl Inner {
         Ok(ShardSet { shards: handles.collect::<Result<_, OpenError>>()?, placement })
     }
 
-    fn epoch(&self, location: &ShardLocation) -> Result<Epoch, OpenError> {
+    fn epoch(&self, location: &ShardLocation, epochs: &mut postgres::Epochs) -> Result<Epoch, OpenError> {
         let Options { clock, seed, .. } = &self.options;
         match location {
             ShardLocation::File(path) => match retry_while_locked(path, *seed, || epoch_or_forward(path))? {
                 Ok(epoch) => Ok(epoch),
                 Err(schema_location) if forward::finish_switchover(path, &schema_location, clock)? => {
-                    postgres::epoch(&schema_location, clock)
+                    epochs.get(&schema_location, clock)
                 }
                 Err(_) => retry_while_locked(path, *seed, || {
                     Ok(fence::shard_epoch(&sqlite::connect(path, false)?)?)
                 }),
             },
-            ShardLocation::Schema(schema_location) => postgres::epoch(schema_location, clock),
+            ShardLocation::Schema(schema_location) => epochs.get(schema_location, clock),
         }
     }
 
@@ -243,31 +260,50 @@ impl Inner {
         spread: Spread,
         shards: u32,
         schema: &'static [Migration],
-    ) -> Result<Vec<OpenShard>, OpenError> {
+    ) -> Result<(Layout, Vec<OpenShard>), OpenError> {
         let data = &self.options.data;
         create_dir_durably(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
-        let locations: Vec<ShardLocation> = match &self.servers {
-            None => {
-                let prepared = (0..shards).map(|index| {
-                    let path = data.join(format!("{set}-{index}.db"));
-                    let identity = Identity { set, index, shards, spread };
-                    self.migrate(&path, &identity, schema).map(|()| ShardLocation::File(path))
-                });
-                prepared.collect::<Result<_, OpenError>>()?
-            }
+        let (layout, locations) = match &self.servers {
+            None => self.open_files(set, spread, shards, schema)?,
             Some(servers) => {
-                let schema_locations = servers.open_set(&self.options, set, spread, shards, schema)?;
-                schema_locations.into_iter().map(ShardLocation::Schema).collect()
+                let (layout, schema_locations) =
+                    servers.open_set(&self.options, set, spread, shards, schema)?;
+                (layout, schema_locations.into_iter().map(ShardLocation::Schema).collect())
             }
         };
         let (mut open_shards, outdated) = (Vec::new(), OutdatedFlag::default());
-        for (index, location) in (0..).zip(locations) {
-            let running = Arc::new(self.start(set, index, &location, &outdated)?);
+        for (entry, location) in layout.entries.iter().zip(locations) {
+            let running = Arc::new(self.start(set, entry.id.index, entry.parent, &location, &outdated)?);
             open_shards.push(OpenShard { location, running });
         }
         // Sync the directory, so that new files survive a power loss.
         sync_dir(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
-        Ok(open_shards)
+        Ok((layout, open_shards))
+    }
+
+    /// Finds or creates the files of a set, and migrates them.
+    fn open_files(
+        &self,
+        set: &'static str,
+        spread: Spread,
+        shards: u32,
+        schema: &[Migration],
+    ) -> Result<(Layout, Vec<ShardLocation>), OpenError> {
+        let Options { data, clock, .. } = &self.options;
+        let survey = Survey::settle(&Storage::Directory(data), set, clock)?;
+        if let Some(layout) = survey.layout() {
+            layout.check_count(set, shards)?;
+            // After a cutover, no file is ever created here.
+            layout.entries.iter().try_for_each(|entry| survey.get(entry.id).map(drop))?;
+        }
+        let layout = survey.layout().cloned().unwrap_or_else(|| Layout::original(shards));
+        let prepared = layout.entries.iter().map(|entry| {
+            let path = data.join(entry.id.file_name(set));
+            let identity = Identity { set, index: entry.id.index, shards: layout.created, spread };
+            self.migrate(&path, &identity, schema).map(|()| ShardLocation::File(path))
+        });
+        let locations = prepared.collect::<Result<_, OpenError>>()?;
+        Ok((layout, locations))
     }
 
     /// Migrates a file's shard, in the file or in the database it has moved to.
@@ -287,6 +323,7 @@ impl Inner {
         &self,
         set: &'static str,
         index: u32,
+        parent: Option<Parent>,
         location: &ShardLocation,
         outdated: &OutdatedFlag,
     ) -> Result<RunningShard, OpenError> {
@@ -320,7 +357,7 @@ impl Inner {
             closed: AtomicBool::new(false),
             outdated: outdated.clone(),
             history: crate::history::load(location, &self.options.clock)?,
-            parent: None,
+            parent,
         });
         let no_thread = |source| OpenError::Thread { place: core.location.clone(), source };
         let watch = database.map(|(database, schema)| database.watch(&core, schema));
@@ -364,6 +401,19 @@ impl Inner {
     }
 }
 
+/// The shards of an outdated set. Closing them waits for their threads and for checkpoints, which the clients of
+/// the new set should not.
+struct CloseInBackground(Option<Vec<OpenShard>>);
+
+impl Drop for CloseInBackground {
+    fn drop(&mut self) {
+        if let Some(shards) = self.0.take() {
+            // Without a thread they are closed here.
+            drop(thread::Builder::new().name("store-close".to_owned()).spawn(|| drop(shards)));
+        }
+    }
+}
+
 type ThreadBody = Box<dyn FnOnce() + Send>;
 
 /// The thread bodies for a PostgreSQL shard: the writer last.
@@ -398,6 +448,10 @@ impl std::fmt::Display for ShardLocation {
 /// The epoch of a file's shard, or the location it has moved to since it was opened.
 fn epoch_or_forward(path: &Path) -> Result<Result<Epoch, SchemaLocation>, PrepareError> {
     let connection = sqlite::connect(path, false)?;
+    connection.execute_batch("BEGIN")?;
+    if schema::is_retired(&connection) {
+        return Err(OpenError::Retired { place: path.display().to_string() }.into());
+    }
     match forward::moved_to(&connection)? {
         Some(schema_location) => Ok(Err(schema_location)),
         None => Ok(Ok(fence::shard_epoch(&connection)?)),
@@ -413,11 +467,7 @@ fn prepare(
 ) -> Result<Option<(SchemaLocation, i64)>, PrepareError> {
     let connection = sqlite::connect(path, true)?;
     if schema::inspect(&connection, path)? == FileKind::Empty {
-        let mode: String =
-            connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))?;
-        if mode != "wal" {
-            return Err(OpenError::NoWal { path: path.to_owned() }.into());
-        }
+        schema::enable_wal(&connection, path)?;
     }
     sqlite::configure(&connection)?;
     schema::migrate(&connection, path, identity, schema)
@@ -464,7 +514,7 @@ pub(crate) fn create_dir_durably(data: &Path) -> io::Result<()> {
     data.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
 }
 
-fn sync_dir(directory: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
@@ -472,7 +522,7 @@ fn sync_dir(directory: &Path) -> io::Result<()> {
 #[derive(Debug, Clone)]
 pub struct ShardSet {
     shards: Arc<[Shard]>,
-    placement: Arc<Shards>,
+    placement: Arc<Placement>,
 }
 
 #[expect(clippy::len_without_is_empty, reason = "a set has at least one shard")]

@@ -6,6 +6,9 @@
 //!
 //! Databases are identified by their contents, so renaming a host or promoting a standby needs no change to
 //! the map.
+//!
+//! After a split or a rebalance the shards themselves say which of them are current (`layout`). The map then
+//! guards against a database from before the cutover, which would not know.
 
 use std::time::Duration;
 
@@ -15,27 +18,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::OpenError;
 use crate::files::{Migration, Options};
+use crate::history;
+use crate::layout::control::set_meta_sql;
+use crate::layout::{Layout, Storage, Survey};
 use crate::limits;
 use crate::sql::postgres::{self, SchemaLocation, Server};
 use crate::sql::schema::{Identity, check_version};
 use crate::types::Epoch;
 
 /// Changes when an older build could misread a map.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
+/// The format while a set consists of the shards that it was created with.
+const FORMAT_UNSPLIT: u32 = 1;
 
 /// Shared storage for the shard maps of all sets. Takes a set's name, this process's update to its map, and a
 /// timeout, and returns the merged map. An error says why the storage is unavailable.
 pub type ShardMapStore =
     dyn Fn(&str, Option<&ShardMap>, Duration) -> Result<Option<ShardMap>, String> + Send + Sync;
 
-/// The location of each shard of a set, in index order. The shard count determines which keys each shard
-/// owns.
+/// The location of each shard of a set, in index order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardMap {
     format: u32,
     /// Chosen at random when the set is created.
     id: i64,
     shards: Vec<Entry>,
+    /// Absent before the first cutover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    resharded: Option<Resharded>,
+}
+
+/// Ordered by age.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Resharded {
+    /// Increases with each change of layout. The layout's own generation falls if a failover loses a cutover.
+    revision: u32,
+    generation: u32,
+    layout: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +69,7 @@ impl ShardMap {
     /// A map for a set whose shards have not been seen yet.
     pub(crate) fn new(id: i64, databases: impl Iterator<Item = String>) -> ShardMap {
         let shards = databases.map(|database| Entry { database, epoch: Epoch(0) });
-        ShardMap { format: FORMAT, id, shards: shards.collect() }
+        ShardMap { format: FORMAT_UNSPLIT, id, shards: shards.collect(), resharded: None }
     }
 
     /// A map for a set that is known to exist, so that shards of any other set are rejected.
@@ -60,10 +79,16 @@ impl ShardMap {
         map
     }
 
-    /// Merges `update` into this map, keeping each shard's entry with the higher epoch. Ignores the map of a
-    /// different set with the same name.
+    /// Merges `update` into this map, keeping each shard's entry with the higher epoch, or the later
+    /// layout. Ignores the map of a different set with the same name.
     pub fn merge(&mut self, update: &ShardMap) {
-        if self.id != update.id || self.shards.len() != update.shards.len() {
+        if self.id == update.id && self.resharded < update.resharded {
+            self.clone_from(update);
+        }
+        if self.id != update.id
+            || self.resharded != update.resharded
+            || self.shards.len() != update.shards.len()
+        {
             return;
         }
         for (known, new) in self.shards.iter_mut().zip(&update.shards) {
@@ -88,6 +113,15 @@ impl ShardMap {
     /// Whether all shards are, or will be, in one database.
     pub(crate) fn is_colocated(&self) -> bool {
         self.shards.windows(2).all(|pair| pair[0].database == pair[1].database)
+    }
+
+    /// The layout that its entries belong to; `None` if the map is damaged.
+    fn layout(&self) -> Option<Layout> {
+        let count =
+            u32::try_from(self.shards.len()).ok().filter(|count| (1..=limits::SHARDS_MAX).contains(count))?;
+        self.resharded
+            .as_ref()
+            .map_or(Some(Layout::original(count)), |resharded| Layout::parse(&resharded.layout))
     }
 
     /// The set id, stored in each shard when it is created.
@@ -137,9 +171,133 @@ impl Servers {
         spread: Spread,
         shards: u32,
         schema: &[Migration],
+    ) -> Result<(Layout, Vec<SchemaLocation>), OpenError> {
+        // Read the map first, so that the shards cannot be older unless they have lost commits.
+        let stored = (self.maps)(set, None, Duration::ZERO).ok().flatten();
+        if let Some(map) = &stored {
+            check_version(&format!("the shard map of {set}"), "format", map.format.into(), FORMAT)?;
+        }
+        let survey = Survey::settle(&Storage::Databases(&self.all), set, &options.clock)?;
+        if survey.layout().is_none() && stored.as_ref().is_none_or(|map| map.resharded.is_none()) {
+            let map = stored.map_or_else(|| self.derive_map(options, set, shards), Ok)?;
+            return Ok((
+                Layout::original(shards),
+                self.open_original(options, map, (set, spread), shards, schema)?,
+            ));
+        }
+        let Some(layout) = survey.layout_or_original() else {
+            let database =
+                stored.and_then(|map| Some(map.shards.first()?.database.clone())).unwrap_or_default();
+            return Err(OpenError::Missing { shard: format!("{set}_0"), database });
+        };
+        layout.check_count(set, shards)?;
+        let identity = Identity { set, index: 0, shards: layout.created, spread };
+        let locations = self.open_resharded(options, stored, (&survey, &layout), identity, schema)?;
+        Ok((layout, locations))
+    }
+
+    /// Opens the shards of a set that has had a cutover. Creates none.
+    fn open_resharded(
+        &self,
+        options: &Options,
+        stored: Option<ShardMap>,
+        (survey, layout): (&Survey, &Layout),
+        mut identity: Identity,
+        schema: &[Migration],
     ) -> Result<Vec<SchemaLocation>, OpenError> {
-        let mut map = self.load_map(options, set, shards)?;
-        check_version(&format!("the shard map of {set}"), "format", map.format.into(), FORMAT)?;
+        let (set, id, clock) = (identity.set, survey.set_id().unwrap_or(-1), &options.clock);
+        let known = stored.as_ref().and_then(|map| Some((map, map.layout()?)));
+        if let Some((map, _)) = known.as_ref().filter(|(map, _)| map.id != id) {
+            let place = survey.found[0].location.to_string();
+            return Err(OpenError::OtherSet { place, database: map.shards[0].database.clone() });
+        }
+        let (mut epochs, mut shards, mut locations) = (postgres::Epochs::default(), Vec::new(), Vec::new());
+        for entry in &layout.entries {
+            let recorded = known
+                .as_ref()
+                .and_then(|(map, known)| known.get(entry.id).and(map.shards.get(entry.id.index as usize)));
+            let name = entry.id.schema_name(set);
+            let shard = match (survey.all(entry.id), recorded) {
+                ([], Some(recorded)) => {
+                    return Err(OpenError::Missing { shard: name, database: recorded.database.clone() });
+                }
+                _ => survey.get(entry.id)?,
+            };
+            let location = SchemaLocation { server: self.all[shard.database].clone(), schema: name };
+            identity.index = entry.id.index;
+            shard.meta.check(&location.to_string(), &identity, schema)?;
+            // The full check takes several transactions, and clients are waiting.
+            if shard.has_moved()
+                || schema.last().is_some_and(|last| shard.meta.number("schema") < last.version.into())
+            {
+                postgres::open_moved(&location, clock, &identity, id, schema)?;
+            }
+            let epoch = epochs.get(&location, clock)?;
+            if let Some(recorded) = recorded.filter(|recorded| epoch < recorded.epoch)
+                && known.as_ref().is_some_and(|(_, known)| known.generation <= layout.generation)
+            {
+                return Err(OpenError::OldCopy {
+                    place: location.to_string(),
+                    found: epoch.0,
+                    known: recorded.epoch.0,
+                });
+            }
+            shards.push(Entry { database: location.server.to_string(), epoch });
+            locations.push(location);
+        }
+        if let Some((map, later)) = known.as_ref().filter(|(_, known)| known.generation > layout.generation) {
+            self.accept_lost_cutover(options, set, (map, later), (survey, layout))?;
+        }
+        let (text, previous) = (layout.to_string(), stored.and_then(|map| map.resharded));
+        let revision = previous.map_or(1, |previous| previous.revision + u32::from(previous.layout != text));
+        let format = if layout.is_original() { FORMAT_UNSPLIT } else { FORMAT };
+        let resharded = Some(Resharded { revision, generation: layout.generation, layout: text });
+        self.store_map(set, &ShardMap { format, id, shards, resharded }, &locations[0])?;
+        Ok(locations)
+    }
+
+    /// The map knows a cutover that no shard does. If the databases that it names are configured, a failover or a
+    /// restore has lost that cutover, and the shards from before it continue in a new history. Otherwise the
+    /// configuration leads to an old copy.
+    fn accept_lost_cutover(
+        &self,
+        options: &Options,
+        set: &str,
+        (map, later): (&ShardMap, &Layout),
+        (survey, layout): (&Survey, &Layout),
+    ) -> Result<(), OpenError> {
+        for (entry, Entry { database, .. }) in later.entries.iter().zip(&map.shards) {
+            if layout.get(entry.id).is_none()
+                && !self.all.iter().any(|server| server.to_string() == *database)
+            {
+                return Err(OpenError::Missing {
+                    shard: entry.id.schema_name(set),
+                    database: database.clone(),
+                });
+            }
+        }
+        tracing::warn!(set, "the database has lost the last cutover and the commits after it");
+        // Unique, and the same for every process that gets here.
+        let history = later.entries.iter().map(|entry| entry.switch).fold(1, i64::max).to_string();
+        for entry in layout.entries.iter().filter(|entry| later.get(entry.id).is_none()) {
+            survey
+                .get(entry.id)?
+                .location
+                .control(&options.clock, |shard| shard.run(&set_meta_sql(history::KEY, &history)))?;
+        }
+        Ok(())
+    }
+
+    /// Finds or creates the shards of a set that has had no cutover.
+    fn open_original(
+        &self,
+        options: &Options,
+        mut map: ShardMap,
+        (set, spread): (&'static str, Spread),
+        shards: u32,
+        schema: &[Migration],
+    ) -> Result<Vec<SchemaLocation>, OpenError> {
+        check_version(&format!("the shard map of {set}"), "format", map.format.into(), FORMAT_UNSPLIT)?;
         if map.shards.len() != shards as usize {
             let location = format!("{set}_0 in the shard map");
             return Err(OpenError::Shards { place: location, found: map.shards.len() as i64, asked: shards });
@@ -157,16 +315,22 @@ impl Servers {
             postgres::open_shard(&location, &options.clock, &identity, &mut map, schema)?;
             locations.push(location);
         }
-        match (self.maps)(set, Some(&map), Duration::ZERO) {
+        self.store_map(set, &map, &locations[0])?;
+        Ok(locations)
+    }
+
+    /// Publishes the map of a set whose first shard is at `first`.
+    fn store_map(&self, set: &str, map: &ShardMap, first: &SchemaLocation) -> Result<(), OpenError> {
+        match (self.maps)(set, Some(map), Duration::ZERO) {
             // The registry was unreachable on the first call, and has a different set.
-            Ok(Some(stored)) if !stored.is_same_set(&map) => Err(OpenError::OtherSet {
-                place: locations[0].to_string(),
+            Ok(Some(stored)) if !stored.is_same_set(map) => Err(OpenError::OtherSet {
+                place: first.to_string(),
                 database: stored.shards[0].database.clone(),
             }),
-            Ok(_) => Ok(locations),
+            Ok(_) => Ok(()),
             Err(reason) => {
                 tracing::warn!(set, reason, "cannot store the shard map; the next start will retry");
-                Ok(locations)
+                Ok(())
             }
         }
     }
@@ -176,11 +340,8 @@ impl Servers {
         self.all.iter().map(|server| postgres::shards(server, &options.clock, set)).collect()
     }
 
-    /// Loads the stored map, or derives one from the databases' contents.
-    fn load_map(&self, options: &Options, set: &str, shards: u32) -> Result<ShardMap, OpenError> {
-        if let Ok(Some(map)) = (self.maps)(set, None, Duration::ZERO) {
-            return Ok(map);
-        }
+    /// Derives a map from the databases' contents, or waits for the registry if they are ambiguous.
+    fn derive_map(&self, options: &Options, set: &str, shards: u32) -> Result<ShardMap, OpenError> {
         // 53 bits, which every JSON parser reads exactly.
         let id = (Rng::new(options.seed).next_u64() >> 11).cast_signed();
         let found = &self.list_shards(options, set)?;
@@ -255,7 +416,7 @@ mod tests {
     fn map(id: i64, shards: &[(&str, u64)]) -> ShardMap {
         let entry =
             |&(database, epoch): &(&str, u64)| Entry { database: database.to_owned(), epoch: Epoch(epoch) };
-        ShardMap { format: FORMAT, id, shards: shards.iter().map(entry).collect() }
+        ShardMap { format: FORMAT, id, shards: shards.iter().map(entry).collect(), resharded: None }
     }
 
     #[test]
@@ -263,6 +424,16 @@ mod tests {
         let mut known = map(1, &[("a", 3), ("b", 1), ("b", 0)]);
         known.merge(&map(1, &[("b", 2), ("c", 2), ("c", 1)]));
         assert_eq!(known, map(1, &[("a", 3), ("c", 2), ("c", 1)]));
+    }
+
+    #[test]
+    fn merge_keeps_later_layout_in_either_order() {
+        let resharded = Some(Resharded { revision: 1, generation: 1, layout: String::new() });
+        let (old, new) = (map(1, &[("a", 9)]), ShardMap { resharded, ..map(1, &[("b", 1)]) });
+        for (mut known, update) in [(old.clone(), &new), (new.clone(), &old)] {
+            known.merge(update);
+            assert_eq!(known, new);
+        }
     }
 
     #[test]

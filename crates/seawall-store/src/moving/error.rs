@@ -141,6 +141,43 @@ pub enum MoveError {
         /// The shard.
         shard: String,
     },
+    /// None of the shard sets exists at the location.
+    #[error("{place} has no such shards; pass the --data and --config that `seawall up` was given")]
+    NoShards {
+        /// The data directory or the first database.
+        place: String,
+    },
+    /// The request cannot be carried out on this shard set.
+    #[error("{0}")]
+    Unsupported(String),
+    /// An earlier operation on the shard set must end first.
+    #[error(
+        "an earlier `seawall store {command}` of {set} is not final; run it with --complete, --rollback or \
+         --cancel first"
+    )]
+    Pending {
+        /// The shard set.
+        set: String,
+        /// The operation's command.
+        command: String,
+    },
+    /// Completion was requested before the cutover.
+    #[error(
+        "{set} has copies that were not switched to; run the command without --complete first, or with --cancel"
+    )]
+    NotSwitched {
+        /// The shard set.
+        set: String,
+    },
+    /// Cancellation was requested after the cutover.
+    #[error("{set} has already switched; undo that with --rollback, or make it final with --complete")]
+    Switched {
+        /// The shard set.
+        set: String,
+    },
+    /// There is no cutover to roll back.
+    #[error("nothing to roll back: there was no cutover, or it was completed")]
+    NothingToUndo,
     /// The progress callback stopped the move.
     #[error("move interrupted; repeat the command to resume it")]
     Stopped,

@@ -18,8 +18,8 @@ use crate::value::{Row, Rows, Value};
 use crate::writer::lock_backoff;
 
 /// Metadata keys: the URL that the shard is moving to, and its schema version when the move began.
-const MOVING_TO: &str = "moving_to";
-const MOVING_SCHEMA: &str = "moving_schema";
+pub(super) const MOVING_TO: &str = "moving_to";
+pub(super) const MOVING_SCHEMA: &str = "moving_schema";
 
 pub(super) struct SqliteSource {
     pub(super) connection: Connection,
@@ -47,17 +47,8 @@ impl SqliteSource {
     /// it, and could wake up and overwrite the next move's rows with old ones. Locks a separate file, because
     /// closing a descriptor of the database would release SQLite's locks.
     pub(super) fn open_exclusive(path: &Path, seed: u64) -> Result<SqliteSource, MoveError> {
-        let lock_path = path.with_extension("move-lock");
-        let lock_file = fs::File::create(&lock_path)
-            .map_err(TryLockError::Error)
-            .and_then(|lock_file| lock_file.try_lock().map(|()| lock_file));
-        match lock_file {
-            Ok(lock_file) => Ok(SqliteSource { _lock: Some(lock_file), ..SqliteSource::open(path, seed)? }),
-            Err(TryLockError::WouldBlock) => Err(MoveError::Another { shard: path.display().to_string() }),
-            Err(TryLockError::Error(error)) => {
-                Err(MoveError::Place { to: lock_path.display().to_string(), why: error.to_string() })
-            }
-        }
+        let lock = lock(&path.with_extension("move-lock"), &path.display().to_string())?;
+        Ok(SqliteSource { _lock: Some(lock), ..SqliteSource::open(path, seed)? })
     }
 
     /// Whether all changes have been captured since a move to `to` began, so that its copy can be resumed.
@@ -211,9 +202,28 @@ impl Source for SqliteSource {
         Ok(address.iter().try_for_each(|(name, value)| set_meta(&self.connection, name, value))?)
     }
 
+    fn execute(&self, sql: &str) -> Result<(), MoveError> {
+        Ok(self.connection.execute_batch(sql)?)
+    }
+
     fn stop_capture(&mut self) -> Result<(), MoveError> {
         self.transaction(SqliteSource::drop_capture)
     }
+}
+
+/// Excludes other commands from a set's files, until the result is dropped.
+pub(super) fn lock_set(data: &Path, set: &str) -> Result<fs::File, MoveError> {
+    lock(&data.join(format!("{set}.move-lock")), set)
+}
+
+fn lock(path: &Path, shard: &str) -> Result<fs::File, MoveError> {
+    let file = fs::File::create(path).map_err(TryLockError::Error);
+    file.and_then(|file| file.try_lock().map(|()| file)).map_err(|error| match error {
+        TryLockError::WouldBlock => MoveError::Another { shard: shard.to_owned() },
+        TryLockError::Error(error) => {
+            MoveError::Place { to: path.display().to_string(), why: error.to_string() }
+        }
+    })
 }
 
 /// The tables to move.

@@ -22,10 +22,13 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use seawall_policy::Clock;
 
-use super::file;
+use super::source::{Source, SwitchoverState};
 use super::table::Table;
+use super::transfer::{Cutover, LastChanges, Target};
+use super::{MoveError, file};
 use crate::error::OpenError;
 use crate::files::retry_while_locked;
+use crate::layout::ShardId;
 use crate::shard::Core;
 use crate::sql::postgres::{self, SchemaLocation, Server};
 use crate::sql::schema::{PrepareError, ShardMeta, read_meta, transaction};
@@ -40,6 +43,23 @@ pub(crate) const SWITCH: &str = "switch";
 /// Name prefix of deactivated tables.
 pub(super) const INACTIVE_PREFIX: &str = "moved_";
 
+/// A move's cutover, which leaves these metadata entries as the forwarding address.
+pub(super) struct Address<'a>(pub(super) &'a [(&'a str, String)]);
+
+impl<S: Source, T: Target> Cutover<S, T> for Address<'_> {
+    fn commit(
+        &mut self,
+        source: &S,
+        target: &mut T,
+        last: LastChanges<'_>,
+    ) -> Result<Option<SwitchoverState>, MoveError> {
+        let state = last.state(source)?;
+        last.apply(target, Some(&state))?;
+        source.deactivate(&[self.0, &[(SWITCH, state.switch.to_string())]].concat())?;
+        Ok(Some(state))
+    }
+}
+
 /// The location that a SQLite file's shard has moved to, or `None` if it is still in the SQLite file.
 pub(crate) fn moved_to(connection: &Connection) -> Result<Option<SchemaLocation>, PrepareError> {
     // Runs before every group commit, so check one key first and read the rest only after a move.
@@ -50,7 +70,7 @@ pub(crate) fn moved_to(connection: &Connection) -> Result<Option<SchemaLocation>
 /// Like [`moved_to`], from metadata that is already loaded.
 pub(crate) fn from_meta(meta: &ShardMeta) -> Result<Option<SchemaLocation>, OpenError> {
     let Some(url) = meta.0.get(URL) else { return Ok(None) };
-    let schema = format!("{}_{}", meta.0.get("set").map_or("", String::as_str), meta.number("shard"));
+    let schema = ShardId::of(meta).schema_name(meta.0.get("set").map_or("", String::as_str));
     match server(url, meta.0.get(PASSWORD_FILE).map(Path::new)) {
         Ok(server) => Ok(Some(SchemaLocation { server, schema })),
         Err(reason) => Err(OpenError::Moved { shard: schema, to: url.clone(), why: reason }),

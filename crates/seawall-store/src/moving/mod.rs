@@ -24,10 +24,13 @@
 //! The copy cannot be opened as a shard until it is complete, and the schemas of all shards are created
 //! before the first one moves. A process that is pointed at the new database too early therefore fails to
 //! start instead of creating empty shards.
+//!
+//! [`Reshard`] uses the same transfer to split shards and to move them between databases.
 
 mod error;
 mod file;
 pub(crate) mod forward;
+mod reshard;
 mod rollback;
 mod shard;
 pub(crate) mod source;
@@ -53,7 +56,11 @@ use crate::sql::postgres::{self, BulkConnection};
 use crate::sql::schema::ShardMeta;
 
 pub use error::MoveError;
+pub use reshard::{Plan, Reshard, ShardInfo, ShardState, Step};
 pub use verify::{TableChecksum, VerifyReport, verify};
+
+/// Metadata key of a retired shard: its successors' change logs do not say what it lacks.
+pub(crate) const STALE: &str = "stale";
 
 /// A move of all shards of the given shard sets in a data directory. All methods block, and must not be
 /// called from async code.
@@ -154,9 +161,13 @@ impl Move {
         for shard in shards.iter().filter(|shard| !shard.has_moved) {
             shard.transfer()?;
         }
+        shards.iter().filter(|shard| !shard.has_moved).try_for_each(MovingShard::create_tombstone)?;
         let move_one = |shard: &MovingShard<'_>| match shard.has_moved {
             true => Ok(shard.unchanged_report()),
-            false => shard.transfer()?.run(address, on_progress),
+            false => match address {
+                Some(address) => shard.transfer()?.run(Some(&mut forward::Address(address)), on_progress),
+                None => shard.transfer()?.run(None, on_progress),
+            },
         };
         shards.iter().map(move_one).collect()
     }
@@ -204,7 +215,7 @@ impl Move {
         let dir = std::path::absolute(&self.from).unwrap_or_else(|_| self.from.clone());
         let address = [(forward::URL, format!("sqlite://{}", dir.display()))];
         let move_back = |shard: &MovingShard<'_>| match shard.has_moved {
-            true => shard.rollback_transfer()?.run(Some(&address), &mut on_progress),
+            true => shard.rollback_transfer()?.run(Some(&mut forward::Address(&address)), &mut on_progress),
             false => Ok(shard.unchanged_report()),
         };
         shards.iter().map(move_back).collect()
@@ -243,9 +254,12 @@ impl Move {
         }
         // Drop the copies last, so that a permanently lost database does not stop a SQLite file from moving
         // elsewhere.
-        copies
-            .iter()
-            .try_for_each(|(shard, _lock)| Ok(postgres::drop_copy(&shard.location, &self.clock, shard.id)?))
+        for (shard, _lock) in &copies {
+            for location in [&shard.location].into_iter().chain(&shard.tombstone()) {
+                postgres::drop_copy(location, &self.clock, shard.id)?;
+            }
+        }
+        Ok(())
     }
 
     /// Lists the shards, after finishing any interrupted switchover.
@@ -266,6 +280,11 @@ fn ensure_moved(shards: &[MovingShard<'_>]) -> Result<(), MoveError> {
 fn ensure_not_completed(shards: &[MovingShard<'_>]) -> Result<(), MoveError> {
     let completed = shards.iter().find(|shard| shard.is_completed);
     completed.map_or(Ok(()), |shard| Err(MoveError::Completed { shard: shard.name.clone() }))
+}
+
+/// The migrations up to version `schema`.
+fn migrations_up_to(migrations: &'static [Migration], schema: i64) -> &'static [Migration] {
+    &migrations[..migrations.partition_point(|m| i64::from(m.version) <= schema)]
 }
 
 /// The key distribution recorded in a shard's metadata.

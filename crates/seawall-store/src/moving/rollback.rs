@@ -1,4 +1,5 @@
-//! The rollback target: the SQLite file that a shard has left, whose rows remain in deactivated tables.
+//! A SQLite file as a target: the one that a shard has left, whose rows remain in deactivated tables, or a half of
+//! a split.
 
 use std::borrow::Cow;
 
@@ -11,6 +12,7 @@ use super::source::{ChangeBatch, Source, SwitchoverState};
 use super::table::{Table, normalize};
 use super::transfer::Target;
 use crate::files::Migration;
+use crate::layout::control::Control;
 use crate::limits;
 use crate::sql::dialect;
 use crate::sql::schema::{TABLES, set_meta};
@@ -66,12 +68,25 @@ impl SqliteTarget {
 }
 
 impl Target for SqliteTarget {
+    /// Otherwise the commit of the last changes might have to do the checkpoint.
+    fn analyze(&mut self) -> Result<(), MoveError> {
+        self.0.execute("PRAGMA wal_checkpoint(PASSIVE)")
+    }
+
     fn convert<'r>(&self, _: usize, rows: &'r [Row]) -> Cow<'r, [Row]> {
         rows.iter().map(normalize).collect()
     }
 
     fn last_key(&mut self, table: usize) -> Result<Option<Row>, MoveError> {
         self.0.last_key(table)
+    }
+
+    fn delete_after(&mut self, table: usize, key: Option<&Row>) -> Result<(), MoveError> {
+        self.0.transaction(|file| {
+            let (text, args) =
+                (file.tables[table].delete_after(key.is_some()), key.map_or(&[][..], Row::values));
+            Ok(file.connection.execute(&text, params_from_iter(args)).map(drop)?)
+        })
     }
 
     fn add(&mut self, table: usize, rows: &[Row]) -> Result<(), MoveError> {
@@ -81,7 +96,7 @@ impl Target for SqliteTarget {
     fn apply_changes(
         &mut self,
         changes: &[(usize, ChangeBatch)],
-        state: Option<SwitchoverState>,
+        state: Option<&SwitchoverState>,
     ) -> Result<Option<String>, MoveError> {
         self.0.transaction(|file| {
             for (table, changed) in changes {
@@ -107,8 +122,14 @@ impl Target for SqliteTarget {
         Ok(self.0.rows(&text, &args, usize::MAX, usize::MAX)?.rows)
     }
 
-    fn finish(&mut self, switch: i64) -> Result<(), MoveError> {
-        Ok(forward::reactivate(&self.0.path, switch)?)
+    fn finish(&mut self, state: &SwitchoverState) -> Result<(), MoveError> {
+        let Some(activation) = &state.activation else {
+            return Ok(forward::reactivate(&self.0.path, state.switch)?);
+        };
+        // A process that opens the set may have been faster.
+        self.0.transaction(
+            |file| if (&file.connection).is_active()? { Ok(()) } else { file.execute(activation) },
+        )
     }
 }
 

@@ -9,12 +9,13 @@ use seawall_policy::Rng;
 use super::file::SqliteSource;
 use super::rollback::{COMPLETED, SqliteTarget};
 use super::source::Source;
-use super::transfer::Transfer;
-use super::{Move, MoveError, MoveReport, forward, spread};
+use super::transfer::{Context, Transfer};
+use super::{Move, MoveError, MoveReport, forward, migrations_up_to, reshard, spread};
 use crate::error::OpenError;
-use crate::files::Migration;
+use crate::files::{Migration, ShardLocation};
+use crate::layout::{CLEARED, GENERATION, LAYOUT, RETIRED, ShardId, Storage, Survey};
 use crate::sql::postgres::{self, BulkConnection, PostgresSource, PostgresTarget, SchemaLocation};
-use crate::sql::schema::{Identity, ShardMeta};
+use crate::sql::schema::{FORMAT, Identity, ShardMeta};
 
 pub(super) struct MovingShard<'m> {
     pub(super) job: &'m Move,
@@ -23,6 +24,9 @@ pub(super) struct MovingShard<'m> {
     pub(super) location: SchemaLocation,
     pub(super) identity: Identity,
     pub(super) id: i64,
+    /// The generation of its name, and the set's layout if it has had a cutover.
+    generation: u32,
+    layout: Option<String>,
     migrations: &'static [Migration],
     pub(super) has_moved: bool,
     pub(super) is_completed: bool,
@@ -40,34 +44,42 @@ impl Move {
         let server = server.map_err(|reason| MoveError::Place { to: redact(&self.to), why: reason })?;
         let mut shards = Vec::new();
         for (set, migrations) in &self.sets {
-            let path = |index: u32| self.from.join(format!("{set}-{index}.db"));
-            if !path(0).exists() {
-                continue;
+            let survey = Survey::settle(&Storage::Directory(&self.from), set, &self.clock)?;
+            let path = |id: ShardId| self.from.join(id.file_name(set));
+            let Some(first) = survey.found.first() else { continue };
+            let Some(layout) = survey.layout_or_original() else {
+                // Fails with the reason if the file is unreadable.
+                SqliteSource::open(&path(first.id), self.seed)?;
+                return Err(OpenError::Layout { place: first.location.to_string() }.into());
+            };
+            if let Some(command) = reshard::unfinished_command(&survey, &layout, set) {
+                return Err(MoveError::Pending { set: (*set).to_owned(), command: command.to_owned() });
             }
-            let first = SqliteSource::open(&path(0), self.seed)?.meta()?;
-            let count = u32::try_from(first.number("shards")).unwrap_or(0);
-            let metas = (0..count).map(|index| SqliteSource::open(&path(index), self.seed)?.meta());
+            let metas =
+                layout.entries.iter().map(|entry| SqliteSource::open(&path(entry.id), self.seed)?.meta());
             let metas = metas.collect::<Result<Vec<ShardMeta>, MoveError>>()?;
             // 53 bits, which every JSON parser reads exactly. If any shard already has an id, all use that
             // one.
             let new_id = (Rng::new(self.seed).next_u64() >> 11).cast_signed();
-            let id = metas.iter().map(|meta| meta.number("id")).find(|id| *id >= 0).unwrap_or(new_id);
-            for (index, meta) in (0..count).zip(&metas) {
-                let spread = spread(meta);
-                let identity = Identity { set, index, shards: count, spread };
-                meta.check(&path(index).display().to_string(), &identity, migrations)?;
+            let id = survey.set_id().unwrap_or(new_id);
+            for (shard_id, meta) in layout.entries.iter().map(|entry| entry.id).zip(&metas) {
+                let (index, spread) = (shard_id.index, spread(meta));
+                let identity = Identity { set, index, shards: layout.created, spread };
+                meta.check(&path(shard_id).display().to_string(), &identity, migrations)?;
                 let moved_to = meta.0.get(forward::URL);
                 if let Some(to) = moved_to.filter(|to| **to != self.to) {
-                    let shard = path(index).display().to_string();
+                    let shard = path(shard_id).display().to_string();
                     return Err(MoveError::Elsewhere { shard, to: to.clone() });
                 }
                 shards.push(MovingShard {
                     job: self,
                     name: format!("{set}-{index}"),
-                    path: path(index),
-                    location: SchemaLocation { server: server.clone(), schema: format!("{set}_{index}") },
+                    path: path(shard_id),
+                    location: SchemaLocation { server: server.clone(), schema: shard_id.schema_name(set) },
                     identity,
                     id,
+                    generation: shard_id.generation,
+                    layout: survey.layout().map(ToString::to_string),
                     migrations,
                     has_moved: moved_to.is_some(),
                     is_completed: meta.0.contains_key(COMPLETED),
@@ -93,7 +105,7 @@ impl MovingShard<'_> {
     }
 
     /// Prepares the transfer from the SQLite file to the server.
-    pub(super) fn transfer(&self) -> Result<Transfer<'_, SqliteSource, PostgresTarget>, MoveError> {
+    pub(super) fn transfer(&self) -> Result<Transfer<SqliteSource, PostgresTarget>, MoveError> {
         // Connect first, so that a wrong address leaves no trace.
         let (connection, mut file) = self.lock_both()?;
         let schema = file.meta()?.number("schema");
@@ -102,17 +114,19 @@ impl MovingShard<'_> {
             postgres::drop_copy(&self.location, &self.job.clock, self.id)?;
             file.start_capture(&self.job.to, self.id, schema)?;
         }
-        let migrations = self.migrations_up_to(schema);
-        let target = PostgresTarget::open(connection, &self.identity, self.id, migrations, &file.tables);
+        let migrations = migrations_up_to(self.migrations, schema);
+        let meta = self.layout_meta(self.generation);
+        let target =
+            PostgresTarget::open(connection, &self.identity, self.id, &meta, migrations, &file.tables);
         if matches!(target, Err(OpenError::Occupied { .. })) {
             // This target is unusable, so leave the SQLite file free to move elsewhere.
             file.stop_capture()?;
         }
-        Transfer::new(self, file, target?, schema)
+        Transfer::new(self.context(), file, target?, schema)
     }
 
     /// Prepares the transfer from the server back to the SQLite file.
-    pub(super) fn rollback_transfer(&self) -> Result<Transfer<'_, PostgresSource, SqliteTarget>, MoveError> {
+    pub(super) fn rollback_transfer(&self) -> Result<Transfer<PostgresSource, SqliteTarget>, MoveError> {
         let (mut source, mut target) = self.open_rollback_sides()?;
         let meta = source.meta()?;
         meta.check(&self.location.to_string(), &self.identity, self.migrations)?;
@@ -120,10 +134,10 @@ impl MovingShard<'_> {
         if schema != target.0.meta()?.number("schema") || !source.is_capturing()? {
             // In this order, so that an interruption never leaves a partial change log that looks complete.
             source.stop_capture()?;
-            target.recreate_tables(self.migrations_up_to(schema))?;
+            target.recreate_tables(migrations_up_to(self.migrations, schema))?;
             source.start_capture(target.tables())?;
         }
-        Transfer::new(self, source, target, schema)
+        Transfer::new(self.context(), source, target, schema)
     }
 
     /// Makes the move final.
@@ -162,8 +176,37 @@ impl MovingShard<'_> {
         Ok((connection, file))
     }
 
-    /// The migrations up to version `schema`.
-    fn migrations_up_to(&self, schema: i64) -> &'static [Migration] {
-        &self.migrations[..self.migrations.partition_point(|m| i64::from(m.version) <= schema)]
+    fn context(&self) -> Context {
+        Context { name: self.name.clone(), clock: self.job.clock.clone(), failpoints: self.job.plants }
+    }
+
+    /// The metadata that a schema of a resharded set needs.
+    fn layout_meta(&self, generation: u32) -> Vec<(&'static str, String)> {
+        let mut meta: Vec<_> = self.layout.iter().map(|layout| (LAYOUT, layout.clone())).collect();
+        if generation > 0 {
+            meta.extend([(GENERATION, generation.to_string()), ("format", FORMAT.to_string())]);
+        }
+        meta
+    }
+
+    /// The schema of the shard that had this index at creation, if this one has replaced it.
+    pub(super) fn tombstone(&self) -> Option<SchemaLocation> {
+        let Identity { set, index, shards, .. } = self.identity;
+        let schema = ShardId { index, generation: 0 }.schema_name(set);
+        (self.generation > 0 && index < shards).then(|| SchemaLocation { schema, ..self.location.clone() })
+    }
+
+    /// Creates that schema as a retired shard, or an older build would create it as an empty one.
+    pub(super) fn create_tombstone(&self) -> Result<(), MoveError> {
+        let Some(location) = self.tombstone() else { return Ok(()) };
+        let own = [("id", self.id.to_string()), (RETIRED, CLEARED.to_owned())];
+        let entries = self.identity.initial_meta().into_iter().chain(own).chain(self.layout_meta(0));
+        let meta = ShardMeta(entries.map(|(name, value)| (name.to_owned(), value)).collect());
+        postgres::drop_copy(&location, &self.job.clock, self.id)?;
+        let location = ShardLocation::Schema(location);
+        Ok(location.rebuild(&self.job.clock, &meta, &[], |found| match found.tables()?.is_empty() {
+            true => Ok(()),
+            false => Err(OpenError::Occupied { place: location.to_string() }.into()),
+        })?)
     }
 }

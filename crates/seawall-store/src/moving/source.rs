@@ -6,6 +6,8 @@
 
 use super::table::Table;
 use super::{MoveError, forward};
+use crate::history::KEY as HISTORY;
+use crate::layout::control::upsert_sql;
 use crate::limits;
 use crate::sql::schema::ShardMeta;
 use crate::sql::statements;
@@ -36,24 +38,26 @@ pub(crate) struct ChangeBatch {
     pub(crate) rows: Rows,
 }
 
-/// What is transferred last: the `sw_shard` row and the switchover number.
-#[derive(Debug, Clone, Copy)]
+/// What is transferred last: the `sw_shard` row, the history and the switchover number.
+#[derive(Debug, Clone)]
 pub(crate) struct SwitchoverState {
     pub(crate) epoch: i64,
     pub(crate) seq: i64,
     pub(crate) trimmed: i64,
     pub(crate) switch: i64,
+    pub(crate) history: Option<String>,
+    /// SQL that activates the target of a resharding. A move's targets have their own.
+    pub(crate) activation: Option<String>,
 }
 
 impl SwitchoverState {
     /// SQL that stores it on the still inactive target, whose metadata table is `meta`.
-    pub(crate) fn to_sql(self, meta: &str) -> String {
-        let SwitchoverState { epoch, seq, trimmed, switch } = self;
-        format!(
-            "UPDATE moved_sw_shard SET epoch = {epoch}, seq = {seq}, trimmed = {trimmed};
-             INSERT INTO {meta} VALUES ('{}', '{switch}') ON CONFLICT (name) DO UPDATE SET value = excluded.value",
-            forward::SWITCH
-        )
+    pub(crate) fn to_sql(&self, meta: &str) -> String {
+        let SwitchoverState { epoch, seq, trimmed, switch, history, .. } = self;
+        let mut sql = format!("UPDATE moved_sw_shard SET epoch = {epoch}, seq = {seq}, trimmed = {trimmed};");
+        sql.push_str(&upsert_sql(meta, forward::SWITCH, &switch.to_string()));
+        sql.extend(history.iter().map(|history| upsert_sql(meta, HISTORY, history)));
+        sql
     }
 }
 
@@ -85,6 +89,9 @@ pub(crate) trait Source {
     /// Deactivates the shard and records its forwarding address, effective on commit. The rows stay.
     fn deactivate(&self, address: &[(&str, String)]) -> Result<(), MoveError>;
 
+    /// Runs statements without arguments.
+    fn execute(&self, sql: &str) -> Result<(), MoveError>;
+
     fn stop_capture(&mut self) -> Result<(), MoveError>;
 
     /// [`Source::trim_log`] in its own transaction.
@@ -98,7 +105,9 @@ pub(crate) trait Source {
 
     fn switchover_state(&self) -> Result<SwitchoverState, MoveError> {
         let [epoch, seq, trimmed] = self.query_ints("SELECT epoch, seq, trimmed FROM sw_shard")?;
-        Ok(SwitchoverState { epoch, seq, trimmed, switch: self.meta()?.number(forward::SWITCH).max(0) + 1 })
+        let mut meta = self.meta()?;
+        let (switch, history) = (meta.number(forward::SWITCH).max(0) + 1, meta.0.remove(HISTORY));
+        Ok(SwitchoverState { epoch, seq, trimmed, switch, history, activation: None })
     }
 
     /// Runs a query that returns one row of integers.

@@ -4,7 +4,11 @@ use std::collections::HashMap;
 
 use rusqlite::Connection;
 
-use crate::sql::codec;
+use super::MoveError;
+use crate::error::OpenError;
+use crate::files::Migration;
+use crate::sql::schema::TABLES;
+use crate::sql::{codec, dialect};
 use crate::value::{Row, Value};
 
 #[derive(Debug, Clone)]
@@ -13,6 +17,8 @@ pub(crate) struct Table {
     pub(crate) columns: Vec<String>,
     /// Indexes of the primary key columns, in key order.
     pub(crate) key: Vec<usize>,
+    /// Limits range queries to these hashes, where they have no bound of their own.
+    pub(crate) range: Option<(i64, i64)>,
 }
 
 impl Table {
@@ -35,9 +41,30 @@ impl Table {
             if key.is_empty() {
                 return Ok(Err(name));
             }
-            tables.push(Table { name, columns: columns.into_iter().map(|(name, _)| name).collect(), key });
+            let columns = columns.into_iter().map(|(name, _)| name).collect();
+            tables.push(Table { name, columns, key, range: None });
         }
         Ok(Ok(tables))
+    }
+
+    /// The tables that `migrations` create, and the internal ones that [`Table::all`] includes.
+    pub(crate) fn of(migrations: &[Migration]) -> Result<Vec<Table>, MoveError> {
+        let connection = Connection::open_in_memory()?;
+        for sql in [TABLES].into_iter().chain(migrations.iter().map(|migration| migration.sql)) {
+            connection.execute_batch(&dialect::sqlite(sql))?;
+        }
+        Ok(Table::all(&connection)?
+            .map_err(|table| OpenError::NoKey { place: "the set".to_owned(), table })?)
+    }
+
+    /// The index of the column `hk`.
+    pub(crate) fn hk(&self) -> Option<usize> {
+        self.columns.iter().position(|column| column == "hk")
+    }
+
+    /// Whether key order is hash order, so that a hash range is a key range.
+    pub(crate) fn is_keyed_by_hash(&self) -> bool {
+        self.hk() == Some(self.key[0])
     }
 
     pub(crate) fn key_of(&self, row: &Row) -> Row {
@@ -101,6 +128,8 @@ impl Table {
         let after = is_after.then(|| format!("({keys}) > ({})", self.placeholders(1)));
         let second = if is_after { self.key.len() + 1 } else { 1 };
         let up_to = is_up_to.then(|| format!("({keys}) <= ({})", self.placeholders(second)));
+        let after = after.or(self.range.map(|(first, _)| format!("hk >= {first}")));
+        let up_to = up_to.or(self.range.map(|(_, last)| format!("hk <= {last}")));
         let bounds: Vec<String> = after.into_iter().chain(up_to).collect();
         if bounds.is_empty() { String::new() } else { format!("WHERE {}", bounds.join(" AND ")) }
     }
@@ -108,7 +137,13 @@ impl Table {
     /// A query for the greatest key.
     pub(crate) fn select_last_key(&self) -> String {
         let backwards = list(&self.key, |at| format!("\"{}\" DESC", self.columns[*at]));
-        format!("SELECT {} FROM \"{}\" ORDER BY {backwards} LIMIT 1", self.keys(""), self.name)
+        let (keys, bounds) = (self.keys(""), self.bounds(false, false));
+        format!("SELECT {keys} FROM \"{}\" {bounds} ORDER BY {backwards} LIMIT 1", self.name)
+    }
+
+    /// A statement that deletes all rows, or those after the key in its arguments.
+    pub(crate) fn delete_after(&self, is_after: bool) -> String {
+        format!("DELETE FROM \"{}\" {}", self.name, self.bounds(is_after, false))
     }
 }
 

@@ -1,18 +1,20 @@
 //! The engine-independent transfer of one shard: copy, compare, switch over.
+//!
+//! A move, a split and their rollbacks differ only in their [`Target`] and their [`Cutover`].
 
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use seawall_policy::Mono;
+use seawall_policy::{Clock, Mono};
 
-use super::shard::MovingShard;
 use super::source::{ChangeBatch, CopyProgress, Source, SwitchoverState};
 use super::table::row_bytes;
 use super::throttle::Throttle;
-use super::{MoveError, MoveReport, OnProgress, Phase, Progress, forward};
+use super::{MoveError, MoveFailpoints, MoveReport, OnProgress, Phase, Progress};
 use crate::limits;
 use crate::value::{Row, Rows};
 
@@ -22,7 +24,7 @@ pub(crate) trait Target {
     /// Sets the deadline for later calls that wait on a server.
     fn set_deadline(&mut self, _deadline: Mono) {}
 
-    /// Updates planner statistics before clients depend on them, if the engine uses any.
+    /// Does what would otherwise slow down the switchover or the first clients, such as updating statistics.
     fn analyze(&mut self) -> Result<(), MoveError> {
         Ok(())
     }
@@ -33,6 +35,9 @@ pub(crate) trait Target {
     /// The greatest key present. Rows arrive in key order, so it shows how far an earlier attempt got.
     fn last_key(&mut self, table: usize) -> Result<Option<Row>, MoveError>;
 
+    /// Deletes the rows after `key`, or all.
+    fn delete_after(&mut self, table: usize, key: Option<&Row>) -> Result<(), MoveError>;
+
     /// Adds the next rows of a table.
     fn add(&mut self, table: usize, rows: &[Row]) -> Result<(), MoveError>;
 
@@ -41,7 +46,7 @@ pub(crate) trait Target {
     fn apply_changes(
         &mut self,
         changes: &[(usize, ChangeBatch)],
-        state: Option<SwitchoverState>,
+        state: Option<&SwitchoverState>,
     ) -> Result<Option<String>, MoveError>;
 
     /// The rows with keys in `(after, up_to]`.
@@ -52,13 +57,74 @@ pub(crate) trait Target {
         up_to: Option<&Row>,
     ) -> Result<Rows, MoveError>;
 
-    /// Activates the shard here, after the source was deactivated in switchover `switch`.
-    fn finish(&mut self, switch: i64) -> Result<(), MoveError>;
+    /// Activates the shard here, after the source was deactivated in the switchover of `state`.
+    fn finish(&mut self, state: &SwitchoverState) -> Result<(), MoveError>;
+}
+
+/// The step that hands a shard over.
+pub(super) trait Cutover<S, T> {
+    /// Runs once before the first attempt.
+    fn prepare(&mut self) -> Result<(), MoveError> {
+        Ok(())
+    }
+
+    /// Runs before each attempt.
+    fn catch_up(&mut self) -> Result<(), MoveError> {
+        Ok(())
+    }
+
+    /// Applies the last changes and deactivates the source, in the transaction that blocks its writers. Returns
+    /// `None` to let them continue and try again, but must apply the changes even then.
+    fn commit(
+        &mut self,
+        source: &S,
+        target: &mut T,
+        last: LastChanges<'_>,
+    ) -> Result<Option<SwitchoverState>, MoveError>;
+}
+
+/// All changes that the target lacks, read with writers blocked.
+pub(super) struct LastChanges<'t> {
+    shard: &'t Context,
+    pub(super) changes: Vec<(usize, ChangeBatch)>,
+    /// When writers were blocked.
+    started: Mono,
+}
+
+impl LastChanges<'_> {
+    /// The source's final state.
+    pub(super) fn state(&self, source: &impl Source) -> Result<SwitchoverState, MoveError> {
+        let mut state = source.switchover_state()?;
+        // A failed attempt leaves its number on the target and in its backups, so the next attempt needs a
+        // different one.
+        state.switch = state.switch.max(self.shard.clock.wall().0);
+        Ok(state)
+    }
+
+    pub(super) fn apply(
+        &self,
+        target: &mut impl Target,
+        state: Option<&SwitchoverState>,
+    ) -> Result<(), MoveError> {
+        let applied = target.apply_changes(&self.changes, state);
+        if applied.is_err() && self.shard.clock.now() >= self.started + limits::SWITCH_TIME_MAX {
+            return Err(MoveError::Slow { shard: self.shard.name.clone() });
+        }
+        self.shard.ensure_equal(applied?)
+    }
+}
+
+/// What a transfer needs to know about its shard and its job.
+#[derive(Clone)]
+pub(super) struct Context {
+    pub(super) name: String,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) failpoints: MoveFailpoints,
 }
 
 /// A shard transfer in progress.
-pub(super) struct Transfer<'s, S, T> {
-    shard: &'s MovingShard<'s>,
+pub(super) struct Transfer<S, T> {
+    shard: Context,
     source: S,
     target: T,
     /// The schema version of both sides.
@@ -68,13 +134,8 @@ pub(super) struct Transfer<'s, S, T> {
     throttle: Throttle,
 }
 
-impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
-    pub(super) fn new(
-        shard: &'s MovingShard<'s>,
-        source: S,
-        mut target: T,
-        schema: i64,
-    ) -> Result<Self, MoveError> {
+impl<S: Source, T: Target> Transfer<S, T> {
+    pub(super) fn new(shard: Context, source: S, mut target: T, schema: i64) -> Result<Self, MoveError> {
         // An earlier attempt may have partly copied any table.
         let progress = (0..source.tables().len())
             .map(|table| Ok(target.last_key(table)?.map_or(CopyProgress::Nothing, CopyProgress::UpTo)));
@@ -84,16 +145,16 @@ impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
         Ok(Transfer { shard, source, target, schema, progress, throttle: Throttle::default() })
     }
 
-    /// Copies and compares, then switches over if a forwarding `address` is given.
+    /// Copies and compares, then switches over if a `cutover` is given.
     pub(super) fn run(
-        mut self,
-        address: Option<&[(&str, String)]>,
+        &mut self,
+        cutover: Option<&mut dyn Cutover<S, T>>,
         on_progress: &mut OnProgress<'_>,
     ) -> Result<MoveReport, MoveError> {
-        let mut steps = || {
+        let steps = || {
             self.copy(on_progress)?;
             let rows = self.compare(on_progress)?;
-            let pause = address.map_or(Ok(Duration::ZERO), |address| self.switch(address, on_progress))?;
+            let pause = cutover.map_or(Ok(Duration::ZERO), |cutover| self.switch(cutover, on_progress))?;
             Ok(MoveReport { shard: self.shard.name.clone(), rows, pause })
         };
         let result = steps();
@@ -186,13 +247,32 @@ impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
                     break;
                 }
             }
+            self.compare_end(table)?;
         }
         Ok(rows)
     }
 
+    /// Checks that the target has no rows after the source's last, as it may if the source has lost commits.
+    fn compare_end(&mut self, table: usize) -> Result<(), MoveError> {
+        let Transfer { shard, source, target, .. } = self;
+        let (last, pending) = source.snapshot(|| {
+            let last = source.last_key(table)?;
+            let pending = source.pending_keys(table, last.as_ref(), None)?;
+            Ok((last, pending.iter().map(row_bytes).collect::<HashSet<_>>()))
+        })?;
+        let extra = target.read_range(table, last.as_ref(), None)?;
+        let is_pending = |key: &Row| pending.contains(&row_bytes(key));
+        shard.ensure_equal(source.tables()[table].first_difference(&[], &extra, is_pending))
+    }
+
+    /// Applies changes if more than `backlog_max` have piled up.
+    pub(super) fn keep_up(&mut self, backlog_max: u64) -> Result<(), MoveError> {
+        if self.source.backlog()? > backlog_max { self.catch_up(backlog_max).map(drop) } else { Ok(()) }
+    }
+
     /// Applies changes until at most `backlog_max` remain, and returns the backlog. If writers are faster,
     /// blocks them during the next steps.
-    fn catch_up(&mut self, backlog_max: u64) -> Result<u64, MoveError> {
+    pub(super) fn catch_up(&mut self, backlog_max: u64) -> Result<u64, MoveError> {
         let is_far_behind = self.source.backlog()? > limits::MOVE_BACKLOG_MAX;
         let (mut before, mut blocking_steps) =
             (u64::MAX, if is_far_behind { limits::CATCH_UP_STEPS_HELD } else { 0 });
@@ -221,7 +301,7 @@ impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
     /// for each page copied would end up many times its size.
     fn apply_batch(&mut self) -> Result<(), MoveError> {
         let Transfer { shard, source, target, progress, .. } = self;
-        target.set_deadline(shard.job.clock.now() + limits::MOVE_STEP_TIME_MAX);
+        target.set_deadline(shard.clock.now() + limits::MOVE_STEP_TIME_MAX);
         let changed = source.snapshot(|| changes(source, progress, limits::SWITCH_CHANGES_MAX as usize))?;
         shard.apply_to(target, &changed)?;
         if !changed.is_empty() && !source.commit_trim(&changed)? {
@@ -232,7 +312,7 @@ impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
 
     /// The same, with writers blocked.
     fn apply_batch_blocking(&mut self) -> Result<(), MoveError> {
-        let (shard, progress) = (self.shard, self.progress.clone());
+        let (shard, progress) = (self.shard.clone(), self.progress.clone());
         self.step_blocking(|source, target| {
             let changed = changes(source, &progress, limits::SWITCH_CHANGES_MAX as usize)?;
             shard.apply_to(target, &changed)?;
@@ -244,73 +324,68 @@ impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
         Ok(())
     }
 
-    fn switch(
+    /// Switches over a shard that was copied and compared. Returns how long writers were blocked.
+    pub(super) fn switch(
         &mut self,
-        address: &[(&str, String)],
+        cutover: &mut dyn Cutover<S, T>,
         on_progress: &mut OnProgress<'_>,
     ) -> Result<Duration, MoveError> {
         self.target.set_deadline(Mono(u64::MAX));
         self.target.analyze()?;
+        cutover.prepare()?;
         for _ in 0..limits::SWITCH_TRIES_MAX {
+            cutover.catch_up()?;
             // Half of the limit, because more changes arrive before the lock is taken.
             let backlog = self.catch_up(limits::SWITCH_CHANGES_MAX / 2)?;
             self.report_progress(on_progress, Phase::Switching, 0, backlog)?;
-            if let Some(pause) = self.try_switch(address)? {
-                return Ok(pause);
-            }
+            let switched = self.with_last_changes(|source, target, last| {
+                let started = last.started;
+                Ok(cutover.commit(source, target, last)?.map(|state| (started, state)))
+            })?;
+            let Some((started, state)) = switched else { continue };
+            let Context { name, clock, .. } = &self.shard;
+            self.target.set_deadline(clock.now() + limits::MOVE_STEP_TIME_MAX);
+            let unfinished = |source| MoveError::Unfinished { shard: name.clone(), source: Box::new(source) };
+            self.target.finish(&state).map_err(unfinished)?;
+            return Ok(clock.now().since(started));
         }
         Err(MoveError::Behind { shard: self.shard.name.clone() })
     }
 
-    /// Applies the last changes with writers blocked, and deactivates the source. Returns `None` if there
-    /// were too many, in which case writers continue on the source.
-    fn try_switch(&mut self, address: &[(&str, String)]) -> Result<Option<Duration>, MoveError> {
+    /// Runs `work` with writers blocked and the change logs emptied. Returns `None` without running it if there
+    /// are too many changes, in which case writers continue on the source.
+    pub(super) fn with_last_changes<R>(
+        &mut self,
+        work: impl FnOnce(&S, &mut T, LastChanges<'_>) -> Result<Option<R>, MoveError>,
+    ) -> Result<Option<R>, MoveError> {
         let Transfer { shard, source, target, schema, progress, .. } = self;
-        let job = shard.job;
         source.sync_commits(true)?;
-        let switched = source.transaction(|source| {
-            let started = job.clock.now();
+        source.transaction(|source| {
+            let started = shard.clock.now();
             target.set_deadline(started + limits::SWITCH_TIME_MAX);
             if source.meta()?.number("schema") != *schema {
                 return Err(MoveError::Migrated { shard: shard.name.clone() });
             }
-            let mut changed = changes(source, progress, limits::MOVE_ROWS_MAX)?;
-            let count: usize = changed.iter().map(|(_, changed)| changed.keys.len()).sum();
-            if count as u64 > limits::SWITCH_CHANGES_MAX || !changed.iter().all(|(_, changed)| changed.is_all)
+            let mut changes = changes(source, progress, limits::MOVE_ROWS_MAX)?;
+            let count: usize = changes.iter().map(|(_, changed)| changed.keys.len()).sum();
+            if count as u64 > limits::SWITCH_CHANGES_MAX || !changes.iter().all(|(_, changed)| changed.is_all)
             {
                 return Ok(None);
             }
-            if !source.trim_log(&changed)? {
+            if !source.trim_log(&changes)? {
                 return Err(MoveError::Behind { shard: shard.name.clone() });
             }
-            if job.plants.leave_changes {
-                changed.clear();
+            if shard.failpoints.leave_changes {
+                changes.clear();
             }
-            let mut state = source.switchover_state()?;
-            // A failed attempt leaves its number on the target and in its backups, so the next attempt needs
-            // a different one.
-            state.switch = state.switch.max(job.clock.wall().0);
-            let applied = target.apply_changes(&changed, Some(state));
-            let timed_out = job.clock.now() >= started + limits::SWITCH_TIME_MAX;
-            if timed_out && applied.is_err() {
-                return Err(MoveError::Slow { shard: shard.name.clone() });
-            }
-            shard.ensure_equal(applied?)?;
-            source.deactivate(&[address, &[(forward::SWITCH, state.switch.to_string())]].concat())?;
-            Ok(Some((started, state.switch)))
-        })?;
-        let Some((started, switch)) = switched else { return Ok(None) };
-        let unfinished =
-            |source| MoveError::Unfinished { shard: shard.name.clone(), source: Box::new(source) };
-        target.set_deadline(job.clock.now() + limits::MOVE_STEP_TIME_MAX);
-        target.finish(switch).map_err(unfinished)?;
-        Ok(Some(job.clock.now().since(started)))
+            work(source, target, LastChanges { shard, changes, started })
+        })
     }
 
     /// Runs `work`, then sleeps as long as it took, leaving clients half of the time. Does not sleep while
     /// changes pile up, because each pause would add to the backlog.
     fn step<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R, MoveError>) -> Result<R, MoveError> {
-        let clock = self.shard.job.clock.clone();
+        let clock = self.shard.clock.clone();
         let started = clock.now();
         self.target.set_deadline(started + limits::MOVE_STEP_TIME_MAX);
         let result = work(self)?;
@@ -326,7 +401,7 @@ impl<'s, S: Source, T: Target> Transfer<'s, S, T> {
         work: impl FnOnce(&S, &mut T) -> Result<(u64, R), MoveError>,
     ) -> Result<(u64, R), MoveError> {
         let Transfer { shard, source, target, throttle, .. } = self;
-        let (clock, mut started) = (&shard.job.clock, None);
+        let (clock, mut started) = (&shard.clock, None);
         let result = source.transaction(|source| {
             let now = *started.insert(clock.now());
             target.set_deadline(now + limits::SWITCH_TIME_MAX);
@@ -369,7 +444,7 @@ fn changes(
     Ok(batches)
 }
 
-impl MovingShard<'_> {
+impl Context {
     /// Fails the move if a row differs.
     fn ensure_equal(&self, difference: Option<String>) -> Result<(), MoveError> {
         difference.map_or(Ok(()), |row| Err(MoveError::Differs { shard: self.name.clone(), row }))

@@ -4,24 +4,25 @@
 //! The checksum depends on neither the engine nor the row order, so two locations can be compared without a
 //! connection between them. `hk` is the shard-key hash.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use rusqlite::{Connection, ErrorCode};
+use rusqlite::ErrorCode;
 use seawall_net::auth::redact;
 use seawall_policy::Clock;
 use seawall_policy::placement::hash;
-use seawall_policy::placement::spread::Shards;
 
 use super::file::SqliteSource;
 use super::source::Source;
 use super::table::{Table, normalize, row_bytes};
 use super::{MoveError, forward, spread};
-use crate::files::Migration;
+use crate::error::OpenError;
+use crate::files::{Migration, ShardLocation};
+use crate::layout::{Found, Layout, Placement, Storage, Survey};
 use crate::limits;
-use crate::sql::postgres::{self, BulkConnection, SchemaLocation};
-use crate::sql::schema::{ShardMeta, TABLES};
-use crate::sql::{dialect, sqlite, statements};
+use crate::sql::postgres::{BulkConnection, SchemaLocation};
+use crate::sql::schema::ShardMeta;
+use crate::sql::{sqlite, statements};
 use crate::value::{Row, Rows};
 
 /// The row count and checksum of one table.
@@ -58,66 +59,73 @@ pub fn verify(
     clock: &Arc<dyn Clock>,
 ) -> Result<VerifyReport, MoveError> {
     let mut report = VerifyReport::default();
-    match location.strip_prefix("sqlite://") {
-        Some(dir) => {
-            let dir = PathBuf::from(dir);
-            for (set, _) in sets {
-                let shard = |index: i64| format!("{set}-{index}");
-                let path = |index: i64| dir.join(format!("{}.db", shard(index)));
-                let mut shard_count = 0;
-                for index in (0..limits::SHARDS_MAX.into()).filter(|index| path(*index).exists()) {
-                    match verify_file(&mut report, &shard(index), &path(index)) {
-                        // Corruption is a finding; continue with the other files.
-                        Err(MoveError::File(error))
-                            if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) =>
-                        {
-                            report.wrong.push(format!("{}: {}", shard(index), sqlite::with_advice(&error)));
-                        }
-                        shards => shard_count = shard_count.max(shards?),
-                    }
+    let server;
+    let storage = match location.strip_prefix("sqlite://") {
+        Some(dir) => Storage::Directory(Path::new(dir)),
+        None => {
+            let parsed = forward::server(location, password_file);
+            server = [parsed.map_err(|reason| MoveError::Place { to: redact(location), why: reason })?];
+            Storage::Databases(&server)
+        }
+    };
+    for (set, migrations) in sets {
+        let survey = Survey::take(&storage, set, clock)?;
+        // Copies and retired shards are skipped.
+        let is_current = |found: &&Found| match survey.layout() {
+            Some(layout) => layout.get(found.id).is_some(),
+            None => found.id.generation == 0,
+        };
+        for found in survey.found.iter().filter(is_current) {
+            let shard = Verifying { name: format!("{set}-{}", found.id.index), layout: survey.layout() };
+            let result = match &found.location {
+                ShardLocation::File(path) => verify_file(&mut report, &shard, path),
+                ShardLocation::Schema(location) => {
+                    verify_schema(&mut report, &shard, location, migrations, clock)
                 }
-                // A database may hold a subset of the shards, but a data directory must hold all.
-                let missing = (0..shard_count).filter(|index| !path(*index).exists());
-                report.wrong.extend(missing.map(|index| format!("{} is missing", shard(index))));
+            };
+            match result {
+                // Corruption is a finding; continue with the other files.
+                Err(MoveError::File(error))
+                    if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) =>
+                {
+                    report.wrong.push(format!("{}: {}", shard.name, sqlite::with_advice(&error)));
+                }
+                other => other?,
             }
         }
-        None => {
-            let server = forward::server(location, password_file);
-            let server = server.map_err(|reason| MoveError::Place { to: redact(location), why: reason })?;
-            for (set, migrations) in sets {
-                let mut shards = postgres::shards(&server, clock, set)?;
-                shards.sort_unstable();
-                for index in shards {
-                    let location =
-                        SchemaLocation { server: server.clone(), schema: format!("{set}_{index}") };
-                    verify_schema(&mut report, &format!("{set}-{index}"), &location, migrations, clock)?;
-                }
-            }
+        // A database may hold a subset of the shards, but a data directory must hold all.
+        if let (Storage::Directory(_), Some(layout)) = (storage, survey.layout_or_original()) {
+            let missing = layout.entries.iter().filter(|entry| survey.all(entry.id).is_empty());
+            report.wrong.extend(missing.map(|entry| format!("{set}-{} is missing", entry.id.index)));
         }
     }
     let is_empty = report.tables.is_empty() && report.wrong.is_empty();
     if is_empty { Err(MoveError::Nothing { path: redact(location).into() }) } else { Ok(report) }
 }
 
-/// Verifies one file, and returns the shard set's shard count as recorded in it.
-fn verify_file(report: &mut VerifyReport, shard: &str, path: &Path) -> Result<i64, MoveError> {
+struct Verifying<'a> {
+    name: String,
+    /// The set's layout, if it has had a cutover.
+    layout: Option<&'a Layout>,
+}
+
+fn verify_file(report: &mut VerifyReport, shard: &Verifying<'_>, path: &Path) -> Result<(), MoveError> {
     let source = SqliteSource::open(path, 0)?;
-    report.wrong.extend(source.integrity_errors()?.into_iter().map(|line| format!("{shard}: {line}")));
+    report.wrong.extend(source.integrity_errors()?.into_iter().map(|line| format!("{}: {line}", shard.name)));
     let meta = source.meta()?;
     source.snapshot(|| {
         report.add(shard, &meta, &source.tables, |table, after| Ok(source.page(table, after, None)?.rows))
-    })?;
-    Ok(meta.number("shards"))
+    })
 }
 
 fn verify_schema(
     report: &mut VerifyReport,
-    shard: &str,
+    shard: &Verifying<'_>,
     location: &SchemaLocation,
     migrations: &[Migration],
     clock: &Arc<dyn Clock>,
 ) -> Result<(), MoveError> {
-    let tables = tables_of(migrations)?;
+    let tables = Table::of(migrations)?;
     let mut connection = BulkConnection::snapshot(location, clock)?;
     let meta = ShardMeta::from_rows(&connection.query(statements::READ_META.text, &[])?);
     report.add(shard, &meta, &tables, |table, after| {
@@ -127,31 +135,23 @@ fn verify_schema(
     })
 }
 
-/// The tables that `migrations` create.
-fn tables_of(migrations: &[Migration]) -> Result<Vec<Table>, MoveError> {
-    let connection = Connection::open_in_memory()?;
-    for sql in [TABLES].into_iter().chain(migrations.iter().map(|migration| migration.sql)) {
-        connection.execute_batch(&dialect::sqlite(sql))?;
-    }
-    Ok(Table::all(&connection)?.expect("all our tables have a primary key"))
-}
-
 impl VerifyReport {
     /// Adds all tables of a shard. `page` returns their rows in key order.
     fn add(
         &mut self,
-        shard: &str,
+        Verifying { name: shard, layout }: &Verifying<'_>,
         meta: &ShardMeta,
         tables: &[Table],
         mut page: impl FnMut(usize, Option<&Row>) -> Result<Rows, MoveError>,
     ) -> Result<(), MoveError> {
-        let count = u32::try_from(meta.number("shards")).unwrap_or(1).clamp(1, limits::SHARDS_MAX);
-        let (placement, index) = (Shards::new(spread(meta), count), meta.number("shard"));
+        let layout = layout.cloned().or_else(|| Layout::of(meta));
+        let layout = layout.ok_or_else(|| OpenError::Layout { place: shard.clone() })?;
+        let (placement, index) = (Placement::new(spread(meta), &layout), meta.number("shard"));
         for (number, table) in tables.iter().enumerate() {
             // A moved shard's tables remain under their inactive names.
             let name = forward::active_name(table).to_owned();
             let mut sum = TableChecksum { shard: shard.to_owned(), table: name, rows: 0, sum: 0 };
-            let hk = table.columns.iter().position(|column| column == "hk");
+            let hk = table.hk();
             let mut misplaced = 0_u64;
             let mut after: Option<Row> = None;
             loop {

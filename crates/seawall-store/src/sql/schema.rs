@@ -14,14 +14,19 @@ use super::postgres::SchemaLocation;
 use super::{dialect, statements};
 use crate::error::OpenError;
 use crate::files::Migration;
+use crate::layout::RETIRED;
 use crate::moving::forward;
 use crate::value::Row;
 
 /// "SEAW" in ASCII.
-const APPLICATION_ID: i32 = 0x5345_4157;
+pub(crate) const APPLICATION_ID: i32 = 0x5345_4157;
 
 /// The format of the tables below. Newer builds read older files; an older build refuses a newer one.
-pub(crate) const FORMAT: u32 = 1;
+/// Format 2 has the same tables, and marks the shards that resharding has created or retired.
+pub(crate) const FORMAT: u32 = 2;
+
+/// The format of all other shards.
+pub(crate) const FORMAT_UNSPLIT: u32 = 1;
 
 pub(crate) const TABLES: &str = "
 CREATE TABLE sw_meta (name TEXT PRIMARY KEY NOT NULL, value TEXT NOT NULL);
@@ -109,6 +114,9 @@ impl ShardMeta {
         if set != identity.set || index != i64::from(identity.index) {
             return Err(OpenError::OtherShard { place: location(), set, index });
         }
+        if self.0.contains_key(RETIRED) {
+            return Err(OpenError::Retired { place: location() });
+        }
         let (found, expected) = (self.number("shards"), identity.shards);
         if found != i64::from(expected) {
             return Err(OpenError::Shards { place: location(), found, asked: expected });
@@ -149,6 +157,18 @@ pub(crate) fn inspect(connection: &Connection, path: &Path) -> Result<FileKind, 
     Ok(FileKind::Shard)
 }
 
+/// Switches an empty file to write-ahead logging.
+pub(crate) fn enable_wal(connection: &Connection, path: &Path) -> Result<(), PrepareError> {
+    let mode: String = connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))?;
+    if mode == "wal" { Ok(()) } else { Err(OpenError::NoWal { path: path.to_owned() }.into()) }
+}
+
+/// Whether resharding has replaced a file's shard. False if that cannot be read.
+pub(crate) fn is_retired(connection: &Connection) -> bool {
+    let statement = connection.prepare_cached("SELECT 1 FROM sw_meta WHERE name = $1");
+    statement.and_then(|mut statement| statement.exists([RETIRED])).unwrap_or(false)
+}
+
 /// Creates the internal tables in an empty file, or validates an existing one, then applies missing
 /// migrations. The caller must not hold a transaction; each step is its own, so a crash leaves a complete
 /// version. A moved shard is left unchanged, and its new location and set id are returned.
@@ -173,7 +193,10 @@ pub(crate) fn migrate(
     }
     for migration in migrations {
         transaction(connection, || {
-            if read_meta(connection)?.number("schema") < i64::from(migration.version) {
+            let meta = read_meta(connection)?;
+            if meta.number("schema") < i64::from(migration.version) {
+                // It may have been retired since the last step.
+                meta.check(&location, identity, migrations)?;
                 connection
                     .execute_batch(&dialect::sqlite(migration.sql))
                     .and_then(|()| set_meta(connection, "schema", &migration.version.to_string()))
@@ -198,7 +221,7 @@ fn create(connection: &Connection, identity: &Identity) -> Result<(), PrepareErr
         set_meta(connection, name, &value)?;
     }
     connection.pragma_update(None, "application_id", APPLICATION_ID)?;
-    connection.pragma_update(None, "user_version", FORMAT)?;
+    connection.pragma_update(None, "user_version", FORMAT_UNSPLIT)?;
     Ok(())
 }
 

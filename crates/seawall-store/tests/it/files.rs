@@ -115,8 +115,8 @@ fn newer_file_is_rejected_with_advice() {
     let advice = "start the newer build, or restore a backup from before the upgrade";
     let data = created(1);
     let path = data.path().join("test-0.db");
-    sql(&path, "PRAGMA user_version = 2");
-    let expected = format!("DATA/test-0.db has format 2, this build supports up to 1; {advice}");
+    sql(&path, "PRAGMA user_version = 3");
+    let expected = format!("DATA/test-0.db has format 3, this build supports up to 2; {advice}");
     assert_eq!(open_error(data.path(), 1), expected);
     sql(&path, "PRAGMA user_version = 1; UPDATE sw_meta SET value = '7' WHERE name = 'schema'");
     let expected = format!("DATA/test-0.db has schema 7, this build supports up to 1; {advice}");

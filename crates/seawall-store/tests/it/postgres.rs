@@ -433,8 +433,8 @@ fn foreign_or_newer_schema_is_rejected_and_untouched() {
     let advice = "start the newer build, or restore a backup from before the upgrade";
     admin.run("UPDATE test_0.sw_meta SET value = '7' WHERE name = 'schema'").unwrap();
     assert_error(format!("{location} has schema 7, this build supports up to 1; {advice}"));
-    admin.run("UPDATE test_0.sw_meta SET value = '2' WHERE name = 'format'").unwrap();
-    assert_error(format!("{location} has format 2, this build supports up to 1; {advice}"));
+    admin.run("UPDATE test_0.sw_meta SET value = '3' WHERE name = 'format'").unwrap();
+    assert_error(format!("{location} has format 3, this build supports up to 2; {advice}"));
 }
 
 #[tokio::test]

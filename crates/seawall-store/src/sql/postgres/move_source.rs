@@ -13,6 +13,7 @@ use seawall_policy::Clock;
 use tokio_postgres::types::Type;
 
 use super::bulk::BulkConnection;
+use super::control::LOCK_IF_ACTIVE;
 use super::schema::schema_lock_sql;
 use crate::limits;
 use crate::moving::MoveError;
@@ -35,7 +36,7 @@ pub(super) const DROP_CAPTURE: &str = "DO $$ DECLARE t text; BEGIN
     FOR t IN SELECT name FROM sw_touched LOOP
         EXECUTE format('LOCK TABLE %I, %I IN SHARE UPDATE EXCLUSIVE MODE', t, 'sw_touched_' || t);
     END LOOP;
-    LOCK TABLE sw_shard;
+    IF to_regclass('sw_shard') IS NOT NULL THEN LOCK TABLE sw_shard; END IF;
     FOR t IN SELECT name FROM sw_touched LOOP
         EXECUTE format('DROP FUNCTION %I CASCADE; DROP TABLE %I', 'sw_touch_' || t, 'sw_touched_' || t);
     END LOOP;
@@ -70,6 +71,10 @@ impl PostgresSource {
             && !self.has_overflowed()?)
     }
 
+    pub(crate) fn schema_name(&self) -> String {
+        self.connection().location.schema.clone()
+    }
+
     /// Starts capturing changes to these tables.
     pub(crate) fn start_capture(&mut self, tables: Vec<Table>) -> Result<(), MoveError> {
         self.tables = tables;
@@ -77,7 +82,7 @@ impl PostgresSource {
         let text = capture_sql(&self.connection().location.schema, &self.tables);
         // Same lock order as `DROP_CAPTURE`.
         let begin = format!(
-            "BEGIN; {}; LOCK TABLE {} IN SHARE UPDATE EXCLUSIVE MODE; LOCK TABLE sw_shard IN EXCLUSIVE MODE",
+            "BEGIN; {}; LOCK TABLE {} IN SHARE UPDATE EXCLUSIVE MODE; {LOCK_IF_ACTIVE}",
             schema_lock_sql(&self.connection().location),
             names.join(", ")
         );
@@ -187,6 +192,10 @@ impl Source for PostgresSource {
             )?;
         }
         Ok(self.connection().execute("ALTER TABLE sw_shard RENAME TO moved_sw_shard")?)
+    }
+
+    fn execute(&self, sql: &str) -> Result<(), MoveError> {
+        Ok(self.connection().execute(sql)?)
     }
 
     fn stop_capture(&mut self) -> Result<(), MoveError> {

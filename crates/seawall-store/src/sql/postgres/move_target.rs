@@ -38,6 +38,8 @@ const ACTIVATE: &str =
 
 pub(crate) struct PostgresTarget {
     connection: BulkConnection,
+    /// The name of its metadata table.
+    meta: &'static str,
     tables: Vec<(Table, Vec<Type>)>,
 }
 
@@ -47,6 +49,7 @@ impl PostgresTarget {
         mut connection: BulkConnection,
         identity: &Identity,
         id: i64,
+        meta: &[(&str, String)],
         migrations: &[Migration],
         tables: &[Table],
     ) -> Result<PostgresTarget, OpenError> {
@@ -66,6 +69,7 @@ impl PostgresTarget {
             }
             // All shards of a SQLite store move to one database.
             shard.create(identity, id, true)?;
+            meta.iter().try_for_each(|(name, value)| shard.set_meta(name, value))?;
             migrations.iter().try_for_each(|migration| shard.migrate(migration))?;
             // A migration may have inserted rows, which the source has too.
             tables.iter().try_for_each(|table| shard.execute(&format!("TRUNCATE \"{}\"", table.name)))?;
@@ -74,8 +78,21 @@ impl PostgresTarget {
             shard.execute("ALTER TABLE sw_shard RENAME TO moved_sw_shard")?;
             shard.execute(&format!("ALTER TABLE sw_meta RENAME TO {ARRIVING}"))
         })?;
-        connection.execute(SKIP_CAPTURE)?;
-        let mut target = PostgresTarget { connection, tables: Vec::new() };
+        PostgresTarget::attach(connection, ARRIVING, tables)
+    }
+
+    /// Opens the existing tables of an inactive shard, whose metadata table is `meta`.
+    pub(crate) fn attach(
+        mut connection: BulkConnection,
+        meta: &'static str,
+        tables: &[Table],
+    ) -> Result<PostgresTarget, OpenError> {
+        // The temporary tables have no statistics. Without this the planner may scan a whole table for a few
+        // changed rows, while writers are blocked.
+        connection.execute(&format!(
+            "{SKIP_CAPTURE}; SET enable_hashjoin = off; SET enable_mergejoin = off; SET jit = off"
+        ))?;
+        let mut target = PostgresTarget { connection, meta, tables: Vec::new() };
         for table in tables {
             let types = target.types(table)?;
             target.connection.execute(&format!(
@@ -92,7 +109,7 @@ impl PostgresTarget {
     fn write(
         &mut self,
         changes: &[(usize, ChangeBatch)],
-        state: Option<SwitchoverState>,
+        state: Option<&SwitchoverState>,
     ) -> Result<Option<String>, MoveError> {
         let changes = changes.iter().filter(|(_, changed)| !changed.keys.is_empty());
         for (at, ChangeBatch { keys, rows, .. }) in changes {
@@ -115,7 +132,7 @@ impl PostgresTarget {
             }
         }
         if let Some(state) = state {
-            self.connection.execute(&state.to_sql(ARRIVING))?;
+            self.connection.execute(&state.to_sql(self.meta))?;
         }
         Ok(None)
     }
@@ -141,6 +158,12 @@ impl Target for PostgresTarget {
         Ok(self.connection.query(&text, &[])?.pop())
     }
 
+    fn delete_after(&mut self, table: usize, key: Option<&Row>) -> Result<(), MoveError> {
+        let (table, types) = &self.tables[table];
+        let args = key_arguments(table, types, [key, None]);
+        Ok(self.connection.query(&table.delete_after(key.is_some()), &args).map(drop)?)
+    }
+
     fn add(&mut self, table: usize, rows: &[Row]) -> Result<(), MoveError> {
         let (table, types) = &self.tables[table];
         let into = format!("\"{}\" ({})", table.name, table.columns(""));
@@ -150,7 +173,7 @@ impl Target for PostgresTarget {
     fn apply_changes(
         &mut self,
         changes: &[(usize, ChangeBatch)],
-        state: Option<SwitchoverState>,
+        state: Option<&SwitchoverState>,
     ) -> Result<Option<String>, MoveError> {
         self.connection.execute("BEGIN")?;
         let result = self.write(changes, state);
@@ -160,7 +183,8 @@ impl Target for PostgresTarget {
                 // A backup may block the activation for hours, so run all but its commit now, while the
                 // source can still stay active.
                 let lock = schema_lock_sql(&self.connection.location);
-                self.connection.execute(&format!("BEGIN; {}; {lock}; {ACTIVATE}", lock_timeout_sql()))?;
+                let activate = state.and_then(|state| state.activation.as_deref()).unwrap_or(ACTIVATE);
+                self.connection.execute(&format!("BEGIN; {}; {lock}; {activate}", lock_timeout_sql()))?;
             }
             Ok(None) => self.connection.commit()?,
             // Report the first error.
@@ -177,11 +201,7 @@ impl Target for PostgresTarget {
     ) -> Result<Rows, MoveError> {
         let (table, types) = &self.tables[table];
         let text = table.select_range(after.is_some(), up_to.is_some());
-        let key_types: Vec<Type> = table.key.iter().map(|at| types[*at].clone()).collect();
-        let bounds = [after, up_to].into_iter().flatten();
-        let args: Vec<(&Value, Type)> =
-            bounds.flat_map(|key| key.values().iter().zip(key_types.iter().cloned())).collect();
-        Ok(self.connection.query(&text, &args)?)
+        Ok(self.connection.query(&text, &key_arguments(table, types, [after, up_to]))?)
     }
 
     fn analyze(&mut self) -> Result<(), MoveError> {
@@ -189,9 +209,15 @@ impl Target for PostgresTarget {
         Ok(self.connection.execute(&format!("ANALYZE {}", names.join(", ")))?)
     }
 
-    fn finish(&mut self, _: i64) -> Result<(), MoveError> {
+    fn finish(&mut self, _: &SwitchoverState) -> Result<(), MoveError> {
         Ok(self.connection.commit()?)
     }
+}
+
+/// The values of bounding keys, with their columns' types.
+fn key_arguments<'r>(table: &Table, types: &[Type], keys: [Option<&'r Row>; 2]) -> Vec<(&'r Value, Type)> {
+    let typed = |key: &'r Row| key.values().iter().zip(table.key.iter().map(|at| types[*at].clone()));
+    keys.into_iter().flatten().flat_map(typed).collect()
 }
 
 /// Converts SQLite's integers in boolean columns.
@@ -211,7 +237,7 @@ fn changed_keys_table(table: &Table) -> String {
     format!("sw_changed_{}", table.name)
 }
 
-/// Opens a shard of the shard set `id` that a SQLite shard has forwarded here.
+/// Opens a shard of the shard set `id` that is known to be here, as when a SQLite shard has forwarded here.
 pub(crate) fn open_moved(
     location: &SchemaLocation,
     clock: &Arc<dyn Clock>,
@@ -219,7 +245,7 @@ pub(crate) fn open_moved(
     id: i64,
     migrations: &[Migration],
 ) -> Result<(), OpenError> {
-    let mut map = ShardMap::existing(id, (0..identity.shards).map(|_| location.server.to_string()));
+    let mut map = ShardMap::existing(id, (0..=identity.index).map(|_| location.server.to_string()));
     open_shard(location, clock, identity, &mut map, migrations)
 }
 

@@ -3,6 +3,8 @@
 //! As with SQLite, everything is validated before any change, and each step is a transaction. Processes that
 //! start together are serialized by a transaction-scoped advisory lock. `hk` is the shard-key hash.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use seawall_policy::{Clock, Mono, placement::hash::hk};
@@ -12,13 +14,13 @@ use super::move_target::ARRIVING;
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Call, Session, TimedOut, call, call_no_args};
 use super::transaction::{BEGIN_READ, END_READ};
-use super::{Failure, SchemaLocation};
+use super::{Failure, SchemaLocation, is_inactive};
 use crate::error::OpenError;
 use crate::files::Migration;
 use crate::limits;
 use crate::moving::forward;
 use crate::shard_map::ShardMap;
-use crate::sql::schema::{FORMAT, Identity, ShardMeta, TABLES, check_version};
+use crate::sql::schema::{FORMAT, FORMAT_UNSPLIT, Identity, ShardMeta, TABLES, check_version};
 use crate::sql::{dialect, statements};
 use crate::types::{Epoch, Sql};
 use crate::value::{Row, Rows};
@@ -83,7 +85,10 @@ pub(crate) fn open_shard(
     })?;
     for migration in migrations {
         transaction(&mut session, location, |shard| {
-            if shard.meta()?.number("schema") < i64::from(migration.version) {
+            let meta = shard.meta()?;
+            if meta.number("schema") < i64::from(migration.version) {
+                // It may have been retired since the last step.
+                meta.check(&location.to_string(), identity, migrations)?;
                 // A rollback may have recreated them since.
                 shard.execute(DROP_CAPTURE)?;
                 shard.migrate(migration)?;
@@ -94,9 +99,23 @@ pub(crate) fn open_shard(
     Ok(())
 }
 
-/// The shard's current epoch.
-pub(crate) fn epoch(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<Epoch, OpenError> {
-    SchemaSession::new(&mut connect(location, clock)?, location, clock.now() + limits::OPEN_TIME_MAX).epoch()
+/// Reads the current epochs of shards, with one connection to each database.
+#[derive(Default)]
+pub(crate) struct Epochs(HashMap<String, Session>);
+
+impl Epochs {
+    pub(crate) fn get(
+        &mut self,
+        location: &SchemaLocation,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Epoch, OpenError> {
+        let session = match self.0.entry(location.server.to_string()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(connect(location, clock)?),
+        };
+        session.use_schema(&location.schema);
+        SchemaSession::new(session, location, clock.now() + limits::OPEN_TIME_MAX).epoch()
+    }
 }
 
 /// Connects, waiting for a server that is starting.
@@ -192,8 +211,8 @@ impl<'a> SchemaSession<'a> {
             if has(CAPTURE_STATE) {
                 tracing::warn!(
                     location,
-                    "changes are being captured for a rollback; `seawall store move --complete` stops \
-                         that"
+                    "changes are being captured for `seawall store move`, `split` or `rebalance`; --complete or \
+                     --cancel stops that"
                 );
             }
             return check_version(&location, "format", meta.number("format"), FORMAT);
@@ -208,7 +227,7 @@ impl<'a> SchemaSession<'a> {
         }
         self.execute(&dialect::postgres(TABLES))?;
         let extra = [
-            ("format", FORMAT.to_string()),
+            ("format", FORMAT_UNSPLIT.to_string()),
             ("id", id.to_string()),
             (COLOCATED, u8::from(is_colocated).to_string()),
         ];
@@ -258,6 +277,9 @@ impl<'a> SchemaSession<'a> {
         };
         let output = self.session.run(&calls, self.deadline).map_err(|TimedOut| server.no_response())?;
         match (output.results.into_iter().nth(at), output.failed) {
+            (_, Some(Failure::Engine(error))) if is_inactive(&error) => {
+                Err(OpenError::Retired { place: self.location.to_string() })
+            }
             (_, Some(Failure::Engine(error))) => Err(server.classify(error).into()),
             (Some(result), None) => Ok(result.rows),
             (_, other) => Err(server.corrupt_tables(format!("{other:?}")).into()),

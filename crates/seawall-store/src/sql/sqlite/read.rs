@@ -13,7 +13,7 @@ use crate::limits;
 use crate::moving::forward;
 use crate::reader::ReadError;
 use crate::shard::Core;
-use crate::sql::{ResultBudget, postgres};
+use crate::sql::{ResultBudget, postgres, schema};
 use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Rows, Value};
 use crate::writer::lock_backoff;
@@ -105,6 +105,12 @@ impl ReadConnection {
             Failure::TooMany => ReadError::TooMany,
             Failure::Invalid(message) => {
                 self.was_inactive = message.contains("no such table: sw_shard");
+                // The deadline must not interrupt this query.
+                self.stop_at.store(u64::MAX, Ordering::Relaxed);
+                if self.was_inactive && schema::is_retired(&self.connection) {
+                    self.core.record_retired();
+                    return ReadError::Busy;
+                }
                 ReadError::Invalid(message)
             }
             Failure::Conflict => ReadError::Invalid("a read violated a uniqueness constraint".to_owned()),

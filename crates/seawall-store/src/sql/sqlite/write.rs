@@ -11,7 +11,7 @@ use crate::files::ShardLocation;
 use crate::housekeeping;
 use crate::moving::forward;
 use crate::shard::Core;
-use crate::sql::schema::PrepareError;
+use crate::sql::schema::{PrepareError, is_retired};
 use crate::sql::{fence, group};
 use crate::types::{Epoch, Position, RejectReason, WriteOutcome};
 use crate::writer::{FAILPOINT_PAUSE, Job, PendingReply, Redirect, lock_backoff};
@@ -94,7 +94,7 @@ impl WriteConnection {
             Err(error) if is_busy(&error) => 0,
             Err(error) => {
                 // A moved shard has nothing to delete here, and the next write follows it.
-                if !matches!(forward::moved_to(connection), Ok(Some(_))) {
+                if !matches!(forward::moved_to(connection), Ok(Some(_))) && !is_retired(connection) {
                     tracing::warn!(shard = self.core.name, %error, "cannot delete expired rows");
                 }
                 self.connection = None;
@@ -118,6 +118,7 @@ impl WriteConnection {
             match result {
                 Ok(()) => match &self.connection {
                     Some(connection) if !connection.is_autocommit() => match forward::moved_to(connection) {
+                        Ok(None) if is_retired(connection) => return Ok(self.reject_retired(group)),
                         Ok(None) => return Ok(group),
                         Ok(Some(to)) => return Err(Redirect { to: ShardLocation::Schema(to), jobs: group }),
                         Err(PrepareError::Engine(error)) => {
@@ -133,12 +134,30 @@ impl WriteConnection {
                     if let Some(Ok(Some(to))) = self.connection.as_ref().map(forward::moved_to) {
                         return Err(Redirect { to: ShardLocation::Schema(to), jobs: group });
                     }
+                    if self.connection.as_ref().is_some_and(is_retired) {
+                        return Ok(self.reject_retired(group));
+                    }
                     self.core.metrics.lock_waits.inc();
                     std::thread::sleep(lock_backoff(&mut self.rng));
                 }
                 Err(error) => return Ok(self.reject_all(group, &with_advice(&error))),
             }
         }
+    }
+
+    /// Rejects all jobs because they belong to the shard's successors. Returns the empty group.
+    fn reject_retired(&mut self, group: Vec<Job>) -> Vec<Job> {
+        self.core.record_retired();
+        if let Some(connection) = &self.connection
+            && !connection.is_autocommit()
+            && connection.execute_batch("ROLLBACK").is_err()
+        {
+            self.connection = None;
+        }
+        for job in group {
+            self.core.send_reply((job.reply, WriteOutcome::Rejected(RejectReason::Busy)));
+        }
+        Vec::new()
     }
 
     /// Rejects all jobs because nothing can be written. Returns the empty group.
