@@ -1,6 +1,8 @@
-//! `seawall store move|verify`: migrates stored data to another database and verifies its integrity.
+//! `seawall store`: migrates stored data to another database, reshards it, and verifies its integrity.
 //!
 //! Works directly on files and databases. Running systems detect the new location by themselves.
+
+mod reshard;
 
 use std::fs;
 use std::io::IsTerminal;
@@ -37,6 +39,21 @@ pub(crate) enum Verb {
         after_help = "  seawall store move --from sqlite://./seawall-data --to postgres://seawall@127.0.0.1/seawall"
     )]
     Move(MoveArgs),
+    /// List the shards of links, chat, graph and feed, with hash range, location, rows and size
+    Shards(reshard::ShardsArgs),
+    /// Split one shard of a system in two while it runs
+    ///
+    /// Copies the shard into two halves, compares them with it, and switches, pausing writes briefly. Running
+    /// processes follow automatically. If interrupted, run the same command again to resume. `--rollback` undoes
+    /// the split at any time before `--complete`, which must precede the system's next split.
+    #[command(after_help = "  seawall store split links --shard 0\n  seawall store split links --complete")]
+    Split(reshard::SplitArgs),
+    /// Spread shards evenly over the databases of store.url while the systems run
+    ///
+    /// Moves whole shards, one at a time, in the same steps as a split. Every process must already have all
+    /// databases in its store.url.
+    #[command(after_help = "  seawall store rebalance --dry-run")]
+    Rebalance(reshard::RebalanceArgs),
     /// Read all data in a store and check its integrity; given two stores, also compare them
     ///
     /// Exits 1 if a problem is found. The checksums of two stores are comparable only while there are no
@@ -56,19 +73,26 @@ pub(crate) struct MoveArgs {
     /// File containing the database password; running systems read the same file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    #[command(flatten)]
+    step: StepArgs,
+}
+
+/// The steps that a move, a split and a rebalance share.
+#[derive(Args)]
+struct StepArgs {
     /// Copy and compare, but do not switch; run again without this flag to finish
     #[arg(long, group = "step")]
     no_switch: bool,
-    /// After the switch, keep the files up to date for this long, so that a rollback has little to copy
+    /// After the switch, keep the old shards up to date for this long, so that a rollback has little to copy
     #[arg(long, group = "step", value_name = "TIME", value_parser = duration::parse)]
     soak: Option<Duration>,
-    /// Delete the database's copy of shards that are not yet switched or were rolled back
+    /// Delete the copies that are not yet switched to or were rolled back
     #[arg(long, group = "step")]
     cancel: bool,
-    /// Move switched shards back to the files, including all writes since the switch
+    /// Switch back to the old shards, including all writes since the switch
     #[arg(long, group = "step")]
     rollback: bool,
-    /// Make the move permanent: delete the rows in the files and stop tracking changes in the database
+    /// Make the switch permanent: delete the old shards' rows and stop tracking changes in the new ones
     #[arg(long, group = "step")]
     complete: bool,
     /// Print the result for each shard as JSON
@@ -102,6 +126,9 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     match verb {
         Verb::Move(args) => run_move(args, clock),
+        Verb::Shards(args) => reshard::shards(&args, clock),
+        Verb::Split(args) => reshard::split(&args, clock),
+        Verb::Rebalance(args) => reshard::rebalance(&args, clock),
         Verb::Verify(args) => run_verify(&args, &clock),
     }
 }
@@ -130,16 +157,16 @@ fn run_move(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> 
         update_progress(&bar, progress);
         ControlFlow::Continue(())
     };
-    let (shards, outcome, hint) = if args.cancel {
+    let (shards, outcome, hint) = if args.step.cancel {
         let hint = "Move cancelled. The data in the files is unchanged.";
         (job.cancel().map(|()| Vec::new()), "cancelled", hint)
-    } else if args.complete {
+    } else if args.step.complete {
         let hint = "The move is complete. Set store.url to the database.";
         (job.complete().map(|()| Vec::new()), "completed", hint)
-    } else if args.rollback {
+    } else if args.step.rollback {
         let hint = "Running systems use the files again. --cancel deletes the database's copy.";
         (job.roll_back(on_progress), "returned", hint)
-    } else if args.no_switch {
+    } else if args.step.no_switch {
         let hint = "Nothing was switched. Run again without --no-switch to continue, or with --cancel.";
         (job.prepare(on_progress), "ready", hint)
     } else {
@@ -148,24 +175,28 @@ fn run_move(args: MoveArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> 
         (job.run(on_progress), "moved", hint)
     };
     bar.finish_and_clear();
-    let shards = shards.map_err(|error| failed(&error))?;
-    if args.json {
-        let shard = |moved: &MoveReport| json!({ "shard": moved.shard, "rows": moved.rows, "pause_ms": moved.pause.as_secs_f64() * 1e3 });
-        print_line(&json_line(&json!({ outcome: shards.iter().map(shard).collect::<Vec<Value>>() })))?;
-    } else {
-        for MoveReport { shard, rows, pause } in &shards {
-            let pause_ms = pause.as_secs_f64() * 1e3;
-            print_line(&format!("{shard} {outcome}: {rows} rows, writes waited {pause_ms:.0} ms"))?;
-        }
-        print_line(hint)?;
-    }
-    if let Some(time) = args.soak {
+    print_reports(&shards.map_err(|error| failed(&error))?, outcome, hint, args.step.json)?;
+    if let Some(time) = args.step.soak {
         bar.reset();
         let soaked = job.soak(time, on_progress);
         bar.finish_and_clear();
         soaked.map_err(|error| failed(&error))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_reports(shards: &[MoveReport], outcome: &str, hint: &str, is_json: bool) -> Result<(), Failure> {
+    if is_json {
+        let shard = |moved: &MoveReport| json!({ "shard": moved.shard, "rows": moved.rows, "pause_ms": moved.pause.as_secs_f64() * 1e3 });
+        print_line(&json_line(&json!({ outcome: shards.iter().map(shard).collect::<Vec<Value>>() })))?;
+    } else {
+        for MoveReport { shard, rows, pause } in shards {
+            let pause_ms = pause.as_secs_f64() * 1e3;
+            print_line(&format!("{shard} {outcome}: {rows} rows, writes waited {pause_ms:.0} ms"))?;
+        }
+        print_line(hint)?;
+    }
+    Ok(())
 }
 
 fn progress_bar() -> ProgressBar {
@@ -182,7 +213,7 @@ fn update_progress(bar: &ProgressBar, progress: &Progress<'_>) {
         Phase::Copying => "copied",
         Phase::Comparing => "compared",
         Phase::Switching => "left to switch",
-        Phase::Streaming => "not in the file yet",
+        Phase::Streaming => "not in the old shard yet",
     };
     bar.set_prefix(progress.shard.to_owned());
     bar.set_message(label);
