@@ -13,7 +13,9 @@ use crate::files::{ShardLocation, retry_while_locked};
 use crate::moving::forward;
 use crate::outdated::Outdated;
 use crate::shard::Core;
-use crate::sql::{postgres, sqlite};
+use crate::sql::postgres::history::Witness;
+use crate::sql::postgres::{self, Databases, SchemaLocation, Server};
+use crate::sql::sqlite;
 
 /// Metadata key: the history, as the decimal text of a positive `i64`.
 pub(crate) const KEY: &str = "history";
@@ -30,17 +32,37 @@ pub(crate) fn in_file(connection: &Connection) -> rusqlite::Result<u64> {
     Ok(parse(entry.as_deref()))
 }
 
-/// Reads the history of a shard that is being opened.
-pub(crate) fn load(location: &ShardLocation, clock: &Arc<dyn Clock>) -> Result<u64, OpenError> {
+/// Reads the history of a shard that is being opened. On PostgreSQL this may start a new one.
+pub(crate) fn load(
+    location: &ShardLocation,
+    set: &'static str,
+    databases: &Databases,
+) -> Result<(u64, Witness), OpenError> {
+    let on_server =
+        |schema: &SchemaLocation| postgres::history::open(schema, set, &location.to_string(), databases);
     let path = match location {
-        ShardLocation::Schema(location) => return postgres::history::load(location, clock),
+        ShardLocation::Schema(schema) => return on_server(schema),
         ShardLocation::File(path) => path,
     };
     let (history, moved_to) = retry_while_locked(path, 0, || {
         let connection = sqlite::connect(path, false)?;
         Ok((in_file(&connection)?, forward::moved_to(&connection)?))
     })?;
-    moved_to.map_or(Ok(history), |location| postgres::history::load(&location, clock))
+    moved_to.as_ref().map_or(Ok((history, Witness::default())), on_server)
+}
+
+/// Declares that a PostgreSQL database was restored on purpose, and is the one to use from now on. Starts a new
+/// history in each of its shards of `sets`, at an epoch above that of every other copy, and returns their names.
+/// Running processes open their sets again. Blocks; must not be called from async code.
+///
+/// # Errors
+/// If the database cannot be used. Repeating the call is safe.
+pub fn adopt(database: &Server, sets: &[&str], clock: &Arc<dyn Clock>) -> Result<Vec<String>, OpenError> {
+    let mut adopted = Vec::new();
+    for set in sets {
+        adopted.extend(postgres::history::restart_all(database, set, clock)?);
+    }
+    Ok(adopted)
 }
 
 impl Core {
@@ -49,6 +71,7 @@ impl Core {
         if stored != self.history && !self.is_outdated() {
             let (shard, from) = (&self.name, self.history);
             tracing::warn!(shard, from, to = stored, "shard has a new history; commits may have been lost");
+            self.metrics.history_changes.inc();
             self.outdated.raise(Outdated::Diverged);
         }
         stored == self.history

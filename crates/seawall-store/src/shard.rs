@@ -22,6 +22,7 @@ use crate::metrics::Metrics;
 use crate::outdated::{OutdatedFlag, Parent};
 use crate::queue::Queue;
 use crate::reader::{ReadError, ReadKind, ReadRequest, StandbyRoute};
+use crate::sql::postgres::history::Witness;
 use crate::sql::postgres::{Databases, Watch};
 use crate::sql::{fence, statements};
 use crate::tail::Tail;
@@ -66,6 +67,8 @@ pub(crate) struct Core {
     pub(crate) outdated: OutdatedFlag,
     /// See [`Shard::history`].
     pub(crate) history: u64,
+    /// What this process has seen of the shard on PostgreSQL.
+    pub(crate) witness: Witness,
     pub(crate) parent: Option<Parent>,
 }
 
@@ -277,6 +280,30 @@ impl Shard {
         let (reply, receiver) = oneshot::channel();
         self.enqueue_read(ReadKind::Rows { freshness, sql, args, reply })?;
         await_reply(self.core(), receiver).await?
+    }
+
+    /// The freshness that includes everything this process has written, read or been notified of. A standby can
+    /// serve such a read without the primary's help. For a process that is the shard's only writer, or that
+    /// follows its change stream.
+    #[must_use]
+    pub fn freshness_seen(&self) -> Freshness {
+        let core = self.core();
+        match &core.standbys {
+            Some(route) if route.is_usable(core.clock.now()) => {
+                Freshness::AtLeast(core.witness.position().max(*core.newest.borrow()))
+            }
+            _ => Freshness::Primary,
+        }
+    }
+
+    /// The freshness that includes every write that any process has acknowledged by now. If a standby is in use, it
+    /// costs a one-row read on the primary, so it pays for reads of many rows.
+    pub async fn freshness_now(&self) -> Result<Freshness, ReadError> {
+        const NOTHING: Sql = Sql { name: "only the position", text: "SELECT 1" };
+        if self.freshness_seen() == Freshness::Primary {
+            return Ok(Freshness::Primary);
+        }
+        Ok(Freshness::AtLeast(self.read(Freshness::Primary, &NOTHING, Vec::new()).await?.at))
     }
 
     /// Returns the events after `from` in commit order: at most `max`, within [`limits::ROWS_MAX`] and

@@ -33,12 +33,20 @@ pub(crate) struct StandbyRoute {
     pub(crate) samples: PositionSamples,
     /// The last measured lag, and until when it is assumed to hold.
     lag: Mutex<(Duration, Mono)>,
+    /// Until when the standby is assumed to lack the positions that reads ask for.
+    behind_until: AtomicU64,
 }
 
 impl StandbyRoute {
     pub(crate) fn new(standbys: Arc<Standbys>, schema: &str) -> StandbyRoute {
         let (samples, lag) = (PositionSamples::default(), Mutex::new((Duration::ZERO, Mono(0))));
-        StandbyRoute { standbys, schema: schema.to_owned(), samples, lag }
+        StandbyRoute { standbys, schema: schema.to_owned(), samples, lag, behind_until: AtomicU64::new(0) }
+    }
+
+    /// Whether a standby is connected and keeps up. Asking makes the readers connect.
+    pub(crate) fn is_usable(&self, now: Mono) -> bool {
+        self.standbys.offered.fetch_add(1, Ordering::Relaxed);
+        self.standbys.ready.load(Ordering::Acquire) > 0 && now.0 >= self.behind_until.load(Ordering::Relaxed)
     }
 
     fn lag(&self) -> MutexGuard<'_, (Duration, Mono)> {
@@ -232,7 +240,7 @@ impl StandbyReader {
             return send_to_primary(core, request);
         }
         let deadline = request.deadline.min(started + limits::STANDBY_TIME_MAX);
-        let Ok(response) = self.connection.rows(&route.schema, deadline, sql, args) else {
+        let Ok(response) = self.connection.rows(core, &route.schema, deadline, sql, args) else {
             // Other errors are caused by the request itself, or by a table that has not been replicated yet.
             if !self.connection.is_connected() {
                 self.disconnect();
@@ -250,6 +258,9 @@ impl StandbyReader {
             other => response.at >= other.at_least(),
         };
         if !is_fresh_enough {
+            if matches!(freshness, Freshness::AtLeast(_)) && lag > limits::STANDBY_PAUSE {
+                route.behind_until.store((started + limits::STANDBY_PAUSE).0, Ordering::Relaxed);
+            }
             return send_to_primary(core, request);
         }
         core.metrics.standby_reads.inc();

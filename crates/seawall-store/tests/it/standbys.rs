@@ -10,7 +10,9 @@ use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 
 use crate::postgres::{SyncPair, engine_on};
-use crate::support::{COUNTER, Client, Engine, ITEMS, counter_value, increment, insert, join_all, sleep_ms};
+use crate::support::{
+    COUNTER, Client, Engine, ITEMS, committed_at, counter_value, increment, insert, join_all, sleep_ms,
+};
 
 /// A primary, an asynchronous standby, and a shard with one item on both.
 async fn pair() -> (Cluster, Cluster, Engine) {
@@ -66,6 +68,31 @@ async fn standby_serves_reads_within_their_freshness() {
     Client::new(&standby.url()).run("SELECT pg_wal_replay_resume()").unwrap();
     assert!(e.files.metrics().standby_reads.get() >= before + 2);
     assert!(lags_up_to(&e, "+Inf") >= lags_up_to(&e, "0.1") + 2, "both reads lagged by at least 0.3 s");
+}
+
+#[tokio::test]
+async fn seen_and_current_freshness_use_the_standby_but_never_its_stale_rows() {
+    let (_primary, standby, e) = pair().await;
+    let other = e.other_process();
+    eventually("the standby serves both", async || {
+        let before = e.files.metrics().standby_reads.get();
+        for freshness in [e.shard().freshness_seen(), e.shard().freshness_now().await.unwrap()] {
+            assert_eq!(read(&e, freshness).await, Ok(1));
+        }
+        e.files.metrics().standby_reads.get() == before + 2
+    })
+    .await;
+    let admin = Client::new(&standby.url());
+    admin.run("SELECT pg_wal_replay_pause()").unwrap();
+    let is_paused = "SELECT (pg_get_wal_replay_pause_state() = 'paused')::int::int8";
+    eventually("replay is paused", async || admin.number(is_paused) == Some(1)).await;
+
+    committed_at(&other.get(0).write(insert(2), e.deadline()).await);
+    assert_eq!(read(&e, e.shard().freshness_now().await.unwrap()).await, Ok(2), "another process's write");
+    assert_eq!(read(&e, e.shard().freshness_seen()).await, Ok(2), "what it has just read");
+    e.commit(insert(3)).await;
+    assert_eq!(read(&e, e.shard().freshness_seen()).await, Ok(3), "its own write");
+    eventually("the standby is stale", async || read(&e, Freshness::Any).await == Ok(1)).await;
 }
 
 /// The number of standby reads with a lag of at most `seconds`.

@@ -9,6 +9,7 @@ use seawall_policy::{Clock, Mono};
 
 use super::SchemaLocation;
 use super::budget::Access;
+use super::history::Contacts;
 use super::monitor::{Monitor, Watch};
 use super::pool::{CheckoutError, Lease, Pool};
 use super::read::StandbyConnection;
@@ -21,8 +22,9 @@ use crate::shard::Core;
 /// The databases that the process uses, each set up on first use.
 pub(crate) struct Databases {
     pub(crate) connections_max: AtomicUsize,
-    clock: Arc<dyn Clock>,
-    metrics: Metrics,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) metrics: Metrics,
+    pub(super) contacts: Contacts,
     by_name: Mutex<HashMap<String, Arc<Database>>>,
 }
 
@@ -32,6 +34,7 @@ impl Databases {
             connections_max: AtomicUsize::new(limits::CONNECTIONS_DEFAULT),
             clock: clock.clone(),
             metrics: metrics.clone(),
+            contacts: Contacts::default(),
             by_name: Mutex::default(),
         }
     }
@@ -56,7 +59,7 @@ impl Databases {
     }
 }
 
-/// Dropping it closes the connections and ends the threads, without waiting for one that is connecting.
+/// Dropping it closes the connections and ends the threads. It waits only briefly for one that is connecting.
 pub(crate) struct Database {
     pub(super) pool: Arc<Pool>,
     pub(super) monitor: Arc<Monitor>,
@@ -86,6 +89,17 @@ impl Database {
             let reader = StandbyReader::new(standbys, connection, &self.pool.clock);
             thread::Builder::new().name(format!("standby-{i}")).spawn(|| reader.run()).map(drop)
         })
+    }
+
+    /// A connection for opening a shard, unless this is the first shard in the database.
+    pub(super) fn checkout_if_watched(&self, set: &'static str, deadline: Mono) -> Option<Lease> {
+        let is_watched = *self.has_threads.lock().unwrap_or_else(PoisonError::into_inner);
+        is_watched.then(|| self.pool.checkout((set, Access::Write), deadline).ok())?
+    }
+
+    /// Closes the pool's connections, because they may lead to a server that must not be used.
+    pub(super) fn discard_connections(&self) {
+        self.pool.discard_all();
     }
 
     /// Checks out a connection for one of a shard's transactions. Also returns whether the connection is new

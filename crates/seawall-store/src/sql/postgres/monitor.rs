@@ -11,10 +11,13 @@
 //! - otherwise every [`limits::HEARTBEAT_EVERY`], or [`limits::POLL_EVERY`] if notifications do not arrive.
 //!
 //! A notification is only a hint, so a lost one delays changes and never hides them.
+//!
+//! The monitor also keeps the process registered in its shards, and vouches for them after a promotion (see
+//! `history`). It therefore polls for as long as a shard is in use, even without subscribers.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -23,10 +26,10 @@ use seawall_policy::Mono;
 use tokio::sync::Notify;
 
 use super::driver::TimedOut;
+use super::history::{self, Source, Stamp};
 use super::pool::Pool;
 use super::session::Session;
 use super::{Failure, is_lock_timeout};
-use crate::history;
 use crate::limits;
 use crate::shard::Core;
 use crate::types::Position;
@@ -35,17 +38,22 @@ use crate::value::{Row, Rows};
 const NOTIFY: &str = "NOTIFY seawall_changes";
 const LISTEN: &str = "LISTEN seawall_changes";
 
-/// The lock timeout keeps a shard that a move or a migration has locked from delaying the others. A
-/// notification need not be durable, and must not wait for a standby.
-const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = 100; SET LOCAL synchronous_commit = off";
+/// The lock timeout keeps a shard that a move or a migration has locked from delaying the others.
+const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = 100";
+/// A notification or a registration need not be durable, and must not wait for a standby. The level is set last,
+/// because a poll reports the one that writers have.
+const COMMIT: &str = "SET LOCAL synchronous_commit = off; COMMIT";
 
-/// Shards per query. Each takes four entries in the server's lock table, which has 6,400 by default.
+/// Shards per query. Each takes six entries in the server's lock table, which has 6,400 by default.
 const SHARDS_PER_QUERY: usize = 256;
 
 /// The handle of a monitor thread.
 #[derive(Default)]
 pub(super) struct Monitor {
     shards: Mutex<Vec<Arc<Watched>>>,
+    /// Statements that end the registrations of closed shards. They stay here until they were tried.
+    leaving: Mutex<Vec<String>>,
+    has_left: Condvar,
     is_poll_due: AtomicBool,
     is_announcement_due: AtomicBool,
     is_stopped: AtomicBool,
@@ -76,7 +84,12 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         self.monitor.shards().retain(|shard| !Arc::ptr_eq(shard, &self.shard));
-        self.shard.core.tail.record_failure();
+        let Watched { core, schema, .. } = &*self.shard;
+        core.tail.record_failure();
+        // An outdated set is opened again under the same registration.
+        if !core.is_outdated() {
+            self.monitor.leaving().extend(history::leave_sql(schema, &core.witness));
+        }
     }
 }
 
@@ -86,7 +99,8 @@ impl Monitor {
             monitor: self.clone(),
             pool: pool.clone(),
             session: None,
-            polled_at: Mono(0),
+            used_at: Mono(0),
+            renew_at: Some(pool.clock.now() + limits::REGISTRATION_EVERY),
             fast_until: Mono(0),
             is_failing: false,
         };
@@ -107,8 +121,19 @@ impl Monitor {
         self.raise(&self.is_announcement_due);
     }
 
+    /// Waits briefly for the registrations to end, because the process may be about to exit.
     pub(super) fn stop(&self) {
         self.raise(&self.is_stopped);
+        if self.thread.get().is_some_and(|monitor| monitor.id() != thread::current().id()) {
+            drop(
+                self.has_left
+                    .wait_timeout_while(self.leaving(), limits::POLL_TIME_MAX, |left| !left.is_empty()),
+            );
+        }
+    }
+
+    fn leaving(&self) -> MutexGuard<'_, Vec<String>> {
+        self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn raise(&self, flag: &AtomicBool) {
@@ -128,7 +153,10 @@ struct Poller {
     monitor: Arc<Monitor>,
     pool: Arc<Pool>,
     session: Option<Session>,
-    polled_at: Mono,
+    /// When a shard was last followed, read or written.
+    used_at: Mono,
+    /// When to renew the registrations; `None` while the process is idle and has ended them.
+    renew_at: Option<Mono>,
     /// Until when to poll at the minimum interval.
     fast_until: Mono,
     is_failing: bool,
@@ -147,6 +175,26 @@ impl Poller {
                 None => thread::park_timeout(timeout),
             }
         }
+        self.leave();
+    }
+
+    /// Ends the registrations that are waiting for it, with one attempt.
+    fn leave(&mut self) {
+        let statements = self.monitor.leaving().clone();
+        if statements.is_empty() {
+            return;
+        }
+        self.session = self.session.take().or_else(|| connect(&self.pool).ok());
+        let deadline = self.pool.clock.now() + limits::POLL_TIME_MAX;
+        self.session.take_if(|session| {
+            statements
+                .chunks(SHARDS_PER_QUERY)
+                .any(|chunk| update_registrations(session, chunk, deadline).is_err())
+        });
+        self.monitor.leaving().drain(..statements.len());
+        self.monitor.has_left.notify_all();
+        // A moved shard's watch may have been replaced by another.
+        self.renew_at = self.renew_at.map(|_| Mono(0));
     }
 
     /// Runs a round if any shard needs one. Returns the time until the next.
@@ -156,12 +204,20 @@ impl Poller {
         let is_requested = self.monitor.is_poll_due.swap(false, Ordering::AcqRel);
         let link = self.session.as_mut().map(|session| &mut session.driver.link);
         let is_notified = link.is_some_and(|link| std::mem::take(&mut link.is_notified));
-        if !announce && !is_requested && !shards.iter().any(|shard| shard.core.is_watched()) {
-            let is_unused = now.since(self.polled_at) >= limits::CONNECTION_IDLE_MAX;
-            self.session.take_if(|session| is_unused || session.is_lost());
+        let is_used = |shard: &&Arc<Watched>| shard.core.witness.take_used() || shard.core.is_watched();
+        if shards.iter().filter(is_used).count() > 0 || announce || is_requested {
+            self.used_at = now;
+        }
+        let is_idle = now.since(self.used_at) >= limits::CONNECTION_IDLE_MAX;
+        if is_idle && self.renew_at.take().is_some() {
+            let leave = |shard: &Arc<Watched>| history::leave_sql(&shard.schema, &shard.core.witness);
+            self.monitor.leaving().extend(shards.iter().filter_map(leave));
+        }
+        self.leave();
+        if is_idle || shards.is_empty() {
+            self.session = None;
             return limits::HEARTBEAT_EVERY;
         }
-        self.polled_at = now;
         let result = self.round(&shards, announce);
         self.log_change(result.as_ref().err());
         let Ok(has_new_events) = result else {
@@ -199,13 +255,16 @@ impl Poller {
             none => none.insert(connect(&self.pool)?),
         };
         let deadline = || self.pool.clock.now() + limits::POLL_TIME_MAX;
-        let named = shards.iter().filter(|shard| shard.core.file.is_none()).map(|shard| &*shard.schema);
+        let is_followed_here = |shard: &&Arc<Watched>| shard.core.file.is_none() && shard.core.is_watched();
+        let named = shards.iter().filter(is_followed_here).map(|shard| &*shard.schema);
         session.mark_direct_use(named, deadline()).map_err(no_response)?;
         let (isolated, healthy): (Vec<&Watched>, Vec<&Watched>) =
             shards.iter().map(|shard| &**shard).partition(|shard| shard.is_isolated.load(Ordering::Relaxed));
-        let mut has_new_events = false;
+        let (mut has_new_events, mut unadmitted) = (false, Vec::new());
+        let now = self.pool.clock.now();
+        let is_renewal_due = self.renew_at.is_none_or(|at| now >= at);
         for shards in healthy.chunks(SHARDS_PER_QUERY).chain(isolated.chunks(1)) {
-            let end = if announce { format!("{NOTIFY}; COMMIT") } else { "COMMIT".to_owned() };
+            let end = if announce { format!("{NOTIFY}; {COMMIT}") } else { COMMIT.to_owned() };
             let started = self.pool.clock.now();
             let result = session.query_between(BEGIN, &positions_sql(shards), &end, deadline());
             let rows = match result.map_err(no_response)? {
@@ -221,7 +280,25 @@ impl Poller {
                 }
             };
             announce = false;
-            has_new_events |= record(shards, &rows, started);
+            has_new_events |= record(shards, &rows, started, &mut unadmitted);
+            if is_renewal_due {
+                let renew = |shard: &&Watched| history::heartbeat_sql(&shard.schema, &shard.core.witness);
+                update_registrations(
+                    session,
+                    &shards.iter().filter_map(renew).collect::<Vec<_>>(),
+                    deadline(),
+                )?;
+            }
+        }
+        if is_renewal_due {
+            self.renew_at = Some(now + limits::REGISTRATION_EVERY);
+        }
+        for (shard, source) in unadmitted.into_iter().filter(|(shard, _)| !shard.core.is_outdated()) {
+            session.use_schema(&shard.schema);
+            let deadline = self.pool.clock.now() + limits::CONNECT_TIME_MAX;
+            history::try_admit(session, &shard.core, source, deadline).map_err(history::describe)?;
+            // To read its position if it was admitted, and otherwise to try again.
+            self.monitor.raise(&self.monitor.is_poll_due);
         }
         Ok(has_new_events)
     }
@@ -244,35 +321,44 @@ fn no_response(_: TimedOut) -> String {
     "the server does not respond".to_owned()
 }
 
-/// A query for each shard's index in `shards`, its position, the position of its last event, and its history.
+/// A query for each shard's stamp, followed by its index in `shards` and the position of its last event.
 fn positions_sql(shards: &[&Watched]) -> String {
     let select = |(index, Watched { schema, .. }): (usize, &Watched)| {
         format!(
-            r#"SELECT {index}, seq, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l)),
-                      (SELECT value FROM "{schema}".sw_meta WHERE name = 'history')
-               FROM "{schema}".sw_shard"#
+            r#"SELECT {}, {index}, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l))
+               FROM "{schema}".sw_shard"#,
+            history::poll_stamp_sql(schema)
         )
     };
     shards.iter().copied().enumerate().map(select).collect::<Vec<_>>().join(" UNION ALL ")
 }
 
-/// Passes the result of [`positions_sql`] to the shards. Returns whether any has new events.
-fn record(shards: &[&Watched], rows: &Rows, started: Mono) -> bool {
+/// Passes the result of [`positions_sql`] to the shards, or adds them to `unadmitted` if it is from a server that
+/// they have not admitted. Returns whether any has new events.
+fn record<'a>(
+    shards: &[&'a Watched],
+    rows: &Rows,
+    started: Mono,
+    unadmitted: &mut Vec<(&'a Watched, Source)>,
+) -> bool {
     let parse = |row: &Row| {
         let position = |column| Some(Position(row.int(column).ok()? as u64));
-        Some((
-            *shards.get(row.int(0).ok()? as usize)?,
-            position(1)?,
-            position(2)?,
-            history::parse(row.text(3).ok()),
-        ))
+        let last = row.values().len().checked_sub(2)?;
+        Some((*shards.get(row.int(last).ok()? as usize)?, position(0)?, position(last + 1)?))
     };
     let mut has_new_events = false;
-    for (shard, newest, last_event, history) in rows.iter().filter_map(parse) {
-        if !shard.core.check_history(history) {
+    for ((shard, newest, last_event), stamp) in
+        rows.iter().filter_map(|row| parse(row).zip(Stamp::parse(row)))
+    {
+        shard.is_isolated.store(false, Ordering::Relaxed);
+        if !shard.core.witness.record_poll(&stamp) {
+            shard.core.tail.record_failure();
+            unadmitted.push((shard, stamp.source));
             continue;
         }
-        shard.is_isolated.store(false, Ordering::Relaxed);
+        if !shard.core.check_history(stamp.history) {
+            continue;
+        }
         has_new_events |= shard.core.tail.record_poll(started, last_event, newest);
         if let Some(standbys) = &shard.core.standbys {
             standbys.samples.record(started, newest);
@@ -280,6 +366,16 @@ fn record(shards: &[&Watched], rows: &Rows, started: Mono) -> bool {
         shard.core.advance_to(newest);
     }
     has_new_events
+}
+
+/// Runs statements that renew or end registrations. One that fails at worst makes a promotion start a new history.
+fn update_registrations(session: &mut Session, statements: &[String], deadline: Mono) -> Result<(), String> {
+    let text = format!("{BEGIN}; {} {COMMIT}", statements.concat());
+    if let Err(error) = session.execute_by(&text, deadline).map_err(no_response)? {
+        tracing::debug!(error = chain(&error), "cannot update this process's registration");
+        session.execute_by("ROLLBACK", deadline).map_err(no_response)?.map_err(|error| chain(&error))?;
+    }
+    Ok(())
 }
 
 fn isolate(shards: &[&Watched], failure: &Failure) {

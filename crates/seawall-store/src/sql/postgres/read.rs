@@ -7,7 +7,8 @@ use tokio_postgres::error::SqlState;
 
 use super::budget::Access;
 use super::database::Database;
-use super::pool::{CheckoutError, Pool};
+use super::history::{self, READ_STAMP, STANDBY_STAMP, Stamp};
+use super::pool::{CheckoutError, Lease, Pool};
 use super::session::{Call, Session, StatementResult, call, call_no_args};
 use super::transaction::{BEGIN_READ, END_READ, first_int};
 use super::{Failure, SchemaLocation, Server, chain, is_inactive, with_advice};
@@ -46,7 +47,7 @@ impl ReadConnection {
         sql: &'static Sql,
         args: &[Value],
     ) -> Result<ReadResponse<Rows>, ReadError> {
-        response(self.snapshot(deadline, [call_no_args(&statements::NEWEST), call(sql, args)])?)
+        response(self.snapshot(deadline, [call_no_args(&READ_STAMP), call(sql, args)])?)
     }
 
     pub(crate) fn changes(
@@ -56,8 +57,12 @@ impl ReadConnection {
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
         let args = vec![from.to_sql().into(), Value::Int(max.min(limits::ROWS_MAX) as i64)];
-        let queries = [call_no_args(&statements::TRIMMED), call(&statements::EVENTS_AFTER, args)];
-        let [trimmed, result] = self.snapshot(deadline, queries)?;
+        let queries = [
+            call_no_args(&READ_STAMP),
+            call_no_args(&statements::TRIMMED),
+            call(&statements::EVENTS_AFTER, args),
+        ];
+        let [_, trimmed, result] = self.snapshot(deadline, queries)?;
         let oldest = position(&trimmed)?;
         if from < oldest {
             return Err(ChangesError::TooOld { oldest });
@@ -68,12 +73,11 @@ impl ReadConnection {
     }
 
     pub(crate) fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {
-        let [newest] = self.snapshot(deadline, [call_no_args(&statements::NEWEST)])?;
+        let [newest] = self.snapshot(deadline, [call_no_args(&READ_STAMP)])?;
         position(&newest)
     }
 
-    /// Runs all queries in one snapshot. If an idle connection has broken, retries once on a new one. If the
-    /// server is unreachable, fails immediately, so that the caller can fall back to a stale value.
+    /// Runs all queries in one snapshot, on an admitted server. The first must be [`READ_STAMP`].
     fn snapshot<const N: usize>(
         &mut self,
         deadline: Mono,
@@ -82,14 +86,43 @@ impl ReadConnection {
         let calls = in_snapshot(queries);
         let mut may_retry = true;
         loop {
+            let results: [StatementResult; N] = self.run(deadline, &calls)?;
+            let stamp = results[0].rows.first().and_then(Stamp::parse).ok_or_else(missing_row)?;
+            if self.core.witness.record_read(&stamp) {
+                return Ok(results);
+            }
+            let (mut session, _) = self.checkout(deadline)?;
+            match history::admit(&mut session, &self.core, stamp.source, deadline) {
+                Ok(()) => session.release(),
+                Err(_) if self.core.is_outdated() => return Err(ReadError::Busy),
+                Err(_) if std::mem::take(&mut may_retry) => self.database.discard_connections(),
+                Err(abort) => return Err(ReadError::Engine(history::describe(abort))),
+            }
+        }
+    }
+
+    fn checkout(&self, deadline: Mono) -> Result<(Lease, bool), ReadError> {
+        self.database.checkout(&self.core, &self.location, Access::Read, deadline).map_err(
+            |error| match error {
+                CheckoutError::Busy => ReadError::Deadline,
+                CheckoutError::Server(error) => ReadError::Engine(chain(&error)),
+            },
+        )
+    }
+
+    /// If an idle connection has broken, retries once on a new one. If the server is unreachable, fails
+    /// immediately, so that the caller can fall back to a stale value.
+    fn run<const N: usize>(
+        &mut self,
+        deadline: Mono,
+        calls: &[Call<'_>],
+    ) -> Result<[StatementResult; N], ReadError> {
+        let mut may_retry = true;
+        loop {
             if self.core.clock.now() >= deadline {
                 return Err(ReadError::Deadline);
             }
-            let checked_out = self.database.checkout(&self.core, &self.location, Access::Read, deadline);
-            let (mut session, is_new) = checked_out.map_err(|error| match error {
-                CheckoutError::Busy => ReadError::Deadline,
-                CheckoutError::Server(error) => ReadError::Engine(chain(&error)),
-            })?;
+            let (mut session, is_new) = self.checkout(deadline)?;
             // This may be a promoted standby that never received a rollback.
             if is_new && forward::should_return_to_file(&self.core, &self.location, false) {
                 return Err(ReadError::Engine("the shard has moved".to_owned()));
@@ -100,7 +133,7 @@ impl ReadConnection {
                 session.release();
                 return Err(ReadError::Deadline);
             }
-            let (result, is_reusable) = run_snapshot(&mut session, &calls, deadline);
+            let (result, is_reusable) = run_snapshot(&mut session, calls, deadline);
             if is_reusable {
                 session.release();
             }
@@ -163,6 +196,7 @@ impl StandbyConnection {
     /// Disconnects after an error that leaves the connection unusable.
     pub(crate) fn rows(
         &mut self,
+        core: &Core,
         schema: &str,
         deadline: Mono,
         sql: &'static Sql,
@@ -170,13 +204,18 @@ impl StandbyConnection {
     ) -> Result<ReadResponse<Rows>, ReadError> {
         let session = self.session.as_mut().ok_or(ReadError::Lost)?;
         session.use_schema(schema);
-        let calls = in_snapshot([call_no_args(&statements::NEWEST), call(sql, args)]);
+        let calls = in_snapshot([call_no_args(&STANDBY_STAMP), call(sql, args)]);
         let (result, is_reusable) = run_snapshot(session, &calls, deadline);
         self.session.take_if(|_| !is_reusable);
-        response(result.map_err(|error| match error {
+        let results: [StatementResult; 2] = result.map_err(|error| match error {
             SnapshotError::Read(error) => error,
             SnapshotError::Engine(error) => ReadError::Engine(with_advice(&error)),
-        })?)
+        })?;
+        // The standby may have followed a promotion since it was connected, or this process may have.
+        if !results[0].rows.first().is_some_and(|stamp| core.witness.record_standby_read(stamp)) {
+            return Err(ReadError::Engine("the standby is on another timeline".to_owned()));
+        }
+        response(results)
     }
 }
 
@@ -235,9 +274,12 @@ fn response([newest, result]: [StatementResult; 2]) -> Result<ReadResponse<Rows>
 
 /// Extracts the position from a query on `sw_shard`.
 fn position(result: &StatementResult) -> Result<Position, ReadError> {
-    let row =
-        result.rows.first().ok_or_else(|| ReadError::Engine("the sw_shard row is missing".to_owned()))?;
+    let row = result.rows.first().ok_or_else(missing_row)?;
     row.int(0).map(|seq| Position(seq as u64)).map_err(|mismatch| corrupt_tables(&mismatch))
+}
+
+fn missing_row() -> ReadError {
+    ReadError::Engine("the sw_shard row is missing".to_owned())
 }
 
 fn event(row: &Row) -> Result<(Position, Event), Mismatch> {
