@@ -202,7 +202,7 @@ pub enum OpenError {
     /// The database is a stale copy: another one has taken over with a higher epoch.
     #[error(
         "{place} is an old copy: its epoch is {found}, but {known} was seen before; configure the \
-             database that took over"
+             database that took over, or run `seawall store adopt URL` if this one was restored on purpose"
     )]
     OldCopy {
         /// The schema and its server.

@@ -333,6 +333,7 @@ impl Inner {
                 Some((self.databases.get(server, set), schema))
             }
         };
+        let (history, witness) = crate::history::load(location, set, &self.databases)?;
         let core = Arc::new(Core {
             location: location.to_string(),
             file: if let ShardLocation::File(path) = location { Some(path.clone()) } else { None },
@@ -356,7 +357,8 @@ impl Inner {
             is_failing: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             outdated: outdated.clone(),
-            history: crate::history::load(location, &self.options.clock)?,
+            history,
+            witness,
             parent,
         });
         let no_thread = |source| OpenError::Thread { place: core.location.clone(), source };

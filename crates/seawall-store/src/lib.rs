@@ -53,6 +53,7 @@ mod writer;
 pub use changes::ChangesError;
 pub use error::OpenError;
 pub use files::{Failpoints, Files, Migration, Options, ShardSet};
+pub use history::adopt;
 pub use metrics::Metrics;
 pub use outdated::{Outdated, Parent};
 pub use reader::ReadError;

@@ -152,6 +152,19 @@ pub const STANDBY_KEPT_MAX: Duration = Duration::from_secs(60);
 /// steady writes.
 pub const POSITION_SAMPLES_MAX: usize = 512;
 
+/// How long a new primary waits for the processes that used the previous one. A process that has lost a silent
+/// host needs up to [`POLL_TIME_MAX`] and [`CONNECT_TIME_MAX`] to find it.
+pub const VOUCH_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Pause between checks during that wait.
+pub const VOUCH_PAUSE: Duration = Duration::from_millis(50);
+
+/// How often a process renews its registration in the PostgreSQL shards that it uses.
+pub const REGISTRATION_EVERY: Duration = Duration::from_secs(10);
+
+/// How long a registration lasts without renewal. Until then, a promotion waits for a killed process.
+pub const REGISTRATION_KEPT: Duration = Duration::from_secs(30);
+
 /// Timeout for connecting and logging in to one host of a server; then the next host is tried.
 pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 

@@ -34,6 +34,8 @@ pub struct Metrics {
     pub read_failures: Counter,
     /// Seconds that threads waited because `store.connections_max` was reached.
     pub(crate) connection_wait_seconds: Counter<f64, AtomicU64>,
+    /// Times this process found or started a new history of a shard.
+    pub(crate) history_changes: Counter,
     /// Reader threads.
     pub(crate) readers: ByShard<Gauge>,
     /// Seconds readers were busy. Per shard, because one shard's idle readers cannot serve another.
@@ -66,6 +68,7 @@ impl Metrics {
             standby_reads: Counter::default(),
             read_failures: Counter::default(),
             connection_wait_seconds: Counter::default(),
+            history_changes: Counter::default(),
             readers: Family::default(),
             readers_busy_seconds: Family::default(),
             read_seconds: Histogram::new(SECONDS),
@@ -89,6 +92,11 @@ impl Metrics {
             ("standby_reads", "Reads served by a standby", &self.standby_reads),
             ("read_failures", "Reads that failed", &self.read_failures),
             ("expired_rows", "Expired rows deleted", &self.expired_rows),
+            (
+                "history_changes",
+                "Times a shard was found to have a new history because commits may have been lost",
+                &self.history_changes,
+            ),
         ];
         for (name, help, counter) in counters {
             registry.register(format!("seawall_store_{name}"), help, counter.clone());

@@ -232,7 +232,14 @@ impl Servers {
             {
                 postgres::open_moved(&location, clock, &identity, id, schema)?;
             }
-            let epoch = epochs.get(&location, clock)?;
+            let mut epoch = epochs.get(&location, clock)?;
+            // A restore in place undoes epochs too. Its new history takes a higher one.
+            if recorded
+                .is_some_and(|known| epoch < known.epoch && known.database == location.server.to_string())
+            {
+                postgres::history::confirm(&location, clock)?;
+                epoch = epochs.get(&location, clock)?;
+            }
             if let Some(recorded) = recorded.filter(|recorded| epoch < recorded.epoch)
                 && known.as_ref().is_some_and(|(_, known)| known.generation <= layout.generation)
             {
@@ -312,7 +319,15 @@ impl Servers {
             };
             let location = SchemaLocation { server: server.clone(), schema: name };
             let identity = Identity { set, index, shards, spread };
-            postgres::open_shard(&location, &options.clock, &identity, &mut map, schema)?;
+            let is_at_known_address = server.to_string() == known.database;
+            match postgres::open_shard(&location, &options.clock, &identity, &mut map, schema) {
+                // A restore in place undoes epochs too. Its new history takes a higher one.
+                Err(OpenError::OldCopy { .. }) if is_at_known_address => {
+                    postgres::history::confirm(&location, &options.clock)?;
+                    postgres::open_shard(&location, &options.clock, &identity, &mut map, schema)?;
+                }
+                result => result?,
+            }
             locations.push(location);
         }
         self.store_map(set, &map, &locations[0])?;

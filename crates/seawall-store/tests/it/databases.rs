@@ -16,10 +16,10 @@ use crate::support::{
 
 /// An in-memory shard map store that behaves like a registry.
 #[derive(Default)]
-struct FakeRegistry(Arc<Mutex<HashMap<String, ShardMap>>>);
+pub(crate) struct FakeRegistry(Arc<Mutex<HashMap<String, ShardMap>>>);
 
 impl FakeRegistry {
-    fn maps(&self) -> Box<ShardMapStore> {
+    pub(crate) fn maps(&self) -> Box<ShardMapStore> {
         let all = self.0.clone();
         Box::new(move |set, update, _| {
             let mut all = all.lock().unwrap();
@@ -32,7 +32,7 @@ impl FakeRegistry {
 }
 
 /// Opens the set like a process on its own machine.
-fn open(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> Result<ShardSet, OpenError> {
+pub(crate) fn open(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> Result<ShardSet, OpenError> {
     static SEED: AtomicU64 = AtomicU64::new(1);
     let data = tempfile::tempdir().unwrap();
     let seed = SEED.fetch_add(1, Ordering::Relaxed);
@@ -40,7 +40,7 @@ fn open(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> Result<ShardSet
     Files::on_servers(options(data.path(), seed), databases, maps).open("test", shards, TABLES)
 }
 
-fn open_error(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> String {
+pub(crate) fn open_error(urls: &[&str], maps: Box<ShardMapStore>, shards: u32) -> String {
     open(urls, maps, shards).map(drop).unwrap_err().to_string()
 }
 

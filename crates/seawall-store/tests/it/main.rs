@@ -14,6 +14,7 @@ mod files;
 mod grouping;
 mod history;
 mod log;
+mod lost_commits;
 mod moving;
 mod pgbouncer;
 mod pool;

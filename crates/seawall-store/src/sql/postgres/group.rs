@@ -1,7 +1,7 @@
 //! Group commit on PostgreSQL: one transaction and a few round trips, however many batches there are.
 //!
 //! ```text
-//! BEGIN, allocate positions (checks the fence and locks out other writers), look up idempotency keys
+//! BEGIN, allocate positions (checks the fence and locks out other writers), check the server, look up keys
 //! all statements of all batches, pipelined
 //! insert all events and idempotency results
 //! COMMIT
@@ -16,7 +16,7 @@ use seawall_policy::{Mono, Wall};
 
 use super::session::{Call, Session, StatementResult, call, call_no_args};
 use super::transaction::{Abort, BEGIN, ROLLBACK, Uncommitted, first_int};
-use super::{Failure, values};
+use super::{Failure, history, values};
 use crate::shard::Core;
 use crate::sql::group::{event_body, replay};
 use crate::sql::{ResultBudget, codec, statements};
@@ -58,10 +58,18 @@ pub(super) fn apply(
     let positions = group.iter().filter(|j| j.epoch == epoch).map(|j| j.work.positions()).sum::<u64>();
     let advance = vec![Value::Int(positions as i64), epoch.to_sql().into()];
     let keys: Vec<_> = batches.iter().filter_map(|pending| pending.batch.key.as_ref()).collect();
-    let mut calls: Vec<Call<'_>> = vec![call_no_args(&BEGIN), call(&statements::ADVANCE, advance)];
+    let mut calls: Vec<Call<'_>> =
+        vec![call_no_args(&BEGIN), call(&statements::ADVANCE, advance), call_no_args(&history::WRITE_STAMP)];
     calls.extend(keys.iter().map(|key| call(&statements::FIND_KEY, vec![key.hk.into(), key.key.into()])));
-    let mut results = session.run_all(&calls, deadline)?.into_iter().skip(1).map(|result| result.rows);
-    let Some(last) = first_int(&results.next().unwrap_or_default()) else {
+    let results = loop {
+        let results = session.run_all(&calls, deadline)?;
+        if history::may_write(session, core, &results[2].rows, deadline)? {
+            break results;
+        }
+    };
+    let last = first_int(&results[1].rows);
+    let mut results = results.into_iter().skip(3).map(|result| result.rows);
+    let Some(last) = last else {
         return Ok((vec![fenced(session, core, deadline)?; group.len()], None));
     };
     let mut next = Position(last as u64 - positions);

@@ -214,7 +214,8 @@ impl WriteConnection {
         let (is_committed, error) = match committed {
             CommitOutcome::Durable => {
                 session.release();
-                (Some(true), None)
+                // If the process has gone on to a promoted standby meanwhile, the commit may not be there.
+                (core.witness.record_commit().then_some(true), None)
             }
             CommitOutcome::Unknown(error) => {
                 // The COMMIT may hang for long and must not be cancelled, so the connection is abandoned.
