@@ -137,9 +137,7 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
         metrics.entries_max.set(entries_max as i64);
         let mut shared = None;
         if !redis.url.is_empty() {
-            // A new epoch means a different database, whose positions may repeat those of the previous one.
-            let name = |shard: &Shard| format!("{name}:{}.{}", shard.index(), shard.epoch().0);
-            let names = shards.iter().map(name).collect();
+            let names = shards.iter().map(|shard| key_prefix(&name, shard, shards)).collect();
             let tier = Arc::new(SharedCache::new(&redis, names, host.clock.clone(), metrics.clone())?);
             host.tasks.critical("cache-redis", tier.clone().keep_connected(host.tasks.clone()));
             shared = Some(tier);
@@ -283,6 +281,24 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
     pub fn insert(&self, shard: u32, key: &Arc<str>, value: Option<Bytes>, at: Position) -> bool {
         self.local.insert(shard, key, value, at, self.clock.now())
     }
+}
+
+/// The prefix of a shard's Redis keys. Entries and floors are ordered by position, so shards whose positions mean
+/// different things must not share one. What is left under an old prefix expires.
+fn key_prefix(name: &str, shard: &Shard, shards: &ShardSet) -> String {
+    // A new epoch means a different database, whose positions may repeat those of the previous one.
+    let mut prefix = format!("{name}:{}.{}", shard.index(), shard.epoch().0);
+    if shard.history() != 0 {
+        prefix += &format!(".h{}", shard.history());
+    }
+    // The lower half of a split keeps the index but lacks the upper half's events. Under the old prefix it would
+    // raise the floor past them, and a process that has yet to reopen the set would trust the entries that they
+    // invalidate. The end of the range differs after every split.
+    if shard.parent().is_some() {
+        let next = shards.iter().map(Shard::hk_min).filter(|hk| *hk > shard.hk_min()).min();
+        prefix += &format!(".r{:x}", next.map_or(i64::MAX, |next| next - 1));
+    }
+    prefix
 }
 
 impl<E> Cache<E> {

@@ -3,11 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_store::Sql;
 use seawall_store::cache::{Lookup, Redis, Tier};
+use seawall_store::{Sql, hk};
 use seawall_testkit::servers::redis::nodes::{Cluster, MASTER, Node, SentinelGroup};
 
-use super::{Fixture, LoadError, Process, eventually, some};
+use super::{FACTS, Fixture, LoadError, Process, eventually, some};
+use crate::history::split;
 use crate::support::{batch, committed_at, join_all, op, sleep_ms};
 
 pub(super) fn url(node: &Node) -> String {
@@ -30,7 +31,10 @@ async fn has_entry_a(redis: &Node) -> bool {
 
 /// The floor stored in a standalone Redis.
 async fn redis_floor(redis: &Node) -> u64 {
-    let key = redis.cli(&["keys", "*:heard"]).await.unwrap();
+    floor_at(redis, &redis.cli(&["keys", "*:heard"]).await.unwrap()).await
+}
+
+async fn floor_at(redis: &Node, key: &str) -> u64 {
     let floor = redis.cli(&["get", key.trim_end()]).await.unwrap();
     floor.trim_end().rsplit(' ').next().unwrap().parse().unwrap_or(0)
 }
@@ -48,6 +52,49 @@ async fn entry_loaded_by_one_process_is_shared() {
     eventually("the absence", async || b.fetch("none").await == (None, Tier::Redis)).await;
     let c = fixture.process(&url(&redis)).await;
     assert_eq!([c.get("none").await, c.get("none").await], [(None, Tier::Redis), (None, Tier::Redis)]);
+}
+
+#[tokio::test]
+async fn entries_and_floors_of_another_history_are_ignored() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let before = fixture.process(&url(&redis)).await;
+    for _ in 0..5 {
+        before.put("a", "lost").await;
+    }
+    eventually("Redis has the value", async || before.fetch("a").await == some("lost", Tier::Redis)).await;
+    drop(before);
+    let restore =
+        "UPDATE fact SET value = 'restored'; UPDATE sw_shard SET seq = 1; DELETE FROM sw_log WHERE seq > 1;
+                   INSERT INTO sw_meta VALUES ('history', '42')";
+    rusqlite::Connection::open(fixture.data.path().join("cache-0.db"))
+        .unwrap()
+        .execute_batch(restore)
+        .unwrap();
+
+    let after = fixture.process(&url(&redis)).await;
+    assert_eq!(after.fetch("a").await, some("restored", Tier::Source));
+    // The old floor is at 5, and would refuse this fill.
+    eventually("Redis is filled", async || after.fetch("a").await == some("restored", Tier::Redis)).await;
+}
+
+#[tokio::test]
+async fn lower_half_of_a_split_never_raises_the_floor_of_its_parent() {
+    let (fixture, redis) = (Fixture::new(), Node::start().await.unwrap());
+    let cutover = fixture.process(&url(&redis)).await.put("a", 1).await;
+    let floor_keys = async || redis.cli(&["keys", "*:heard"]).await.unwrap();
+    let parents_key = floor_keys().await;
+    split(fixture.data.path(), Vec::new(), ("cache", FACTS), None);
+
+    let lower = fixture.process(&url(&redis)).await;
+    let name = (0..).map(|n| format!("key-{n}")).find(|name| lower.set.index_of(hk(name.as_bytes())) == 0);
+    let at = lower.put(&name.unwrap(), 2).await;
+    eventually("Redis has applied the change", async || {
+        let keys = floor_keys().await;
+        join_all(keys.lines().map(|key| floor_at(&redis, key))).await.contains(&at.0)
+    })
+    .await;
+    // A process that has yet to reopen the set would take a higher floor to cover the upper half too.
+    assert!(floor_at(&redis, &parents_key).await <= cutover.0);
 }
 
 #[tokio::test]
