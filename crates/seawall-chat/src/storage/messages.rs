@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use seawall_policy::Wall;
-use seawall_store::{ReadError, Row, Rows, Sql};
+use seawall_store::{Freshness, ReadError, ReadResponse, Row, Rows, Shard, Sql, Value};
 
 use super::rows::{id, json, list, opt_id, opt_text};
-use super::{ChannelLocation, Storage, StorageError};
+use super::{ChannelLocation, READ_TIMEOUT, Storage, StorageError};
 use crate::id::Id;
 use crate::model::{CountDetails, Emoji, Message, MessageReference, Reaction, User, iso};
 use crate::rich;
@@ -89,27 +89,27 @@ impl Storage {
         reader: Id,
     ) -> Result<Vec<Message>, StorageError> {
         let limit = limit.min(PAGE_MAX);
+        let source = self.reader(location, channel).caught_up().await?;
         let rows = match page {
-            Page::Newest => self.scan(&BEFORE, location, channel, i64::MAX, limit).await?,
-            Page::Before(id) => self.scan(&BEFORE, location, channel, id.to_sql(), limit).await?,
+            Page::Newest => source.scan(&BEFORE, i64::MAX, limit).await?,
+            Page::Before(id) => source.scan(&BEFORE, id.to_sql(), limit).await?,
             Page::After(id) => {
-                let mut rows =
-                    self.scan(&SINCE, location, channel, id.to_sql().saturating_add(1), limit).await?;
+                let mut rows = source.scan(&SINCE, id.to_sql().saturating_add(1), limit).await?;
                 rows.reverse();
                 rows
             }
             Page::Around(id) => {
                 let before = limit / 2;
-                let mut rows = self.scan(&SINCE, location, channel, id.to_sql(), limit - before).await?;
+                let mut rows = source.scan(&SINCE, id.to_sql(), limit - before).await?;
                 rows.reverse();
-                rows.extend(self.scan(&BEFORE, location, channel, id.to_sql(), before).await?);
+                rows.extend(source.scan(&BEFORE, id.to_sql(), before).await?);
                 rows
             }
         };
         let mut messages =
             rows.iter().map(|row| parse_with_reference(row, location)).collect::<Result<Vec<_>, _>>()?;
         if let (Some(newest), Some(oldest)) = (messages.first(), messages.last()) {
-            let mut reactions = self.reactions(location, channel, oldest.id, newest.id, reader).await?;
+            let mut reactions = source.reactions(oldest.id, newest.id, reader).await?;
             for message in &mut messages {
                 message.reactions = reactions.remove(&message.id).unwrap_or_default();
             }
@@ -220,20 +220,53 @@ impl Storage {
         found.rows.iter().map(|row| id(row, 0)).collect()
     }
 
-    /// Scans a primary key range, in smaller steps if the result exceeds the store's size limit.
-    async fn scan(
+    async fn reactions_of(
         &self,
-        sql: &'static Sql,
         location: ChannelLocation,
         channel: Id,
-        bound: i64,
-        limit: u32,
-    ) -> Result<Rows, StorageError> {
+        message: Id,
+        reader: Id,
+    ) -> Result<Vec<Reaction>, StorageError> {
+        let mut found = self.reader(location, channel).reactions(message, message, reader).await?;
+        Ok(found.remove(&message).unwrap_or_default())
+    }
+
+    fn reader(&self, location: ChannelLocation, channel: Id) -> ChannelReader<'_> {
+        let hk = location.hk(channel);
+        ChannelReader { shard: self.shards.of(hk), hk, channel, freshness: Freshness::Primary }
+    }
+}
+
+/// Reads one channel's messages, at one freshness.
+struct ChannelReader<'a> {
+    shard: &'a Shard,
+    hk: i64,
+    channel: Id,
+    freshness: Freshness,
+}
+
+impl ChannelReader<'_> {
+    /// Lets a standby serve the reads if it has everything that the primary has now. What this process has seen
+    /// would not do: the reader may just have written through another one.
+    async fn caught_up(self) -> Result<Self, ReadError> {
+        let freshness = self.shard.timeout(READ_TIMEOUT, self.shard.freshness_now()).await;
+        Ok(ChannelReader { freshness: freshness.unwrap_or(Err(ReadError::Deadline))?, ..self })
+    }
+
+    /// Binds the shard-key hash and the channel as the first arguments.
+    async fn read(&self, sql: &'static Sql, rest: Vec<Value>) -> Result<ReadResponse<Rows>, ReadError> {
+        let args = [self.hk.into(), self.channel.into()].into_iter().chain(rest).collect();
+        let read = self.shard.read(self.freshness, sql, args);
+        self.shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
+    }
+
+    /// Scans a primary key range, in smaller steps if the result exceeds the store's size limit.
+    async fn scan(&self, sql: &'static Sql, bound: i64, limit: u32) -> Result<Rows, StorageError> {
         let (mut all, mut bound, mut step) = (Rows::new(), bound, limit as usize);
         while all.len() < limit as usize {
             let take = step.min(limit as usize - all.len());
-            let args = vec![channel.into(), bound.into(), (take as i64).into()];
-            match self.read_raw(sql, location.hk(channel), args).await {
+            let args = vec![bound.into(), (take as i64).into()];
+            match self.read(sql, args).await {
                 Err(ReadError::TooMany) if step > 1 => step /= 2,
                 Err(error) => return Err(error.into()),
                 Ok(found) => {
@@ -248,29 +281,16 @@ impl Storage {
         Ok(all)
     }
 
-    async fn reactions_of(
-        &self,
-        location: ChannelLocation,
-        channel: Id,
-        message: Id,
-        reader: Id,
-    ) -> Result<Vec<Reaction>, StorageError> {
-        let mut found = self.reactions(location, channel, message, message, reader).await?;
-        Ok(found.remove(&message).unwrap_or_default())
-    }
-
     /// The reactions of the messages in `from..=to`, each message's ordered by first use of the emoji.
     async fn reactions(
         &self,
-        location: ChannelLocation,
-        channel: Id,
         from: Id,
         to: Id,
         reader: Id,
     ) -> Result<HashMap<Id, Vec<Reaction>>, StorageError> {
-        let args = vec![channel.into(), from.into(), to.into(), reader.into()];
+        let args = vec![from.into(), to.into(), reader.into()];
         let mut all: HashMap<Id, Vec<Reaction>> = HashMap::new();
-        for row in &self.read(&REACTIONS, location.hk(channel), args).await?.rows {
+        for row in &self.read(&REACTIONS, args).await?.rows {
             let count = row.int(2)?.cast_unsigned();
             all.entry(id(row, 0)?).or_default().push(Reaction {
                 count,

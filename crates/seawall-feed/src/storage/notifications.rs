@@ -1,10 +1,10 @@
 //! Stores notifications of follows, reactions, comments and shares. `hk` is the shard-key hash.
 
-use seawall_store::Sql;
+use seawall_store::{ReadError, Sql};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Storage, StorageError, batch, expect_any, hk_user};
+use super::{READ_TIMEOUT, Storage, StorageError, batch, expect_any, hk_user};
 use crate::id::Id;
 
 const ADD: Sql = Sql {
@@ -143,8 +143,12 @@ impl Storage {
         id: i64,
         max: usize,
     ) -> Result<Vec<StoredNotification>, StorageError> {
-        let args = vec![user.to_sql().into(), id.into(), i64::try_from(max).unwrap_or(i64::MAX).into()];
-        let rows = self.read(sql, hk_user(user), args).await?;
+        let (hk, max) = (hk_user(user), i64::try_from(max).unwrap_or(i64::MAX));
+        let (shard, args) =
+            (self.shards.of(hk), vec![hk.into(), user.to_sql().into(), id.into(), max.into()]);
+        // From a standby if it has everything that the primary has now: any process may have added one.
+        let read = async { shard.read(shard.freshness_now().await?, sql, args).await };
+        let rows = shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))?.rows;
         let parsed = rows.iter().map(|row| {
             let corrupt = |e| StorageError::Failed(format!("cannot parse a stored notification: {e}"));
             let notification: StoredNotification = serde_json::from_str(row.text(1)?).map_err(corrupt)?;

@@ -1,6 +1,8 @@
 //! Store queries. Each is a single statement, so it sees a consistent snapshot. `hk` is the shard-key hash.
 
-use seawall_store::{ChangesError, Position, ReadError, Row, Rows, Sql, Value};
+use seawall_store::{
+    ChangesError, Freshness, Position, ReadError, ReadResponse, Row, Rows, Shard, Sql, Value,
+};
 
 use super::plan::EdgeKey;
 use super::rows::{atype, data, id, int, otype, time, time_columns, version};
@@ -59,7 +61,21 @@ pub(super) const POSITION: Sql =
 
 impl Storage {
     pub async fn object(&self, id: Id) -> Result<(ObjectState, Position), StorageError> {
-        let found = self.read(self.shard_for(id), &OBJECT, vec![id.hk().into(), id.into()]).await?;
+        self.object_at(id, Freshness::Primary).await
+    }
+
+    /// The freshness that includes every change to `id` that this process has made or seen. A standby may serve it.
+    #[must_use]
+    pub fn freshness_seen(&self, id: Id) -> Freshness {
+        self.shard_for(id).freshness_seen()
+    }
+
+    pub async fn object_at(
+        &self,
+        id: Id,
+        freshness: Freshness,
+    ) -> Result<(ObjectState, Position), StorageError> {
+        let found = read_at(self.shard_for(id), freshness, &OBJECT, vec![id.hk().into(), id.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok((ObjectState::default(), found.at)) };
         let object = if row.is_null(2) { None } else { Some((otype(row, 1)?, data(row, 2)?)) };
         Ok((ObjectState { version: version(row, 0)?, object }, found.at))
@@ -73,9 +89,19 @@ impl Storage {
         atype: AssocType,
         edges: u32,
     ) -> Result<(ListHead, Position), StorageError> {
+        self.head_at(id1, atype, edges, Freshness::Primary).await
+    }
+
+    pub async fn head_at(
+        &self,
+        id1: Id,
+        atype: AssocType,
+        edges: u32,
+        freshness: Freshness,
+    ) -> Result<(ListHead, Position), StorageError> {
         let limit = edges.clamp(1, RANGE_MAX);
         let args = vec![id1.hk().into(), id1.into(), atype.into(), i64::from(limit).into()];
-        let found = self.read(self.shard_for(id1), &HEAD, args).await?;
+        let found = read_at(self.shard_for(id1), freshness, &HEAD, args).await?;
         let Some(first) = found.rows.first() else { return Ok((ListHead::default(), found.at)) };
         let (version, count) = (version(first, 0)?, int(first, 1)?);
         let rows = if first.is_null(2) { &[] } else { &found.rows[..] };
@@ -88,7 +114,7 @@ impl Storage {
         let mut args = vec![id1.hk().into(), id1.into(), atype.into()];
         args.extend([high, low].into_iter().flat_map(time_columns));
         args.extend([i64::from(limit.min(RANGE_MAX)).into(), i64::from(skip).into()]);
-        let found = self.read(self.shard_for(id1), &RANGE, args).await?;
+        let found = scan(self.shard_for(id1), &RANGE, args).await?;
         pack_edges(&found.rows, 0)
     }
 
@@ -197,12 +223,27 @@ impl Storage {
         loop {
             let mut args = after.clone();
             args.push(Value::Int(max as i64));
-            match self.read_raw(self.set.get(shard), sql, args).await {
+            match scan(self.set.get(shard), sql, args).await {
                 Err(ReadError::TooMany) if max > 1 => max /= 2,
                 other => return Ok(other?.rows),
             }
         }
     }
+}
+
+async fn read_at(
+    shard: &Shard,
+    freshness: Freshness,
+    sql: &'static Sql,
+    args: Vec<Value>,
+) -> Result<ReadResponse<Rows>, ReadError> {
+    shard.timeout(READ_TIMEOUT, shard.read(freshness, sql, args)).await.unwrap_or(Err(ReadError::Deadline))
+}
+
+/// Reads many rows as fresh as the primary has them, from a standby if it has caught up.
+async fn scan(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Result<ReadResponse<Rows>, ReadError> {
+    let read = async { shard.read(shard.freshness_now().await?, sql, args).await };
+    shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
 }
 
 /// Packs rows that are in list order, with `id2`, time and data starting at `column`.
