@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seawall_policy::Outcome;
 use seawall_policy::deadline::Deadline;
+use seawall_store::Freshness;
 use tokio::time::timeout;
 
 use super::{FillResponse, Leader};
@@ -57,22 +58,38 @@ impl Leader {
     pub(super) async fn read_through(&self, fill: FillRequest) -> Result<FillResponse, GraphError> {
         let need = Requirement { edges: fill.edges, min_version: fill.min_version };
         let load = |need: Requirement| async move {
-            let state = self.load_state(fill.key, need.edges).await?;
+            // Every change that the cache has applied is included, and later ones arrive by the change stream.
+            let seen = self.storage.freshness_seen(fill.key.id());
+            let mut state = self.load_state_at(fill.key, need.edges, seen).await?;
+            // The ticket may be from a newer leader, whose writes this process has yet to see.
+            if state.version() < need.min_version && seen != Freshness::Primary {
+                state = self.load_state(fill.key, need.edges).await?;
+            }
             Ok(FillResponse { state, is_stale: false })
         };
         self.cache.fetch(fill.key, need, self.clock.now(), load).await
     }
 
-    /// Reads a key's state from the store, bypassing the cache.
+    /// Reads a key's state from the primary, bypassing the cache.
     pub(super) async fn load_state(&self, key: Key, edges: u32) -> Result<KeyState, GraphError> {
+        self.load_state_at(key, edges, Freshness::Primary).await
+    }
+
+    async fn load_state_at(
+        &self,
+        key: Key,
+        edges: u32,
+        freshness: Freshness,
+    ) -> Result<KeyState, GraphError> {
         let shard = self.storage.shard_of(key.id());
         match key {
             Key::Object(id) => {
-                let (object, _) = self.read_store(shard, self.storage.object(id)).await?;
+                let (object, _) = self.read_store(shard, self.storage.object_at(id, freshness)).await?;
                 Ok(KeyState::Object(object))
             }
             Key::List(id1, atype) => {
-                let (head, _) = self.read_store(shard, self.storage.head(id1, atype, edges)).await?;
+                let (head, _) =
+                    self.read_store(shard, self.storage.head_at(id1, atype, edges, freshness)).await?;
                 Ok(KeyState::List(head))
             }
         }
