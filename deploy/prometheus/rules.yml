@@ -194,6 +194,16 @@ groups:
           summary: "{{ $labels.instance }}: standby lag is {{ $value | humanizeDuration }}"
           action: Check the network between the database servers, and the standby's disk
 
+      # The second term catches a process that found the loss while it started, before its first scrape.
+      - alert: SeawallLostCommits
+        expr: |
+          increase(seawall_store_history_changes_total[1h]) > 0
+          or (seawall_store_history_changes_total > 0 unless seawall_store_history_changes_total offset 1h)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the database may have lost acknowledged writes"
+          action: Find the reason in the log line "starting a new history", and keep the old primary's files until you know what is missing
+
       - alert: SeawallDatabaseConnections
         expr: shard:seawall_store_readers_busy:ratio > 0.8
         for: 5m

@@ -133,6 +133,20 @@ tests:
 
   - interval: 1m
     input_series:
+      # Never, lately, long ago, and while starting.
+      - {series: 'seawall_store_history_changes_total{instance="a"}', values: '0x120'}
+      - {series: 'seawall_store_history_changes_total{instance="b"}', values: '0x100 1x19'}
+      - {series: 'seawall_store_history_changes_total{instance="c"}', values: '0x10 1x109'}
+      - {series: 'seawall_store_history_changes_total{instance="d"}', values: '_x100 1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 110m
+        exp_samples:
+          - {labels: '{alertname="SeawallLostCommits", instance="b", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallLostCommits", instance="d", severity="critical"}', value: 1}
+
+  - interval: 1m
+    input_series:
       # RESP. On instance a, every command that waits is slow, but only 1 % of commands wait.
       - {series: 'seawall_graph_resp_commands_total{instance="a"}', values: '0+1000x40'}
       - {series: 'seawall_graph_resp_failures_total{instance="a"}', values: '0+5x40'}

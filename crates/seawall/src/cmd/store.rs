@@ -2,6 +2,7 @@
 //!
 //! Works directly on files and databases. Running systems detect the new location by themselves.
 
+mod adopt;
 mod reshard;
 
 use std::fs;
@@ -54,6 +55,13 @@ pub(crate) enum Verb {
     /// databases in its store.url.
     #[command(after_help = "  seawall store rebalance --dry-run")]
     Rebalance(reshard::RebalanceArgs),
+    /// Declare that a PostgreSQL database was restored on purpose, and is the one to use from now on
+    ///
+    /// Needed if a start fails because the database is an old copy, and after restoring a disk snapshot.
+    /// Running systems restart, and what they had cached is discarded. Other copies of the database are
+    /// refused from then on.
+    #[command(after_help = "  seawall store adopt postgres://seawall@restored-db/seawall")]
+    Adopt(adopt::AdoptArgs),
     /// Read all data in a store and check its integrity; given two stores, also compare them
     ///
     /// Exits 1 if a problem is found. The checksums of two stores are comparable only while there are no
@@ -125,6 +133,7 @@ pub(crate) const SETS: [(&str, &[Migration]); 4] = [
 pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     match verb {
+        Verb::Adopt(args) => adopt::run(&args, &clock),
         Verb::Move(args) => run_move(args, clock),
         Verb::Shards(args) => reshard::shards(&args, clock),
         Verb::Split(args) => reshard::split(&args, clock),
