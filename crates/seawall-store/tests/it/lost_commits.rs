@@ -21,7 +21,7 @@ const FAST: &str = "fsync=off";
 async fn pair() -> (Cluster, Cluster) {
     let primary = Cluster::start_new(&[FAST]).await.unwrap();
     primary.psql(b"CREATE ROLE app LOGIN; CREATE DATABASE app OWNER app;").unwrap();
-    let standby = primary.start_standby("s1", &[FAST, "cluster_name=s1"]).await.unwrap();
+    let standby = primary.start_standby("s1", &[FAST, "seawall.standby_name=s1"]).await.unwrap();
     (primary, standby)
 }
 

@@ -59,7 +59,7 @@ impl Databases {
     }
 }
 
-/// Dropping it closes the connections and ends the threads. It waits only briefly for one that is connecting.
+/// Dropping it closes the connections and ends the threads, without waiting for one that is connecting.
 pub(crate) struct Database {
     pub(super) pool: Arc<Pool>,
     pub(super) monitor: Arc<Monitor>,

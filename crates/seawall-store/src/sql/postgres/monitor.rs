@@ -87,8 +87,19 @@ impl Drop for Watch {
         let Watched { core, schema, .. } = &*self.shard;
         core.tail.record_failure();
         // An outdated set is opened again under the same registration.
-        if !core.is_outdated() {
-            self.monitor.leaving().extend(history::leave_sql(schema, &core.witness));
+        if core.is_outdated() {
+            return;
+        }
+        let monitor = &self.monitor;
+        monitor.leaving().extend(history::leave_sql(schema, &core.witness));
+        // After its last shard the process may be about to exit.
+        if core.file.is_none() && monitor.shards().is_empty() {
+            self.poll_now();
+            drop(
+                monitor
+                    .has_left
+                    .wait_timeout_while(monitor.leaving(), limits::POLL_TIME_MAX, |left| !left.is_empty()),
+            );
         }
     }
 }
@@ -121,15 +132,8 @@ impl Monitor {
         self.raise(&self.is_announcement_due);
     }
 
-    /// Waits briefly for the registrations to end, because the process may be about to exit.
     pub(super) fn stop(&self) {
         self.raise(&self.is_stopped);
-        if self.thread.get().is_some_and(|monitor| monitor.id() != thread::current().id()) {
-            drop(
-                self.has_left
-                    .wait_timeout_while(self.leaving(), limits::POLL_TIME_MAX, |left| !left.is_empty()),
-            );
-        }
     }
 
     fn leaving(&self) -> MutexGuard<'_, Vec<String>> {
@@ -199,6 +203,8 @@ impl Poller {
 
     /// Runs a round if any shard needs one. Returns the time until the next.
     fn step(&mut self, now: Mono) -> Duration {
+        // Before listing the shards, so that this round cannot register one that has just left.
+        self.leave();
         let shards = self.monitor.shards().clone();
         let announce = self.monitor.is_announcement_due.swap(false, Ordering::AcqRel);
         let is_requested = self.monitor.is_poll_due.swap(false, Ordering::AcqRel);
@@ -212,8 +218,8 @@ impl Poller {
         if is_idle && self.renew_at.take().is_some() {
             let leave = |shard: &Arc<Watched>| history::leave_sql(&shard.schema, &shard.core.witness);
             self.monitor.leaving().extend(shards.iter().filter_map(leave));
+            self.leave();
         }
-        self.leave();
         if is_idle || shards.is_empty() {
             self.session = None;
             return limits::HEARTBEAT_EVERY;
