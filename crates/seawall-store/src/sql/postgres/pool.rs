@@ -33,8 +33,7 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A connection that was idle for longer is checked before use. The check is a system call, not a query.
 const CHECK_AFTER: Duration = Duration::from_millis(10);
 
-/// How often a held checkout tries the hosts itself, in case the old primary comes back. It learns of a promotion
-/// at once, and frequent logins would slow the standbys down.
+/// How often a held checkout tries again, in case the old primary comes back. It learns of a promotion at once.
 const HELD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Pool {

@@ -56,6 +56,32 @@ pub(in crate::sql::postgres) struct Primary {
     may_hold: AtomicBool,
     /// Until when a refusal may come from a server that is still being created.
     excused_until: AtomicU64,
+    /// A bit for each of the first 64 hosts that the watcher currently sees in recovery. No caller tries those: during
+    /// a failover, the logins of all waiting threads would slow the promotion down.
+    standbys: AtomicU64,
+}
+
+/// Marks a host as a standby until it is dropped.
+struct StandbyMark<'a> {
+    primary: &'a Primary,
+    host: usize,
+}
+
+impl<'a> StandbyMark<'a> {
+    fn new(primary: &'a Primary, host: usize) -> StandbyMark<'a> {
+        primary.standbys.fetch_or(bit(host), Ordering::AcqRel);
+        StandbyMark { primary, host }
+    }
+}
+
+impl Drop for StandbyMark<'_> {
+    fn drop(&mut self) {
+        self.primary.standbys.fetch_and(!bit(self.host), Ordering::AcqRel);
+    }
+}
+
+fn bit(host: usize) -> u64 {
+    if host < u64::BITS as usize { 1 << host } else { 0 }
 }
 
 #[derive(Clone, Copy)]
@@ -160,7 +186,10 @@ impl Server {
         let attempt = |host| async move { (host, self.connect_writable(host).await) };
         let mut attempts: FuturesUnordered<_> = [attempt(known.host)].into_iter().collect();
         let mut ended = timeout(HEAD_START, attempts.next()).await.ok().flatten();
-        attempts.extend((0..self.settings.hosts.len()).filter(|host| *host != known.host).map(attempt));
+        let skipped = primary.standbys.load(Ordering::Acquire);
+        let others =
+            (0..self.settings.hosts.len()).filter(|host| *host != known.host && skipped & bit(*host) == 0);
+        attempts.extend(others.map(attempt));
         let (mut errors, mut has_superseded) = (Vec::new(), false);
         while let Some((host, result)) = if ended.is_some() { ended.take() } else { attempts.next().await } {
             match result {
@@ -185,11 +214,15 @@ impl Server {
     async fn connect_writable(&self, host: usize) -> Result<Opened, ServerError> {
         let (client, mut connection) = self.connect_host(&self.settings.hosts[host]).await?;
         let timeline = self.timeline_of(&client, &mut connection).await?;
-        Ok((client, connection, timeline))
+        Ok((client, connection, timeline.unwrap_or(0)))
     }
 
-    /// 0 for a standby, and for a server that lacks the functions or forbids them.
-    async fn timeline_of(&self, client: &Client, connection: &mut Connection) -> Result<i64, ServerError> {
+    /// `None` for a standby, and 0 for a server that lacks the functions or forbids them.
+    async fn timeline_of(
+        &self,
+        client: &Client,
+        connection: &mut Connection,
+    ) -> Result<Option<i64>, ServerError> {
         let query = pin!(client.simple_query(TIMELINE));
         match timeout(self.settings.connect_timeout, select(query, connection)).await {
             Ok(Either::Left((Ok(messages), _))) => {
@@ -197,10 +230,10 @@ impl Server {
                     SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
                     _ => None,
                 });
-                Ok(timeline.unwrap_or(0))
+                Ok(timeline)
             }
             Ok(Either::Left((Err(error), _))) => match error.code().map(|code| &code.code()[..2]) {
-                Some("0A" | "42" | "55") => Ok(0),
+                Some("0A" | "42" | "55") => Ok(Some(0)),
                 _ => Err(self.classify(error)),
             },
             Ok(Either::Right(_)) | Err(_) => Err(self.no_response()),
@@ -235,8 +268,12 @@ impl Server {
             drop(primary.known.subscribe().wait_for(is_other).await);
             // Callers report a host that cannot be used when they need it.
             if let Ok((client, mut connection)) = self.connect_host(&self.settings.hosts[host]).await {
+                let mut mark = None;
                 while let Ok(timeline) = self.timeline_of(&client, &mut connection).await {
-                    if timeline > primary.timeline() {
+                    mark = timeline
+                        .is_none()
+                        .then(|| mark.take().unwrap_or_else(|| StandbyMark::new(primary, host)));
+                    if let Some(timeline) = timeline.filter(|timeline| *timeline > primary.timeline()) {
                         self.record(primary, Known { host, timeline });
                     }
                     if !is_other(&primary.known.borrow()) {
