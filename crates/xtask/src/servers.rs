@@ -57,13 +57,16 @@ const PROGRAMS: &[RequiredProgram] = &[
     ),
     ("postgres", "postgresql", BOTH, "a storage backend, and the graph's baseline"),
     ("pgbouncer", "pgbouncer", TEST, "the connection pooler that the store is tested through"),
+    ("patroni", "patroni", TEST, "fails the database over, with the registry as its Consul"),
+    ("consul/base.py", "python3-consul", TEST, "Patroni's Consul client"),
     ("strace", "strace", BENCH, "counts the store's fsync calls"),
     ("promtool", "prometheus", TEST, "validates the Prometheus alert rules"),
     ("etcd", "etcd-server", BENCH, "the baseline for the registry cluster"),
 ];
 
-/// Debian's directories for programs outside the usual PATH, and for nginx modules.
-const EXTRA_DIRS: &[&str] = &["/usr/sbin", "/sbin", "/usr/lib/nginx/modules"];
+/// Debian's directories for programs outside the usual PATH, for nginx modules and for Python libraries.
+const EXTRA_DIRS: &[&str] =
+    &["/usr/sbin", "/sbin", "/usr/lib/nginx/modules", "/usr/lib/python3/dist-packages"];
 
 /// An installation in progress. [`Install::finish`] waits for it.
 pub(crate) struct Install(Option<JoinHandle<Result<(), String>>>);

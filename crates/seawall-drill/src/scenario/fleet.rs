@@ -416,7 +416,7 @@ impl DisableArgs {
                 | Mechanism::Validation
                 | Mechanism::Handover => {}
                 // Handled by the scenarios on several hosts.
-                Mechanism::Consistency | Mechanism::Reconnect => {}
+                Mechanism::Consistency | Mechanism::Reconnect | Mechanism::Synchronous => {}
             }
         }
         disabled

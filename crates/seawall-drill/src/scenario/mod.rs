@@ -144,6 +144,8 @@ pub enum Mechanism {
     Consistency,
     /// The nodes cannot connect to PostgreSQL for some seconds after its return.
     Reconnect,
+    /// PostgreSQL acknowledges commits without waiting for a standby.
+    Synchronous,
 }
 
 impl fmt::Display for Mechanism {
@@ -169,6 +171,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Handover => "handover",
             Mechanism::Consistency => "consistency",
             Mechanism::Reconnect => "reconnect",
+            Mechanism::Synchronous => "synchronous",
         })
     }
 }
@@ -198,10 +201,11 @@ impl FromStr for Mechanism {
             "handover" => Ok(Mechanism::Handover),
             "consistency" => Ok(Mechanism::Consistency),
             "reconnect" => Ok(Mechanism::Reconnect),
+            "synchronous" => Ok(Mechanism::Synchronous),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
                      fsync, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     timeout, reload, validation, handover, consistency, reconnect"
+                     timeout, reload, validation, handover, consistency, reconnect, synchronous"
             ))),
         }
     }
@@ -325,6 +329,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::power_loss::SCENARIO,
             hosts::partition::SCENARIO,
             hosts::database_restart::SCENARIO,
+            hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,
         ]
     }

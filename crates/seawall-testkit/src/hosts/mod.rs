@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io::{self, Write};
 
 use seawall_drill::rig::RigError;
-pub use seawall_drill::rig::{Capture, Host, Network, Postgres, Redis, Relay};
+pub use seawall_drill::rig::{Capture, Host, Network, Patroni, Postgres, Redis, Relay};
 
 /// Creates a network with one host for each name, at 10.0.0.1, 10.0.0.2 and so on.
 ///

@@ -4,6 +4,7 @@
 
 mod adopt;
 mod reshard;
+mod switchover;
 
 use std::fs;
 use std::io::IsTerminal;
@@ -68,6 +69,9 @@ pub(crate) enum Verb {
     /// writes.
     #[command(after_help = "  seawall store verify sqlite://./seawall-data")]
     Verify(VerifyArgs),
+    /// Ask Patroni to make a standby the primary; running systems hold their calls meanwhile
+    #[command(after_help = "  seawall store switchover --dir cluster")]
+    Switchover(switchover::SwitchoverArgs),
 }
 
 #[derive(Args)]
@@ -139,6 +143,7 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
         Verb::Split(args) => reshard::split(&args, clock),
         Verb::Rebalance(args) => reshard::rebalance(&args, clock),
         Verb::Verify(args) => run_verify(&args, &clock),
+        Verb::Switchover(args) => switchover::run(&args),
     }
 }
 

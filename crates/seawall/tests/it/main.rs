@@ -22,6 +22,7 @@ mod configuration;
 mod connection_urls;
 mod consul_clients;
 mod crash;
+mod database_failover;
 mod deployment;
 mod discord_clients;
 mod discovery;
