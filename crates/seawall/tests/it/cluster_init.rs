@@ -213,3 +213,79 @@ fn renewal_replaces_only_the_certificates() {
     fs::copy(Operator::with_cluster().path("out/ca.key"), operator.path("out/ca.key")).unwrap();
     assert_exit(&operator.seawall("cluster renew --dir out"), 1, &["ca.key"]);
 }
+
+const PATRONI: &str = "cluster init --out out --domain example.test --patroni";
+
+#[test]
+fn database_hosts_get_a_scoped_token_and_follow_add_and_renew() {
+    let operator = Operator::new();
+    stdout_of(&operator.seawall(&format!("{PATRONI} 192.0.2.3,db2.test,2001:db8::3 {HOSTS}")));
+    let before = operator.files();
+    let config = |host: &str| &before[&format!("out/patroni/{host}/config.yml")];
+    assert_contains(config("192.0.2.3"), &["https://192.0.2.3:8500"]);
+    assert_contains(config("db2.test"), &["https://192.0.2.2:8500"]);
+    assert_contains(config("2001:db8::3"), &["[::]:8008", "[2001:db8::3]:5432"]);
+    assert!(!config("db2.test").contains(['{', '}']) && !config("db2.test").contains("archive_mode"));
+    for name in before.keys().filter(|name| name.contains("patroni") && !name.ends_with("ca.pem")) {
+        assert_eq!(fs::metadata(operator.path(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
+    }
+    assert!(!operator.verifies(&format!("-verify_hostname {PEER_NAME}"), "out/patroni/db2.test/server.pem"));
+
+    stdout_of(&operator.seawall("cluster add --offline --dir out 192.0.2.4"));
+    let added = json_of(&operator.seawall("config show --json --config out/192.0.2.4/seawall.toml"));
+    assert_contains(&added["store"]["url"].to_string(), &["192.0.2.3:5432,db2.test:5432,[2001:db8::3]:5432"]);
+    let before_renewal = operator.files();
+    let tokens = Tokens::default();
+    tokens.set_file(TokenFile::parse(&before_renewal["out/192.0.2.4/tokens.jsonl"]).unwrap());
+    let secret = config("db2.test").split("token: \"").nth(1).unwrap().split('"').next().unwrap();
+    let token = tokens.authenticate(secret.as_bytes()).unwrap();
+    assert!(token.allows("registry", Level::Write, Resource::Key("patroni/seawall/leader")));
+    assert!(!token.allows("registry", Level::Read, Resource::Key("seawall/shards/links")));
+
+    stdout_of(&operator.seawall("cluster renew --dir out db2.test"));
+    assert_eq!(changed(&before_renewal, &operator.files()), ["out/patroni/db2.test/server.pem"]);
+    assert!(
+        operator.verifies("-purpose sslserver -verify_hostname db2.test", "out/patroni/db2.test/server.pem")
+    );
+}
+
+#[test]
+fn backup_url_reaches_every_host_under_its_own_name() {
+    let operator = Operator::new();
+    stdout_of(&operator.seawall(&format!("{PATRONI} a.test,b.test,c.test --backup-url /mnt/backup {HOSTS}")));
+    stdout_of(&operator.seawall("cluster add --offline --dir out 192.0.2.4"));
+    for (file, host) in [
+        ("192.0.2.1/seawall.toml", "192.0.2.1"),
+        ("192.0.2.4/seawall.toml", "192.0.2.4"),
+        ("patroni/b.test/backup.toml", "patroni-b.test"),
+    ] {
+        let backup =
+            &json_of(&operator.seawall(&format!("config show --json --config out/{file}")))["backup"];
+        assert_eq!((&backup["url"], &backup["host"]), (&json!("/mnt/backup"), &json!(host)));
+    }
+    assert_contains(
+        &operator.files()["out/patroni/b.test/config.yml"],
+        &["--stanza=seawall archive-push %p"],
+    );
+}
+
+#[test]
+fn bad_database_hosts_and_backup_urls_are_refused() {
+    let operator = Operator::new();
+    for (args, part) in [
+        ("a.test,b.test", "at least 3"),
+        ("a.test,b.test,a.test", "twice"),
+        (&format!("a.test,b.test,{}.test", "c".repeat(60)), "longer than 63"),
+        (&format!("a.test,b.test,c.test --postgres {POSTGRES}"), "cannot be used with"),
+        ("a.test,b.test,c.test --postgres-bin-dir bin", "absolute path"),
+        ("a.test,b.test,c.test --backup-url backups", "absolute path"),
+        ("a.test,b.test,c.test --backup-url s3://key:s3cret@bucket", "without credentials"),
+    ] {
+        assert!(
+            !assert_exit(&operator.seawall(&format!("{PATRONI} {args} {HOSTS}")), 2, &[part])
+                .contains("s3cret")
+        );
+        assert!(!operator.path("out").exists(), "{args}");
+    }
+    assert_exit(&Operator::with_cluster().seawall("store switchover --dir out"), 2, &["without --patroni"]);
+}

@@ -55,6 +55,12 @@ impl Databases {
         self.add_password("store.password_file", "postgres.password", url.password()?.or(fallback_password))
     }
 
+    /// For a server that the cluster's own CA vouches for, so that `url` names only files that each host has.
+    pub(super) fn add_own_postgres(&mut self, url: String, password: String) -> Result<(), String> {
+        self.keys.push(("store.url", url));
+        self.add_password("store.password_file", "postgres.password", Some(password))
+    }
+
     pub(super) fn add_redis(&mut self, url: &str, ca_file: Option<&Path>) -> Result<(), String> {
         let ca_file = ca_file
             .map(|file| percent_encode(file.as_os_str().as_encoded_bytes(), ESCAPED_IN_URL).to_string());

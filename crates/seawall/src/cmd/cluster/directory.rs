@@ -21,6 +21,9 @@ pub(super) struct Manifest {
     pub(super) domain: String,
     /// Not empty.
     pub(super) hosts: Vec<String>,
+    /// The database hosts, if Patroni runs the database.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) patroni: Vec<String>,
 }
 
 impl Manifest {
@@ -30,11 +33,19 @@ impl Manifest {
         let text = fs::read_to_string(&file).map_err(|error| {
             invalid(&format!("{error}; pass the directory that `seawall cluster init` wrote as --dir"))
         })?;
-        let Manifest { domain, hosts } = toml::from_str(&text).map_err(|error| invalid(error.message()))?;
+        let Manifest { domain, hosts, patroni } =
+            toml::from_str(&text).map_err(|error| invalid(error.message()))?;
         let domain = names::domain(&domain).map_err(|error| invalid(&format!("domain: {error}")))?;
-        let hosts: Result<Vec<_>, _> = hosts.iter().map(|host| names::host(host)).collect();
-        let hosts = hosts.map_err(|error| invalid(&format!("hosts: {error}")))?;
-        if hosts.is_empty() { Err(invalid("it lists no host")) } else { Ok(Manifest { domain, hosts }) }
+        let canonical = |key: &str, hosts: &[String]| {
+            let hosts: Result<Vec<_>, _> = hosts.iter().map(|host| names::host(host)).collect();
+            hosts.map_err(|error| invalid(&format!("{key}: {error}")))
+        };
+        let (hosts, patroni) = (canonical("hosts", &hosts)?, canonical("patroni", &patroni)?);
+        if hosts.is_empty() {
+            Err(invalid("it lists no host"))
+        } else {
+            Ok(Manifest { domain, hosts, patroni })
+        }
     }
 
     pub(super) fn write(&self, dir: &Path) -> Result<(), Failure> {

@@ -38,7 +38,12 @@ pub(super) fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<To
 }
 
 pub(super) fn write_own_token(dir: &Path, host: &str) -> Result<Token, Failure> {
-    write_token(&dir.join(OWN_TOKEN), &format!("host-{}", host.replace(':', "-")), &SCOPES)
+    write_token(&dir.join(OWN_TOKEN), &format!("host-{}", plain_name(host)), &SCOPES)
+}
+
+/// `host` without the colons of an IPv6 address, for the names of tokens and backups.
+pub(super) fn plain_name(host: &str) -> String {
+    host.replace(':', "-")
 }
 
 pub(super) fn write_certificates(
@@ -104,6 +109,9 @@ fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, 
     ];
     if get("balancer.pool.registry").is_some() {
         keys.push(("balancer.pool.registry.backends", registries.into()));
+    }
+    if get("backup.url").is_some() {
+        keys.push(("backup.host", plain_name(host).into()));
     }
     keys
 }

@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seawall_net::random;
 use seawall_net::tls::PEER_NAME;
 use toml::Table;
 
 use super::authority::{Authority, CA_CERTIFICATE};
 use super::database::Databases;
 use super::directory::{self, ADMIN_TOKEN, METRICS_TOKEN, Manifest, Staging};
-use super::{Validity, host, names, prometheus};
+use super::patroni::{self, Patroni};
+use super::{Validity, host, names, prometheus, random_hex};
 use crate::exit::Failure;
 
 const TEMPLATE: &str = include_str!("template.toml");
@@ -27,8 +27,18 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The database of all hosts; without a password in it, PGPASSWORD is used
+    #[arg(long, value_name = "URL", required_unless_present = "patroni")]
+    postgres: Option<String>,
+    /// Instead of --postgres: three or more hosts on which Patroni runs the database, with automatic failover
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', value_parser = names::host, conflicts_with = "postgres")]
+    patroni: Vec<String>,
+    /// Where PostgreSQL's programs are on those hosts
+    #[arg(long, value_name = "DIR", default_value = "/usr/lib/postgresql/15/bin", value_parser = patroni::bin_dir,
+        conflicts_with = "postgres")]
+    postgres_bin_dir: String,
+    /// Where backups go: s3://BUCKET/PREFIX, or a directory that all hosts share
     #[arg(long, value_name = "URL")]
-    postgres: String,
+    backup_url: Option<String>,
     /// A Redis server, as a shared cache for links
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
@@ -46,9 +56,15 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
     names::check(&args.hosts)?;
     let mut databases = Databases::default();
     let invalid = |flag| move |error| Failure::Usage(format!("{flag}: {error}"));
-    databases
-        .add_postgres(&args.postgres, std::env::var("PGPASSWORD").ok())
-        .map_err(invalid("--postgres"))?;
+    match &args.postgres {
+        Some(url) => {
+            databases.add_postgres(url, std::env::var("PGPASSWORD").ok()).map_err(invalid("--postgres"))?
+        }
+        None => patroni::check_hosts(&args.patroni)?,
+    }
+    if let Some(url) = &args.backup_url {
+        databases.keys.push(("backup.url", backup_url(url)?));
+    }
     if let Some(url) = &args.redis {
         databases.add_redis(url, args.redis_ca_file.as_deref()).map_err(invalid("--redis"))?;
     }
@@ -61,7 +77,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
             args.out.display()
         )));
     }
-    let written = write(args, &databases);
+    let written = write(args, &mut databases);
     if written.is_err() && is_new {
         // The first error is the one to report.
         drop(fs::remove_dir(&args.out));
@@ -74,17 +90,24 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
 }
 
 /// Returns the date on which the certificates expire.
-fn write(args: &InitArgs, databases: &Databases) -> Result<String, Failure> {
+fn write(args: &InitArgs, databases: &mut Databases) -> Result<String, Failure> {
     let InitArgs { hosts, domain, .. } = args;
     let staging = Staging::new(&args.out)?;
     let root = staging.path();
     let authority = Authority::create(root, args.validity.days)?;
-    Manifest { domain: domain.clone(), hosts: hosts.clone() }.write(root)?;
+    let manifest = Manifest { domain: domain.clone(), hosts: hosts.clone(), patroni: args.patroni.clone() };
+    manifest.write(root)?;
 
     let mut tokens = host::write_token(&root.join(ADMIN_TOKEN), "admin", &["all:admin"])?.to_line();
     tokens += &host::write_token(&root.join(METRICS_TOKEN), "metrics", &["all:metrics"])?.to_line();
     for name in hosts {
         tokens += &host::write_own_token(&staging.directory(name)?, name)?.to_line();
+    }
+    if !args.patroni.is_empty() {
+        let (bin_dir, backup_url) = (&args.postgres_bin_dir, args.backup_url.as_deref());
+        tokens += &Patroni { manifest: &manifest, bin_dir, backup_url }
+            .write(root, &authority, databases)?
+            .to_line();
     }
     let template = TEMPLATE.replace("{domain}", domain).replace("{peer_name}", PEER_NAME);
     let mut shared: Table = template.parse().map_err(Failure::internal)?;
@@ -93,8 +116,8 @@ fn write(args: &InitArgs, databases: &Databases) -> Result<String, Failure> {
     }
     let mut secrets = databases.files.clone();
     secrets.insert(host::TOKENS.into(), tokens.into());
-    secrets.insert("raft.key".into(), random_key()?.into());
-    secrets.insert("ticket.key".into(), random_key()?.into());
+    secrets.insert("raft.key".into(), (random_hex()? + "\n").into());
+    secrets.insert("ticket.key".into(), (random_hex()? + "\n").into());
 
     for name in hosts {
         let dir = root.join(name);
@@ -110,15 +133,36 @@ fn write(args: &InitArgs, databases: &Databases) -> Result<String, Failure> {
     staging.commit().map(|()| authority.expiry_date())
 }
 
-/// 256 bits in hexadecimal, as a line.
-fn random_key() -> Result<String, Failure> {
-    let bytes = random::bytes::<32>().map_err(|error| Failure::Failed(error.to_string()))?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]).collect())
+/// Every host gets the same text, so a path must not depend on a working directory.
+fn backup_url(text: &str) -> Result<String, Failure> {
+    let is_valid = match text.strip_prefix("s3://") {
+        Some(location) => {
+            !location.is_empty() && !location.starts_with('/') && !location.contains(['@', '?'])
+        }
+        None => text.starts_with('/'),
+    };
+    // The value is not repeated, because it may hold credentials.
+    let advice = "--backup-url: use s3://BUCKET/PREFIX without credentials, or an absolute path";
+    is_valid.then(|| text.to_owned()).ok_or_else(|| Failure::Usage(advice.to_owned()))
 }
 
-fn print_next_steps(InitArgs { hosts, out, domain, .. }: &InitArgs, expiry: &str) {
+fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &InitArgs, expiry: &str) {
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).join(", ");
     println!("Wrote {} for {}.\n", out.display(), hosts.join(", "));
+    if !patroni.is_empty() {
+        println!(
+            "On each of {}, copy {} to /etc/patroni, owned by postgres, and start Patroni.\n\
+             It creates the database once Seawall's hosts are up.",
+            patroni.join(", "),
+            out.join(patroni::DIRECTORY).join("HOST").display(),
+        );
+        if backup_url.is_some() {
+            println!(
+                "Then run there, or WAL fills the disk: seawall backup setup --config /etc/patroni/backup.toml"
+            );
+        }
+        println!();
+    }
     print_start_steps(out, "HOST", &hosts[0]);
     println!(
         "4. Point these names at the hosts, which serve them on port 8443:\n     {public}\n\n\

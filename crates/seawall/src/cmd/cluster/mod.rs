@@ -1,8 +1,9 @@
 //! `seawall cluster init|add|renew`: writes and maintains the directory from which a cluster's hosts are installed.
 //!
 //! ```text
-//! DIR/            stays with the operator: the CA's key, the admin token, the list of hosts
-//! DIR/HOST/       is copied to that host: its configuration, certificates and secrets
+//! DIR/               stays with the operator: the CA's key, the admin token, the list of hosts
+//! DIR/HOST/          is copied to that host: its configuration, certificates and secrets
+//! DIR/patroni/HOST/  is copied to that database host
 //! ```
 
 mod add;
@@ -12,15 +13,18 @@ mod directory;
 mod host;
 mod init;
 mod names;
+mod patroni;
 mod prometheus;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use seawall_net::random;
 
 use self::authority::Authority;
 use self::directory::{Manifest, Staging};
+pub(crate) use self::patroni::Api as PatroniApi;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
@@ -29,7 +33,7 @@ pub(crate) enum Verb {
     #[command(after_help = "  seawall cluster init --out cluster --domain example.org \\\n    \
         --postgres 'postgres://seawall@db.example.org/seawall?sslmode=verify-full&sslrootcert=db-ca.pem' \\\n    \
         sw1.example.org sw2.example.org sw3.example.org")]
-    Init(init::InitArgs),
+    Init(Box<init::InitArgs>),
     /// Write the directory of one more host, and make the running hosts accept its token
     Add(add::AddArgs),
     /// Issue new certificates from the cluster's CA
@@ -74,27 +78,55 @@ fn renew(args: &RenewArgs) -> Result<(), Failure> {
     let dir = &args.existing.dir;
     let _lock = directory::lock(dir)?;
     let manifest = Manifest::read(dir)?;
-    let hosts = if args.hosts.is_empty() { &manifest.hosts } else { &args.hosts };
-    if let Some(unknown) = hosts.iter().find(|host| !manifest.hosts.contains(host)) {
-        let known = manifest.hosts.join(", ");
+    let is_known = |host: &&String| manifest.hosts.contains(host) || manifest.patroni.contains(host);
+    if let Some(unknown) = args.hosts.iter().find(|host| !is_known(host)) {
+        let mut known = manifest.hosts.clone();
+        known.extend(manifest.patroni.iter().filter(|host| !manifest.hosts.contains(host)).cloned());
+        let known = known.join(", ");
         return Err(Failure::Usage(format!("{unknown} is not a host of this cluster; it has {known}")));
     }
+    let [hosts, database_hosts] = [&manifest.hosts, &manifest.patroni].map(|all| {
+        all.iter()
+            .filter(|host| args.hosts.is_empty() || args.hosts.contains(host))
+            .cloned()
+            .collect::<Vec<_>>()
+    });
     let authority = Authority::open(dir, args.validity.days)?;
     let staging = Staging::new(dir)?;
-    for host in hosts {
+    for host in &hosts {
         host::write_certificates(&staging.directory(host)?, host, &manifest.domain, &authority)?;
     }
+    for host in &database_hosts {
+        patroni::write_certificate(staging.path(), host, &authority)?;
+    }
     staging.commit()?;
-    println!(
-        "Issued certificates for {}, valid until {}.\n\n\
-         Copy {} and {} from {} to each host. A running process loads them within seconds.",
-        hosts.join(", "),
-        authority.expiry_date(),
-        host::NODE_CERTIFICATE,
-        host::BALANCER_CERTIFICATE,
-        dir.join("HOST").display(),
-    );
+    if !hosts.is_empty() {
+        println!(
+            "Issued certificates for {}, valid until {}.\n\n\
+             Copy {} and {} from {} to each host. A running process loads them within seconds.",
+            hosts.join(", "),
+            authority.expiry_date(),
+            host::NODE_CERTIFICATE,
+            host::BALANCER_CERTIFICATE,
+            dir.join("HOST").display(),
+        );
+    }
+    if !database_hosts.is_empty() {
+        println!(
+            "Issued database certificates for {}, valid until {}.\n\n\
+             Copy {} to /etc/patroni on each of them, and run: systemctl reload patroni",
+            database_hosts.join(", "),
+            authority.expiry_date(),
+            dir.join(patroni::DIRECTORY).join("HOST").join(patroni::CERTIFICATE).display(),
+        );
+    }
     Ok(())
+}
+
+/// 256 random bits in hexadecimal, which needs no quoting in a URL, in YAML or in SQL.
+fn random_hex() -> Result<String, Failure> {
+    let bytes = random::bytes::<32>().map_err(|error| Failure::Failed(error.to_string()))?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Raft needs a majority, so an even number of voters tolerates no more failures than one voter fewer.

@@ -55,6 +55,11 @@ pub(super) fn check(hosts: &[String]) -> Result<(), Failure> {
         if hosts[..index].contains(host) {
             return refuse(format!("{host} would be in the cluster twice"));
         }
+        if host == super::patroni::DIRECTORY {
+            return refuse(format!(
+                "the directory {host} is for the database hosts; use the host's full name"
+            ));
+        }
         if hosts.len() > 1 && is_loopback(host) {
             return refuse(format!("the other hosts cannot reach {host}; use its name on the network"));
         }
