@@ -13,8 +13,9 @@
 //! | partition, one-way cut | [`Network::partition`], [`Network::cut`] | [`Network::heal`] |
 //! | delay | a fault on a [`Relay`] | clearing it |
 //!
-//! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Capture`] records the
-//! bridge's packets. All calls block. The rig needs root, iproute2 and util-linux.
+//! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Patroni`] runs a
+//! member of a replicated PostgreSQL. [`Capture`] records the bridge's packets. All calls block.
+//! The rig needs root, iproute2 and util-linux.
 
 mod authority;
 mod capture;
@@ -22,6 +23,7 @@ mod error;
 mod host;
 mod namespace;
 mod network;
+mod patroni;
 mod postgres;
 mod program;
 mod redis;
@@ -34,6 +36,7 @@ pub use capture::Capture;
 pub use error::RigError;
 pub use host::Host;
 pub use network::Network;
+pub use patroni::Patroni;
 pub use postgres::Postgres;
 pub use redis::Redis;
 pub use relay::Relay;

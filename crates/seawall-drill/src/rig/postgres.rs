@@ -162,7 +162,7 @@ impl Drop for Postgres {
     }
 }
 
-fn system_user() -> Result<(u32, u32), RigError> {
+pub(super) fn system_user() -> Result<(u32, u32), RigError> {
     let passwd = fs::read_to_string("/etc/passwd").map_err(RigError::io("read /etc/passwd"))?;
     let ids = |name: &&str| {
         let mut fields = passwd.lines().find(|line| line.split(':').next() == Some(name))?.split(':').skip(2);

@@ -22,6 +22,7 @@ pub(super) const TCPDUMP: Program = Program { name: "tcpdump", package: "tcpdump
 pub(super) const POSTGRES: Program = Program { name: "postgres", package: "postgresql" };
 pub(super) const INITDB: Program = Program { name: "initdb", package: "postgresql" };
 pub(super) const PSQL: Program = Program { name: "psql", package: "postgresql" };
+pub(super) const PATRONI: Program = Program { name: "patroni", package: "patroni python3-consul" };
 pub(super) const REDIS: Program = Program { name: "redis-server", package: "redis-server" };
 
 impl Program {

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use super::members::Members;
 use super::setup::{self, GRAPH_PORT, READY_PORTS, Setup};
-use super::{NODES, POLL_INTERVAL};
+use super::{NAMES, NODES, POLL_INTERVAL};
 use crate::Endpoint;
 use crate::fault::process::Process;
-use crate::rig::{Host, Network, Postgres, Redis};
+use crate::rig::{Host, Network, Patroni, Postgres, Redis, RigError};
 use crate::scenario::fleet::wire;
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{DrillError, Mechanism, RunContext};
@@ -23,18 +24,70 @@ pub(super) struct Cluster<'a> {
     pub(super) network: &'a Network,
     pub(super) setup: Setup,
     processes: [Option<Process>; NODES],
-    pub(super) postgres: Postgres,
+    database: Database,
     redis: Redis,
 }
 
+enum Database {
+    Single(Box<Postgres>),
+    Patroni(Members),
+}
+
 impl<'a> Cluster<'a> {
-    /// Starts PostgreSQL and Redis, and writes the nodes' configuration.
+    /// Starts PostgreSQL and Redis, and writes the nodes' configuration. Hosts beyond [`NAMES`] run Patroni.
     pub(super) fn create(ctx: &'a RunContext, network: &'a Network) -> Result<Cluster<'a>, DrillError> {
         let (nodes, db) = (&network.hosts()[..NODES], &network.hosts()[NODES]);
         let redis = Redis::create(db, &[])?;
-        let postgres = Postgres::create(db, &[])?;
-        let setup = Setup::create(ctx, nodes, &postgres, &redis)?;
-        Ok(Cluster { ctx, network, setup, processes: Default::default(), postgres, redis })
+        let (setup, database) = match &network.hosts()[NAMES.len()..] {
+            [] => {
+                let postgres = Box::new(Postgres::create(db, &[])?);
+                (
+                    Setup::create(ctx, nodes, &["--postgres", &postgres.url()], &redis)?,
+                    Database::Single(postgres),
+                )
+            }
+            hosts => {
+                let (names, bin_dir) =
+                    (hosts.iter().map(Host::name).collect::<Vec<_>>(), Patroni::bin_dir()?);
+                let flags = ["--patroni", &names.join(","), "--postgres-bin-dir", &bin_dir.to_string_lossy()];
+                let setup = Setup::create(ctx, nodes, &flags, &redis)?;
+                let members = Members::start(&setup, hosts)?;
+                (setup, Database::Patroni(members))
+            }
+        };
+        Ok(Cluster { ctx, network, setup, processes: Default::default(), database, redis })
+    }
+
+    pub(super) fn postgres(&mut self) -> Result<&mut Postgres, RigError> {
+        match &mut self.database {
+            Database::Single(postgres) => Ok(postgres),
+            Database::Patroni(_) => Err(RigError::Invalid("Patroni runs this cluster's database".to_owned())),
+        }
+    }
+
+    pub(super) fn members(&self) -> Result<&Members, RigError> {
+        match &self.database {
+            Database::Patroni(members) => Ok(members),
+            Database::Single(_) => Err(RigError::Invalid("this cluster has no Patroni".to_owned())),
+        }
+    }
+
+    pub(super) fn restart_member(&mut self, member: usize) -> Result<(), DrillError> {
+        let Database::Patroni(members) = &mut self.database else { return Ok(self.members().map(drop)?) };
+        members.restart(&self.setup, member)
+    }
+
+    /// Runs `seawall store switchover` on the clients' host.
+    pub(super) async fn switch_over(&self) -> Result<(), DrillError> {
+        let (client, dir) = (&self.network.hosts()[NODES + 1], self.setup.dir.to_string_lossy());
+        let mut process =
+            client.start("switchover", &self.ctx.options.binary, &["store", "switchover", "--dir", &dir])?;
+        let status = process.wait_exit(PROCESS_TIMEOUT).await?;
+        if status.success() {
+            return Ok(());
+        }
+        let stderr = std::fs::read_to_string(client.dir().join("switchover.stderr")).unwrap_or_default();
+        Err(RigError::Failed { command: "seawall store switchover".to_owned(), status, stderr }.into())
     }
 
     pub(super) fn nodes(&self) -> &'a [Host] {

@@ -48,9 +48,9 @@ async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     let mut returns = Vec::new();
     for (description, stop, downtime) in faults {
         run.begin(format!("PostgreSQL {description}"));
-        stop(&mut run.cluster.postgres)?;
+        stop(run.cluster.postgres()?)?;
         sleep(downtime).await;
-        run.cluster.postgres.start()?;
+        run.cluster.postgres()?.start()?;
         returns.push(run.phases.len());
         run.begin("PostgreSQL accepts queries".to_owned());
         if run.ctx.options.without.contains(&Mechanism::Reconnect) {

@@ -51,6 +51,7 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(30);
 /// A system with a ledger of its writes.
 pub(super) struct Store {
     pub(super) system: System,
+    pub(super) api: Arc<dyn Api>,
     pub(super) traffic: Arc<Traffic>,
     pub(super) endpoint: Endpoint,
     token: String,
@@ -81,7 +82,7 @@ impl Store {
 pub(super) struct Load {
     pub(super) journal: Arc<Journal>,
     schedules: Vec<(Stopper, JoinSet<load::Report>)>,
-    stores: Vec<Store>,
+    pub(super) stores: Vec<Store>,
     listeners: Arc<Vec<Listener>>,
     chat: (MessageSender, u64),
     resp_shared: Arc<Shared>,
@@ -103,9 +104,10 @@ impl Load {
     /// Creates the users, waits until every system serves through every balancer, and starts the load.
     pub(super) async fn start(ctx: &RunContext, cluster: &Cluster<'_>) -> Result<Load, DrillError> {
         let mut rng = Rng::new(ctx.seed);
-        let store = |system: System, api: Box<dyn Api>, token: &str| Store {
+        let store = |system: System, api: &dyn Fn() -> Box<dyn Api>, token: &str| Store {
             system,
-            traffic: Arc::new(Traffic::with_api(api, ctx.clock.clone(), MIX)),
+            api: api().into(),
+            traffic: Arc::new(Traffic::with_api(api(), ctx.clock.clone(), MIX)),
             endpoint: cluster.balanced(system.name()).with_token(token),
             token: token.to_owned(),
         };
@@ -113,14 +115,14 @@ impl Load {
         let fixture = create_fixture(&cluster.direct(CHAT_PORT)[0], NODES, 1).await?;
         let (channel, writer) = (fixture.channels[0], &fixture.writers[0]);
         let chat =
-            store(System::Chat, Box::new(Item::ChatMessage { channel, token: writer.clone() }), writer);
+            store(System::Chat, &|| Box::new(Item::ChatMessage { channel, token: writer.clone() }), writer);
         let (chat_traffic, chat_endpoint) = (chat.traffic.clone(), chat.endpoint.clone());
         let (author, reader) = sign_up(&cluster.balanced("feed")).await?;
         let stores = vec![
-            store(System::Registry, Box::new(Item::RegistryKey), admin),
-            store(System::Links, Box::new(Links), admin),
-            store(System::Graph, Box::new(Item::GraphObject), admin),
-            store(System::Feed, Box::new(Item::FeedPost), &author),
+            store(System::Registry, &|| Box::new(Item::RegistryKey), admin),
+            store(System::Links, &|| Box::new(Links), admin),
+            store(System::Graph, &|| Box::new(Item::GraphObject), admin),
+            store(System::Feed, &|| Box::new(Item::FeedPost), &author),
             chat,
         ];
         for store in &stores {

@@ -8,13 +8,16 @@
 mod api;
 mod audit;
 mod cluster;
+pub(super) mod database_failover;
 pub(super) mod database_restart;
 mod fencing;
 mod journal;
 mod load;
 mod logs;
+mod members;
 pub(super) mod partition;
 pub(super) mod power_loss;
+mod probes;
 mod registers;
 pub(super) mod rolling_restart;
 mod setup;
@@ -34,6 +37,8 @@ use super::{DrillError, Repeat, RunContext, Scenario, Target, Value, Verdict};
 use crate::rig::Network;
 
 const NAMES: [&str; 5] = ["node1", "node2", "node3", "db", "client"];
+/// With three more hosts, on which Patroni runs PostgreSQL; `db` then has only Redis.
+const NAMES_WITH_PATRONI: [&str; 8] = ["node1", "node2", "node3", "db", "client", "pg1", "pg2", "pg3"];
 /// The first hosts run Seawall.
 const NODES: usize = 3;
 
@@ -125,8 +130,17 @@ fn run(
     scenario: &Scenario,
     script: impl AsyncFnOnce(&mut Run<'_>) -> Result<(), DrillError> + Send,
 ) -> Result<Repeat, DrillError> {
+    run_on(ctx, scenario, &NAMES, script)
+}
+
+fn run_on(
+    ctx: &RunContext,
+    scenario: &Scenario,
+    hosts: &[&str],
+    script: impl AsyncFnOnce(&mut Run<'_>) -> Result<(), DrillError> + Send,
+) -> Result<Repeat, DrillError> {
     let dir = logs::unused_dir(&ctx.dir);
-    let network = Network::create_in(&dir, &NAMES)?;
+    let network = Network::create_in(&dir, hosts)?;
     let client = &network.hosts()[NODES + 1];
     let result = client.enter(|| crate::block_on(measure(ctx, scenario, &network, script)))?;
     let result = result.map_err(DrillError::setup("start a runtime"))?;

@@ -3,10 +3,12 @@
 use std::fs;
 use std::path::PathBuf;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::Response;
+use http::{HeaderValue, Response};
 
-use crate::rig::{Host, Postgres, Redis, RigError};
+use crate::rig::{Host, Patroni, Redis, RigError};
 use crate::scenario::fleet::CHAT_SET;
 use crate::scenario::{DrillError, RunContext};
 use crate::{Endpoint, Trust};
@@ -31,7 +33,7 @@ const SET: &[&str] = &[
 
 /// The files that `cluster init` wrote.
 pub(super) struct Setup {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     trust: Trust,
     pub(super) admin_token: String,
 }
@@ -40,21 +42,12 @@ impl Setup {
     pub(super) fn create(
         ctx: &RunContext,
         nodes: &[Host],
-        postgres: &Postgres,
+        database_flags: &[&str],
         redis: &Redis,
     ) -> Result<Setup, DrillError> {
         let dir = nodes[0].dir().with_file_name("cluster");
         let mut init = nodes[0].command(&ctx.options.binary);
-        init.args([
-            "cluster",
-            "init",
-            "--domain",
-            DOMAIN,
-            "--postgres",
-            &postgres.url(),
-            "--redis",
-            &redis.url(),
-        ]);
+        init.args(["cluster", "init", "--domain", DOMAIN, "--redis", &redis.url()]).args(database_flags);
         init.arg("--redis-ca-file")
             .arg(redis.ca_file())
             .arg("--out")
@@ -88,6 +81,21 @@ impl Setup {
     /// The system `name` through the balancer of `node`, without a token.
     pub(super) fn balanced(&self, node: &Host, name: &str) -> Endpoint {
         Endpoint::tls((node.ip(), HTTPS_PORT).into(), &format!("{name}.{DOMAIN}"), &self.trust)
+    }
+
+    /// The files for `/etc/patroni` on a database host.
+    pub(super) fn patroni_dir(&self, host: &Host) -> PathBuf {
+        self.dir.join("patroni").join(host.name())
+    }
+
+    pub(super) fn patroni_api(&self, host: &Host) -> Endpoint {
+        Endpoint::tls((host.ip(), Patroni::API_PORT).into(), host.name(), &self.trust)
+    }
+
+    pub(super) fn patroni_authorization(&self) -> Result<HeaderValue, DrillError> {
+        let credentials = fs::read_to_string(self.dir.join("patroni.credentials"));
+        let credentials = credentials.map_err(DrillError::setup("read patroni.credentials"))?;
+        Ok(format!("Basic {}", STANDARD.encode(credentials.trim())).parse().expect("base 64 fits a header"))
     }
 
     /// A system's own port, with the admin token.

@@ -1,0 +1,94 @@
+//! Patroni and its PostgreSQL on a host, installed from a directory that `seawall cluster init --patroni` wrote.
+
+use std::fs;
+use std::os::unix::fs::chown;
+use std::path::{Path, PathBuf};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::host::spawn;
+use super::postgres::system_user;
+use super::program::{MOUNT, PATRONI, POSTGRES, SETPRIV, UNSHARE};
+use super::{Host, RigError};
+use crate::fault::process::Process;
+
+/// Gives Patroni its own copies of the directories that its configuration names, so that the configuration needs no
+/// change and the machine's are not touched, nor is its watchdog. Takes `mount`, the host's directory, the owner and
+/// a command line. The shell stays, as the process that adopts PostgreSQL.
+const BOOT: &str = r#"set -e
+"$0" --no-mtab --bind "$1/patroni" /etc/patroni
+"$0" --no-mtab --bind "$1/postgresql" /var/lib/postgresql
+"$0" --no-mtab --types tmpfs none /run
+"$0" --no-mtab --types tmpfs none /dev/shm
+if [ -e /dev/watchdog ]; then "$0" --no-mtab --bind -o ro /etc/passwd /dev/watchdog; fi
+mkdir /run/postgresql
+chown "$2" /run/postgresql
+shift 2
+cd /
+"$@" &
+wait"#;
+
+/// A member, with its log and PostgreSQL's in `patroni.stderr` in the host's directory. Dropping it kills both.
+pub struct Patroni {
+    host: Host,
+    /// The parent of a process namespace, which ends with it.
+    process: Process,
+}
+
+impl Patroni {
+    /// The port of the REST API.
+    pub const API_PORT: u16 = 8008;
+
+    /// The value for `--postgres-bin-dir` on this machine.
+    pub fn bin_dir() -> Result<PathBuf, RigError> {
+        Ok(POSTGRES.find()?.with_file_name(""))
+    }
+
+    /// Copies the files in `config` to the host, and starts Patroni there without waiting for it. It finds the data
+    /// of an earlier start.
+    pub fn start(host: &Host, config: &Path) -> Result<Patroni, RigError> {
+        let (uid, gid) = system_user()?;
+        let install = || {
+            let (etc, data) = (host.dir().join("patroni"), host.dir().join("postgresql"));
+            for dir in [&etc, &data] {
+                fs::create_dir_all(dir)?;
+                chown(dir, Some(uid), Some(gid))?;
+            }
+            fs::read_dir(config)?.try_for_each(|entry| {
+                let entry = entry?;
+                let copy = etc.join(entry.file_name());
+                fs::copy(entry.path(), &copy)?;
+                chown(copy, Some(uid), Some(gid))
+            })
+        };
+        install().map_err(RigError::io(format!("install {}", config.display())))?;
+        let mut command = host.command(UNSHARE.find()?);
+        command.args(["--ipc", "--pid", "--mount-proc", "--kill-child", "/bin/sh", "-c", BOOT]);
+        command.arg(MOUNT.find()?).arg(host.dir()).arg(format!("{uid}:{gid}")).arg(SETPRIV.find()?);
+        // PATRONI_* and PG* variables would override the configuration.
+        command.args([&format!("--reuid={uid}"), &format!("--regid={gid}"), "--clear-groups", "--reset-env"]);
+        command.arg(PATRONI.find()?).arg("/etc/patroni/config.yml");
+        Ok(Patroni { host: host.clone(), process: spawn("patroni", &command, host.dir())? })
+    }
+
+    #[must_use]
+    pub fn host(&self) -> &Host {
+        &self.host
+    }
+
+    /// Sends SIGSTOP to Patroni alone, so that PostgreSQL keeps its role. [`Host::resume`] ends it.
+    pub fn pause(&self) -> Result<(), RigError> {
+        let is_patroni =
+            |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "patroni\n");
+        let found = children(self.process.pid()).into_iter().flat_map(children).find(is_patroni);
+        let pid = found.and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let pid =
+            pid.ok_or_else(|| RigError::Invalid(format!("Patroni does not run on {}", self.host.name())))?;
+        kill_process(pid, Signal::STOP).map_err(|error| RigError::io("stop Patroni")(error.into()))
+    }
+}
+
+fn children(pid: u32) -> Vec<u32> {
+    let list = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    list.split_whitespace().filter_map(|child| child.parse().ok()).collect()
+}
