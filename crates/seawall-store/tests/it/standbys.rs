@@ -9,7 +9,7 @@ use seawall_store::{Freshness, Position, ReadError, RejectReason, Sql, WriteOutc
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 
-use crate::postgres::{SyncPair, engine_on};
+use crate::postgres::{SyncPair, engine_on, multi_host_url};
 use crate::support::{
     COUNTER, Client, Engine, ITEMS, committed_at, counter_value, increment, insert, join_all, sleep_ms,
 };
@@ -342,8 +342,7 @@ async fn clients_fail_over_from_frozen_primary() {
 #[tokio::test]
 async fn calls_meet_deadlines_while_trying_unresponsive_hosts() {
     let mut server = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    // Trying all of them takes a minute.
-    let e = engine_on(&[&server; 30]);
+    let e = Engine::on(Some(format!("{}?connect_timeout=60", multi_host_url(&[&server; 2]))), 1);
     server.freeze(true).unwrap();
     let started = e.clock.now();
     let write = async |id| e.shard().write(insert(id), e.clock.now() + Duration::from_millis(100)).await;
