@@ -116,11 +116,12 @@ impl Primary {
         }
     }
 
-    /// Makes a refusal transient if no host was up a moment ago.
+    /// Makes a refusal transient if the process has just started, or no host was up a moment ago.
     fn excuse(&self, mut error: ServerError, now: Mono) -> ServerError {
-        if error.is_transient() {
+        if error.is_transient() || self.excused_until.load(Ordering::Acquire) == 0 {
             self.excused_until.store((now + BOOTSTRAP_MAX).0, Ordering::Release);
-        } else if now.0 < self.excused_until.load(Ordering::Acquire) {
+        }
+        if !error.is_transient() && now.0 < self.excused_until.load(Ordering::Acquire) {
             error.kind = ServerErrorKind::Starting;
         }
         error
