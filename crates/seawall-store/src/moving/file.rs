@@ -211,7 +211,7 @@ impl Source for SqliteSource {
     }
 }
 
-/// Excludes other commands from a set's files, until the result is dropped.
+/// Excludes other splits from a set's files, until the result is dropped.
 pub(super) fn lock_set(data: &Path, set: &str) -> Result<fs::File, MoveError> {
     lock(&data.join(format!("{set}.move-lock")), set)
 }

@@ -20,6 +20,7 @@ mod pgbouncer;
 mod pool;
 mod postgres;
 mod processes;
+mod reshard;
 mod rollback;
 mod standbys;
 mod support;

@@ -36,7 +36,8 @@ pub(super) trait Engine: Source + Sized {
 
 impl Engine for SqliteSource {
     fn source(job: &Reshard, location: &ShardLocation, tables: &[Table]) -> Result<Self, MoveError> {
-        let mut file = SqliteSource::open(path(location), job.seed)?;
+        // Exclusive, because a move that began at the same time would drain the same change logs.
+        let mut file = SqliteSource::open_exclusive(path(location), job.seed)?;
         file.tables = tables.to_vec();
         Ok(file)
     }
@@ -46,7 +47,9 @@ impl Engine for SqliteSource {
         location: &ShardLocation,
         tables: &[Table],
     ) -> Result<Box<dyn Target>, MoveError> {
-        Ok(Box::new(SqliteTarget(SqliteSource::source(job, location, tables)?)))
+        let mut file = SqliteSource::open(path(location), job.seed)?;
+        file.tables = tables.to_vec();
+        Ok(Box::new(SqliteTarget(file)))
     }
 
     fn has_all_changes(&self) -> Result<bool, MoveError> {

@@ -20,7 +20,7 @@ pub(super) fn run<E: Engine>(
     let mut source = E::source(job, &found.location, &tables)?;
     let has_copy =
         |(id, _): &(_, usize)| state.survey.get(*id).is_ok_and(|copy| copy.meta.number("schema") == schema);
-    if !change.targets.iter().all(has_copy) || !source.has_all_changes()? {
+    if !source.has_all_changes()? || !change.targets.iter().all(has_copy) {
         // In this order, so that an interruption leaves neither stale rows beside a running capture, nor a capture
         // that no copy explains.
         source.stop_capture()?;

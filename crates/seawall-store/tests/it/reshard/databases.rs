@@ -1,0 +1,147 @@
+//! Resharding across PostgreSQL databases, and through failovers.
+
+use seawall_store::moving::ShardState::Active;
+use seawall_store::moving::{MoveError, Plan};
+use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::eventually_blocking;
+
+use super::site::{SPLIT, Site};
+use crate::moving::{before_switchover, keep_going, stop_after};
+use crate::postgres::{database, fast_server, multi_host_url};
+use crate::support::{Client, block_on};
+
+/// The last letter of each active shard's database.
+fn placement(site: &Site) -> String {
+    let shards = site.job(SPLIT).shards().unwrap();
+    shards
+        .iter()
+        .filter(|shard| shard.state == Active)
+        .filter_map(|shard| shard.location.chars().last())
+        .collect()
+}
+
+#[test]
+fn split_into_another_database_needs_that_database() {
+    let server = fast_server();
+    let [a, b, c] = ["a", "b", "c"].map(|name| database(&server, name));
+    let mut site = Site::new(&[&a], 1);
+    site.urls.push(b.clone());
+    let job = site.job(Plan::Split { shard: None, to: Some(1) });
+    site.under_load(|some_writes| {
+        job.run(before_switchover(some_writes)).unwrap();
+        some_writes();
+        job.roll_back(before_switchover(some_writes)).unwrap();
+        job.run(keep_going).unwrap();
+        job.complete().unwrap();
+    });
+    site.check(2);
+    assert_eq!(placement(&site), "ab");
+    site.urls = vec![c.clone()];
+    assert!(site.open_error().contains("no database in store.url has"));
+    for is_map_lost in [false, true] {
+        if is_map_lost {
+            site.registry = Default::default();
+        }
+        for urls in [vec![a.clone()], vec![b.clone()], vec![a.clone(), c.clone()]] {
+            site.urls = urls;
+            assert!(site.open_error().contains("no database in store.url has"), "{:?}", site.urls);
+        }
+    }
+    site.urls = vec![b, a];
+    site.check(2);
+}
+
+#[test]
+fn rebalance_moves_whole_shards_under_writes() {
+    let server = fast_server();
+    let [a, b, c] = ["a", "b", "c"].map(|name| database(&server, name));
+    let mut site = Site::new(&[&a], 4);
+    site.urls.extend([b, c]);
+    let job = site.job(Plan::Rebalance);
+    assert_eq!((job.steps().unwrap().len(), placement(&site).as_str()), (2, "aaaa"));
+    site.under_load(|some_writes| {
+        // Stops in the second shard.
+        assert!(matches!(job.run(stop_after(16)), Err(MoveError::Stopped)));
+        assert_eq!(job.steps().unwrap().len(), 1);
+        job.run(before_switchover(some_writes)).unwrap();
+        assert_eq!(placement(&site), "aacb");
+        assert!(matches!(site.job(SPLIT).run(keep_going), Err(MoveError::Pending { .. })));
+        job.roll_back(before_switchover(some_writes)).unwrap();
+        assert_eq!(placement(&site), "aaaa");
+        job.run(keep_going).unwrap();
+        job.complete().unwrap();
+    });
+    assert!(site.check(4).iter().all(|shard| shard.history() == 0));
+    assert_eq!((job.steps().unwrap().len(), site.states()), (0, vec![Active; 4]));
+}
+
+fn pair() -> (Cluster, Cluster) {
+    let primary = fast_server();
+    let standby = block_on(primary.start_standby("s1", &["fsync=off"])).unwrap();
+    (primary, standby)
+}
+
+fn wait_for_replay(primary: &Cluster, standby: &Cluster) {
+    let written = Client::new(&primary.url()).number("SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint");
+    let standby = Client::new(&standby.url());
+    eventually_blocking("the standby has caught up", || {
+        standby.number("SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint") >= written
+    });
+}
+
+fn promote(standby: &Cluster) {
+    Client::new(&standby.url()).run("SELECT pg_promote()").unwrap();
+}
+
+#[test]
+fn split_resumes_after_a_failover() {
+    let (mut primary, standby) = pair();
+    let site = Site::new(&[&multi_host_url(&[&primary, &standby])], 1);
+    let (job, process) = (site.job(SPLIT), site.process());
+    let failed = job.run(before_switchover(|| {
+        site.write(&process, 5);
+        wait_for_replay(&primary, &standby);
+        block_on(primary.crash()).unwrap();
+    }));
+    assert!(matches!(failed, Err(MoveError::Server(_))), "{failed:?}");
+    promote(&standby);
+    site.under_load(|_| job.run(keep_going).unwrap());
+    site.check(2);
+}
+
+#[test]
+fn failover_that_loses_the_cutover_returns_to_the_parent_in_a_new_history() {
+    let (mut primary, mut standby) = pair();
+    let site = Site::new(&[&multi_host_url(&[&primary, &standby])], 1);
+    let job = site.job(SPLIT);
+    job.prepare(keep_going).unwrap();
+    wait_for_replay(&primary, &standby);
+    block_on(standby.crash()).unwrap();
+    job.run(keep_going).unwrap();
+    site.check(2);
+    block_on(primary.crash()).unwrap();
+    block_on(standby.start()).unwrap();
+    promote(&standby);
+    let history = site.check(1).get(0).history();
+    assert!(history > 0);
+    job.run(keep_going).unwrap();
+    assert_eq!(site.check(2).get(1).history(), history);
+}
+
+#[test]
+fn source_whose_database_lost_the_cutover_is_retired_again() {
+    let server = fast_server();
+    let [a, b] = ["a", "b"].map(|name| database(&server, name));
+    let mut site = Site::new(&[&a], 2);
+    site.urls.push(b);
+    site.job(Plan::Rebalance).prepare(keep_going).unwrap();
+    Client::new(&server.url()).run("CREATE DATABASE lagging TEMPLATE a").unwrap();
+    site.job(Plan::Rebalance).run(keep_going).unwrap();
+    site.urls[0] = server.url().replace("/postgres", "/lagging");
+    site.write(&site.process(), 20);
+    site.check(2);
+    assert!(Client::new(&site.urls[0]).run("SELECT FROM test_1.sw_shard").is_err());
+    site.job(Plan::Rebalance).roll_back(keep_going).unwrap();
+    site.check(2);
+    assert_eq!(placement(&site), "gg");
+}
