@@ -83,6 +83,7 @@ struct Shared {
     published: watch::Sender<Status>,
     in_flight: AtomicUsize,
     has_standby: AtomicBool,
+    is_retired: AtomicBool,
     refresh: Notify,
     resignation: watch::Sender<Resignation>,
 }
@@ -124,6 +125,7 @@ impl Leadership {
             published: watch::Sender::new(Status { role: Role::Vacant, problem: Some(problem) }),
             in_flight: AtomicUsize::new(0),
             has_standby: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
             refresh: Notify::new(),
             resignation: watch::Sender::new(Resignation::None),
         }))
@@ -181,6 +183,16 @@ impl Leadership {
 
     pub(crate) fn has_standby(&self) -> bool {
         self.0.has_standby.load(Ordering::Relaxed)
+    }
+
+    /// Records that the election has ended for good, so that no leader is worth waiting for.
+    pub(crate) fn retire(&self) {
+        self.0.is_retired.store(true, Ordering::Release);
+        self.set_role(Role::Vacant, None);
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.0.is_retired.load(Ordering::Acquire)
     }
 
     pub(crate) fn hold_until(&self, until: Mono) {

@@ -2,8 +2,8 @@
 //!
 //! Start at [`discovery`], which lists a service's instances and defines the fallback when the registry is
 //! unreachable. [`pool`] picks an instance to call, [`election`] elects one leader among several processes,
-//! [`forward`] lets the others serve through it, and [`shards`] records which database holds each shard. [`Deps`] is
-//! the argument of a system's `start`.
+//! [`forward`] lets the others serve through it, and [`shards`] records which database holds each shard. [`relay`] keeps
+//! a port serving while its system reopens the shards. [`Deps`] is the argument of a system's `start`.
 
 #![warn(missing_docs)]
 
@@ -14,6 +14,7 @@ pub mod leadership;
 pub mod lease;
 pub mod peers;
 pub mod pool;
+pub mod relay;
 pub mod shards;
 pub mod tokens;
 

@@ -87,6 +87,10 @@ impl Discovery {
                     _ = host.tasks.stopping() => {}
                 }
             } else if self.send_heartbeats(&registration, &mut cursor, &mut is_admitted).await {
+                // The next incarnation takes over the registration, and balancers must see no gap.
+                if self.store.as_ref().is_some_and(|store| store.set.outdated().is_some()) {
+                    return;
+                }
                 self.deregister(&registration, &mut cursor).await;
             }
         }

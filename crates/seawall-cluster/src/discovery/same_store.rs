@@ -32,6 +32,7 @@ pub(super) struct StoreGuard {
     pub(super) id: String,
     /// Whether this process may be registered; `None` until a registry has responded.
     pub(super) is_admitted: watch::Receiver<Option<bool>>,
+    pub(super) set: ShardSet,
 }
 
 impl Discovery {
@@ -50,7 +51,8 @@ impl Discovery {
         let (host, registries) = (&self.inner.host, self.registries().clone());
         let id = store_id(set, host).await.map_err(Fault::and_transient)?;
         let (verdict, mut is_admitted) = watch::channel(None);
-        let guard = Arc::new(StoreGuard { id: id.clone(), is_admitted: is_admitted.clone() });
+        let guard =
+            Arc::new(StoreGuard { id: id.clone(), is_admitted: is_admitted.clone(), set: set.clone() });
         let (service, tasks) = (service.to_owned(), host.tasks.clone());
         host.tasks.critical("discovery-store", async move {
             let judge = |result: Result<Vec<Listed>, String>| {

@@ -82,6 +82,12 @@ pub trait Candidate: Send + Sync {
         true
     }
 
+    /// Completes when the row's shard set must be opened again. The term then ends at once and the row stays, so
+    /// that no standby takes it before the next incarnation of this process does.
+    fn outdated(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Fences the previous leader and starts a term. After `None`, the next poll tries again.
     fn begin_term(&self) -> impl Future<Output = Option<Self::Term>> + Send;
 
@@ -175,8 +181,14 @@ impl<C: Candidate> Election<C> {
         }
     }
 
+    /// Counts the row's holder as alive without waiting for a renewal, so that a standby is ready at once. For an
+    /// incarnation whose predecessor took part in the election a moment ago.
+    pub fn assume_live_holder(&mut self) {
+        self.has_seen_leader = true;
+    }
+
     /// Competes until [`Leadership::resign`] is called or the shutdown grace period is nearly over. Then releases the
-    /// lease and keeps tracking the leader. Never returns.
+    /// lease and keeps tracking the leader. Returns only after [`Candidate::outdated`].
     pub async fn run(mut self) {
         let (tasks, leadership) = (self.tasks.clone(), self.leadership.clone());
         let (candidate, ours, clock) = (self.candidate.clone(), self.ours.clone(), self.clock.clone());
@@ -189,7 +201,7 @@ impl<C: Candidate> Election<C> {
             let grace = tasks.stopping().await;
             sleep(grace - RELEASE_MARGIN.min(grace / 4)).await;
         };
-        let electing = async {
+        let competing = async {
             tokio::select! {
                 () = self.keep_polling() => {}
                 () = leadership.resignation_requested() => {}
@@ -200,7 +212,14 @@ impl<C: Candidate> Election<C> {
             leadership.finish_resignation();
             self.keep_polling().await;
         };
-        tokio::join!(electing, extending, leadership.publish_expiries());
+        tokio::select! {
+            biased;
+            () = candidate.outdated() => {}
+            _ = async { tokio::join!(competing, extending, leadership.publish_expiries()) } => {}
+        }
+        self.end(false);
+        leadership.retire();
+        leadership.finish_resignation();
     }
 
     async fn keep_polling(&mut self) {

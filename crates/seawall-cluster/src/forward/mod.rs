@@ -144,20 +144,6 @@ impl Forwarder {
         Ok(response)
     }
 
-    /// Adds an idempotency key if the request needs and accepts one. Returns whether it did.
-    fn add_key(&self, request: &mut Request) -> bool {
-        let is_needed =
-            !request.method().is_idempotent() && !request.headers().contains_key(idempotency::KEY);
-        if is_needed
-            && (self.accepts_key)(request.uri().path())
-            && let Some(key) = random::hex_id().ok().and_then(|key| HeaderValue::try_from(key).ok())
-        {
-            request.headers_mut().insert(idempotency::KEY, key);
-            return true;
-        }
-        false
-    }
-
     /// Tries until some leader, which may be this process, responds.
     async fn serve_through_leader(&self, request: Request, next: &Next) -> Result<Response, Problem> {
         let fallback = || Deadline::after(self.clock.now(), lease::TTL);
@@ -187,7 +173,7 @@ impl Forwarder {
                 }
             }
             held = held.or_else(|| self.held.try_acquire().ok());
-            if held.is_none() {
+            if held.is_none() || self.leadership.is_retired() {
                 break;
             }
             drop(timeout(RETRY_INTERVAL, changes.changed()).await);
@@ -261,7 +247,7 @@ async fn handle(State(forwarder): State<Arc<Forwarder>>, request: Request, next:
             ([(NOT_LEADER, "true")], standby("this process is not the leader")).into_response()
         }
         Err(mut request) => {
-            let has_own_key = forwarder.add_key(&mut request);
+            let has_own_key = add_key(&mut request, forwarder.accepts_key);
             let mut response = forwarder.serve_through_leader(*request, &next).await.into_response();
             if has_own_key {
                 response.headers_mut().remove(idempotency::REPLAYED);
@@ -270,6 +256,19 @@ async fn handle(State(forwarder): State<Arc<Forwarder>>, request: Request, next:
             message::end_events_on(response, || async move { _ = tasks.stopping().await })
         }
     }
+}
+
+/// Adds an idempotency key if the request needs one and its path accepts one. Returns whether it did.
+pub(crate) fn add_key(request: &mut Request, accepts_key: fn(&str) -> bool) -> bool {
+    let is_needed = !request.method().is_idempotent() && !request.headers().contains_key(idempotency::KEY);
+    if is_needed
+        && accepts_key(request.uri().path())
+        && let Some(key) = random::hex_id().ok().and_then(|key| HeaderValue::try_from(key).ok())
+    {
+        request.headers_mut().insert(idempotency::KEY, key);
+        return true;
+    }
+    false
 }
 
 fn is_forwarded(request: &Request) -> bool {
