@@ -2,7 +2,10 @@
 //!
 //! A panic costs the affected system about a second and does not affect the others. Its sockets stay bound,
 //! so the kernel queues new connections, and its files stay open, so no lock is lost.
+//!
+//! A system also restarts when its shard set is outdated. That is no failure: see [`reopen`].
 
+mod reopen;
 mod store_wait;
 
 use std::io;
@@ -10,25 +13,27 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_cluster::relay;
 use seawall_net::host::{Drained, End, Endpoint, Failpoints, Fault, Host, RestartHistory, Running, chain};
 use seawall_net::listeners::Listeners;
 use seawall_net::process;
 use seawall_net::tasks::{Tasks, panic_text};
 use seawall_net::telemetry::{Registry, Scope};
 use seawall_policy::{Clock, restart};
-use seawall_store::Outdated;
+use seawall_store::{Outdated, ShardSet};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 
 use super::System;
 use super::data::Storage;
 use crate::config::Config;
+use reopen::Reopenings;
 use store_wait::SystemStore;
 
 /// If a runtime takes longer than this to shut down, it is considered stuck and the process exits.
 pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
-/// Time for requests to finish before a system restarts on a newly opened shard set. They fail at once on the old one.
+/// Time to drain before a system restarts on a newly opened shard set. Requests fail at once on the old one.
 const REOPEN_GRACE: Duration = Duration::from_millis(100);
 
 /// Retries of a first start that failed on the database. With the back-off they span over a minute.
@@ -95,8 +100,20 @@ impl SystemThread {
 /// Why an incarnation is over.
 enum Exit {
     Ended(End),
-    /// Its shards must be opened again, so it restarts without a pause.
-    Outdated(Outdated),
+    /// Its shards must be opened again.
+    Outdated {
+        reason: Outdated,
+        /// Its connections are open, and pass their requests to the next incarnation.
+        is_relaying: bool,
+    },
+}
+
+/// What the supervisor knows of one incarnation.
+struct Incarnation {
+    /// Counts all starts.
+    number: u64,
+    /// Its shards, once they are open.
+    set: Option<ShardSet>,
 }
 
 struct Supervisor {
@@ -111,27 +128,39 @@ struct Supervisor {
 
 impl Supervisor {
     fn run(self) {
+        let mut reopenings = Reopenings::new(self.system, &self.metrics);
+        let event = self.keep_running(&mut reopenings);
+        // Before the event, which lets the process exit.
+        drop(reopenings);
+        self.notify(event);
+    }
+
+    /// Returns why the system is not restarted again.
+    fn keep_running(&self, reopenings: &mut Reopenings) -> Event {
         let mut restart = restart::Core::new(restart::Policy::default());
-        let mut has_started = false;
+        let (mut has_started, mut starts) = (false, 0);
         loop {
             let runtime = match self.runtime() {
                 Ok(runtime) => runtime,
-                Err(e) => {
-                    return self
-                        .notify(Event::StartFailed(self.system, format!("cannot start a runtime: {e}")));
-                }
+                Err(e) => return Event::StartFailed(self.system, format!("cannot start a runtime: {e}")),
             };
-            let end = self.run_once(&runtime, &mut restart, &mut has_started);
-            if !self.shut_down(runtime) {
-                return self.notify(Event::Stuck(self.system));
-            }
-            let end = match end {
+            let mut incarnation = Incarnation { number: starts, set: None };
+            starts += 1;
+            let exit = self.run_once(&runtime, &mut incarnation, &mut restart, &mut has_started);
+            let relaying = match exit {
+                Exit::Outdated { is_relaying: true, .. } => Some(runtime),
+                _ if self.shut_down(runtime) => None,
+                _ => return Event::Stuck(self.system),
+            };
+            let end = match exit {
                 Exit::Ended(end) => end,
-                Exit::Outdated(_) if self.stopped.borrow().is_some() => End::Stopped(Drained { left: 0 }),
-                Exit::Outdated(reason) => {
-                    tracing::warn!(system = self.system.name(), %reason, "restarting to reopen the store");
-                    self.history.record_restart(reason.to_string());
-                    continue;
+                Exit::Outdated { reason, .. } => {
+                    reopenings.retire(relaying, incarnation.set);
+                    let pause = reopenings.record(reason, self.shared.clock.now());
+                    if self.wait_before_restart(pause) {
+                        continue;
+                    }
+                    End::Stopped(Drained { left: 0 })
                 }
             };
             let why = match end {
@@ -139,10 +168,10 @@ impl Supervisor {
                     // Other systems may drain for long. A refused client fails over, but a queued one waits.
                     self.shared.listeners.release_section(self.system.name());
                     tracing::info!(system = self.system.name(), connections_cut = left, "stopped");
-                    return self.notify(Event::Stopped(self.system));
+                    return Event::Stopped(self.system);
                 }
                 End::Failed(fault) if fault.is_final() || !(has_started || self.may_retry_start(&fault)) => {
-                    return self.notify(Event::StartFailed(self.system, chain(&fault)));
+                    return Event::StartFailed(self.system, chain(&fault));
                 }
                 End::Failed(fault) => format!("failed: {}", chain(&fault)),
                 End::Panicked { task, message } => format!("panicked in {task}: {message}"),
@@ -152,7 +181,7 @@ impl Supervisor {
             let system = self.system.name();
             tracing::error!(system, why, ?pause, "system failed, restarting after a pause");
             if !self.wait_before_restart(pause) {
-                return self.notify(Event::Stopped(self.system));
+                return Event::Stopped(self.system);
             }
         }
     }
@@ -173,7 +202,13 @@ impl Supervisor {
             .build()
     }
 
-    fn run_once(&self, runtime: &Runtime, restart: &mut restart::Core, has_started: &mut bool) -> Exit {
+    fn run_once(
+        &self,
+        runtime: &Runtime,
+        incarnation: &mut Incarnation,
+        restart: &mut restart::Core,
+        has_started: &mut bool,
+    ) -> Exit {
         let tasks = Tasks::new(runtime.handle().clone());
         let host = Host {
             clock: self.shared.clock.clone(),
@@ -181,42 +216,59 @@ impl Supervisor {
             metrics: self.metrics.clone(),
             tasks: tasks.clone(),
             workers: self.shared.workers,
-            seed: self.shared.seed ^ self.history.record().restarts.rotate_left(32),
+            // Ids and idempotency keys come from it, so it must differ for every start.
+            seed: self.shared.seed ^ incarnation.number.rotate_left(32),
             life: self.history.clone(),
             plants: self.shared.failpoints.clone(),
         };
         let mut stopped = self.stopped.clone();
         let start = async {
             tokio::select! {
-                started = self.start(host, has_started) => Some(started),
+                started = self.start(host, &mut incarnation.set, has_started) => Some(started),
                 // A hung start (usually on disk I/O) must not block shutdown.
                 _ = stopped.wait_for(Option::is_some) => None,
             }
         };
-        match catch_unwind(AssertUnwindSafe(|| runtime.block_on(start))) {
-            Err(panic) => Exit::Ended(End::Panicked { task: "start", message: panic_text(&*panic) }),
-            Ok(None) => Exit::Ended(End::Stopped(Drained { left: 0 })),
-            Ok(Some(Err(fault))) => Exit::Ended(End::Failed(fault)),
-            Ok(Some(Ok(running))) => {
+        let started = catch_unwind(AssertUnwindSafe(|| runtime.block_on(start)));
+        let set = incarnation.set.as_ref();
+        match (started, set.and_then(ShardSet::outdated)) {
+            (Err(panic), _) => Exit::Ended(End::Panicked { task: "start", message: panic_text(&*panic) }),
+            (Ok(None), _) => Exit::Ended(End::Stopped(Drained { left: 0 })),
+            // The system may have opened a newer set than `set`, and would then not end by itself.
+            (Ok(Some(_)), Some(reason)) => {
+                tasks.stop(Duration::ZERO);
+                Exit::Outdated { reason, is_relaying: false }
+            }
+            (Ok(Some(Err(fault))), None) => Exit::Ended(End::Failed(fault)),
+            (Ok(Some(Ok(running))), None) => {
                 *has_started = true;
                 restart.started(self.shared.clock.now());
                 self.notify(Event::Started(self.system, running.endpoints.clone()));
-                runtime.block_on(self.wait_for_exit(&running))
+                runtime.block_on(self.wait_for_exit(&running, set))
             }
         }
     }
 
     /// Waits for the system's store, then starts the system.
-    async fn start(&self, host: Host, has_started: &mut bool) -> Result<Running, Fault> {
+    async fn start(
+        &self,
+        host: Host,
+        set: &mut Option<ShardSet>,
+        has_started: &mut bool,
+    ) -> Result<Running, Fault> {
         let files = self.shared.storage.for_system(self.system);
         let store = SystemStore::of(self.system, &self.live_config.borrow(), files);
         if let Some(store) = &store {
             // Start-up is reported as complete, or a service manager would kill the process and its registry.
             let report =
                 async |endpoint| drop(self.events.send(Event::Started(self.system, vec![endpoint])).await);
-            store.wait_until_open(&host, report).await?;
+            *set = Some(store.wait_until_open(&host, report).await?);
         }
-        let started = self.system.start(host, &self.shared, self.live_config.clone()).await;
+        let started = tokio::select! {
+            started = self.system.start(host, &self.shared, self.live_config.clone()) => started,
+            // A start that retries on its store would never end.
+            reason = until_outdated(set.as_ref()) => return Err(Fault::new(reason.to_string())),
+        };
         if let (Err(_), Some(store), false) = (&started, &store, *has_started) {
             // A database that went away during the start is awaited by the next incarnation.
             *has_started = store.is_absent().await;
@@ -224,28 +276,48 @@ impl Supervisor {
         started
     }
 
-    async fn wait_for_exit(&self, running: &Running) -> Exit {
+    async fn wait_for_exit(&self, running: &Running, set: Option<&ShardSet>) -> Exit {
         let mut stopped = self.stopped.clone();
         let mut ended = std::pin::pin!(running.ended());
-        // A system's set has the system's name.
-        let outdated = self.shared.storage.for_system(self.system).outdated(self.system.name());
-        let (grace, outdated) = tokio::select! {
+        tokio::select! {
             biased;
-            reason = outdated => (REOPEN_GRACE, Some(reason)),
-            end = ended.as_mut() => return Exit::Ended(end),
-            request = stopped.wait_for(Option::is_some) => (request.ok().and_then(|g| *g).unwrap_or_default(), None),
-        };
+            reason = until_outdated(set) => {
+                let has_ended = self.drain(running, ended, REOPEN_GRACE).await.is_some();
+                Exit::Outdated { reason, is_relaying: has_ended && relay::is_relaying(self.system.name()) }
+            }
+            end = ended.as_mut() => match set.and_then(ShardSet::outdated) {
+                // The system noticed first.
+                Some(reason) => {
+                    running.stop(REOPEN_GRACE);
+                    let is_relaying = matches!(end, End::Stopped(_)) && relay::is_relaying(self.system.name());
+                    Exit::Outdated { reason, is_relaying }
+                }
+                None => Exit::Ended(end),
+            },
+            grace = async { stopped.wait_for(Option::is_some).await.ok().and_then(|grace| *grace) } => {
+                let drained = self.drain(running, ended, grace.unwrap_or_default()).await;
+                Exit::Ended(End::Stopped(drained.unwrap_or(Drained { left: 0 })))
+            }
+        }
+    }
+
+    /// Stops the system. Returns `None` unless it ends in good order.
+    async fn drain(
+        &self,
+        running: &Running,
+        ended: impl Future<Output = End>,
+        grace: Duration,
+    ) -> Option<Drained> {
         running.stop(grace);
         // Allow one extra second for the system to report the connections it closed.
-        let end = match tokio::time::timeout(grace + Duration::from_secs(1), ended).await {
-            Ok(End::Stopped(drained)) => End::Stopped(drained),
+        match tokio::time::timeout(grace + Duration::from_secs(1), ended).await {
+            Ok(End::Stopped(drained)) => Some(drained),
             Ok(End::Failed(fault)) => {
                 tracing::warn!(system = self.system.name(), error = %chain(&fault), "failed while draining");
-                End::Stopped(Drained { left: 0 })
+                None
             }
-            Ok(End::Panicked { .. }) | Err(_) => End::Stopped(Drained { left: 0 }),
-        };
-        outdated.map_or(Exit::Ended(end), Exit::Outdated)
+            Ok(End::Panicked { .. }) | Err(_) => None,
+        }
     }
 
     /// Returns true if the runtime shut down in time.
@@ -257,6 +329,9 @@ impl Supervisor {
 
     /// Sleeps before a restart. Returns false if a stop is requested meanwhile.
     fn wait_before_restart(&self, time: Duration) -> bool {
+        if time.is_zero() {
+            return self.stopped.borrow().is_none();
+        }
         let Ok(runtime) = Builder::new_current_thread().enable_time().build() else { return false };
         let mut stopped = self.stopped.clone();
         runtime.block_on(async {
@@ -270,5 +345,12 @@ impl Supervisor {
     fn notify(&self, event: Event) {
         // Sending fails only if the main thread is gone, in which case the process is exiting.
         drop(self.events.blocking_send(event));
+    }
+}
+
+async fn until_outdated(set: Option<&ShardSet>) -> Outdated {
+    match set {
+        Some(set) => set.until_outdated().await,
+        None => std::future::pending().await,
     }
 }

@@ -20,7 +20,7 @@ use seawall_net::problem::Problem;
 use seawall_net::server::Server;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
-use seawall_store::{Files, Migration, OpenError, Spread, limits};
+use seawall_store::{Files, Migration, OpenError, ShardSet, Spread, limits};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -83,7 +83,7 @@ impl SystemStore {
         })
     }
 
-    /// Returns once the shards are open. Calls `on_waiting` if the port is serving and an attempt has failed.
+    /// Returns the shards once they are open. Calls `on_waiting` if the port is serving and an attempt has failed.
     ///
     /// # Errors
     /// Waiting cannot help, for example because the password is wrong.
@@ -91,7 +91,7 @@ impl SystemStore {
         &self,
         host: &Host,
         on_waiting: impl AsyncFnOnce(Endpoint),
-    ) -> Result<(), Fault> {
+    ) -> Result<ShardSet, Fault> {
         let (state, mut state_changes) = watch::channel(State::Starting(OPENING));
         let mut opening = pin!(self.open_with_retries(&state));
         tokio::select! {
@@ -136,11 +136,11 @@ impl SystemStore {
         matches!(self.open().await, Ok(Err(error)) if error.is_transient())
     }
 
-    async fn open_with_retries(&self, state: &watch::Sender<State>) -> Result<(), Fault> {
+    async fn open_with_retries(&self, state: &watch::Sender<State>) -> Result<ShardSet, Fault> {
         let system = self.system.name();
         loop {
             match self.open().await? {
-                Ok(()) => return Ok(()),
+                Ok(set) => return Ok(set),
                 Err(error) if error.is_transient() => {
                     let waiting = State::Starting(intern(format!("waiting for the store: {error}")));
                     if state.send_replace(waiting.clone()) != waiting {
@@ -157,10 +157,10 @@ impl SystemStore {
 
     /// Opens the set on a thread of its own. The runtime's shutdown would wait for its blocking pool, and an
     /// attempt may take half a minute.
-    async fn open(&self) -> Result<Result<(), OpenError>, Fault> {
+    async fn open(&self) -> Result<Result<ShardSet, OpenError>, Fault> {
         let (files, (set, schema), spread, shards) = (self.files.clone(), self.set, self.spread, self.shards);
         let (reply, result) = oneshot::channel();
-        let open = move || drop(reply.send(files.open_spread(set, spread, shards, schema).map(drop)));
+        let open = move || drop(reply.send(files.open_spread(set, spread, shards, schema)));
         let thread = std::thread::Builder::new().name(format!("{set}-open")).spawn(open);
         thread.map_err(|error| Fault::because("cannot start a thread", error))?;
         result.await.map_err(|_| Fault::new("opening the store panicked"))
