@@ -168,7 +168,8 @@ impl<C: Candidate> Election<C> {
             row: RowState::NotOurs,
             term: None,
             followed: None,
-            has_seen_leader: false,
+            // The previous incarnation saw one a moment ago, and a standby should stay ready.
+            has_seen_leader: crate::relay::is_relaying(system),
             has_polled: false,
             next_poll: Mono(0),
             free_since: None,
@@ -179,12 +180,6 @@ impl<C: Candidate> Election<C> {
             has_resigned: false,
             ignores_expiry: host.plants.has("no-fencing"),
         }
-    }
-
-    /// Counts the row's holder as alive without waiting for a renewal, so that a standby is ready at once. For an
-    /// incarnation whose predecessor took part in the election a moment ago.
-    pub fn assume_live_holder(&mut self) {
-        self.has_seen_leader = true;
     }
 
     /// Competes until [`Leadership::resign`] is called or the shutdown grace period is nearly over. Then releases the

@@ -73,16 +73,10 @@ pub struct Relay {
     accepts_key: fn(&str) -> bool,
 }
 
-/// Whether an incarnation of `system` has ended because of an outdated set, and left its connections open.
+/// Whether an incarnation of `system` has ended because of an outdated set, and its successor does not serve yet.
 #[must_use]
 pub fn is_relaying(system: &str) -> bool {
     ports().values().any(|port| port.system == system && port.current.borrow().is_none())
-}
-
-/// Whether the previous incarnation on this socket ended because of an outdated set.
-#[must_use]
-pub fn has_predecessor(bound: &Bound) -> bool {
-    ports().get(&bound.addr).is_some_and(|port| port.current.borrow().is_none())
 }
 
 fn ports() -> MutexGuard<'static, BTreeMap<SocketAddr, Arc<Port>>> {
