@@ -2,9 +2,10 @@
 //!
 //! ## Blocks
 //!
-//! A block is a range of a shard's counter reserved for this process. The counter is advanced durably before
-//! the first id is used, so a crash skips the rest of the block and never repeats an id. An id is `counter *
-//! shards + shard`, so ids of different shards never collide.
+//! A block is a range of a counter reserved for this process. The counter is advanced durably before
+//! the first id is used, so a crash skips the rest of the block and never repeats an id. An id is `value *
+//! counters + counter`, so ids of different counters never collide. Counter `i` is on shard `i`. Their number must
+//! never change, so a shard that a split has added uses the counter of another.
 //!
 //! ## Codes for a given shard
 //!
@@ -15,22 +16,30 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::codes::{self, Codes};
+use crate::codes::Codes;
 use crate::name::Name;
 
 /// Maximum spare codes per shard. Further codes are dropped, which skips ids but never repeats them.
 const SPARES_MAX: usize = 64;
-/// Codes generated per allocation, per shard. Each matches with probability 1/shards, so all miss once in
-/// e^32 calls.
-const DRAWS_PER_SHARD_MAX: u32 = 32;
-/// Maximum leases per allocation. One or two normally suffice. The configuration keeps a block at least as
-/// large as the shard count, so this covers the draws above.
+/// Codes generated per allocation, as a multiple of [`Layout::draws`]. All miss once in e^32 calls.
+const DRAWS_FACTOR: u32 = 32;
+/// Maximum leases per allocation. One or two normally suffice. A block has at least [`Layout::draws`] ids,
+/// so this covers the draws above.
 const LEASES_MAX: u32 = 64;
 
-/// A leased range of one shard's counter.
+/// The shards that codes are stored on, and the counters that ids come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Layout {
+    pub shards: u32,
+    pub counters: u32,
+    /// How many codes it takes on average to get one on the smallest shard.
+    pub draws: u32,
+}
+
+/// A leased range of one counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Block {
-    pub shard: u32,
+    pub counter: u32,
     /// The next unused counter value.
     pub next: u64,
     /// The end of the range, exclusive.
@@ -48,7 +57,7 @@ pub enum AllocateError<E> {
 
 pub struct Allocator {
     codes: Codes,
-    shards: u32,
+    layout: Layout,
     shard_of: Box<dyn Fn(&Name) -> u32 + Send + Sync>,
     state: Mutex<AllocatorState>,
     /// Serializes leases, so that 100 creates that find the block empty lease one block, not 100. An async
@@ -68,21 +77,21 @@ impl Allocator {
     #[must_use]
     pub fn new(
         codes: Codes,
-        shards: u32,
+        layout: Layout,
         shard_of: impl Fn(&Name) -> u32 + Send + Sync + 'static,
     ) -> Allocator {
-        let spares = (0..shards).map(|_| VecDeque::new()).collect();
+        let spares = (0..layout.shards).map(|_| VecDeque::new()).collect();
         Allocator {
             codes,
-            shards,
+            layout,
             shard_of: Box::new(shard_of),
             state: Mutex::new(AllocatorState { block: None, spares, cursor: 0 }),
             lease_lock: tokio::sync::Mutex::new(()),
         }
     }
 
-    /// Allocates a unique code on `target_shard`, or on any shard. Calls `lease` when a block is needed, for
-    /// the target shard if there is one, so that an unavailable shard blocks only its own creates.
+    /// Allocates a unique code on `target_shard`, or on any shard. Calls `lease` when a block is needed, with
+    /// the target shard's counter if there is one, so that an unavailable shard blocks only its own creates.
     pub async fn allocate<E, F>(
         &self,
         target_shard: Option<u32>,
@@ -101,8 +110,9 @@ impl Allocator {
                 return Ok(name);
             }
             let shard = target_shard.unwrap_or_else(|| self.next_shard());
-            let block = lease(shard).await.map_err(AllocateError::Lease)?;
-            if block.end.checked_mul(u64::from(self.shards)).is_none_or(|end| end > codes::SPACE) {
+            let block = lease(shard % self.layout.counters).await.map_err(AllocateError::Lease)?;
+            let end = block.end.checked_mul(u64::from(self.layout.counters));
+            if end.is_none_or(|end| end > self.codes.space()) {
                 return Err(AllocateError::Exhausted);
             }
             // Install the block and take a code atomically, so that other tasks cannot use up a small block
@@ -119,12 +129,6 @@ impl Allocator {
         let mut state = self.state();
         state.block = None;
         state.spares.iter_mut().for_each(VecDeque::clear);
-    }
-
-    /// The permutation that turns ids into codes.
-    #[must_use]
-    pub fn codes(&self) -> &Codes {
-        &self.codes
     }
 
     /// Returns a code that is known to be unused to the spare queue.
@@ -144,13 +148,13 @@ impl Allocator {
     ) -> Option<Name> {
         let mut state = self.state();
         update(&mut state);
-        let spare_shard = target_shard.unwrap_or(state.cursor % self.shards);
+        let spare_shard = target_shard.unwrap_or(state.cursor);
         if let Some(name) = state.spares[spare_shard as usize].pop_front() {
             return Some(name);
         }
-        for _ in 0..self.shards.saturating_mul(DRAWS_PER_SHARD_MAX) {
+        for _ in 0..self.layout.draws.saturating_mul(DRAWS_FACTOR) {
             // An id without a code (a reserved word) is skipped.
-            let Some(name) = self.codes.code(state.next_id(self.shards)?) else { continue };
+            let Some(name) = self.codes.code(state.next_id(self.layout.counters)?) else { continue };
             let shard = (self.shard_of)(&name);
             if target_shard.is_none_or(|target_shard| target_shard == shard) {
                 return Some(name);
@@ -162,7 +166,7 @@ impl Allocator {
 
     fn next_shard(&self) -> u32 {
         let mut state = self.state();
-        state.cursor = (state.cursor + 1) % self.shards;
+        state.cursor = (state.cursor + 1) % self.layout.shards;
         state.cursor
     }
 
@@ -172,11 +176,11 @@ impl Allocator {
 }
 
 impl AllocatorState {
-    fn next_id(&mut self, shards: u32) -> Option<u64> {
+    fn next_id(&mut self, counters: u32) -> Option<u64> {
         let block = self.block.as_mut().filter(|b| b.next < b.end)?;
-        let counter = block.next;
+        let value = block.next;
         block.next += 1;
-        Some(counter * u64::from(shards) + u64::from(block.shard))
+        Some(value * u64::from(counters) + u64::from(block.counter))
     }
 
     fn push_spare(&mut self, shard: u32, name: Name) {
@@ -196,6 +200,7 @@ mod tests {
     use seawall_store::hk;
 
     use super::*;
+    use crate::codes::SPACE;
 
     /// A fake store's counters, shared by the allocators of several processes.
     #[derive(Clone)]
@@ -210,7 +215,7 @@ mod tests {
             let mut counters = self.0.lock().unwrap();
             let next = counters[shard as usize];
             counters[shard as usize] += self.1;
-            Ok(Block { shard, next, end: next + self.1 })
+            Ok(Block { counter: shard, next, end: next + self.1 })
         }
     }
 
@@ -219,7 +224,11 @@ mod tests {
     }
 
     fn new_allocator(shards: u32) -> Allocator {
-        Allocator::new(Codes::new(&[7; 16]), shards, shard_of(shards))
+        Allocator::new(
+            Codes::new(&[7; 16]),
+            Layout { shards, counters: shards, draws: shards },
+            shard_of(shards),
+        )
     }
 
     #[tokio::test]
@@ -238,6 +247,20 @@ mod tests {
                         assert!(seen.insert(name.clone()), "{name} was allocated twice");
                     }
                 }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn codes_stay_unique_across_splits_and_their_rollback() {
+        let (counters, mut seen) = (Counters::new(2, 100), HashSet::new());
+        for shards in [2, 3, 2, 5] {
+            let layout = Layout { shards, counters: 2, draws: shards };
+            let allocator = Allocator::new(Codes::new(&[7; 16]), layout, shard_of(shards));
+            for i in 0..500 {
+                let name = allocator.allocate(Some(i % shards), |s| counters.lease(s)).await.unwrap();
+                assert_eq!(shard_of(shards)(&name), i % shards);
+                assert!(seen.insert(name.clone()), "{name} was allocated twice");
             }
         }
     }
@@ -282,9 +305,8 @@ mod tests {
 
     #[tokio::test]
     async fn exhausted_code_space_is_an_error() {
-        let beyond = |shard| async move {
-            Ok::<_, Infallible>(Block { shard, next: codes::SPACE - 1, end: codes::SPACE + 1 })
-        };
+        let beyond =
+            |counter| async move { Ok::<_, Infallible>(Block { counter, next: SPACE - 1, end: SPACE + 1 }) };
         assert_eq!(new_allocator(1).allocate(None, beyond).await, Err(AllocateError::Exhausted));
     }
 }

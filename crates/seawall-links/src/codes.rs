@@ -14,6 +14,8 @@
 //! which yields a permutation of the smaller set. 2^42 / 62^7 is 1.25, so one code in five takes a second
 //! step and one in twenty-five a third.
 //!
+//! [Long codes](Codes::long) are made in the same way, with 8 characters and 24 + 24 bits.
+//!
 //! Any change here makes new codes collide with existing ones. The golden test guards against that.
 
 use siphasher::sip::SipHasher24;
@@ -24,88 +26,110 @@ use crate::name::{self, Name};
 pub const LEN: usize = 7;
 /// Number of possible codes: 62^7, or 3.5 trillion.
 pub const SPACE: u64 = 62u64.pow(LEN as u32);
-/// Maximum cycle-walking steps per id. Each succeeds with probability 0.8, so all 64 fail once in 10^44.
+/// Length of a long code. There are 218 trillion.
+pub const LONG_LEN: usize = 8;
+/// Maximum cycle-walking steps per id. Each succeeds with probability 0.77 or more, so all 64 fail once in 10^40.
 const WALKS_MAX: usize = 64;
 
 const ROUNDS: u8 = 6;
-const HALF_BITS: u32 = 21;
-const HALF_MASK: u64 = (1 << HALF_BITS) - 1;
 const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// Converts between ids and codes under one key.
 #[derive(Clone)]
 pub struct Codes {
     rounds: SipHasher24,
+    len: usize,
 }
 
 impl Codes {
     /// Creates the permutation for `key`. All processes that share a store must use the same key.
     #[must_use]
     pub fn new(key: &[u8; 16]) -> Codes {
-        Codes { rounds: SipHasher24::new_with_key(key) }
+        Codes { rounds: SipHasher24::new_with_key(key), len: LEN }
     }
 
-    /// The code for an id. `None` if the id is not below [`SPACE`], cycle-walking hit its limit, or the code
+    /// Like [`Codes::new`], for codes of [`LONG_LEN`] characters.
+    #[must_use]
+    pub fn long(key: &[u8; 16]) -> Codes {
+        Codes { rounds: SipHasher24::new_with_key(&key.map(|byte| !byte)), len: LONG_LEN }
+    }
+
+    /// The number of codes.
+    #[must_use]
+    pub fn space(&self) -> u64 {
+        62u64.pow(self.len as u32)
+    }
+
+    /// The code for an id. `None` if the id is not below [`Codes::space`], cycle-walking hit its limit, or the code
     /// is a reserved word (`metrics` has seven letters); the caller skips such an id.
     #[must_use]
     pub fn code(&self, id: u64) -> Option<Name> {
-        let text = base62(self.permute(id)?);
+        let text = base62(self.permute(id)?, self.len);
         if name::is_reserved(&text) { None } else { Name::parse(&text) }
     }
 
     /// The id that maps to `code`; `None` if no id does.
     #[must_use]
     pub fn id(&self, code: &str) -> Option<u64> {
-        cycle_walk(from_base62(code)?, |v| self.backward(v))
+        self.cycle_walk(from_base62(code, self.len)?, Codes::backward)
     }
 
     fn permute(&self, id: u64) -> Option<u64> {
-        if id >= SPACE { None } else { cycle_walk(id, |v| self.forward(v)) }
+        if id >= self.space() { None } else { self.cycle_walk(id, Codes::forward) }
+    }
+
+    /// A character holds just under 6 bits.
+    fn half_bits(&self) -> usize {
+        3 * self.len
+    }
+
+    fn low_half(&self, v: u64) -> u64 {
+        v & ((1 << self.half_bits()) - 1)
     }
 
     fn forward(&self, v: u64) -> u64 {
-        let (left, right) = (0..ROUNDS)
-            .fold((v >> HALF_BITS, v & HALF_MASK), |(left, right), i| (right, left ^ self.round(i, right)));
-        (left << HALF_BITS) | right
+        let halves = (v >> self.half_bits(), self.low_half(v));
+        let (left, right) = (0..ROUNDS).fold(halves, |(left, right), i| (right, left ^ self.round(i, right)));
+        (left << self.half_bits()) | right
     }
 
     fn backward(&self, v: u64) -> u64 {
-        let (left, right) = (0..ROUNDS)
-            .rev()
-            .fold((v >> HALF_BITS, v & HALF_MASK), |(left, right), i| (right ^ self.round(i, left), left));
-        (left << HALF_BITS) | right
+        let halves = (v >> self.half_bits(), self.low_half(v));
+        let (left, right) =
+            (0..ROUNDS).rev().fold(halves, |(left, right), i| (right ^ self.round(i, left), left));
+        (left << self.half_bits()) | right
     }
 
     fn round(&self, i: u8, half: u64) -> u64 {
         let [a, b, c, ..] = half.to_le_bytes();
-        self.rounds.hash(&[i, a, b, c]) & HALF_MASK
+        self.low_half(self.rounds.hash(&[i, a, b, c]))
     }
-}
 
-/// Applies `step` until the value is inside the code space. This always terminates, since the start is inside
-/// and a permutation's cycles are closed; the bound is only a safeguard.
-fn cycle_walk(start: u64, step: impl Fn(u64) -> u64) -> Option<u64> {
-    let mut v = start;
-    for _ in 0..WALKS_MAX {
-        v = step(v);
-        if v < SPACE {
-            return Some(v);
+    /// Applies `step` until the value is inside the code space. This always terminates, since the start is inside
+    /// and a permutation's cycles are closed; the bound is only a safeguard.
+    fn cycle_walk(&self, start: u64, step: fn(&Codes, u64) -> u64) -> Option<u64> {
+        let mut v = start;
+        for _ in 0..WALKS_MAX {
+            v = step(self, v);
+            if v < self.space() {
+                return Some(v);
+            }
         }
+        None
     }
-    None
 }
 
-fn base62(mut v: u64) -> String {
-    let mut digits = [b'0'; LEN];
-    for digit in digits.iter_mut().rev() {
+fn base62(mut v: u64, len: usize) -> String {
+    let mut digits = [b'0'; LONG_LEN];
+    for digit in digits[..len].iter_mut().rev() {
         *digit = ALPHABET[(v % 62) as usize];
         v /= 62;
     }
-    digits.iter().map(|d| char::from(*d)).collect()
+    digits[..len].iter().map(|d| char::from(*d)).collect()
 }
 
-fn from_base62(code: &str) -> Option<u64> {
-    if code.len() != LEN {
+fn from_base62(code: &str, len: usize) -> Option<u64> {
+    if code.len() != len {
         return None;
     }
     code.bytes().try_fold(0, |v, b| {
@@ -134,6 +158,7 @@ mod tests {
         let codes = Codes::new(&KEY);
         let first: Vec<_> = (0..3).map(|id| codes.code(id).unwrap().to_string()).collect();
         assert_eq!(first, GOLDEN, "changing this makes new codes collide with existing ones");
+        assert_eq!(Codes::long(&KEY).code(0).unwrap().as_str(), "SRh9B7LB");
     }
     const GOLDEN: [&str; 3] = ["M2jcd6D", "QMaOIHN", "Ho1VlxO"];
 
@@ -167,24 +192,31 @@ mod tests {
     fn id_with_reserved_code_is_skipped() {
         let codes = Codes::new(&KEY);
         let id = codes.id("metrics").unwrap();
-        assert_eq!(codes.permute(id).map(base62).as_deref(), Some("metrics"));
+        assert_eq!(codes.permute(id).map(|v| base62(v, LEN)).as_deref(), Some("metrics"));
         assert_eq!(codes.code(id), None);
     }
 
     proptest! {
         #[test]
+        fn id_round_trips_through_its_long_code(key: [u8; 16], id in 0..62u64.pow(8)) {
+            let codes = Codes::long(&key);
+            let code = codes.code(id).unwrap();
+            prop_assert_eq!((code.as_str().len(), codes.id(code.as_str())), (LONG_LEN, Some(id)));
+        }
+
+        #[test]
         fn id_round_trips_through_its_code(key: [u8; 16], id in 0..SPACE) {
             let codes = Codes::new(&key);
             let value = codes.permute(id).unwrap();
             prop_assert!(value < SPACE);
-            prop_assert_eq!(codes.id(&base62(value)), Some(id));
+            prop_assert_eq!(codes.id(&base62(value, LEN)), Some(id));
         }
 
         #[test]
         fn code_round_trips_through_its_id(key: [u8; 16], code in "[0-9A-Za-z]{7}") {
             let codes = Codes::new(&key);
             let id = codes.id(&code).unwrap();
-            prop_assert_eq!(base62(codes.permute(id).unwrap()), code);
+            prop_assert_eq!(base62(codes.permute(id).unwrap(), LEN), code);
         }
 
         #[test]

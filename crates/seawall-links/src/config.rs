@@ -32,9 +32,9 @@ pub struct Config {
     pub public_url: String,
     /// Other domains that point to this service, besides that of `public_url`. Links to them are rejected.
     pub domains: Vec<String>,
-    /// Number of shards; fixed once the store is created.
+    /// Number of shards that the store is created with. A split adds more.
     pub shards: u32,
-    /// How codes are assigned to shards; also fixed.
+    /// How codes are assigned to shards; fixed once the store is created.
     pub spread: Spread,
     /// Ids per lease. A crash skips at most this many; by default one lease per second serves 10,000
     /// creates/s.

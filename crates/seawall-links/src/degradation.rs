@@ -52,6 +52,8 @@ struct Inner {
     redis_problem: Mutex<Option<String>>,
     /// Whether each shard's change stream is connected. Atomic because every request reads it.
     stream_connected: Box<[AtomicBool]>,
+    /// The shard set is outdated.
+    is_retired: AtomicBool,
 }
 
 impl Degradation {
@@ -63,6 +65,7 @@ impl Degradation {
             lost: Mutex::default(),
             redis_problem: Mutex::default(),
             stream_connected: (0..shards).map(|_| AtomicBool::new(true)).collect(),
+            is_retired: AtomicBool::new(false),
         }))
     }
 
@@ -76,8 +79,20 @@ impl Degradation {
         self.update(|_| true);
     }
 
+    /// Distrusts the cache for good, and stops reporting: an outdated shard set fails every call.
+    pub fn retire(&self) {
+        self.0.is_retired.store(true, Ordering::Release);
+    }
+
+    fn is_retired(&self) -> bool {
+        self.0.is_retired.load(Ordering::Acquire)
+    }
+
     /// Marks a capability as lost. Idempotent.
     pub fn mark_lost(&self, capability: Capability, shard: u32) {
+        if self.is_retired() {
+            return;
+        }
         self.set_stream_connected(capability, shard, false);
         if self.update(|lost| lost.insert((capability, shard))) {
             tracing::warn!(shard, impact = capability.impact(), "degraded");
@@ -106,7 +121,7 @@ impl Degradation {
     /// Whether the shard's cache entries may be served without reading the store.
     #[must_use]
     pub fn trusts_cache(&self, shard: u32) -> bool {
-        self.0.stream_connected[shard as usize].load(Ordering::Acquire)
+        self.0.stream_connected[shard as usize].load(Ordering::Acquire) && !self.is_retired()
     }
 
     /// Whether no shard's change stream is connected.

@@ -10,7 +10,7 @@ use seawall_policy::deadline::Deadline;
 use siphasher::sip::SipHasher24;
 
 use crate::api::import::{ImportLink, ImportStatus};
-use crate::codes;
+use crate::codes::{self, Codes};
 use crate::metrics::CreateOutcome;
 use crate::name::Name;
 use crate::service::{LinkError, Service};
@@ -98,7 +98,7 @@ fn derive_code(service: &Service, url: &str, from: u8) -> Result<(Name, u8), Lin
     let hasher = SipHasher24::new_with_key(&service.secret);
     let code = |probe| {
         let id = hasher.hash(format!("import {probe} {url}").as_bytes()) % codes::SPACE;
-        Some((service.allocator.codes().code(id)?, probe))
+        Some((Codes::new(&service.secret).code(id)?, probe))
     };
     (from..PROBES_MAX).find_map(code).ok_or(LinkError::Exhausted)
 }

@@ -5,7 +5,7 @@
 //!
 //! A redirect: [`redirect`] responds directly on a cache hit; on a miss it goes through [`service`] to the
 //! other tiers of [`seawall_store::cache`] and then [`storage`]. A create: [`api`] parses the request, and
-//! [`service`] validates the URL ([`safety`]), allocates a code ([`allocator`], [`codes`]) and writes one row
+//! [`service`] validates the URL ([`safety`]), allocates a code ([`ids`], [`allocator`], [`codes`]) and writes one row
 //! ([`storage`]).
 //!
 //! Several processes can share one store. Leased id blocks keep their codes distinct, and the change stream
@@ -24,6 +24,7 @@ pub mod codes;
 mod config;
 pub mod degradation;
 pub mod guard;
+pub mod ids;
 mod import;
 pub mod metrics;
 pub mod name;
@@ -37,6 +38,7 @@ pub mod storage;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use seawall_cluster::relay::Relay;
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::host::{End, Endpoint, Fault, Host, Running, Starting};
 use seawall_net::listeners::Purpose;
@@ -50,8 +52,8 @@ use siphasher::sip;
 
 use crate::allocator::Allocator;
 use crate::api::Api;
-use crate::codes::Codes;
 use crate::degradation::{Capability, Degradation};
+use crate::ids::IdSource;
 use crate::metrics::Metrics;
 use crate::redirect::Redirects;
 use crate::resolution::NOT_FOUND_TTL;
@@ -103,10 +105,14 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(cut_off)),
     };
-    let server_host = host.clone();
+    let (relay, tasks) = (Relay::new(service.storage.shards(), &host), host.tasks.clone());
+    let served = service.clone();
     host.tasks.critical("links-http", async move {
-        let drained = server.serve(bound, &server_host).await;
-        server_host.tasks.finish(End::Stopped(drained));
+        let drained = relay.serve(server, bound).await;
+        if served.is_outdated() {
+            served.degradation.retire();
+        }
+        tasks.finish(End::Stopped(drained));
     });
     service.degradation.mark_started();
 
@@ -129,7 +135,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     let set: ShardSet = set.map_err(|e| Fault::because("cannot open the link store", e))?;
     let new_secret = seawall_net::random::bytes()?;
 
-    let degradation = Degradation::new(shards);
+    let degradation = Degradation::new(set.len());
     let metrics = Metrics::new(&host.metrics);
     let storage = Arc::new(Storage::new(set, config, &host.clock, &degradation, &metrics, &host.plants));
     let deadline = Deadline::after(host.clock.now(), config.listener.deadline);
@@ -148,9 +154,10 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     }
 
     let shard_set = storage.shards().clone();
+    let ids = IdSource::new(storage.clone(), config, host.clock.clone());
     let own_domains = config.domains.iter().cloned().chain(config.public_host()).collect::<Vec<_>>();
     Ok(Arc::new(Service {
-        allocator: Allocator::new(Codes::new(&secret), shards, move |name| {
+        allocator: Allocator::new(ids.codes(&secret), ids.layout(), move |name| {
             shard_set.index_of(shard_set.hk(name.as_str().as_bytes()))
         }),
         rules: UrlRules::new(own_domains.iter().map(String::as_str), config.url_len_max),
@@ -159,7 +166,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
         degradation,
         metrics,
         clock: host.clock.clone(),
-        block_size: config.block_size,
+        ids,
         secret,
     }))
 }

@@ -132,7 +132,10 @@ pub(crate) async fn slow_path(
             out.into()
         }
         Err(error) => {
-            count(RedirectLabels { outcome: RedirectOutcome::Unavailable, tier: None });
+            // Otherwise the next incarnation serves the request, and counts it.
+            if !service.is_outdated() {
+                count(RedirectLabels { outcome: RedirectOutcome::Unavailable, tier: None });
+            }
             api::problem(error).into_response()
         }
     }

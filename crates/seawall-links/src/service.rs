@@ -11,8 +11,9 @@ use seawall_store::cache::{Cache, Tier};
 use seawall_store::{IdempotencyKey, Position};
 use siphasher::{sip, sip128};
 
-use crate::allocator::{AllocateError, Allocator, Block};
+use crate::allocator::{AllocateError, Allocator};
 use crate::degradation::Degradation;
+use crate::ids::IdSource;
 use crate::metrics::{CreateOutcome, Metrics, RedirectLabels, RedirectOutcome};
 use crate::name::{self, AliasError, Name};
 use crate::resolution::Resolution;
@@ -78,8 +79,7 @@ pub struct Service {
     pub degradation: Degradation,
     pub metrics: Metrics,
     pub clock: Arc<dyn Clock>,
-    /// Ids per lease.
-    pub block_size: u32,
+    pub ids: IdSource,
     /// Key for hashing idempotency keys, so that clients cannot craft collisions.
     pub secret: [u8; 16],
 }
@@ -100,6 +100,10 @@ impl Service {
             (Ok(url), Some(alias)) => self.shorten_with_alias(alias, url, request.key, deadline).await,
             (Ok(url), None) => self.shorten_with_generated_code(url, request.key, deadline).await,
         };
+        // The next incarnation serves the request, and counts it.
+        if matches!(result, Err(LinkError::Store(_))) && self.is_outdated() {
+            return result;
+        }
         self.metrics.record_create(match &result {
             Ok(shortened) if shortened.replayed => CreateOutcome::Replayed,
             Ok(_) => CreateOutcome::Created,
@@ -154,11 +158,11 @@ impl Service {
                 Err(StorageError::Conflict) if conflicts == 0 => {
                     link.name = self.allocate_code(target_shard, 0, deadline).await?
                 }
-                // Two conflicts in a row are no accident: the store was restored from a backup and a newer
+                // Two conflicts in a row are no accident: the store was replaced by an older copy and a newer
                 // export was imported, so the counter is behind a long run of taken codes.
                 Err(StorageError::Conflict) => {
                     self.allocator.discard();
-                    let skip = self.block_size.saturating_mul(4_u32.saturating_pow(conflicts - 1));
+                    let skip = 4_u32.saturating_pow(conflicts - 1);
                     link.name = self.allocate_code(target_shard, skip, deadline).await?;
                 }
                 Err(error) => return Err(create_error(error)),
@@ -167,17 +171,14 @@ impl Service {
         Err(LinkError::Exhausted)
     }
 
-    /// Allocates a code. If that needs a new block, the block starts `skip` ids further on.
+    /// Allocates a code. If that needs a new block, it starts `skip` blocks further on.
     async fn allocate_code(
         &self,
         target_shard: Option<u32>,
         skip: u32,
         deadline: Deadline,
     ) -> Result<Name, LinkError> {
-        let lease = |shard| async move {
-            let block = self.storage.lease(shard, self.block_size.saturating_add(skip), deadline).await?;
-            Ok(Block { next: block.end - u64::from(self.block_size), ..block })
-        };
+        let lease = |counter| self.ids.lease(counter, skip, deadline);
         self.allocator.allocate(target_shard, lease).await.map_err(|e| match e {
             AllocateError::Exhausted => LinkError::Exhausted,
             // The lease's outcome is unknown, but the link was certainly not written.
@@ -319,6 +320,11 @@ impl Service {
             Err(StorageError::Conflict) => Err(LinkError::NotFound),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Whether the system is restarting on a newly opened shard set.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.storage.shards().outdated().is_some()
     }
 
     pub(crate) fn shard_of(&self, name: &Name) -> u32 {

@@ -6,6 +6,7 @@
 //! Every delete and every new alias writes a change event; an alias may have been cached as "not found"
 //! before it existed. A generated code cannot have been requested before, so a plain create writes no event.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +17,11 @@ use seawall_policy::{Clock, Mono, Outcome, Wall};
 use seawall_store::cache::LoadAborted;
 use seawall_store::{
     Batch, Event, Expect, Freshness, IdempotencyKey, Migration, Mismatch, Op, Position, ReadError,
-    ReadResponse, RejectReason, Row, Rows, Shard, ShardSet, Sql, Value, WriteOutcome,
+    ReadResponse, RejectReason, Row, Rows, Shard, ShardSet, Spread, Sql, Value, WriteOutcome,
 };
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use crate::allocator::Block;
 use crate::config::Config;
 use crate::degradation::{Capability, Degradation};
 use crate::guard::{Guard, GuardRejection};
@@ -85,6 +85,14 @@ const LEASE: Sql = Sql {
     text: "INSERT INTO links_block (hk, next) VALUES ($1, $2)
            ON CONFLICT (hk) DO UPDATE SET next = links_block.next + $2 RETURNING next",
 };
+/// Starts at `$3` or later, and changes nothing if the counter is beyond `$4`.
+const LEASE_TIMED: Sql = Sql {
+    name: "lease a block of timed ids",
+    text: "INSERT INTO links_block (hk, next) VALUES ($1, CAST($2 AS BIGINT) + $3)
+           ON CONFLICT (hk) DO UPDATE
+           SET next = CASE WHEN links_block.next < $3 THEN $3 ELSE links_block.next END + $2
+           WHERE links_block.next <= $4 RETURNING next",
+};
 const INSERT_SECRET: Sql = Sql {
     name: "offer a secret",
     text: "INSERT INTO links_secret (hk, secret) VALUES ($1, $2) ON CONFLICT (hk) DO NOTHING",
@@ -142,6 +150,8 @@ pub enum StorageError {
     OutcomeUnknown,
     /// The caller's deadline passed. A write that had started may still commit.
     DeadlineExceeded,
+    /// This host's clock is behind the time that a counter of [timed ids](crate::ids) has reached.
+    ClockBehind,
     /// An engine failure or an invalid statement; the text is for the log.
     Internal(String),
 }
@@ -171,6 +181,8 @@ impl From<Mismatch> for StorageError {
 pub struct Storage {
     shards: ShardSet,
     guards: Box<[Guards]>,
+    /// Shard indexes in the order of a list.
+    list_order: Box<[u32]>,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     /// The `slow-store` failpoint: limits concurrent reads and delays each by [`SLOW_READ`].
@@ -199,7 +211,19 @@ impl Storage {
             .iter()
             .map(|s| Guards { reads: guard(Capability::Reads, s), writes: guard(Capability::Writes, s) });
         let slow = failpoints.has("slow-store").then(|| Semaphore::new(SLOW_READS));
-        Storage { guards: guards.collect(), shards, clock: clock.clone(), metrics: metrics.clone(), slow }
+        // By hash, so that a cursor means the same before and after a split.
+        let mut list_order: Box<[u32]> = (0..shards.len()).collect();
+        if config.spread == Spread::Ranges {
+            list_order.sort_by_key(|index| shards.get(*index).hk_min());
+        }
+        Storage {
+            guards: guards.collect(),
+            list_order,
+            shards,
+            clock: clock.clone(),
+            metrics: metrics.clone(),
+            slow,
+        }
     }
 
     #[must_use]
@@ -237,17 +261,44 @@ impl Storage {
         secret.try_into().map(Some).map_err(bad_length)
     }
 
-    /// Leases `size` ids from a shard's counter. The lease is durable before this returns.
-    pub async fn lease(&self, shard: u32, size: u32, deadline: Deadline) -> Result<Block, StorageError> {
+    /// Durably advances a shard's counter by `size`, and returns its new value.
+    pub async fn lease(&self, shard: u32, size: u32, deadline: Deadline) -> Result<u64, StorageError> {
         let owner = self.shards.get(shard);
-        let args = vec![owner.hk_min().into(), i64::from(size).into()];
-        let lease = batch(owner.hk_min(), None, Op { sql: &LEASE, args, expect: Expect::Rows(1) }, None);
+        self.advance(owner, &LEASE, vec![owner.hk_min().into(), i64::from(size).into()], deadline).await
+    }
+
+    /// Like [`Storage::lease`] for the shard's timed counter, which is first raised to the start of `allowed`.
+    ///
+    /// # Errors
+    /// [`StorageError::Conflict`] if the counter is beyond `allowed`.
+    pub async fn lease_timed(
+        &self,
+        shard: u32,
+        size: u32,
+        allowed: RangeInclusive<u64>,
+        deadline: Deadline,
+    ) -> Result<u64, StorageError> {
+        let owner = self.shards.get(shard);
+        // The row after the plain counter's, so that a split leaves both in the lower half.
+        let args =
+            [owner.hk_min() + 1, size.into(), allowed.start().cast_signed(), allowed.end().cast_signed()];
+        self.advance(owner, &LEASE_TIMED, args.map(Value::Int).into(), deadline).await
+    }
+
+    async fn advance(
+        &self,
+        owner: &Shard,
+        sql: &'static Sql,
+        args: Vec<Value>,
+        deadline: Deadline,
+    ) -> Result<u64, StorageError> {
+        let lease = batch(owner.hk_min(), None, Op { sql, args, expect: Expect::Rows(1) }, None);
         // Repeating a lease only skips a block, which is harmless.
         let (_, rows, _) = self.write(owner, &lease, deadline).await?;
         let end = first_row(&rows)?.int(0)? as u64;
         self.metrics.block_leases.inc();
-        tracing::debug!(shard, size, end, "block of ids leased");
-        Ok(Block { shard, next: end - u64::from(size), end })
+        tracing::debug!(shard = owner.index(), end, "block of ids leased");
+        Ok(end)
     }
 
     /// Inserts a link. Set `publish_event` if the name may have been cached as "not found".
@@ -351,10 +402,10 @@ impl Storage {
     pub async fn page(&self, after: Option<&Name>, max: usize) -> Result<Vec<StoredLink>, StorageError> {
         let start = (i64::MIN, "");
         let after = after.map(|name| (self.hk(name), name.as_str()));
-        let first = after.map_or(0, |(hk, _)| self.shards.index_of(hk));
+        let first = after.map(|(hk, _)| self.shards.index_of(hk));
         let mut links = Vec::new();
-        for index in first..self.shards.len() {
-            let (hk, code) = after.filter(|_| index == first).unwrap_or(start);
+        for &index in self.list_order.iter().skip_while(|index| first.is_some_and(|first| first != **index)) {
+            let (hk, code) = after.filter(|_| Some(index) == first).unwrap_or(start);
             let args = vec![hk.into(), code.into(), Value::Int((max - links.len()) as i64)];
             let found = self.read(Priority::P3, self.shards.get(index), &PAGE, args).await?;
             for row in &found.rows {

@@ -27,6 +27,7 @@
 //! | 503 | `store_read_only` | disk full, or another database has taken over; nothing was written |
 //! | 503 | `outcome_unknown` | the write may have committed; retry with the same Idempotency-Key |
 //! | 503 | `codes_exhausted` | no code is left for this shard |
+//! | 503 | `clock_behind` | the clock is behind the store, so no code is generated; aliases still work |
 //! | 504 | `deadline_exceeded` | the deadline passed before the request completed |
 //!
 //! The server adds `overloaded` and `shed` (503), `rate_limited` (429), `head_too_large` (431),
@@ -101,6 +102,10 @@ fn store_problem(error: StorageError) -> Problem {
         StorageError::DeadlineExceeded => Problem::deadline_exceeded(
             "deadline exceeded; a write may have been applied, so retry with the same Idempotency-Key",
         ),
+        StorageError::ClockBehind => {
+            let message = "the server's clock is behind its store, so a new code could repeat a lost one; correct the clock";
+            unavailable("clock_behind", message).retry_after(BUSY_RETRY_SECONDS)
+        }
         StorageError::Conflict | StorageError::KeyReused => {
             Problem::internal("unexpected conflict from the store")
         }

@@ -8,6 +8,7 @@ mod import;
 mod invalid_input;
 mod limits;
 mod links;
+mod lost_commits;
 mod restarts;
 mod store_failures;
 mod support;
