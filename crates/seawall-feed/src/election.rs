@@ -48,6 +48,10 @@ impl election::Candidate for Candidate {
         self.graph.is_connected()
     }
 
+    async fn outdated(&self) {
+        self.storage.shards.until_outdated().await;
+    }
+
     async fn begin_term(&self) -> Option<()> {
         tracing::info!("this process serves the feed");
         // Another process may have consumed jobs meanwhile, and our cached feeds lack the posts it delivered.

@@ -1,6 +1,7 @@
 //! Health monitor: samples the ranker, cache and graph once per second, and updates the degradation level and
-//! metrics.
+//! metrics. It also discards the cached feeds when the graph has lost commits.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 use crate::cache::{CacheNode, CacheStats, FeedCache};
 use crate::degradation::{Degradation, Signals};
 use crate::graph::{Graph, Link};
+use crate::home::HomeFeeds;
 use crate::home::rank::RankerClient;
 use crate::metrics::Metrics;
 use crate::rank::CandidateSignals;
@@ -48,6 +50,7 @@ pub(crate) struct HealthMonitor {
     pub(crate) cache: Arc<FeedCache>,
     pub(crate) storage: Storage,
     pub(crate) metrics: Metrics,
+    home_feeds: Arc<HomeFeeds>,
     graphs: watch::Receiver<Snapshot>,
     /// The instance to ask for the shards' health; advanced after a failure.
     graph_index: usize,
@@ -73,6 +76,9 @@ pub(crate) struct HealthMonitor {
 #[derive(Deserialize)]
 struct ShardReport {
     shards: Vec<ShardHealth>,
+    /// An older graph reports none.
+    #[serde(default)]
+    histories: BTreeSet<String>,
 }
 
 #[derive(Deserialize)]
@@ -92,6 +98,7 @@ impl ShardHealth {
 impl HealthMonitor {
     pub(crate) fn new(
         (degradation, ranker, cache, storage): (Degradation, Arc<RankerClient>, Arc<FeedCache>, Storage),
+        home_feeds: Arc<HomeFeeds>,
         metrics: Metrics,
         graph: Graph,
         discovery: &Discovery,
@@ -109,6 +116,7 @@ impl HealthMonitor {
             cache,
             storage,
             metrics,
+            home_feeds,
             graphs: discovery.watch(GRAPH_SERVICE),
             graph_index: 0,
             graph,
@@ -201,16 +209,23 @@ impl HealthMonitor {
         }
         self.graph_last_seen = self.clock.now();
         let instances = self.graphs.borrow().instances.clone();
-        let shards = match instances.get(self.graph_index % instances.len().max(1)) {
+        let report = match instances.get(self.graph_index % instances.len().max(1)) {
             Some(instance) => self.fetch_shards(instance.addr).await,
             None => None,
         };
         let now = self.clock.now();
-        let Some(shards) = shards.filter(|shards| !shards.is_empty()) else {
+        let Some(ShardReport { shards, histories }) = report.filter(|report| !report.shards.is_empty())
+        else {
             self.graph_index = self.graph_index.wrapping_add(1);
             // The graph serves RESP, but has no health endpoint that responds.
             return self.was_down.then_some(0.0);
         };
+        if self.graph.observe_histories(histories) {
+            // Lost deletes and unfollows bring back posts that no fan-out will deliver.
+            tracing::info!("the graph has a new history; discarding the cached feeds");
+            self.degradation.restart_grace(now);
+            self.home_feeds.clear();
+        }
         if !shards.iter().any(ShardHealth::is_unreadable) {
             self.shards_last_readable = now;
         }
@@ -221,14 +236,14 @@ impl HealthMonitor {
         Some(shards.iter().filter(is_degraded).count() as f64 / shards.len() as f64)
     }
 
-    async fn fetch_shards(&self, addr: SocketAddr) -> Option<Vec<ShardHealth>> {
+    async fn fetch_shards(&self, addr: SocketAddr) -> Option<ShardReport> {
         let mut request = Request::get("/v1/shards").header("host", GRAPH_SERVICE);
         if let Some(token) = self.tokens.credential() {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(Bytes::new()).ok()?;
         let response = self.client.call(addr, request, TIMEOUT, REPORT_MAX).await.ok()?;
-        serde_json::from_slice::<ShardReport>(response.body()).ok().map(|report| report.shards)
+        serde_json::from_slice(response.body()).ok()
     }
 
     async fn probe_ranker(&self) {

@@ -49,6 +49,7 @@ use std::time::Duration;
 use seawall_cluster::election::{Election, Lease};
 use seawall_cluster::forward::Forwarder;
 use seawall_cluster::leadership::{Leadership, Role};
+use seawall_cluster::relay::{self, Relay};
 use seawall_cluster::{Deps, Discovery, Registration, peers};
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
@@ -56,6 +57,7 @@ use seawall_net::load;
 use seawall_net::ops::{Condition, Ops};
 use seawall_net::server::{Limits, Server};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::api::Api;
 use crate::cache::{FeedCache, Ttls};
@@ -79,6 +81,8 @@ pub const NAME: &str = "feed";
 
 /// How often the readiness state and the active ranking model are refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long connections stay in the kernel's queue after the store was reopened, while the graph is found again.
+const GRAPH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Starts the system and returns once its sockets accept connections.
 ///
@@ -98,6 +102,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let storage = Storage::open(deps.files, config.shards, &host).await?;
     let discovery = Discovery::start(deps.discovery, &host);
     let metrics = Metrics::new(&host.metrics);
+    let relay = Relay::new(&storage.shards, &host);
 
     let models = watch_models(&storage, &host).await;
     let ranker_server = Server {
@@ -158,6 +163,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         Election::new(NAME, candidate, Lease::new(addr.to_string())?, leadership.clone(), &host);
     election.poll().await;
     host.tasks.critical("feed-lease", election.run());
+    if relay::is_relaying(NAME) {
+        drop(timeout(GRAPH_WAIT_MAX, graph.has_been_usable().wait_for(|is_found| *is_found)).await);
+    }
     let state = publish_state(leadership.clone(), graph.clone(), degradation.clone(), &host);
     let (discovery, state) = discovery.for_store(NAME, addr, &storage.shards, state).await?;
 
@@ -165,18 +173,19 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         storage: storage.clone(),
         graph: graph.clone(),
         cache: cache.clone(),
-        home_feeds,
+        home_feeds: home_feeds.clone(),
         metrics: metrics.clone(),
         clock,
         celebrity_threshold: config.celebrity_followers,
         drop_fanout: host.plants.has("drop-fanout"),
     });
-    for shard in 0..config.shards {
+    for shard in 0..storage.shards() {
         host.tasks.critical("feed-worker", run_worker(worker.clone(), shard, leadership.clone()));
     }
     erasure::start(service.clone(), config.listener.deadline, &leadership, &discovery, &host);
     let monitored = (degradation, ranker, cache, storage);
-    let monitor = HealthMonitor::new(monitored, metrics.clone(), graph.clone(), &discovery, &host);
+    let monitor =
+        HealthMonitor::new(monitored, home_feeds, metrics.clone(), graph.clone(), &discovery, &host);
     host.tasks.critical("feed-vitals", monitor.run(host.tasks.clone()));
 
     let admission = config.listener.admission(&host);
@@ -198,13 +207,13 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(move || condition(&election, &graph))),
     };
-    let serving = host.clone();
+    let (api_relay, tasks) = (relay.clone().with_generated_keys(accepts_key), host.tasks.clone());
     host.tasks.critical("feed-serve", async move {
         let (api_drain, ranker_drain) =
-            tokio::join!(server.serve(bound, &serving), ranker_server.serve(ranker_bound, &serving));
+            tokio::join!(api_relay.serve(server, bound), relay.serve(ranker_server, ranker_bound));
         // Without a standby to hand over to, the lease was kept until now.
         leadership.resign().await;
-        serving.tasks.finish(End::Stopped(Drained { left: api_drain.left + ranker_drain.left }));
+        tasks.finish(End::Stopped(Drained { left: api_drain.left + ranker_drain.left }));
     });
 
     // Register last: clients must not be routed here before we are ready, and nothing above needs the

@@ -110,9 +110,9 @@ async fn track_request(State(depth): State<Gauge>, request: Request, next: Next)
     depth.inc();
     let _guard = InFlightGuard(depth);
     let is_page = page::is_page_request(request.headers(), request.uri().path());
-    let mut response = next.run(request).await;
-    match response.extensions_mut().remove::<Problem>() {
-        Some(problem) if is_page => page::error_response(true, problem),
+    let response = next.run(request).await;
+    match response.extensions().get::<Problem>() {
+        Some(problem) if is_page => page::error_response(true, problem.clone()),
         _ => response,
     }
 }

@@ -35,7 +35,7 @@ use crate::id::Id;
 use crate::metrics::Metrics;
 use crate::rank::DecayedCounts;
 use crate::storage::{
-    Job, JobOutcome, NotificationKind, Priority, QueueCursor, QueuedJob, Storage, StorageError,
+    Job, JobOutcome, NotificationKind, Priority, Queue, QueueCursor, QueuedJob, Storage, StorageError,
     StoredNotification,
 };
 use crate::time::Timestamp;
@@ -73,18 +73,16 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Processes one shard's queue until it is cancelled.
+    /// Processes one shard's queues until it is cancelled.
     pub async fn run(self: Arc<Worker>, shard: u32) {
+        tokio::join!(self.follow_queue(shard), self.empty_inherited_queues(shard));
+    }
+
+    async fn follow_queue(&self, shard: u32) {
         let mut changed = self.storage.changed(shard);
         loop {
             changed.borrow_and_update();
-            // Failed jobs are skipped and retried on the next pass over the queue.
-            let mut cursor = QueueCursor::default();
-            let mut progress = Ok(true);
-            while progress == Ok(true) {
-                progress = self.run_batch(shard, &mut cursor).await;
-            }
-            let has_failed = progress.is_err() || cursor != QueueCursor::default();
+            let has_failed = !self.run_pass(shard, self.storage.queue(shard)).await;
             tokio::select! {
                 _ = changed.changed() => {}
                 () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
@@ -92,9 +90,38 @@ impl Worker {
         }
     }
 
+    async fn empty_inherited_queues(&self, shard: u32) {
+        loop {
+            if let Ok(queues) = self.storage.inherited_queues(shard).await {
+                if queues.is_empty() {
+                    return;
+                }
+                for queue in queues {
+                    self.run_pass(shard, queue).await;
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Runs all jobs of a queue. Returns false if some failed, which the next pass retries.
+    async fn run_pass(&self, shard: u32, queue: Queue) -> bool {
+        let mut cursor = QueueCursor::default();
+        let mut progress = Ok(true);
+        while progress == Ok(true) {
+            progress = self.run_batch(shard, queue, &mut cursor).await;
+        }
+        progress.is_ok() && cursor == QueueCursor::default()
+    }
+
     /// Runs one batch of the most urgent jobs. Returns false if the queue is empty.
-    async fn run_batch(&self, shard: u32, cursor: &mut QueueCursor) -> Result<bool, StorageError> {
-        let jobs = self.storage.next_jobs(shard, *cursor, BATCH_SIZE).await;
+    async fn run_batch(
+        &self,
+        shard: u32,
+        queue: Queue,
+        cursor: &mut QueueCursor,
+    ) -> Result<bool, StorageError> {
+        let jobs = self.storage.next_jobs(queue, *cursor, BATCH_SIZE).await;
         let jobs =
             jobs.inspect_err(|error| tracing::warn!(shard, %error, "cannot read the job queue; will retry"))?;
         if jobs.is_empty() {
@@ -120,7 +147,7 @@ impl Worker {
         if completed.is_empty() {
             return Ok(true);
         }
-        if let Err(error) = self.storage.finish_jobs(shard, &completed).await {
+        if let Err(error) = self.storage.finish_jobs(queue, &completed).await {
             tracing::warn!(shard, %error, "cannot update the job queue; completed jobs will run again");
             return Err(error);
         }
@@ -154,7 +181,7 @@ impl Worker {
         };
         match result {
             Ok(outcome) => Some(outcome),
-            Err(error @ FeedError::Internal(_)) => {
+            Err(error @ FeedError::Internal(_)) if self.storage.shards.outdated().is_none() => {
                 tracing::error!(%error, ?job, "job failed permanently; discarding it");
                 Some(JobOutcome::Completed)
             }

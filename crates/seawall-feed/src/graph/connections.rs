@@ -40,6 +40,8 @@ type LazyConnection = tokio::sync::Mutex<Option<Connection>>;
 pub(super) struct SendError {
     /// The commands may have been applied.
     pub(super) is_sent: bool,
+    /// The instance accepted the connection, so its process is alive.
+    pub(super) was_connected: bool,
     pub(super) reason: String,
 }
 
@@ -71,7 +73,11 @@ impl Connections {
                     let opened =
                         Connection::connect(&connector, self.addr, token.as_deref(), CONNECT_TIMEOUT, tasks)
                             .await;
-                    let opened = opened.map_err(|error| SendError { is_sent: false, reason: chain(&error) });
+                    let opened = opened.map_err(|error| SendError {
+                        is_sent: false,
+                        was_connected: false,
+                        reason: chain(&error),
+                    });
                     slot.insert(opened?).clone()
                 }
             }
@@ -79,6 +85,7 @@ impl Connections {
         let sent = connection.send(pipeline.clone()).await;
         sent.map_err(|error| SendError {
             is_sent: error == PipelineError::Unanswered,
+            was_connected: true,
             reason: error.to_string(),
         })
     }

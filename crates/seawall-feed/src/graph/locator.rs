@@ -26,6 +26,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long standbys without a leader count as a failover in progress.
 const FAILOVER_MAX: Duration = lease::TTL.saturating_mul(2);
+/// How long an instance that closes its connections counts as reopening its store.
+const REOPEN_MAX: Duration = Duration::from_millis(500);
 /// Instances probed in one search, including those that standbys name.
 const INSTANCES_MAX: usize = 64;
 
@@ -56,6 +58,7 @@ struct ProbeError {
 enum Cause {
     Standby,
     Silent,
+    Closed,
     Refused,
 }
 
@@ -193,7 +196,10 @@ impl Locator {
         let may_lead = |(addr, error): (&SocketAddr, &Option<ProbeError>)| {
             // A standby that is taking over may be too busy for one probe.
             let is_busy = |error: &ProbeError| error.cause == Cause::Silent && Some(*addr) != previous;
-            error.as_ref().is_none_or(|error| error.cause == Cause::Standby || is_busy(error))
+            let is_reopening = |error: &ProbeError| error.cause == Cause::Closed && elapsed < REOPEN_MAX;
+            error
+                .as_ref()
+                .is_none_or(|error| error.cause == Cause::Standby || is_busy(error) || is_reopening(error))
         };
         let is_changing = matches!(*self.link.borrow(), Link::Changing);
         if is_changing && elapsed < FAILOVER_MAX && errors.iter().any(may_lead) {
@@ -240,7 +246,10 @@ async fn probe(instance: &Connections, checks_writes: bool) -> Result<(), ProbeE
     let replies = timeout(PROBE_TIMEOUT, instance.send(RequestClass::Cached, &pipeline)).await;
     let replies =
         replies.map_err(|_| ProbeError { cause: Cause::Silent, reason: "no response".to_owned() })?;
-    let replies = replies.map_err(|error| ProbeError { cause: Cause::Refused, reason: error.reason })?;
+    let replies = replies.map_err(|error| {
+        let cause = if error.was_connected { Cause::Closed } else { Cause::Refused };
+        ProbeError { cause, reason: error.reason }
+    })?;
     let mut replies = replies.values();
     for index in 0..pipeline.len() {
         if let Some(Value::Error(message)) = replies.clone().next() {

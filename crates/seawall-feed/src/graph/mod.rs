@@ -20,6 +20,7 @@ mod locator;
 pub mod query;
 mod write;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -73,6 +74,8 @@ struct Inner {
     read_retry: retry::Policy,
     write_retry: retry::Policy,
     budget: retry::Budget,
+    /// The histories of its shards that have lost commits. A split adds none.
+    histories: Mutex<BTreeSet<String>>,
 }
 
 struct AttemptError {
@@ -94,6 +97,7 @@ impl Graph {
             read_retry: retry::Policy::fast_read(),
             write_retry: retry::Policy { below_a_retry: true, ..retry::Policy::idempotent_write() },
             budget: retry::Budget::new(retry::BudgetPolicy::default()),
+            histories: Mutex::default(),
         }))
     }
 
@@ -106,6 +110,20 @@ impl Graph {
     /// Whether the graph's leader responds to heartbeats.
     pub(crate) fn is_connected(&self) -> bool {
         self.0.locator.is_up()
+    }
+
+    /// Records the histories that the graph's shards report. Returns whether it may have lost commits since the last call.
+    pub(crate) fn observe_histories(&self, mut histories: BTreeSet<String>) -> bool {
+        histories.remove("0");
+        let mut known = lock(&self.0.histories);
+        let is_new = *known != histories;
+        *known = histories;
+        is_new
+    }
+
+    /// Whether the graph was ever restored, or lost commits in another way.
+    pub(crate) fn may_have_lost_commits(&self) -> bool {
+        !lock(&self.0.histories).is_empty()
     }
 
     /// Notifies when [`Graph::problem`] may have changed.

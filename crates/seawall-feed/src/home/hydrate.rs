@@ -212,6 +212,12 @@ impl Hydrator {
         });
     }
 
+    pub(super) fn clear(&self) {
+        self.posts.clear();
+        self.readers.clear();
+        self.authors.clear();
+    }
+
     /// Starts a page from the cached values that are not known to have changed.
     fn page_from_cache<'a>(&self, reader: Option<Id>, entries: &'a [Entry]) -> PendingPage<'a> {
         let (now, log) = (self.clock.coarse(), self.changes.log());

@@ -29,8 +29,8 @@ use self::candidates::{CandidateLimits, gather_candidates};
 use self::cursor::Cursor;
 use self::hydrate::{Celebrities, HydratedPage, Hydrator};
 use self::rank::{RankerClient, order_candidates};
-use crate::cache::FeedCache;
 use crate::cache::message::{Audience, BuiltFeed, CachePage, Entry, PageQuery, Push};
+use crate::cache::{CacheNode, FeedCache};
 use crate::degradation::Degradation;
 use crate::error::FeedError;
 use crate::graph::{Graph, RETRY_AFTER};
@@ -126,6 +126,15 @@ impl HomeFeeds {
     #[must_use]
     pub fn hydrator(&self) -> &Hydrator {
         &self.hydrator
+    }
+
+    /// Forgets everything that was read from the graph.
+    pub fn clear(&self) {
+        // First, so that no later request joins a build that began earlier.
+        lock(&self.builds).clear();
+        self.deps.cache.nodes().for_each(CacheNode::clear);
+        self.last_pages.clear();
+        self.hydrator.clear();
     }
 
     /// Returns a page of a reader's feed. Never fails.

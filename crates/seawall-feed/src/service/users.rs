@@ -8,7 +8,7 @@ use crate::error::FeedError;
 use crate::graph::{Object, RequestKey, interaction_counts, number, objects, query};
 use crate::id::Id;
 use crate::model::{Author, Relation, Timeline, User};
-use crate::storage::{ClaimResult, Job, NotificationKind, Priority, format_token};
+use crate::storage::{Account, ClaimResult, Job, NotificationKind, Priority, format_token};
 
 /// Allowed handle length, in characters.
 pub const HANDLE_LEN: std::ops::RangeInclusive<usize> = 2..=30;
@@ -82,7 +82,7 @@ impl Service {
         }
         let key = self.idempotency_key(None, "sign-up", key);
         let storage = &self.deps.storage;
-        let existing = storage.account(handle).await?;
+        let existing = self.handle_owner(handle, deadline).await?;
         if existing.is_some_and(|account| account.sign_up_key != key.bytes()) {
             return Err(FeedError::HandleTaken(handle.to_owned()));
         }
@@ -104,6 +104,21 @@ impl Service {
                 Err(FeedError::HandleTaken(handle.to_owned()))
             }
         }
+    }
+
+    /// The owner of a handle. An account that the graph has lost is removed, or its handle would be taken for good.
+    async fn handle_owner(&self, handle: &str, deadline: Deadline) -> Result<Option<Account>, FeedError> {
+        let Some(account) = self.deps.storage.account(handle).await? else { return Ok(None) };
+        // Otherwise a feed that was pointed at an empty graph by mistake would give away every handle.
+        if !self.deps.graph.may_have_lost_commits()
+            || self.objects(&[account.id], deadline).await?.pop().flatten().is_some()
+        {
+            return Ok(Some(account));
+        }
+        tracing::warn!(user = %account.id, "the graph has lost this user; releasing the handle");
+        self.deps.storage.remove_lost_account(handle, account.id, deadline).await?;
+        self.token_generation.fetch_add(1, std::sync::atomic::Ordering::AcqRel);
+        Ok(None)
     }
 
     /// Issues another token for a user. With `revoke_others`, revokes all earlier ones.

@@ -15,6 +15,10 @@ const CLAIM: Sql = Sql {
     text: "INSERT INTO feed_handles (hk, handle, user_id, made_by) VALUES ($1, $2, $3, $4)
            ON CONFLICT (hk, handle) DO NOTHING",
 };
+const UNCLAIM: Sql = Sql {
+    name: "release the handle of a lost user",
+    text: "DELETE FROM feed_handles WHERE hk = $1 AND handle = $2 AND user_id = $3",
+};
 const FIND_HANDLE: Sql = Sql {
     name: "find a handle",
     text: "SELECT user_id, made_by FROM feed_handles WHERE hk = $1 AND handle = $2",
@@ -102,6 +106,20 @@ impl Storage {
             Some(account) => Ok(ClaimResult::Taken(account)),
             None => Err(StorageError::Failed(format!("handle {handle} is missing after it was claimed"))),
         }
+    }
+
+    /// Revokes the tokens of a user that the graph no longer has, and releases their handle.
+    pub async fn remove_lost_account(
+        &self,
+        handle: &str,
+        user: Id,
+        deadline: Deadline,
+    ) -> Result<(), StorageError> {
+        let revoke = expect_any(&DELETE_TOKENS, vec![hk_user(user).into(), user.to_sql().into()]);
+        self.write(batch(hk_user(user), None, vec![revoke]), deadline).await?;
+        let hk = hk(handle.as_bytes());
+        let release = expect_any(&UNCLAIM, vec![hk.into(), handle.into(), user.to_sql().into()]);
+        self.write(batch(hk, None, vec![release]), deadline).await.map(drop)
     }
 
     /// Stores a token. With `revoke_others`, deletes the user's other tokens.

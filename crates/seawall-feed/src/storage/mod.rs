@@ -29,7 +29,7 @@ pub(crate) use deletions::NotificationKey;
 pub use deletions::StoredDeletion;
 pub use models::{MODELS_MAX, StoredModel};
 pub use notifications::{NOTIFICATIONS_MAX, NotificationKind, StoredNotification};
-pub use queue::{Job, JobOutcome, Priority, QueueCursor, QueuedJob};
+pub use queue::{Job, JobOutcome, Priority, Queue, QueueCursor, QueuedJob};
 pub use schema::{SCHEMA, SET};
 
 /// Timeout of one read. A point read takes microseconds.

@@ -1,5 +1,7 @@
 //! Durable job queue. A request's follow-up jobs are committed before its response is sent.
-//! `hk` is the shard-key hash.
+//!
+//! A shard's queue is the rows at its first shard-key hash (`hk`). A split leaves it to the lower half. The rollback of
+//! a split brings the upper half's queue back, so a shard can have further queues, which only shrink.
 
 use seawall_policy::deadline::Deadline;
 use seawall_store::{IdempotencyKey, Sql};
@@ -23,7 +25,15 @@ const DEFER: Sql = Sql {
     name: "defer a job",
     text: "UPDATE feed_jobs SET priority = $4 WHERE hk = $1 AND priority = $2 AND id = $3",
 };
-const COUNT: Sql = Sql { name: "count jobs", text: "SELECT COUNT(*) FROM feed_jobs WHERE hk = $1" };
+const COUNT: Sql = Sql { name: "count jobs", text: "SELECT COUNT(*) FROM feed_jobs" };
+const OTHER_QUEUES: Sql =
+    Sql { name: "further job queues", text: "SELECT DISTINCT hk FROM feed_jobs WHERE hk > $1" };
+
+/// Identifies a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Queue {
+    hk: i64,
+}
 
 /// Job priority, most urgent first. Within a priority, the oldest job runs first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -121,8 +131,9 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<(), StorageError> {
         let Some((_, first)) = jobs.first() else { return Ok(()) };
-        let shard = self.shards.of(seawall_store::hk(&first.shard_key().to_be_bytes()));
-        let hk = shard.hk_min();
+        // The key is stored here and not with the queue, so that a retry finds it after a split.
+        let key_hk = seawall_store::hk(&first.shard_key().to_be_bytes());
+        let hk = self.shards.of(key_hk).hk_min();
         let add = |(priority, job): &(Priority, Job)| {
             // Serialising our own types cannot fail.
             let body = serde_json::to_string(job).unwrap_or_default();
@@ -131,22 +142,34 @@ impl Storage {
         };
         // The same key always means the same jobs. Their times can differ between attempts, so the
         // fingerprint is only their count.
-        let key = key.map(|key| IdempotencyKey { hk, key: key.bytes(), fingerprint: jobs.len() as u64 });
+        let key =
+            key.map(|key| IdempotencyKey { hk: key_hk, key: key.bytes(), fingerprint: jobs.len() as u64 });
         self.write(batch(hk, key, jobs.iter().map(add).collect()), deadline).await.map(|_| ())
     }
 
-    /// Returns up to `max` of a shard's next jobs after the cursor.
+    /// The queue that a shard's new jobs go to.
+    #[must_use]
+    pub fn queue(&self, shard: u32) -> Queue {
+        Queue { hk: self.shards.get(shard).hk_min() }
+    }
+
+    /// The shard's other queues that have jobs.
+    pub async fn inherited_queues(&self, shard: u32) -> Result<Vec<Queue>, StorageError> {
+        let rows = self.read(&OTHER_QUEUES, self.queue(shard).hk, Vec::new()).await?;
+        rows.iter().map(|row| Ok(Queue { hk: row.int(0)? })).collect()
+    }
+
+    /// Returns up to `max` of a queue's next jobs after the cursor.
     pub async fn next_jobs(
         &self,
-        shard: u32,
+        queue: Queue,
         after: QueueCursor,
         max: usize,
     ) -> Result<Vec<QueuedJob>, StorageError> {
-        let shard = self.shards.get(shard);
         let max = i64::try_from(max).unwrap_or(i64::MAX);
         let QueueCursor([login, online, active]) = after;
-        let args = vec![shard.hk_min().into(), login.into(), online.into(), active.into(), max.into()];
-        let rows = read_shard(shard, &NEXT, args).await?;
+        let args = vec![login.into(), online.into(), active.into(), max.into()];
+        let rows = self.read(&NEXT, queue.hk, args).await?;
         let queued = rows.iter().map(|row| {
             let job = serde_json::from_str(row.text(2)?);
             if let Err(error) = &job {
@@ -161,10 +184,9 @@ impl Storage {
     /// On an error they run again, which is harmless.
     pub async fn finish_jobs(
         &self,
-        shard: u32,
+        Queue { hk }: Queue,
         outcomes: &[(Priority, i64, JobOutcome)],
     ) -> Result<(), StorageError> {
-        let hk = self.shards.get(shard).hk_min();
         let op = |(priority, id, outcome): &(Priority, i64, JobOutcome)| {
             let mut args = vec![hk.into(), (*priority as i64).into(), (*id).into()];
             match outcome {
@@ -179,9 +201,9 @@ impl Storage {
         self.write(batch(hk, None, ops), self.background_deadline()).await.map(|_| ())
     }
 
+    /// The jobs in all of a shard's queues.
     pub async fn queue_len(&self, shard: u32) -> Result<u64, StorageError> {
-        let shard = self.shards.get(shard);
-        let rows = read_shard(shard, &COUNT, vec![shard.hk_min().into()]).await?;
+        let rows = read_shard(self.shards.get(shard), &COUNT, Vec::new()).await?;
         Ok(rows.first().map_or(Ok(0), |row| row.int(0))?.cast_unsigned())
     }
 
@@ -236,7 +258,13 @@ mod tests {
     }
 
     async fn waiting(storage: &Storage, cursor: QueueCursor) -> Vec<Job> {
-        storage.next_jobs(0, cursor, 10).await.unwrap().into_iter().filter_map(|queued| queued.job).collect()
+        storage
+            .next_jobs(storage.queue(0), cursor, 10)
+            .await
+            .unwrap()
+            .into_iter()
+            .filter_map(|queued| queued.job)
+            .collect()
     }
 
     #[tokio::test]
@@ -245,12 +273,12 @@ mod tests {
         let storage = open(data.path());
         add(&storage, &[(Online, job(1)), (Active, job(2)), (Online, job(3)), (Login, job(4))]).await;
         assert_eq!(waiting(&storage, QueueCursor::default()).await, [4, 1, 3, 2].map(job));
-        let first = storage.next_jobs(0, QueueCursor::default(), 2).await.unwrap();
+        let first = storage.next_jobs(storage.queue(0), QueueCursor::default(), 2).await.unwrap();
         let outcomes = [
             (Login, first[0].id, JobOutcome::Completed),
             (Online, first[1].id, JobOutcome::Deferred(Active)),
         ];
-        storage.finish_jobs(0, &outcomes).await.unwrap();
+        storage.finish_jobs(storage.queue(0), &outcomes).await.unwrap();
         drop(storage);
         assert_eq!(waiting(&open(data.path()), QueueCursor::default()).await, [3, 1, 2].map(job));
     }
@@ -261,7 +289,7 @@ mod tests {
         let storage = open(data.path());
         add(&storage, &[(Online, job(1)), (Active, job(2)), (Active, job(3))]).await;
         let mut cursor = QueueCursor::default();
-        for failed in storage.next_jobs(0, cursor, 2).await.unwrap() {
+        for failed in storage.next_jobs(storage.queue(0), cursor, 2).await.unwrap() {
             cursor.skip(failed.priority, failed.id);
         }
         add(&storage, &[(Online, job(4)), (Login, job(5))]).await;
