@@ -48,6 +48,7 @@ use std::time::Duration;
 
 use http::Method;
 use seawall_cluster::forward::Forwarder;
+use seawall_cluster::relay::Relay;
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
@@ -110,11 +111,12 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let election = leadership.clone();
     http_server.ops =
         Some(Ops::new(NAME, state.clone(), &host).with_check(move || election.status().condition()));
+    let relay = Relay::new(service.upstream().shard_set(), &host);
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {
         let (http_drained, resp_drained) =
-            tokio::join!(http_server.serve(http, &server_host), resp_server.serve(resp, &server_host));
+            tokio::join!(relay.serve(http_server, http), resp_server.serve(resp, &server_host));
         // Without a standby to hand over to, the lease was kept until now.
         leadership.resign().await;
         server_host.tasks.finish(End::Stopped(Drained { left: http_drained.left + resp_drained.left }));

@@ -79,6 +79,10 @@ impl election::Candidate for Candidate {
         Some(term)
     }
 
+    async fn outdated(&self) {
+        self.leader.storage.set.until_outdated().await;
+    }
+
     async fn fenced(&self, term: &Arc<Term>) {
         term.lost().await;
     }

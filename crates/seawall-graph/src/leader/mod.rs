@@ -272,6 +272,7 @@ impl Leader {
     /// Maps a failed store read to the caller's error.
     fn read_error(&self, shard: u32, error: &StorageError) -> GraphError {
         match error {
+            _ if self.storage.set.outdated().is_some() => GraphError::Standby,
             StorageError::Busy => GraphError::Busy,
             _ => {
                 tracing::debug!(shard, ?error, "store read failed");

@@ -298,6 +298,10 @@ impl Leader {
                 self.end_term(term);
                 GraphError::Standby
             }
+            // Clients wait for the next term, which begins in a moment.
+            StorageError::Busy | StorageError::ReadOnly if self.storage.set.outdated().is_some() => {
+                GraphError::Standby
+            }
             error => write_error(shard, error),
         }
     }

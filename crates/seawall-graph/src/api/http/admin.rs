@@ -159,10 +159,14 @@ pub(super) async fn changes(State(api): State<Arc<Api>>, request: Request) -> Re
 #[derive(Serialize, ToSchema)]
 pub(super) struct Shards {
     shards: Vec<ShardStatus>,
+    /// Each shard's history: "0" at first, and a new value whenever it may have lost commits.
+    histories: Vec<String>,
 }
 
 pub(super) async fn shards(State(api): State<Arc<Api>>) -> Response {
-    Json(Shards { shards: api.service.upstream().shard_statuses() }).into_response()
+    let upstream = api.service.upstream();
+    let histories = upstream.shard_set().iter().map(|shard| shard.history().to_string()).collect();
+    Json(Shards { shards: upstream.shard_statuses(), histories }).into_response()
 }
 
 /// Request body that pins or unpins a shard's degradation level.
