@@ -60,11 +60,11 @@ pub(super) struct Member {
 }
 
 #[derive(Default)]
-pub(super) struct FleetOptions {
+pub(super) struct FleetOptions<'a> {
     /// Runs the registry in its own process, so that it can be killed without the balancer.
     pub(super) separate_registry: bool,
     /// `--set` arguments for every links process.
-    pub(super) links_set: &'static [&'static str],
+    pub(super) links_set: &'a [&'a str],
 }
 
 /// Which links processes the balancer and the registry consider healthy; `None` if one did not respond.
@@ -87,7 +87,10 @@ impl Fleet {
         Fleet::start_with(ctx, &FleetOptions::default()).await
     }
 
-    pub(super) async fn start_with(ctx: &RunContext, options: &FleetOptions) -> Result<Fleet, DrillError> {
+    pub(super) async fn start_with(
+        ctx: &RunContext,
+        options: &FleetOptions<'_>,
+    ) -> Result<Fleet, DrillError> {
         let links = if ctx.options.quick { 2 } else { 3 };
         let ports = free_ports(3 + links).map_err(DrillError::setup("find free ports"))?;
         let address = |i: usize| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i]));

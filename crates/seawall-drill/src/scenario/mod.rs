@@ -33,6 +33,7 @@ mod registry_leader_kill;
 mod registry_losses;
 mod registry_process_kill;
 pub mod report;
+mod shard_split;
 #[cfg(test)]
 #[path = "../../tests/it/support.rs"]
 mod support;
@@ -316,6 +317,8 @@ pub fn list() -> &'static [Scenario] {
             graph_process_kill::SCENARIO,
             feed_process_kill::SCENARIO,
             feed_levels::SCENARIO,
+            shard_split::SQLITE,
+            shard_split::POSTGRES,
             balancer::rates::BASELINE,
             balancer::rates::SPIKE,
             balancer::soak::SCENARIO,
