@@ -56,6 +56,7 @@ mod real_input;
 mod real_peers;
 mod registry_cli;
 mod remote_cli;
+mod reopening;
 mod scopes;
 mod standbys;
 mod store_move;
