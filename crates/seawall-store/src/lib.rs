@@ -46,6 +46,7 @@ mod shard;
 mod shard_map;
 mod sql;
 mod tail;
+mod topology;
 mod types;
 mod value;
 mod writer;
@@ -60,6 +61,7 @@ pub use reader::ReadError;
 pub use shard::{ClaimError, Shard};
 pub use shard_map::{ShardMap, ShardMapStore};
 pub use sql::postgres::{Server, ServerError, UrlError};
+pub use topology::Topology;
 pub use types::{
     Batch, Epoch, Event, Expect, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadResponse,
     RejectReason, Scope, Sql, WriteOutcome,
