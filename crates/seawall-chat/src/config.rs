@@ -26,7 +26,7 @@ pub struct Config {
     /// Gateway URL advertised to clients, such as `wss://chat.example.org`; empty means the address in
     /// `listen`. With several processes, use the balancer's, so that a session outlives its gateway.
     pub gateway_url: String,
-    /// Number of database files that guilds are spread over; fixed when the files are created.
+    /// Number of database files that guilds are spread over at creation. Each split adds one.
     pub shards: u32,
     /// Client heartbeat interval. A client is disconnected after 1.5 intervals without a heartbeat.
     #[serde(with = "duration")]

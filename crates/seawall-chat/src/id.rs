@@ -5,7 +5,8 @@
 //! [ milliseconds since 2015 | owner's epoch | increment ]
 //! ```
 //! The owner process's epoch replaces Discord's worker (5 bits) and process (5 bits) ids, so successive
-//! owners never generate the same id, regardless of their clocks.
+//! owners never generate the same id, regardless of their clocks. No stored counter is involved, so a restore cannot
+//! bring back an id that was issued and lost.
 
 use std::fmt;
 use std::str::FromStr;

@@ -47,6 +47,7 @@ impl Service {
         }
         let degradation = shedding.degradation.clone();
         let search = Search::start(storage.clone(), owner.clone(), &data_dir, host);
+        host.tasks.critical("chat-lookup-repair", owner::repair_lookups(owner.clone(), data_dir.clone()));
         let parts = HubParts {
             config: config.clone(),
             url: config.gateway_url_on(listen_addr, host.node()),

@@ -9,6 +9,9 @@
 //! that may change the user's view aborts the takeover. The dispatches that the client missed are then
 //! appended to our log. Finally the session record is claimed by compare-and-swap, so only one of two
 //! competing gateways wins.
+//!
+//! If a shard was split since, the gap of both halves starts at its D. If one has started a new history, the client
+//! may have received events that no longer exist, so it must identify again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -100,6 +103,11 @@ fn uncertain() -> ResumeError {
     ResumeError::Invalid(ResumeOutcome::Uncertain)
 }
 
+/// The later position in each shard.
+fn later_of(a: &[Position], b: &[Position]) -> Arc<[Position]> {
+    a.iter().zip(b).map(|(a, b)| *a.max(b)).collect()
+}
+
 /// Takes sessions over from other gateways.
 pub(super) struct Adopter {
     pub(super) env: Arc<Env>,
@@ -119,6 +127,9 @@ impl Adopter {
         record: &SessionRecord,
     ) -> Result<Arc<Session>, ResumeError> {
         let journal = self.load_journal(&record.gateway).await.ok_or_else(uncertain)?;
+        let topology = self.env.storage.topology();
+        let carry_over = |positions| topology.carry_over(positions, &journal.histories).ok_or_else(uncertain);
+        let journaled = carry_over(&journal.positions)?;
         let checkpoint = journal.checkpoints.get(&id).ok_or_else(uncertain)?;
         let is_current =
             checkpoint.token_hash == record.token_hash && checkpoint.generation == record.generation;
@@ -128,6 +139,12 @@ impl Adopter {
         let mut replay = Replay::new(checkpoint.cursor.clone(), seq);
         let entries = journal.batch.after(checkpoint.cursor.lsn).ok_or_else(uncertain)?;
         entries.iter().try_for_each(|slot| replay.step(slot))?;
+        // A session that the other gateway had itself adopted may be ahead of that gateway.
+        let received = match &checkpoint.cursor.skip {
+            Some(skip) => later_of(&journaled, &carry_over(skip)?),
+            None => journaled.as_slice().into(),
+        };
+        replay.cursor.skip = Some(received.clone());
 
         let (user, client_shard) = (checkpoint.cursor.user, checkpoint.cursor.client_shard);
         let watch = self.views.watch(user);
@@ -137,17 +154,14 @@ impl Adopter {
             let view = self.views.track_view(&mut log_state, user, client_shard, &guilds);
             (log_state.head(), log_state.positions.clone(), view)
         };
-        if journal.positions.len() != positions.len() {
-            return Err(uncertain());
-        }
-        for (shard, (from, to)) in journal.positions.iter().zip(&positions).enumerate() {
+        for (shard, (from, to)) in journaled.iter().zip(&positions).enumerate() {
             self.replay_gap(&mut replay, shard as u32, *from, *to).await?;
         }
         if replay.cursor.view != view {
             return Err(uncertain());
         }
         replay.cursor.lsn = lsn;
-        replay.cursor.skip = Some(journal.positions.iter().zip(&positions).map(|(a, b)| *a.max(b)).collect());
+        replay.cursor.skip = Some(later_of(&received, &positions));
         if conn.is_peer_closed().await {
             // The client may have resumed on its old gateway instead, so leave the session there.
             return Err(CloseReason::Reconnect("The connection has ended.").into());

@@ -77,6 +77,7 @@ impl Log {
             root: env.journal_root.clone(),
             gateway: env.gateway.clone(),
             boot_id: env.boot_id.clone(),
+            histories: env.storage.topology().histories().into(),
             segment_age: SEGMENT_AGE,
             segment_bytes: SEGMENT_BYTES,
             retention: env.journal_retention(),

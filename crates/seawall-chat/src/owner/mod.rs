@@ -23,6 +23,7 @@ mod freshness;
 mod guild_actor;
 pub mod lease;
 pub mod limits;
+mod lookup_repair;
 mod pipeline;
 mod planning;
 pub mod presences;
@@ -42,7 +43,7 @@ use seawall_net::client::Client as Http;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::retry::{self, Backoff};
 use seawall_policy::{Mono, Outcome, Rng};
-use seawall_store::Position;
+use seawall_store::{Position, Topology};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
@@ -59,6 +60,7 @@ use self::limits::{
     ACTOR_LOSSES_MAX, CONFLICTS_MAX, FEED_CAPACITY, FORMER_OWNER_WAIT, Limits, REQUEST_TIMEOUT_MAX,
     RETRY_DELAY,
 };
+pub(crate) use self::lookup_repair::repair_lookups;
 use self::term::Metrics;
 use crate::command::{CommandRequest, CommandResponse};
 use crate::error::ApiError;
@@ -142,6 +144,8 @@ struct Shared {
     owner_state: watch::Receiver<OwnerState>,
     leadership: Leadership,
     silence: Silence,
+    /// The shards that this process's positions refer to.
+    topology: Topology,
 }
 
 /// Starts the lease task: it acquires the lease when free, runs actors while holding it, and otherwise tracks
@@ -160,6 +164,7 @@ pub async fn start(
     let ours = Lease { key: key.clone(), ..Lease::new(reachable(own_address).to_string())? };
     let (owner_state, state_rx) = watch::channel(OwnerState::NoOwner);
     let leadership = Leadership::new(host.clock.clone());
+    let topology = storage.topology();
     let candidate = Candidate {
         storage,
         host: host.clone(),
@@ -173,7 +178,8 @@ pub async fn start(
     host.tasks.critical("chat-lease", election.run());
     let silence = Silence::new(host.clock.clone());
     let http = Http::for_peers(host);
-    Ok(Client(Arc::new(Shared { host: host.clone(), http, owner_state: state_rx, leadership, silence })))
+    let shared = Shared { host: host.clone(), http, owner_state: state_rx, leadership, silence, topology };
+    Ok(Client(Arc::new(shared)))
 }
 
 impl Client {
@@ -301,8 +307,9 @@ impl Client {
                     EventFeed::new(term, gateway.clone(), sender.clone(), &mut from).run().await
                 }
                 OwnerState::Remote(lease) => {
+                    let subscriber = (gateway.as_str(), &self.0.topology);
                     let listen =
-                        remote::subscribe(&self.0.http, lease, &gateway, &mut from, &sender, silence);
+                        remote::subscribe(&self.0.http, lease, subscriber, &mut from, &sender, silence);
                     tokio::select! {
                         result = listen => result,
                         _ = state_rx.changed() => continue,

@@ -1,7 +1,8 @@
 //! The owner's HTTP protocol: commands as JSON, the event feed as newline-delimited JSON.
 //!
 //! Other processes on the same data directory find the address and key in the lease. A subscriber resumes
-//! from its last positions, so a broken connection loses only ephemeral events.
+//! from its last positions, so a broken connection loses only ephemeral events. Processes reopen the store at
+//! slightly different times after a split or a new history, so the owner refuses positions of another shard topology.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -19,7 +20,7 @@ use http_body::Frame;
 use http_body_util::BodyExt;
 use seawall_net::client::{Client as Http, Payload};
 use seawall_policy::Mono;
-use seawall_store::Position;
+use seawall_store::{Position, Topology};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -133,14 +134,15 @@ pub(super) async fn submit(
 pub(super) async fn subscribe(
     http: &Http,
     lease: &Lease,
-    gateway: &str,
+    (gateway, topology): (&str, &Topology),
     from: &mut [Position],
     sender: &mpsc::Sender<FeedItem>,
     silence: &Silence,
 ) -> Result<(), SubscriberGone> {
     let Ok(addr) = lease.address.parse::<SocketAddr>() else { return Ok(()) };
+    let topology = topology.id();
     let positions = from.iter().map(|p| p.0.to_string()).collect::<Vec<_>>().join(",");
-    let request = Request::get(format!("{FEED_PATH}?gateway={gateway}&from={positions}"))
+    let request = Request::get(format!("{FEED_PATH}?gateway={gateway}&topology={topology}&from={positions}"))
         .header(http::header::HOST, lease.address.as_str())
         .header(AUTHORIZATION, format!("Bearer {}", lease.key))
         .body(());
@@ -254,6 +256,8 @@ async fn handle_submit(State(client): State<Client>, headers: HeaderMap, body: B
 #[derive(Deserialize)]
 struct SubscribeQuery {
     gateway: String,
+    /// The id of the topology that `from` refers to. Earlier builds send none.
+    topology: Option<String>,
     from: String,
 }
 
@@ -268,6 +272,10 @@ async fn handle_subscribe(
     }
     let from = query.from.split(',').map(|p| p.parse().map(Position)).collect::<Result<Vec<_>, _>>();
     let Ok(mut from) = from else { return empty_response(StatusCode::BAD_REQUEST) };
+    let is_other_topology = query.topology.is_some_and(|topology| topology != client.0.topology.id());
+    if is_other_topology || from.len() != term.storage.shards() as usize {
+        return empty_response(StatusCode::CONFLICT);
+    }
     let (sender, mut receiver) = mpsc::channel(FEED_CAPACITY);
     let (lines, body) = mpsc::channel::<Bytes>(LINES_MAX);
     let (tasks, guard) = (term.tasks.clone(), term.track_remote_subscriber());

@@ -98,7 +98,9 @@ impl OwnershipTerm {
         epochs: Vec<Epoch>,
     ) -> Arc<OwnershipTerm> {
         metrics.terms.inc();
-        let id_generator = IdGenerator::new(epochs.first().copied().unwrap_or_default());
+        // A new history reuses the epochs that it lost.
+        let epoch = epochs.first().copied().unwrap_or_default();
+        let id_generator = IdGenerator::new(Epoch(epoch.0.wrapping_add(storage.topology().history())));
         let term = Arc::new(OwnershipTerm {
             storage,
             clock: host.clock.clone(),

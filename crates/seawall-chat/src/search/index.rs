@@ -1,7 +1,8 @@
 //! The on-disk tantivy index, with a single writer and many readers.
 //!
 //! Each commit records the change stream position of every shard. One rename publishes both the documents and
-//! the positions, so after a crash indexing resumes without gaps or duplicates.
+//! the positions, so after a crash indexing resumes without gaps or duplicates. It also resumes after a split. After
+//! a shard has started a new history, the index may hold lost messages and is rebuilt.
 //!
 //! ```text
 //! <data>/chat/search/lock      held by the writer
@@ -14,7 +15,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use seawall_store::Position;
+use seawall_store::{Position, Topology};
 use serde::{Deserialize, Serialize};
 use tantivy::collector::sort_key::{SortBySimilarityScore, SortByStaticFastValue};
 use tantivy::collector::{Count, TopDocs};
@@ -38,6 +39,9 @@ struct CommitPayload {
     format: u32,
     /// One for each shard.
     positions: Vec<Position>,
+    /// The history that each position refers to.
+    #[serde(default)]
+    histories: Vec<u64>,
 }
 
 /// Why the index cannot be used.
@@ -76,13 +80,14 @@ pub(super) struct Writer {
     // Dropped before the lock.
     writer: IndexWriter,
     index: Arc<Index>,
+    histories: Vec<u64>,
     _lock: File,
 }
 
 /// Opens the index. Also returns its position in each shard, or `None` if it is empty and must be built.
 pub(super) fn open(
     dir: &Path,
-    shards: u32,
+    topology: &Topology,
     mode: OpenMode,
 ) -> Result<(Writer, Option<Vec<Position>>), IndexError> {
     let io_error = |source| IndexError::Io { dir: dir.to_owned(), source };
@@ -95,8 +100,8 @@ pub(super) fn open(
     }
     let index_dir = dir.join("index");
     if mode == OpenMode::Reuse && index_dir.exists() {
-        match reopen(&index_dir, shards) {
-            Ok((index, positions)) => return Ok((Writer::new(&index, lock)?, Some(positions))),
+        match reopen(&index_dir, topology) {
+            Ok((index, positions)) => return Ok((Writer::new(&index, topology, lock)?, Some(positions))),
             Err(reason) => {
                 tracing::warn!(reason, "rebuilding the search index; search is unavailable until it finishes")
             }
@@ -108,11 +113,11 @@ pub(super) fn open(
     }
     std::fs::create_dir_all(&index_dir).map_err(io_error)?;
     let index = tantivy::Index::create_in_dir(&index_dir, Fields::new().1)?;
-    Ok((Writer::new(&index, lock)?, None))
+    Ok((Writer::new(&index, topology, lock)?, None))
 }
 
 /// Opens the existing index, or returns why it is incompatible or damaged.
-fn reopen(index_dir: &Path, shards: u32) -> Result<(tantivy::Index, Vec<Position>), String> {
+fn reopen(index_dir: &Path, topology: &Topology) -> Result<(tantivy::Index, Vec<Position>), String> {
     let failed = |error: TantivyError| format!("cannot read the index: {error}");
     let index = tantivy::Index::open_in_dir(index_dir).map_err(failed)?;
     if index.schema() != Fields::new().1 {
@@ -125,18 +130,17 @@ fn reopen(index_dir: &Path, shards: u32) -> Result<(tantivy::Index, Vec<Position
     if payload.format != FORMAT {
         return Err(format!("the index has format {}; this build uses {FORMAT}", payload.format));
     }
-    if payload.positions.len() != shards as usize {
-        return Err("the index was built for a different shard count".to_owned());
-    }
+    let positions = topology.carry_over(&payload.positions, &payload.histories);
+    let positions = positions.ok_or_else(|| "the store may lack changes that the index has".to_owned())?;
     let damaged = index.validate_checksum().map_err(failed)?;
     match damaged.iter().next() {
         Some(file) => Err(format!("{} index files are damaged, such as {}", damaged.len(), file.display())),
-        None => Ok((index, payload.positions)),
+        None => Ok((index, positions)),
     }
 }
 
 impl Writer {
-    fn new(index: &tantivy::Index, lock: File) -> Result<Writer, IndexError> {
+    fn new(index: &tantivy::Index, topology: &Topology, lock: File) -> Result<Writer, IndexError> {
         index.tokenizers().register(TOKENIZER, tokenizer::document_analyzer());
         let options = IndexWriterOptions::builder()
             .num_worker_threads(1)
@@ -149,7 +153,7 @@ impl Writer {
         writer.set_merge_policy(Box::new(merges));
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
         let index = Arc::new(Index { reader, fields: Fields::new().0 });
-        Ok(Writer { writer, index, _lock: lock })
+        Ok(Writer { writer, index, histories: topology.histories().to_vec(), _lock: lock })
     }
 
     pub(super) fn index(&self) -> Arc<Index> {
@@ -176,7 +180,8 @@ impl Writer {
 
     /// Persists the changes together with `positions` and makes them searchable.
     pub(super) fn commit(&mut self, positions: Vec<Position>) -> Result<(), IndexError> {
-        let payload = serde_json::to_string(&CommitPayload { format: FORMAT, positions });
+        let histories = self.histories.clone();
+        let payload = serde_json::to_string(&CommitPayload { format: FORMAT, positions, histories });
         let payload = payload.map_err(TantivyError::from)?;
         let mut prepared = self.writer.prepare_commit()?;
         prepared.set_payload(&payload);

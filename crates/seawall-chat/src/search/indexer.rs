@@ -122,8 +122,8 @@ impl Indexer {
     }
 
     async fn maintain(&self, mode: OpenMode) -> Result<std::convert::Infallible, StopReason> {
-        let (dir, shards) = (self.dir.clone(), self.storage.shards());
-        let opening = self.host.tasks.blocking(move || open(&dir, shards, mode));
+        let (dir, topology) = (self.dir.clone(), self.storage.topology());
+        let opening = self.host.tasks.blocking(move || open(&dir, &topology, mode));
         let (writer, positions) = opening.await.map_err(|p| IndexError::Panicked(p.to_string()))??;
         let now = self.host.clock.now();
         let mut state = OpenIndex {
@@ -149,7 +149,7 @@ impl Indexer {
         stop
     }
 
-    /// Fails if the index is ahead of the store, as happens after a restore from backup.
+    /// Fails if the index is ahead of the store, as happens if its files were replaced by older copies.
     async fn check_positions(&self, state: &OpenIndex) -> Result<(), StopReason> {
         for (shard, at) in (0..).zip(&state.positions) {
             if self.storage.position(shard).await? < *at {

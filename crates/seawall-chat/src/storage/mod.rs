@@ -12,6 +12,7 @@ mod error;
 mod guilds;
 mod invites;
 mod lease;
+mod lookups;
 mod messages;
 pub mod ops;
 mod placement;
@@ -33,7 +34,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Wall};
 use seawall_store::{
     Batch, Epoch, Files, Freshness, IdempotencyKey, Op, Position, ReadError, ReadResponse, Rows, Shard,
-    ShardSet, Sql, Value, WriteOutcome,
+    ShardSet, Sql, Topology, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 
@@ -44,6 +45,7 @@ pub(crate) use deletions::{direct_delete, direct_lookup_delete};
 pub use directs::DIRECTS_MAX;
 pub use error::{ChangeStreamError, Committed, StorageError};
 pub use invites::INVITES_MAX;
+pub(crate) use lookups::LookupScan;
 pub use messages::{PAGE_MAX, Page};
 pub use placement::{
     ChannelLocation, fold_case, hk_channel, hk_direct, hk_guild, hk_invite, hk_name, hk_session, hk_user,
@@ -101,6 +103,11 @@ impl Storage {
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.shards.len()
+    }
+
+    #[must_use]
+    pub fn topology(&self) -> Topology {
+        self.shards.topology()
     }
 
     #[must_use]

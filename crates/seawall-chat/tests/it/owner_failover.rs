@@ -441,6 +441,9 @@ async fn owner_routes_require_the_lease_key() {
         ("POST", "/-/owner/submit", "", "{}", 401),
         ("POST", "/-/owner/submit", &authorized, "{}", 400),
         ("GET", "/-/owner/news?gateway=x&from=a", &authorized, "", 400),
+        // Positions of other shards, or of another history.
+        ("GET", "/-/owner/news?gateway=x&from=0,0", &authorized, "", 409),
+        ("GET", "/-/owner/news?gateway=x&from=0&topology=00", &authorized, "", 409),
     ] {
         let response = request(lease.address.parse().unwrap(), method, path, headers, body.as_bytes()).await;
         assert_eq!(response.status, status, "{method} {path} {headers}: {response:?}");

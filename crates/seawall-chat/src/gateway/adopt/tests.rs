@@ -12,6 +12,7 @@ fn read(head: u64, is_live: bool) -> (Option<Arc<LoadedJournal>>, bool) {
         checkpoints: HashMap::new(),
         batch: Batch::new(head, [].into()),
         positions: [].into(),
+        histories: [].into(),
     };
     (Some(Arc::new(journal)), is_live)
 }

@@ -45,6 +45,9 @@ pub(super) struct SegmentHeader {
     pub(super) after: u64,
     /// The change stream positions that the earlier segments cover.
     pub(super) positions: Box<[Position]>,
+    /// The history that each shard's positions refer to; empty if all are 0. It is then left out, so that builds
+    /// without this field can read the journal.
+    pub(super) histories: Box<[u64]>,
 }
 
 impl SegmentHeader {
@@ -54,17 +57,22 @@ impl SegmentHeader {
         put_varint(out, self.index);
         put_varint(out, self.after);
         put_positions(out, &self.positions);
+        self.histories.iter().for_each(|history| put_varint(out, *history));
     }
 
     pub(super) fn decode(bytes: &Bytes) -> Result<SegmentHeader, DecodeError> {
         let mut decoder = Decoder::new(bytes);
-        let header = SegmentHeader {
+        let mut header = SegmentHeader {
             gateway: text(&decoder.text()?)?,
             boot_id: text(&decoder.text()?)?,
             index: decoder.varint()?,
             after: decoder.varint()?,
             positions: decoder.positions()?,
+            histories: Box::default(),
         };
+        if decoder.expect_end().is_err() {
+            header.histories = header.positions.iter().map(|_| decoder.varint()).collect::<Result<_, _>>()?;
+        }
         decoder.expect_end()?;
         Ok(header)
     }

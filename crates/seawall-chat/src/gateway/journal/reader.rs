@@ -33,6 +33,8 @@ pub struct LoadedJournal {
     pub batch: Batch,
     /// The change stream positions that the entries cover.
     pub positions: Box<[Position]>,
+    /// The history that each shard's positions refer to; empty if all are 0.
+    pub histories: Box<[u64]>,
 }
 
 impl Reader {
@@ -162,7 +164,9 @@ impl Reader {
             let (dir, sessions) = (self.dir.display(), before - checkpoints.len());
             tracing::warn!(%dir, sessions, "journal exceeds the memory limit, some sessions must identify again");
         }
-        Ok(LoadedJournal { checkpoints, batch: Batch::new(after, Vec::from(slots).into()), positions })
+        let histories = self.segments.last().map(|(_, header)| header.histories.clone()).unwrap_or_default();
+        let batch = Batch::new(after, Vec::from(slots).into());
+        Ok(LoadedJournal { checkpoints, batch, positions, histories })
     }
 }
 

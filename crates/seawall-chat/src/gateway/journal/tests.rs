@@ -27,6 +27,7 @@ fn options(root: &Path) -> Options {
         root: root.to_owned(),
         gateway: "0000abcd".to_owned(),
         boot_id: BOOT.to_owned(),
+        histories: Box::default(),
         segment_age: Duration::from_secs(60),
         segment_bytes: 1 << 20,
         retention: KEEP,

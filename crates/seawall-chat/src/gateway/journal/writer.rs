@@ -23,6 +23,8 @@ pub struct Options {
     pub gateway: String,
     /// The kernel's boot id, from [`super::boot_id`].
     pub boot_id: String,
+    /// The history of each shard.
+    pub histories: Box<[u64]>,
     /// Age at which a segment is rolled, which keeps checkpoints recent. The gateway uses 60 s.
     pub segment_age: Duration,
     /// Size at which a segment is rolled. The gateway uses 64 MiB.
@@ -31,6 +33,15 @@ pub struct Options {
     pub retention: Duration,
     /// The `no-journal` failpoint: entries are not written.
     pub skip_writes: bool,
+}
+
+impl Options {
+    fn header(&self, index: u64, after: u64, positions: Box<[Position]>) -> SegmentHeader {
+        let is_first_history = self.histories.iter().all(|history| *history == 0);
+        let histories = if is_first_history { Box::default() } else { self.histories.clone() };
+        let (gateway, boot_id) = (self.gateway.clone(), self.boot_id.clone());
+        SegmentHeader { gateway, boot_id, index, after, positions, histories }
+    }
 }
 
 /// Approximate bytes of checkpoints per record: about a thousand sessions with hundreds of guilds each.
@@ -82,13 +93,7 @@ impl Writer {
     pub fn create(options: Options, now: Mono, positions: &[Position]) -> Result<Writer, JournalError> {
         let dir = dir(&options.root, &options.gateway);
         let lock = lock(&dir)?;
-        let header = SegmentHeader {
-            gateway: options.gateway.clone(),
-            boot_id: options.boot_id.clone(),
-            index: 1,
-            after: 0,
-            positions: positions.into(),
-        };
+        let header = options.header(1, 0, positions.into());
         let mut bytes = Vec::new();
         put_header(&mut bytes, &header)?;
         let active = create_segment(&dir, &header, &bytes, now)?;
@@ -198,14 +203,8 @@ impl Writer {
         now: Mono,
         checkpoints: impl IntoIterator<Item = &'a Checkpoint>,
     ) -> Result<(), JournalError> {
-        let header = SegmentHeader {
-            gateway: self.options.gateway.clone(),
-            boot_id: self.options.boot_id.clone(),
-            index: self.active.index + 1,
-            after: self.head,
-            // Use the written positions, not pending ones: a reader skips all events up to these.
-            positions: self.positions.clone(),
-        };
+        // Use the written positions, not pending ones: a reader skips all events up to these.
+        let header = self.options.header(self.active.index + 1, self.head, self.positions.clone());
         // A replay from the lowest checkpoint needs every entry after it.
         let mut floor = self.head;
         let mut bytes = Vec::new();
