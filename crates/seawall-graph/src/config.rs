@@ -26,7 +26,7 @@ pub struct Config {
     pub resp_listen: SocketAddr,
     /// Path of a schema file. If empty, the stored schema is used, or the built-in one for a new store.
     pub schema: PathBuf,
-    /// Number of databases that hold the 65,536 logical shards. Fixed at creation.
+    /// Number of databases that hold the 65,536 logical shards at creation. Each split adds one.
     pub shards: u32,
     #[serde(with = "size")]
     pub follower_cache: u64,

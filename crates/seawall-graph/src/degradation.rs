@@ -166,7 +166,7 @@ impl ShardHealth {
 impl Degradation {
     /// Starts with every shard healthy, and not ready.
     #[must_use]
-    pub fn new(config: &Config, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Degradation {
+    pub fn new(config: &Config, shards: u32, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Degradation {
         let policy: Arc<breaker::Policy> = config.store_breaker.clone().into();
         let now = clock.now();
         let shard = |_| ShardHealth {
@@ -183,7 +183,7 @@ impl Degradation {
             }),
         };
         Degradation(Arc::new(Inner {
-            shards: (0..config.shards).map(shard).collect(),
+            shards: (0..shards).map(shard).collect(),
             election: Mutex::new(Status { role: Role::Vacant, problem: Some(STARTING) }),
             state: watch::Sender::new(State::Starting(STARTING)),
             clock: clock.clone(),

@@ -156,20 +156,18 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
 /// As [`open`].
 pub async fn start_leader(config: &Config, host: &Host, files: Files) -> Result<Upstream, Fault> {
     let metrics = Metrics::new(&host.metrics);
-    let degradation = Degradation::new(config, &host.clock, &metrics);
-    let address = placeholder_address()?;
-    Ok(open_leader(config, host, files, address, &degradation, &metrics).await?.upstream())
+    let (leader, _) = open_leader(config, host, files, placeholder_address()?, &metrics).await?;
+    Ok(leader.upstream())
 }
 
 async fn build(config: &Config, host: &Host, files: Files, address: String) -> Result<Components, Fault> {
     let metrics = Metrics::new(&host.metrics);
-    let degradation = Degradation::new(config, &host.clock, &metrics);
-    let leader = open_leader(config, host, files, address, &degradation, &metrics).await?;
+    let (leader, degradation) = open_leader(config, host, files, address, &metrics).await?;
     let upstream = leader.upstream();
     let drop_invalidations = host.plants.has("drop-invalidation");
     let follower =
         Follower::new(config, upstream.clone(), host.clock.clone(), metrics.clone(), drop_invalidations);
-    for shard in 0..config.shards {
+    for shard in 0..upstream.shards() {
         host.tasks.critical("graph-follow", follower.clone().follow(shard, host.tasks.clone()));
     }
     let metrics_task = report_metrics(leader, follower.clone(), metrics.clone(), host.tasks.clone());
@@ -184,15 +182,15 @@ async fn open_leader(
     host: &Host,
     files: Files,
     address: String,
-    degradation: &Degradation,
     metrics: &Metrics,
-) -> Result<Arc<Leader>, Fault> {
+) -> Result<(Arc<Leader>, Degradation), Fault> {
     let (shards, path) = (config.shards, config.schema.clone());
     let opening = host
         .tasks
         .blocking(move || (files.open(storage::SET, shards, storage::SCHEMA), read_schema_file(&path)));
     let (set, file) = opening.await.map_err(|e| Fault::because("cannot open the graph", e))?;
     let set: ShardSet = set.map_err(|e| Fault::because("cannot open the graph", e))?;
+    let degradation = Degradation::new(config, set.len(), &host.clock, metrics);
     let mut storage = Storage::new(set, host.clock.clone());
     storage.skips_fencing = host.plants.has("no-fencing");
     let schema = leader::choose_schema(&storage, file?).await;
@@ -205,7 +203,7 @@ async fn open_leader(
     leader::start_election(&leader, address, host).await?;
     leader.start(host);
     host.tasks.critical("graph-degradation", degradation.clone().run(host.tasks.clone()));
-    Ok(leader)
+    Ok((leader, degradation))
 }
 
 fn read_schema_file(path: &Path) -> Result<Option<Schema>, Fault> {

@@ -124,6 +124,8 @@ pub struct Metrics {
     pub stale_responses: Counter,
     /// Interrupted cross-shard writes that the repair scan completed.
     pub writes_repaired: Counter,
+    /// Associations that were made to match their inverse after a shard lost commits.
+    pub inverses_repaired: Counter,
     /// 1 if this process is elected to run the leader tier, else 0.
     pub is_leader: Gauge,
     /// Times that this process has been elected.
@@ -159,6 +161,8 @@ impl Metrics {
             writes_repaired: scope
                 .alias("writes_repaired", "links_repaired")
                 .counter("writes_repaired", "Interrupted cross-shard writes completed by the repair scan"),
+            inverses_repaired: scope
+                .counter("inverses_repaired", "Associations made to match their inverse after lost commits"),
             is_leader: scope
                 .alias("is_leader", "leads")
                 .gauge("is_leader", "1 if this process is elected to run the leader tier, else 0"),

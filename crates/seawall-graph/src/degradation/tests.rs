@@ -14,8 +14,8 @@ impl Fixture {
         let clock: Arc<dyn Clock> = manual_clock.clone();
         let store_breaker = breaker::Policy::failure_count_slow_close();
         let degradation = seawall_policy::degradation::Policy::shard_errors();
-        let config = Config { shards: 3, store_breaker, degradation, ..Config::default() };
-        let degradation = Degradation::new(&config, &clock, &Metrics::new(&Scope::new("graph")));
+        let config = Config { store_breaker, degradation, ..Config::default() };
+        let degradation = Degradation::new(&config, 3, &clock, &Metrics::new(&Scope::new("graph")));
         degradation.set_status(Status { role: Role::Leader, problem: None });
         Fixture { degradation, manual_clock }
     }

@@ -73,6 +73,10 @@ impl election::Candidate for Candidate {
             tracing::warn!(error = chain(&error), "cannot read or write the schema yet");
             return None;
         }
+        if let Err(error) = leader.storage.complete_merged_intents(&term.epochs).await {
+            tracing::warn!(error = chain(&error), "cannot complete interrupted writes yet");
+            return None;
+        }
         leader.begin_term(term.clone());
         let epoch = term.epochs.first().copied().unwrap_or_default().0;
         tracing::info!(epoch, "this process leads the graph");

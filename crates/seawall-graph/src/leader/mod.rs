@@ -18,6 +18,7 @@
 //! change stream, which the leader applies to its own cache before passing it to a follower. Each term starts
 //! with an empty cache.
 
+mod inverses;
 mod lease;
 mod locks;
 mod permits;
@@ -36,7 +37,7 @@ use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::degradation::UnknownLevel;
 use seawall_policy::{Clock, Rng};
-use seawall_store::{Epoch, Position};
+use seawall_store::{Epoch, Position, Topology};
 use tokio::sync::{Semaphore, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -108,7 +109,8 @@ struct Term {
 
 impl Term {
     fn new(epochs: Vec<Epoch>, seed: u64) -> Term {
-        // Epochs only increase, so two terms never generate the same ids, even with the same seed.
+        // Epochs only increase within a history, and the seed depends on the history, so two terms never generate
+        // the same sequence of ids.
         let epoch = epochs.first().copied().unwrap_or_default().0;
         let rng = Rng::new(xxh3_64_with_seed(&epoch.to_le_bytes(), seed));
         Term { epochs, rng: Mutex::new(rng), lost: watch::Sender::new(false) }
@@ -155,7 +157,7 @@ impl Leader {
             applied: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             scans_due: AtomicU8::new(0),
             clock: host.clock.clone(),
-            seed: host.seed,
+            seed: host.seed ^ storage.set.topology().history(),
             storage,
             degradation,
             metrics,
@@ -172,12 +174,13 @@ impl Leader {
         self.cache.usage()
     }
 
-    /// Starts the background tasks: the repair scan (unless the `no-repair` failpoint is set) and the shard
+    /// Starts the background tasks: the repair scans (unless the `no-repair` failpoint is set) and the shard
     /// probes.
     pub fn start(self: &Arc<Leader>, host: &Host) {
         let tasks = &host.tasks;
         if !host.plants.has("no-repair") {
             tasks.critical("graph-repair", self.clone().repair(tasks.clone()));
+            tasks.critical("graph-inverses", self.clone().repair_inverses(tasks.clone()));
         }
         for shard in 0..self.storage.shards() {
             tasks.critical("graph-probe", self.clone().probe(shard, tasks.clone()));
@@ -478,6 +481,11 @@ impl Upstream {
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.0.storage.shards()
+    }
+
+    #[must_use]
+    pub fn topology(&self) -> Topology {
+        self.0.storage.set.topology()
     }
 
     #[must_use]

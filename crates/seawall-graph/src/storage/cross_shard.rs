@@ -202,7 +202,7 @@ impl Storage {
     }
 
     /// Runs steps 2 and 3, even past the caller's deadline: a started write is always finished.
-    async fn complete(&self, epochs: &[Epoch], intent: &Intent) -> Result<Changeset, ShardError> {
+    pub(super) async fn complete(&self, epochs: &[Epoch], intent: &Intent) -> Result<Changeset, ShardError> {
         let high = self.high_step(epochs, intent).await?;
         let low = self.low_step(epochs, intent).await?;
         write::build_changeset(&intent.planned, &[high, low]).map_err(ShardError::on(intent.shard))
@@ -245,7 +245,8 @@ impl Storage {
                 "an intent must be an association write".to_owned(),
             )));
         };
-        let is_local = |slot: EdgeKey| self.shard_of(slot.id1) == shard.index();
+        // By id, not by shard: the rollback of a split may have put both sides on one shard.
+        let is_local = |slot: EdgeKey| slot.id1 == id;
         let key = Idempotency { key: step_key(intent.uid, step), fingerprint: intent.fingerprint };
         let build = || {
             let draft = edge_ops.draft(guards.clone(), is_local);

@@ -2,7 +2,8 @@
 //!
 //! `tables` has the migrations, `plan` turns a write into statements (pure), `write` commits on one shard,
 //! `cross_shard` on two, `read` has the queries, `events` encodes the change stream, and `metadata` holds the
-//! lease, schema and cursors.
+//! lease, schema and cursors. `resharded` handles writes that began before a split or its rollback, and `inverses`
+//! associations of which one direction was lost.
 //!
 //! Every write carries the leader's epoch for [`OWNER_SCOPE`], so the store fences it once another leader has
 //! claimed. `hk` is the shard-key hash.
@@ -10,9 +11,11 @@
 mod cross_shard;
 mod error;
 mod events;
+mod inverses;
 mod metadata;
 mod plan;
 mod read;
+mod resharded;
 mod rows;
 mod tables;
 #[cfg(test)]
@@ -25,7 +28,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Clock, Wall};
+use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{
     Batch, Epoch, Event, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadError, ReadResponse, Rows,
     Shard, ShardSet, Sql, Value, WriteOutcome,
@@ -33,6 +36,7 @@ use seawall_store::{
 use tokio::sync::watch;
 
 pub use error::{ShardError, StorageError};
+pub(crate) use plan::EdgeKey;
 pub use seawall_cluster::election::Lease;
 pub use tables::{OWNER_SCOPE, SCHEMA, SET};
 
@@ -143,6 +147,8 @@ pub struct Storage {
     clock: Arc<dyn Clock>,
     /// Counter for generating the keys of cross-shard writes that have no idempotency key.
     key_counter: Arc<AtomicU64>,
+    /// The shards have not changed since.
+    opened_at: Mono,
     /// The failpoint `no-fencing`.
     pub(crate) skips_fencing: bool,
 }
@@ -155,7 +161,7 @@ pub fn shard_for_key(key: &Idempotency) -> LogicalShard {
 }
 
 impl IdPair {
-    fn new(a: Id, b: Id) -> IdPair {
+    pub(crate) fn new(a: Id, b: Id) -> IdPair {
         IdPair { low: a.min(b), high: a.max(b) }
     }
 }
@@ -200,7 +206,7 @@ impl PlannedWrite {
 impl Storage {
     #[must_use]
     pub fn new(set: ShardSet, clock: Arc<dyn Clock>) -> Storage {
-        Storage { set, clock, key_counter: Arc::default(), skips_fencing: false }
+        Storage { set, opened_at: clock.now(), clock, key_counter: Arc::default(), skips_fencing: false }
     }
 
     #[must_use]

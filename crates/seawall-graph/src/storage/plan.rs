@@ -53,10 +53,10 @@ pub(super) const EDGE_GUARD: Sql = Sql {
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct EdgeKey {
-    pub(super) id1: Id,
-    pub(super) atype: AssocType,
-    pub(super) id2: Id,
+pub(crate) struct EdgeKey {
+    pub(crate) id1: Id,
+    pub(crate) atype: AssocType,
+    pub(crate) id2: Id,
 }
 
 impl EdgeKey {

@@ -96,4 +96,14 @@ pub const SCHEMA: &[Migration] = &[
         DROP INDEX graph_assocs_time;
         CREATE INDEX graph_assocs_time ON graph_assocs (hk, id1, atype, time, micros, id2);",
     },
+    Migration {
+        version: 3,
+        sql: "
+        -- At most one row, on shard 0: the history of each shard when all associations last matched their inverses.
+        CREATE TABLE graph_verified (
+            hk BIGINT NOT NULL,
+            histories BYTEA NOT NULL,
+            PRIMARY KEY (hk)
+        );",
+    },
 ];

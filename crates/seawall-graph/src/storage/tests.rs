@@ -23,7 +23,10 @@ struct Fixture {
 
 impl Fixture {
     async fn new(shards: u32) -> Fixture {
-        let dir = tempfile::tempdir().unwrap();
+        Fixture::open(tempfile::tempdir().unwrap(), shards).await
+    }
+
+    async fn open(dir: TempDir, shards: u32) -> Fixture {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let options = Options {
             data: dir.path().to_owned(),
@@ -170,6 +173,51 @@ async fn repair_completes_every_kind_of_write_once() {
                 assert_eq!(fixture.head(id2, B).await.version, Version(2));
             }
         }
+    }
+}
+
+/// A rollback of a split leaves intents whose ids share a shard, in a new history.
+#[tokio::test]
+async fn intent_of_a_merged_pair_is_completed_once() {
+    const NEW_HISTORY: Sql =
+        Sql { name: "new history", text: "INSERT INTO sw_meta (name, value) VALUES ('history', '7')" };
+    for steps in 1..=2 {
+        let old = Fixture::new(1).await;
+        let (id1, id2) = (Id::new(LogicalShard(1), 1), Id::new(LogicalShard(2), 1));
+        let (planned, no_edge) = (add(id1, id2, 7), (Time::from_seconds(0), Data::default()));
+        let intent = old.storage.new_intent(IdPair::new(id1, id2), &planned, no_edge, key(1));
+        old.storage.record_intent(&old.epochs, &intent, old.deadline()).await.unwrap();
+        if steps > 1 {
+            old.storage.high_step(&old.epochs, &intent).await.unwrap();
+        }
+        let shard = old.set.get(0);
+        let build =
+            || batch(&old.epochs, shard, shard.hk_min(), None, vec![rows::one(&NEW_HISTORY, vec![])], vec![]);
+        // The store may notice the new history before it reports this commit.
+        drop(old.storage.commit(shard, old.deadline(), false, build).await);
+
+        let fixture = Fixture::open(old._dir, 1).await;
+        fixture.storage.complete_merged_intents(&fixture.epochs).await.unwrap();
+        assert_eq!((fixture.time(id1, A, id2, B).await, fixture.intents().await), (Some(7), 0));
+        let retry = fixture.write(&add(id1, id2, 8), key(1)).await;
+        assert_eq!((retry.result, retry.replayed), (AssocAdded(true), true));
+        let versions = (fixture.head(id1, A).await.version, fixture.head(id2, B).await.version);
+        assert_eq!(versions, (Version(1), Version(1)), "{steps} steps");
+    }
+}
+
+#[tokio::test]
+async fn later_direction_wins_if_neither_shard_is_known_to_be_intact() {
+    let fixture = Fixture::new(2).await;
+    let (x, y) = both_orders(&fixture)[0];
+    let edges = [EdgeKey { id1: x, atype: A, id2: y }, EdgeKey { id1: y, atype: B, id2: x }];
+    for (EdgeKey { id1, atype, id2 }, time, expected) in
+        [(edges[1], 5, 5), (edges[0], 6, 6), (edges[0], 4, 6)]
+    {
+        let (time, data) = (Time::from_seconds(time), Data::default());
+        fixture.write(&PlannedWrite::AssocAdd { id1, atype, id2, time, data, inverse: None }, None).await;
+        assert_eq!(fixture.storage.match_directions(&fixture.epochs, edges, None).await.unwrap().len(), 1);
+        assert_eq!(fixture.time(x, A, y, B).await, Some(expected));
     }
 }
 

@@ -43,6 +43,12 @@ impl Storage {
         key: Option<Idempotency>,
         deadline: Deadline,
     ) -> Result<Changeset, ShardError> {
+        if let Some(key) = key
+            && self.may_have_changed_form(planned)
+            && let Some(changeset) = Box::pin(self.replay_other_form(epochs, planned, key, deadline)).await?
+        {
+            return Ok(changeset);
+        }
         if let PlannedWrite::AssocChangeType { id1, from, id2, to, .. } = *planned {
             let edge = EdgeKey { id1, atype: from, id2 };
             if from == to {
@@ -117,16 +123,35 @@ impl Storage {
         if committed.rows.is_empty() {
             return Ok(unchanged(committed.replayed));
         }
-        // The edge's old value is gone, and not needed: a replay reports only versions.
-        let unknown = (Time::from_seconds(0), Data::default());
         if let Some(pair) = pair {
+            // The edge's old value is gone, and not needed: a replay reports only versions.
+            let unknown = (Time::from_seconds(0), Data::default());
             let intent = self.new_intent(pair, planned, unknown, Some(key));
             return self.replay(epochs, &intent).await;
         }
-        let Some(edge_ops) = EdgeOps::from_write(planned, &unknown) else { return Ok(unchanged(true)) };
-        // A placeholder for the guard, so that statement indices match the original batch.
-        let lists = edge_ops.draft(vec![any(&plan::EDGE_GUARD, Vec::new())], |_| true).lists;
-        build_changeset(planned, &[(shard.index(), lists, committed)]).map_err(ShardError::on(shard.index()))
+        self.replay_single_batch(planned, committed)
+    }
+
+    /// The result of an association write that an earlier attempt committed as one batch.
+    pub(super) fn replay_single_batch(
+        &self,
+        planned: &PlannedWrite,
+        committed: Committed,
+    ) -> Result<Changeset, ShardError> {
+        let shard = self.shard_of(planned.id());
+        // A placeholder for a type change's guard, so that statement indices match the original batch.
+        let has_guard = matches!(planned, PlannedWrite::AssocChangeType { .. });
+        let guards = has_guard.then(|| any(&plan::EDGE_GUARD, Vec::new())).into_iter().collect();
+        let edge_ops = EdgeOps::from_write(planned, &(Time::from_seconds(0), Data::default()));
+        let lists = edge_ops.map(|edge_ops| edge_ops.draft(guards, |_| true).lists).unwrap_or_default();
+        let mut changeset =
+            build_changeset(planned, &[(shard, lists, committed)]).map_err(ShardError::on(shard))?;
+        // The shard may have been split since. Both halves keep its positions.
+        changeset
+            .changes
+            .iter_mut()
+            .for_each(|record| record.shard = self.shard_of(record.change.key().id()));
+        Ok(changeset)
     }
 
     async fn write_edges(

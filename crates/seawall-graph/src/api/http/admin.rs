@@ -57,6 +57,8 @@ pub(super) struct ChangesParams {
     shard: Option<u32>,
     /// The `next` of an earlier response. Without it, only the current position is returned.
     after: Option<u64>,
+    /// The `topology` of that response. If the shards have changed or lost commits since, the response is 410.
+    topology: Option<String>,
     /// The maximum number of changes.
     #[param(minimum = 1, maximum = 1000, default = 1000)]
     limit: Option<usize>,
@@ -123,6 +125,13 @@ pub(super) async fn changes(State(api): State<Arc<Api>>, request: Request) -> Re
     let params: ChangesParams = parse_query(&mut parts, &api).await?;
     let upstream = api.service.upstream();
     let (shard, limit) = (params.shard.unwrap_or(0), params.limit.unwrap_or(CHANGE_BATCH_MAX));
+    let topology = upstream.topology();
+    let gone = |cause: &str| {
+        Problem::new(StatusCode::GONE, "changes_gone", format!("{cause}; start again without `after`"))
+    };
+    if params.topology.is_some_and(|id| id != topology.id()) {
+        return Err(gone("the shards have changed or lost commits, see /v1/shards"));
+    }
     if let Err(message) = check_shard(shard, upstream) {
         return Err(bad_query(message));
     }
@@ -131,8 +140,13 @@ pub(super) async fn changes(State(api): State<Arc<Api>>, request: Request) -> Re
     }
     let Some(after) = params.after else {
         let now = upstream.position(shard).await.map_err(problem)?;
-        return Ok(Json(Changes { changes: Vec::new(), next: now.0 }));
+        return Ok(Json(Changes { changes: Vec::new(), next: now.0, topology: topology.id() }));
     };
+    // For a client that sends no topology, this is the only sign of an earlier history.
+    if topology.histories()[shard as usize] != 0 && upstream.position(shard).await.map_err(problem)?.0 < after
+    {
+        return Err(gone("the shard has lost this position"));
+    }
     match upstream.peek_changes(shard, Position(after), limit).await.map_err(problem)? {
         ChangeBatch::Changes { changes, up_to } => {
             let schema = api.service.schema();
@@ -146,12 +160,9 @@ pub(super) async fn changes(State(api): State<Arc<Api>>, request: Request) -> Re
                 };
                 Some(Change { key, version: change.version().0 })
             });
-            Ok(Json(Changes { changes: changes.collect(), next: up_to.0 }))
+            Ok(Json(Changes { changes: changes.collect(), next: up_to.0, topology: topology.id() }))
         }
-        ChangeBatch::Missed { .. } => {
-            let message = "these changes are no longer retained; start again without `after`";
-            Err(Problem::new(StatusCode::GONE, "changes_gone", message))
-        }
+        ChangeBatch::Missed { .. } => Err(gone("these changes are no longer retained")),
     }
 }
 

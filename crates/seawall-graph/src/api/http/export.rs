@@ -2,7 +2,7 @@
 //!
 //! The objects of all shards come first, then the associations, with only one direction of each inverse pair.
 //! The export is paged and is not a snapshot: data that exists throughout is included, and concurrent changes
-//! may or may not be.
+//! may or may not be. Both parts are in hash order, so a cursor stays valid when shards are split or merged.
 //!
 //! A response ends with `{"next": …}` if it stopped at `limit` or at the size limit, and with `{"end": …}` if
 //! the export is complete. A response with neither was truncated.
@@ -27,6 +27,7 @@ use super::{Api, fields_to_json, parse_query, request_parts};
 use crate::api::ids::IdFormat;
 use crate::call::{AssocType, Edge, GraphError, Object};
 use crate::id::Id;
+use crate::leader::Upstream;
 use crate::schema::{AssocKind, Inverse, Schema};
 
 /// Rows read at a time: a few milliseconds of store time.
@@ -63,8 +64,7 @@ pub(super) async fn export(State(api): State<Arc<Api>>, request: Request) -> Res
     let cursor = match params.after {
         None => Cursor::START,
         Some(text) => {
-            let cursor =
-                text.parse::<Cursor>().ok().filter(|cursor| cursor.shard < api.service.upstream().shards());
+            let cursor = text.parse::<Cursor>().ok().and_then(|cursor| cursor.locate(api.service.upstream()));
             cursor.ok_or_else(|| bad_query("after: use the `next` value of an earlier response"))?
         }
     };
@@ -154,7 +154,7 @@ impl Export {
         }
         self.cursor = match last {
             Some(phase) => Some(Cursor { phase, ..cursor }),
-            None => cursor.next(upstream.shards()),
+            None => cursor.next(upstream.topology().next_by_hash(cursor.shard)),
         };
         if self.cursor.is_none() {
             write_line(out, &Line::End(self.totals));
@@ -228,13 +228,22 @@ enum Phase {
 impl Cursor {
     const START: Cursor = Cursor { shard: 0, phase: Phase::Objects(None) };
 
-    /// The start of the next shard. After the last shard's objects come the first shard's associations.
-    fn next(self, shards: u32) -> Option<Cursor> {
-        let shard = self.shard + 1;
+    /// The start of the `following` shard. After the last shard's objects come the first shard's associations.
+    fn next(self, following: Option<u32>) -> Option<Cursor> {
+        match (self.phase, following) {
+            (Phase::Objects(_), Some(shard)) => Some(Cursor { shard, phase: Phase::Objects(None) }),
+            (Phase::Objects(_), None) => Some(Cursor { shard: 0, phase: Phase::Assocs(None) }),
+            (Phase::Assocs(_), shard) => shard.map(|shard| Cursor { shard, phase: Phase::Assocs(None) }),
+        }
+    }
+
+    /// Moves a client's cursor to the shard that has its row now.
+    fn locate(self, upstream: &Upstream) -> Option<Cursor> {
         match self.phase {
-            Phase::Objects(_) if shard < shards => Some(Cursor { shard, phase: Phase::Objects(None) }),
-            Phase::Objects(_) => Some(Cursor { shard: 0, phase: Phase::Assocs(None) }),
-            Phase::Assocs(_) => (shard < shards).then_some(Cursor { shard, phase: Phase::Assocs(None) }),
+            Phase::Objects(Some(id)) | Phase::Assocs(Some((id, ..))) => {
+                Some(Cursor { shard: upstream.shard_of(id), ..self })
+            }
+            Phase::Objects(None) | Phase::Assocs(None) => (self.shard < upstream.shards()).then_some(self),
         }
     }
 }
@@ -294,9 +303,11 @@ mod tests {
         {
             assert_eq!(invalid.parse::<Cursor>(), Err(()), "{invalid:?}");
         }
-        let all: Vec<String> = std::iter::successors(Some(Cursor::START), |cursor| cursor.next(2))
-            .map(|cursor| cursor.to_string())
-            .collect();
+        let all: Vec<String> = std::iter::successors(Some(Cursor::START), |cursor| {
+            cursor.next((cursor.shard == 0).then_some(1))
+        })
+        .map(|cursor| cursor.to_string())
+        .collect();
         assert_eq!(all, ["o-0", "o-1", "a-0", "a-1"]);
     }
 

@@ -261,6 +261,9 @@ pub struct Changes {
     pub changes: Vec<Change>,
     /// Pass it as `after` to continue.
     pub next: u64,
+    /// Identifies the shards and their histories. Pass it as `topology` with `after`.
+    #[serde(default)]
+    pub topology: String,
 }
 
 /// A line of an import or export.

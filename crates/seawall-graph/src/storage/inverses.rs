@@ -1,0 +1,73 @@
+//! Reads and writes single directions of an association, to make the two match after one shard has lost commits.
+
+use seawall_store::{Epoch, Sql, Value};
+
+use super::plan::{self, EdgeKey, EdgeOps};
+use super::rows::one;
+use super::{IdPair, ShardError, Storage, StorageError, batch};
+use crate::call::{Data, Edge, Time};
+use crate::message::ChangeRecord;
+
+const VERIFIED_GET: Sql =
+    Sql { name: "the verified histories", text: "SELECT histories FROM graph_verified WHERE hk = $1" };
+const VERIFIED_PUT: Sql = Sql {
+    name: "save the verified histories",
+    text: "INSERT INTO graph_verified (hk, histories) VALUES ($1, $2)
+           ON CONFLICT (hk) DO UPDATE SET histories = $2",
+};
+
+impl Storage {
+    /// The history of each shard when all associations last matched their inverses; empty if all were 0.
+    pub(crate) async fn verified_histories(&self) -> Result<Vec<u64>, StorageError> {
+        let first = self.set.get(0);
+        let found = self.read(first, &VERIFIED_GET, vec![first.hk_min().into()]).await?;
+        let Some(row) = found.rows.first() else { return Ok(Vec::new()) };
+        Ok(row.blob(0)?.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect())
+    }
+
+    /// Records that all associations match their inverses in the current histories.
+    pub(crate) async fn save_verified_histories(&self, epochs: &[Epoch]) -> Result<(), StorageError> {
+        let first = self.set.get(0);
+        let bytes: Vec<u8> = self.set.iter().flat_map(|shard| shard.history().to_le_bytes()).collect();
+        let put = one(&VERIFIED_PUT, vec![first.hk_min().into(), Value::Blob(bytes)]);
+        let build = || batch(epochs, first, first.hk_min(), None, vec![put.clone()], Vec::new());
+        self.commit(first, self.internal_deadline(), false, build).await.0?;
+        Ok(())
+    }
+
+    /// Whether `edge` exists with the time and fields of `other`.
+    pub(crate) async fn has_edge(&self, edge: EdgeKey, other: &Edge) -> Result<bool, StorageError> {
+        Ok(self.edge(edge).await?.is_some_and(|(time, data)| time == other.time && data == other.data))
+    }
+
+    /// Makes two directions of an association equal, and returns the change, if any. The caller holds the pair's lock.
+    ///
+    /// `intact` is the shard, if any, that is known to have every write of the pair. Without one, a missing direction
+    /// may be a lost add or a completed delete. The association is then kept, with its later time.
+    pub(crate) async fn match_directions(
+        &self,
+        epochs: &[Epoch],
+        [a, b]: [EdgeKey; 2],
+        intact: Option<u32>,
+    ) -> Result<Vec<ChangeRecord>, ShardError> {
+        self.complete_pending(epochs, IdPair::new(a.id1, a.id2)).await?;
+        let read =
+            async |edge: EdgeKey| self.edge(edge).await.map_err(ShardError::on(self.shard_of(edge.id1)));
+        let (found_a, found_b) = (read(a).await?, read(b).await?);
+        if found_a == found_b {
+            return Ok(Vec::new());
+        }
+        let is_a_later = found_a.as_ref().map(|(time, _)| time) >= found_b.as_ref().map(|(time, _)| time);
+        let keeps_a = intact.map_or(is_a_later, |shard| shard == self.shard_of(a.id1));
+        let (wrong, right) = if keeps_a { (b, found_a) } else { (a, found_b) };
+        let (puts, deletes) =
+            if right.is_some() { (vec![wrong], Vec::new()) } else { (Vec::new(), vec![wrong]) };
+        let (time, data) = right.unwrap_or_else(|| (Time::from_seconds(0), Data::default()));
+        let draft = EdgeOps { puts, deletes, time, data }.draft(Vec::new(), |_| true);
+        let shard = self.shard_for(wrong.id1);
+        let build = || batch(epochs, shard, wrong.id1.hk(), None, draft.ops.clone(), draft.events.clone());
+        let committed = self.commit(shard, self.internal_deadline(), false, build).await.0;
+        let committed = committed.map_err(ShardError::on(shard.index()))?;
+        plan::changes(&draft.lists, shard.index(), &committed).map_err(ShardError::on(shard.index()))
+    }
+}
