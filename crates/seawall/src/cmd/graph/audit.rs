@@ -63,9 +63,9 @@ struct Report {
     /// Changes read from the stream.
     changes: u64,
     sampled: u64,
-    /// Gaps in the stream: changes that expired before they were read.
+    /// Gaps in the stream: changes expired before they were read, or the shards changed.
     missed: u64,
-    /// Version requests that failed.
+    /// Requests that failed.
     #[serde(rename = "unanswered")]
     failed_requests: u64,
     /// One entry per delay and tier.
@@ -121,6 +121,16 @@ pub(super) async fn run(graph: &ApiClient, args: AuditArgs) -> Result<ExitCode, 
     Ok(if is_stale { ExitCode::from(TARGET_MISSED) } else { ExitCode::SUCCESS })
 }
 
+/// The current end of each shard's change stream.
+async fn heads(graph: &ApiClient) -> Result<Vec<Changes>, Failure> {
+    let shards: serde_json::Value = graph.get("/v1/shards").await?;
+    let mut heads = Vec::new();
+    for shard in 0..shards["shards"].as_array().map_or(0, Vec::len) {
+        heads.push(graph.get(&format!("/v1/changes?shard={shard}")).await?);
+    }
+    Ok(heads)
+}
+
 struct Audit<'a> {
     graph: &'a ApiClient,
     clock: Arc<dyn Clock>,
@@ -129,7 +139,7 @@ struct Audit<'a> {
     duration: Duration,
     sample_size: u64,
     /// Change-stream cursor of each shard.
-    cursors: Vec<u64>,
+    cursors: Vec<Changes>,
     /// One FIFO queue per entry of `CHECK_DELAYS`. Keys in a queue wait equally long, so the front is due
     /// first.
     queues: [VecDeque<Sample>; 2],
@@ -138,13 +148,7 @@ struct Audit<'a> {
 
 impl<'a> Audit<'a> {
     async fn start(graph: &'a ApiClient, args: &AuditArgs, clock: Arc<dyn Clock>) -> Result<Self, Failure> {
-        let shards: serde_json::Value = graph.get("/v1/shards").await?;
-        let shards = shards["shards"].as_array().map_or(0, Vec::len);
-        let mut cursors = Vec::with_capacity(shards);
-        for shard in 0..shards {
-            let head: Changes = graph.get(&format!("/v1/changes?shard={shard}")).await?;
-            cursors.push(head.next);
-        }
+        let cursors = heads(graph).await?;
         let tier_results = CHECK_DELAYS.iter().flat_map(|after| {
             let after_seconds = after.as_secs();
             TIERS.map(|tier| TierResult { after_seconds, tier, checked: 0, absent: 0, inconsistent: 0 })
@@ -188,17 +192,23 @@ impl<'a> Audit<'a> {
         // Keep only the latest version of each key.
         let mut versions: BTreeMap<WireKey, u64> = BTreeMap::new();
         for _ in 0..PAGES_MAX {
-            let path = format!("/v1/changes?shard={shard}&after={}", self.cursors[shard]);
+            // A rollback of a split removes a shard.
+            let Some(Changes { next, topology, .. }) = self.cursors.get(shard) else { break };
+            let topology = if topology.is_empty() { String::new() } else { format!("&topology={topology}") };
+            let path = format!("/v1/changes?shard={shard}&after={next}{topology}");
             let response = self.graph.send(Method::GET, &path, None, None).await?;
-            if response.status() == StatusCode::GONE {
-                self.report.missed += 1;
-                let head: Changes = self.graph.get(&format!("/v1/changes?shard={shard}")).await?;
-                self.cursors[shard] = head.next;
+            if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                self.report.failed_requests += 1;
                 break;
             }
-            let Changes { changes, next } = decode(&response)?;
+            if response.status() == StatusCode::GONE {
+                self.report.missed += 1;
+                self.cursors = heads(self.graph).await?;
+                break;
+            }
+            let Changes { changes, next, .. } = decode(&response)?;
             let is_caught_up = changes.is_empty();
-            self.cursors[shard] = next;
+            self.cursors[shard].next = next;
             self.report.changes += changes.len() as u64;
             versions.extend(changes.into_iter().map(|Change { key, version }| (key, version)));
             if is_caught_up {
@@ -334,8 +344,11 @@ impl Report {
             out += &format!("at +{after_seconds} s: {inconsistent} of {checked} inconsistent: {nines}\n");
         }
         for (count, label) in [
-            (missed, "gaps in the change stream (changes expired before they were read)"),
-            (failed_requests, "version requests failed"),
+            (
+                missed,
+                "gaps in the change stream (changes expired before they were read, or the shards changed)",
+            ),
+            (failed_requests, "requests failed"),
         ] {
             if *count > 0 {
                 out += &format!("{count} {label}\n");
