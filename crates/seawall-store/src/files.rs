@@ -79,7 +79,8 @@ struct Inner {
     servers: Option<Servers>,
     databases: Arc<Databases>,
     metrics: Metrics,
-    sets: Mutex<HashMap<&'static str, OpenSet>>,
+    /// A lock for each, so that a slow open delays no other set.
+    sets: Mutex<HashMap<String, Arc<Mutex<Option<OpenSet>>>>>,
 }
 
 type OpenSet = ((Spread, Layout), Vec<OpenShard>);
@@ -140,8 +141,9 @@ impl Files {
     /// [`Files::open`] returns new ones. Never returns if the set is not open.
     pub async fn outdated(&self, set: &str) -> Outdated {
         let flag = {
-            let sets = self.inner.sets.lock().unwrap_or_else(PoisonError::into_inner);
-            sets.get(set).map(|(_, shards)| shards[0].running.core.outdated.clone())
+            let slot = self.inner.slot(set);
+            let open = slot.lock().unwrap_or_else(PoisonError::into_inner);
+            open.as_ref().map(|(_, shards)| shards[0].running.core.outdated.clone())
         };
         match flag {
             Some(flag) => flag.wait().await,
@@ -194,6 +196,10 @@ impl Files {
 }
 
 impl Inner {
+    fn slot(&self, set: &str) -> Arc<Mutex<Option<OpenSet>>> {
+        self.sets.lock().unwrap_or_else(PoisonError::into_inner).entry(set.to_owned()).or_default().clone()
+    }
+
     fn open(
         &self,
         set: &'static str,
@@ -202,16 +208,15 @@ impl Inner {
         schema: &'static [Migration],
     ) -> Result<ShardSet, OpenError> {
         // Held while opening: two systems must not both open a file for the first time.
-        let mut sets = self.sets.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_outdated =
-            sets.get(set).is_some_and(|(_, shards)| shards[0].running.core.outdated.get().is_some());
-        let _outdated =
-            CloseInBackground(is_outdated.then(|| sets.remove(set)).flatten().map(|(_, shards)| shards));
-        let ((found, layout), open_shards) = match sets.get(set) {
+        let slot = self.slot(set);
+        let mut open = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let outdated = open.take_if(|(_, shards)| shards[0].running.core.outdated.get().is_some());
+        let _outdated = CloseInBackground(outdated.map(|(_, shards)| shards));
+        let ((found, layout), open_shards) = match &*open {
             Some(open_shards) => open_shards,
             None => {
                 let (layout, open_shards) = self.open_all(set, spread, shards, schema)?;
-                sets.entry(set).or_insert(((spread, layout), open_shards))
+                open.insert(((spread, layout), open_shards))
             }
         };
         let place = || open_shards[0].running.core.location.clone();
@@ -235,7 +240,11 @@ impl Inner {
             let (running, placement) = (running.clone(), placement.clone());
             Ok(Shard { running, epoch, index, hk_min: placement.hk_min(index), placement })
         });
-        Ok(ShardSet { shards: handles.collect::<Result<_, OpenError>>()?, placement })
+        Ok(ShardSet {
+            shards: handles.collect::<Result<_, OpenError>>()?,
+            placement,
+            created: layout.created,
+        })
     }
 
     fn epoch(&self, location: &ShardLocation, epochs: &mut postgres::Epochs) -> Result<Epoch, OpenError> {
@@ -525,6 +534,7 @@ pub(crate) fn sync_dir(directory: &Path) -> io::Result<()> {
 pub struct ShardSet {
     shards: Arc<[Shard]>,
     placement: Arc<Placement>,
+    created: u32,
 }
 
 #[expect(clippy::len_without_is_empty, reason = "a set has at least one shard")]
@@ -533,6 +543,12 @@ impl ShardSet {
     #[must_use]
     pub fn len(&self) -> u32 {
         self.shards.len() as u32
+    }
+
+    /// The number of shards that the set was created with. Splits do not change it.
+    #[must_use]
+    pub fn initial_len(&self) -> u32 {
+        self.created
     }
 
     /// The shard-key hash of `key`, which is the first column of its rows.
