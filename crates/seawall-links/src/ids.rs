@@ -53,7 +53,8 @@ impl IdSource {
     pub fn new(storage: Arc<Storage>, config: &Config, clock: Arc<dyn Clock>) -> IdSource {
         let set = storage.shards();
         let is_timed = set.iter().any(|shard| shard.history() != 0);
-        let counters = if is_timed { config.shards.min(TIMED_COUNTERS_MAX) } else { config.shards };
+        // Not `config.shards`, which may be raised after a split.
+        let counters = set.initial_len().min(if is_timed { TIMED_COUNTERS_MAX } else { u32::MAX });
         let draws = if config.spread == Spread::Ranges { draws(set) } else { set.len() };
         IdSource {
             layout: Layout { shards: set.len(), counters, draws },
