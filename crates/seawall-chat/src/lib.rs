@@ -42,7 +42,8 @@ pub mod storage;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
+use seawall_cluster::relay::Relay;
 use seawall_cluster::{Deps, Discovery, Registration, peers};
 use seawall_net::host::{End, Endpoint, Fault, Running, Starting};
 use seawall_net::listeners::Purpose;
@@ -90,6 +91,7 @@ async fn start_system(mut config: Config, deps: Deps<Config>) -> Result<Running,
     let owner = service.owner.clone();
     let router = stack::router(&service, &config, addr, &host);
     let router = router.layer(from_fn_with_state(owner.clone(), owner::mark_stale));
+    let router = router.layer(from_fn(stack::mark_refused_message));
     let server = Server {
         exchange: Arc::new(UpgradeHandler::new(service.hub.clone(), &host)),
         general: peers::restrict(router, "/-/owner/", &host),
@@ -102,11 +104,11 @@ async fn start_system(mut config: Config, deps: Deps<Config>) -> Result<Running,
         ops: Some(Ops::new(NAME, states.clone(), &host).with_check(move || owner.condition())),
     };
     degradation.start(&admission, &service.owner, &service.search, &host);
-    let serving = host.clone();
+    let (relay, tasks) = (Relay::new(&service.storage.shards, &host), host.tasks.clone());
     host.tasks.critical("chat-http", async move {
-        let drained = server.serve(bound, &serving).await;
+        let drained = relay.serve(server, bound).await;
         service.owner.release().await;
-        serving.tasks.finish(End::Stopped(drained));
+        tasks.finish(End::Stopped(drained));
     });
 
     // Register last: clients must not be routed here before the socket accepts, and nothing above needs the

@@ -10,12 +10,14 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::Router;
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, Method};
+use axum::{Router, middleware};
+use http::{HeaderMap, Method, StatusCode};
 use seawall_net::access::{Denial, Level, Requirement};
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
 use seawall_net::host::Host;
+use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
 use seawall_net::ws;
 use seawall_policy::Mono;
@@ -50,6 +52,17 @@ fn requirement(path: &str) -> Requirement {
         _ if path.starts_with("/-/owner/") => Requirement::Internal,
         _ => Requirement::Unlisted,
     }
+}
+
+/// Tells the relay that a message was not created, so that it is sent again if the store is being reopened. Other
+/// routes are left to the client, because they may fail in a read that follows their write.
+pub(crate) async fn mark_refused_message(request: Request, next: middleware::Next) -> Response {
+    let is_message = request.method() == Method::POST && request.uri().path().ends_with("/messages");
+    let mut response = next.run(request).await;
+    if is_message && response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        response.extensions_mut().insert(Problem::unavailable("the message was not created"));
+    }
+    response
 }
 
 /// Upgrades WebSocket requests and hands them to the gateway.

@@ -57,6 +57,10 @@ impl election::Candidate for Candidate {
         self.storage.shards.get(0).is_local()
     }
 
+    async fn outdated(&self) {
+        self.storage.shards.until_outdated().await;
+    }
+
     async fn begin_term(&self) -> Option<Arc<OwnershipTerm>> {
         let epochs = self.storage.claim(SCOPE).await;
         let epochs =

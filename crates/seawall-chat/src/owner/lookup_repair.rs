@@ -26,10 +26,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) async fn repair_lookups(client: Client, data_dir: PathBuf) {
     let (tasks, marker) = (&client.0.host.tasks, data_dir.join(crate::NAME).join(MARKER));
     let (mut scan, mut restored) = (LookupScan::default(), 0);
-    let history = client.0.topology.history();
+    let history = client.0.shards.topology().history();
     let text = format!("{history:016x}\n");
     // A single shard loses a lookup row only together with its target, which is written later.
-    if history == 0 || client.0.topology.histories().len() == 1 {
+    if history == 0 || client.0.shards.len() == 1 {
         return;
     }
     let reading = marker.clone();

@@ -43,7 +43,7 @@ use seawall_net::client::Client as Http;
 use seawall_net::host::{Fault, Host};
 use seawall_policy::retry::{self, Backoff};
 use seawall_policy::{Mono, Outcome, Rng};
-use seawall_store::{Position, Topology};
+use seawall_store::{Position, ShardSet};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
@@ -145,7 +145,7 @@ struct Shared {
     leadership: Leadership,
     silence: Silence,
     /// The shards that this process's positions refer to.
-    topology: Topology,
+    shards: ShardSet,
 }
 
 /// Starts the lease task: it acquires the lease when free, runs actors while holding it, and otherwise tracks
@@ -164,7 +164,7 @@ pub async fn start(
     let ours = Lease { key: key.clone(), ..Lease::new(reachable(own_address).to_string())? };
     let (owner_state, state_rx) = watch::channel(OwnerState::NoOwner);
     let leadership = Leadership::new(host.clock.clone());
-    let topology = storage.topology();
+    let shards = storage.shards.clone();
     let candidate = Candidate {
         storage,
         host: host.clone(),
@@ -178,7 +178,7 @@ pub async fn start(
     host.tasks.critical("chat-lease", election.run());
     let silence = Silence::new(host.clock.clone());
     let http = Http::for_peers(host);
-    let shared = Shared { host: host.clone(), http, owner_state: state_rx, leadership, silence, topology };
+    let shared = Shared { host: host.clone(), http, owner_state: state_rx, leadership, silence, shards };
     Ok(Client(Arc::new(shared)))
 }
 
@@ -227,7 +227,9 @@ impl Client {
                 return Err(if is_outcome_unknown { ApiError::OutcomeUnknown } else { ApiError::Internal });
             }
             attempts += 1;
-            let Some(delay) = retry_delay(attempts, deadline.since(self.now()), &mut rng) else {
+            // On an outdated set this incarnation never learns of another owner.
+            let delay = retry_delay(attempts, deadline.since(self.now()), &mut rng);
+            let Some(delay) = delay.filter(|_| self.0.shards.outdated().is_none()) else {
                 return Err(if is_outcome_unknown { ApiError::OutcomeUnknown } else { ApiError::Overloaded });
             };
             if is_owner_changing {
@@ -307,7 +309,7 @@ impl Client {
                     EventFeed::new(term, gateway.clone(), sender.clone(), &mut from).run().await
                 }
                 OwnerState::Remote(lease) => {
-                    let subscriber = (gateway.as_str(), &self.0.topology);
+                    let subscriber = (gateway.as_str(), &self.0.shards.topology());
                     let listen =
                         remote::subscribe(&self.0.http, lease, subscriber, &mut from, &sender, silence);
                     tokio::select! {
@@ -316,7 +318,7 @@ impl Client {
                     }
                 }
             };
-            if result.is_err() {
+            if result.is_err() || self.0.shards.outdated().is_some() {
                 return;
             }
             tokio::select! {

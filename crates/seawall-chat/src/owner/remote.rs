@@ -272,7 +272,7 @@ async fn handle_subscribe(
     }
     let from = query.from.split(',').map(|p| p.parse().map(Position)).collect::<Result<Vec<_>, _>>();
     let Ok(mut from) = from else { return empty_response(StatusCode::BAD_REQUEST) };
-    let is_other_topology = query.topology.is_some_and(|topology| topology != client.0.topology.id());
+    let is_other_topology = query.topology.is_some_and(|topology| topology != term.storage.topology().id());
     if is_other_topology || from.len() != term.storage.shards() as usize {
         return empty_response(StatusCode::CONFLICT);
     }
