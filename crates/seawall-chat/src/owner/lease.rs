@@ -9,7 +9,7 @@ use seawall_net::host::Host;
 use seawall_store::Position;
 use tokio::sync::watch;
 
-use super::limits::Limits;
+use super::limits::{Limits, OUTDATED_TERM_WAIT};
 use super::term::{Metrics, OwnershipTerm, SCOPE};
 use crate::storage::{Storage, StorageError};
 
@@ -78,7 +78,15 @@ impl election::Candidate for Candidate {
     }
 
     fn end_term(&self, term: Arc<OwnershipTerm>, is_lost: bool) {
-        term.lose();
+        if self.storage.shards.outdated().is_some() {
+            // The term can start no further write. Its actors still report the outcomes of those in progress.
+            self.host.tasks.critical("chat-term-end", async move {
+                tokio::time::sleep(OUTDATED_TERM_WAIT).await;
+                term.lose();
+            });
+        } else {
+            term.lose();
+        }
         if is_lost {
             self.metrics.terms_lost.inc();
         }

@@ -51,6 +51,8 @@ pub const CONFLICTS_MAX: u32 = 10;
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a former owner may take to respond. One that handed over is still finishing its commands.
 pub const FORMER_OWNER_WAIT: Duration = Duration::from_millis(250);
+/// How long actors keep running after their shard set has become outdated.
+pub const OUTDATED_TERM_WAIT: Duration = Duration::from_secs(5);
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
