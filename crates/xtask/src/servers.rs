@@ -59,6 +59,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("pgbouncer", "pgbouncer", TEST, "the connection pooler that the store is tested through"),
     ("patroni", "patroni", TEST, "fails the database over, with the registry as its Consul"),
     ("consul/base.py", "python3-consul", TEST, "Patroni's Consul client"),
+    ("pgbackrest", "pgbackrest", TEST, "backs up and restores PostgreSQL"),
     ("strace", "strace", BENCH, "counts the store's fsync calls"),
     ("promtool", "prometheus", TEST, "validates the Prometheus alert rules"),
     ("etcd", "etcd-server", BENCH, "the baseline for the registry cluster"),

@@ -33,6 +33,7 @@ mod registry_leader_kill;
 mod registry_losses;
 mod registry_process_kill;
 pub mod report;
+mod restore;
 mod shard_split;
 #[cfg(test)]
 #[path = "../../tests/it/support.rs"]
@@ -121,9 +122,9 @@ pub enum Mechanism {
     Election,
     /// The registry has one node too few to tolerate the loss.
     Spare,
-    /// The operator does not run `registry recover` on the surviving node.
+    /// The operator does not run `registry recover` on the surviving node, or restores without `--until`.
     Recovery,
-    /// Only the registry's first backup exists.
+    /// Only the first backup exists.
     Backup,
     /// The feed never degrades automatically.
     Degradation,
@@ -319,6 +320,10 @@ pub fn list() -> &'static [Scenario] {
             feed_levels::SCENARIO,
             shard_split::SQLITE,
             shard_split::POSTGRES,
+            restore::after_loss::EMBEDDED,
+            restore::after_loss::POSTGRES,
+            restore::point_in_time::EMBEDDED,
+            restore::point_in_time::POSTGRES,
             balancer::rates::BASELINE,
             balancer::rates::SPIKE,
             balancer::soak::SCENARIO,

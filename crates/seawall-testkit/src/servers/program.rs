@@ -32,6 +32,8 @@ pub const REDIS: Program = Program { name: "redis-server", package: "redis-serve
 pub const REDIS_CLI: Program = Program { name: "redis-cli", package: "redis-tools" };
 /// The database.
 pub const POSTGRES: Program = Program { name: "postgres", package: "postgresql" };
+/// The backup tool that `seawall backup` runs for PostgreSQL.
+pub const PGBACKREST: Program = Program { name: "pgbackrest", package: "pgbackrest" };
 /// A key-value store replicated with Raft.
 pub const ETCD: Program = Program { name: "etcd", package: "etcd-server" };
 /// Creates a PostgreSQL data directory.

@@ -12,7 +12,7 @@ use crate::scenario::traffic::Api;
 const NONCE_LEN_MAX: usize = 25;
 
 /// What an item is.
-pub(super) enum Item {
+pub(in crate::scenario) enum Item {
     ChatMessage { channel: u64, token: String },
     FeedPost,
     GraphObject,
@@ -95,7 +95,7 @@ impl Api for Item {
 }
 
 /// A request with `body` unless that is null. The endpoint adds the host and the token.
-pub(super) fn request(method: Method, path: &str, body: &Json) -> Request<Full<Bytes>> {
+pub(in crate::scenario) fn request(method: Method, path: &str, body: &Json) -> Request<Full<Bytes>> {
     let bytes = if body.is_null() { Bytes::new() } else { body.to_string().into() };
     let request =
         Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
