@@ -1,0 +1,72 @@
+//! Why an operation on PostgreSQL's backups failed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use seawall_policy::Wall;
+
+/// Why an operation on PostgreSQL's backups failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("{0}")]
+    Config(String),
+    #[error("{program} is not installed; on Debian: apt-get install {package}")]
+    NotInstalled { program: String, package: String },
+    #[error("cannot {operation} {path}")]
+    Io {
+        operation: &'static str,
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    /// A program exited with an error.
+    #[error("{command} failed: {message}")]
+    Failed { command: String, message: String },
+    #[error("cannot understand the output of {command}: {reason}")]
+    Output { command: &'static str, reason: String },
+    #[error("{0} belongs to another user; run this as that user (usually postgres) or as root")]
+    WrongUser(PathBuf),
+    #[error("PostgreSQL is not running in {0} (backup.postgres.data_dir)")]
+    NotRunning(PathBuf),
+    #[error("this server is a standby; back up on the primary's host")]
+    Standby,
+    #[error("the server does not archive its WAL as [backup] says; run `seawall backup setup`")]
+    NotSetUp,
+    #[error("{0}")]
+    Setup(String),
+    #[error("cannot read the PostgreSQL backups: {0}")]
+    Repository(String),
+    #[error("there is no PostgreSQL backup yet; run `seawall backup setup`, then `seawall backup run`")]
+    NoBackup,
+    #[error("there is no PostgreSQL backup {0}; see `seawall backup list`")]
+    UnknownBackup(String),
+    #[error(
+        "{until} is before {earliest}, the earliest time that PostgreSQL can be restored to; `seawall backup \
+         list` shows older backups to restore with --snapshot"
+    )]
+    TooEarly { until: Wall, earliest: Wall },
+    #[error("WAL segment {0} is missing or damaged; only times before it can be restored, with --until")]
+    MissingWal(String),
+    #[error(
+        "recovery did not reach {until}: the archive has no later commit{}; choose an earlier time, or omit \
+         --until to restore everything",
+        last.as_ref().map_or(String::new(), |last| format!(" (the last is at {last})"))
+    )]
+    NotReached { until: Wall, last: Option<String> },
+    #[error("{0} is not empty; restore into an empty directory")]
+    NotEmpty(PathBuf),
+    #[error("{0} was written by a newer build; use a newer seawall")]
+    TooNew(String),
+    #[error("another verification is running in {0}")]
+    Busy(PathBuf),
+    /// The process is shutting down.
+    #[error("interrupted")]
+    Stopped,
+}
+
+impl Error {
+    pub(super) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+        move |source| Error::Io { operation, path: path.to_owned(), source }
+    }
+}

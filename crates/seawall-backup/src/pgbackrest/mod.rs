@@ -1,0 +1,235 @@
+//! Backs up and restores PostgreSQL by configuring and driving pgBackRest.
+//!
+//! The server archives its write-ahead log (WAL) by itself, once [`PgBackRest::setup`] has told it where. Seawall
+//! decides when to take which kind of backup and what expires (`retention`, `schedule`), finds gaps in the WAL (`wal`),
+//! and recovers a restored directory in a private server (`restore`, `verify`).
+//!
+//! Every method blocks, and runs its programs as the database's user (`process`).
+
+mod config;
+mod error;
+mod info;
+mod process;
+mod restore;
+mod retention;
+mod schedule;
+mod server;
+mod setup;
+mod shards;
+mod verify;
+mod wal;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use seawall_policy::{Clock, Wall};
+use serde::Deserialize;
+
+use self::config::Options;
+pub use self::config::{Postgres, validate};
+pub use self::error::Error;
+pub use self::info::{Backup, Info, Kind};
+use self::process::Runner;
+pub use self::restore::{Restored, Stage, Target};
+pub use self::schedule::Scheduler;
+use self::server::Server;
+pub use self::setup::Setup;
+use self::setup::State;
+pub use self::shards::Sets;
+pub use self::verify::Verification;
+use self::wal::Archive;
+use crate::catalog::Hold;
+use crate::config::Config;
+
+/// The backups of one PostgreSQL server and its standbys.
+#[derive(Clone)]
+pub struct PgBackRest {
+    config: Config,
+    options: Arc<Options>,
+    program: PathBuf,
+    runner: Runner,
+    clock: Arc<dyn Clock>,
+}
+
+impl PgBackRest {
+    /// Reads the secrets and finds the program. Setting `stop` interrupts any operation.
+    pub fn new(config: &Config, clock: Arc<dyn Clock>, stop: Arc<AtomicBool>) -> Result<PgBackRest, Error> {
+        Ok(PgBackRest {
+            options: Arc::new(Options::new(config, &|name| std::env::var(name).ok())?),
+            program: process::find("pgbackrest", "pgbackrest", &[])?,
+            runner: Runner::new(&[&config.postgres.data_dir, &config.postgres.work_dir], stop)?,
+            config: config.clone(),
+            clock,
+        })
+    }
+
+    /// Lists the backups.
+    pub fn info(&self) -> Result<Info, Error> {
+        Info::parse(&self.run("info", &["--output=json".to_owned()])?)
+    }
+
+    /// Takes a backup of the kind that is next in the calendar, or a full one.
+    pub fn backup(&self, is_full: bool) -> Result<Backup, Error> {
+        let server = self.server()?;
+        let state = State::read(&server)?;
+        if state.is_standby {
+            return Err(Error::Standby);
+        }
+        self.require_setup(&state)?;
+        let kind =
+            if is_full { Kind::Full } else { retention::next_kind(&self.info()?.backups, self.clock.wall()) };
+        self.run_on(
+            &server,
+            "backup",
+            &[format!("--type={}", kind.as_str()), "--compress-type=zst".to_owned()],
+        )?;
+        self.info()?.backups.pop().ok_or(Error::NoBackup)
+    }
+
+    /// Deletes the backups and the WAL that have expired, and returns those backups.
+    pub fn prune(&self, is_dry_run: bool) -> Result<Vec<Backup>, Error> {
+        let info = self.info()?;
+        let plan = retention::plan(&info, &self.config.keep, self.clock.wall());
+        if is_dry_run || info.backups.is_empty() {
+            return Ok(plan.expired.into_iter().cloned().collect());
+        }
+        self.runner.create_dir(&self.config.postgres.work_dir)?;
+        let mut deleted = Vec::new();
+        // Newest first, because pgBackRest deletes a backup together with all that build on it.
+        for backup in plan.expired.into_iter().rev() {
+            // A hold may have been placed since.
+            let current = self.info()?;
+            if retention::plan(&current, &self.config.keep, self.clock.wall()).expired.contains(&backup) {
+                self.run("expire", &[format!("--set={}", backup.label)])?;
+                deleted.insert(0, backup.clone());
+            }
+        }
+        if let Some(start) = plan.wal_start {
+            self.expire_wal_before(&start.label)?;
+        }
+        Ok(deleted)
+    }
+
+    /// Older backups keep the segments that make them consistent.
+    fn expire_wal_before(&self, label: &str) -> Result<(), Error> {
+        let info = self.info()?;
+        if !info.find(label)?.is_wal_start {
+            self.annotate(label, info::WAL_START, "true")?;
+        }
+        // pgBackRest counts back from the newest backup. One more covers a backup that ends in the meantime.
+        let count = info.backups.iter().skip_while(|backup| backup.label != label).count() + 1;
+        let args =
+            ["--repo1-retention-archive-type=incr".to_owned(), format!("--repo1-retention-archive={count}")];
+        self.run("expire", &args).map(drop)
+    }
+
+    /// Places a legal hold. An existing one is not replaced, since that could shorten it.
+    pub fn hold(&self, name: &str, hold: &Hold) -> Result<(), Error> {
+        let info = self.info()?;
+        let problem = match info.holds().find(|(other, _)| *other == name) {
+            _ if !crate::config::is_name(name) => {
+                "a hold's name has letters, digits, dots, dashes and underscores"
+            }
+            _ if hold.from.zip(hold.until).is_some_and(|(from, until)| from > until) => {
+                "the hold would end before it starts"
+            }
+            Some((_, existing)) if existing == hold => return Ok(()),
+            Some(_) => "a hold of that name exists with another period; choose another name",
+            None => {
+                let label = &info.backups.last().ok_or(Error::NoBackup)?.label;
+                return self.annotate(
+                    label,
+                    &format!("{}{name}", info::HOLD),
+                    &serde_json::json!(hold).to_string(),
+                );
+            }
+        };
+        Err(Error::Config(problem.to_owned()))
+    }
+
+    /// Removes a legal hold. Returns whether it existed.
+    pub fn release(&self, name: &str) -> Result<bool, Error> {
+        let Some(backup) = self.info()?.backups.into_iter().find(|b| b.holds.contains_key(name)) else {
+            return Ok(false);
+        };
+        self.annotate(&backup.label, &format!("{}{name}", info::HOLD), "").map(|()| true)
+    }
+
+    /// An empty value removes the annotation.
+    fn annotate(&self, label: &str, key: &str, value: &str) -> Result<(), Error> {
+        self.runner.create_dir(&self.config.postgres.work_dir)?;
+        self.run("annotate", &[format!("--set={label}"), format!("--annotation={key}={value}")]).map(drop)
+    }
+
+    fn server(&self) -> Result<Server, Error> {
+        if !self.config.postgres.is_enabled() {
+            return Err(Error::Config(
+                "set backup.postgres.data_dir to the server's data directory".to_owned(),
+            ));
+        }
+        Server::find(&self.runner, &self.config.postgres.data_dir)
+    }
+
+    /// Lists the WAL in the archive directory `id`.
+    fn archive(&self, info: &Info, id: &str) -> Result<Archive, Error> {
+        #[derive(Deserialize)]
+        struct Entry {
+            #[serde(default)]
+            time: i64,
+        }
+        let dir = format!("archive/{}/{id}", self.config.postgres.stanza);
+        let listing =
+            self.run("repo-ls", &["--recurse".to_owned(), "--output=json".to_owned(), dir.clone()])?;
+        let invalid = |error: serde_json::Error| Error::Output {
+            command: "pgbackrest repo-ls",
+            reason: error.to_string(),
+        };
+        let files: BTreeMap<String, Entry> = serde_json::from_str(&listing).map_err(invalid)?;
+        let mut archive = Archive::new(&info.backups.iter().filter(|b| b.archive == id).collect::<Vec<_>>());
+        for (path, entry) in files {
+            match path.strip_suffix(".history").and_then(|name| u32::from_str_radix(name, 16).ok()) {
+                Some(timeline) => {
+                    let history = self.run("repo-get", &[format!("{dir}/{path}")])?;
+                    archive.add_timeline(timeline, Wall(entry.time.saturating_mul(1000)), &history);
+                }
+                None => archive.add_file(&path),
+            }
+        }
+        Ok(archive)
+    }
+
+    /// Runs a command of pgBackRest that connects to the server.
+    fn run_on(&self, server: &Server, command: &str, args: &[String]) -> Result<String, Error> {
+        let connection = [
+            format!("--pg1-path={}", self.config.postgres.data_dir.display()),
+            format!("--pg1-port={}", server.port),
+            format!("--pg1-socket-path={}", server.socket_dir),
+        ];
+        self.run(command, &[&connection, args].concat())
+    }
+
+    fn run(&self, name: &str, args: &[String]) -> Result<String, Error> {
+        let mut command = self.runner.command(&self.program);
+        command.envs(self.environment()).arg("--no-config").arg(name).args(args);
+        // `info` only looks at the locks, and must work for a user that may not.
+        if name == "info" {
+            command.env("PGBACKREST_LOCK_PATH", "/nonexistent");
+        }
+        self.runner.output(&format!("pgbackrest {name}"), &mut command)
+    }
+
+    /// The options as environment variables, which other users cannot read, unlike a command line.
+    fn environment(&self) -> Vec<(String, String)> {
+        let postgres = &self.config.postgres;
+        let more = [
+            ("stanza", postgres.stanza.clone()),
+            ("lock-path", postgres.work_dir.join("lock").display().to_string()),
+            // The default of 15 s is spent on every damaged file. Requests to S3 have retries of their own.
+            ("job-retry-interval", "1".to_owned()),
+        ];
+        let name = |key: &str| format!("PGBACKREST_{}", key.to_uppercase().replace('-', "_"));
+        self.options.pairs.iter().chain(&more).map(|(key, value)| (name(key), value.clone())).collect()
+    }
+}

@@ -1,0 +1,144 @@
+//! Maps the retention tiers onto full, differential and incremental backups. No I/O and no clock.
+//!
+//! The first backup of a week or month is full, so the tiers that last for years depend on nothing else. The first of
+//! a day is differential, and needs only its full one. The others are incremental.
+
+use std::collections::BTreeSet;
+
+use seawall_policy::Wall;
+
+use super::{Backup, Info, Kind};
+use crate::catalog::Hold;
+use crate::config::Keep;
+use crate::retention::kept_by_tiers;
+use crate::time::{before, utc_date};
+
+pub(super) fn next_kind(backups: &[Backup], now: Wall) -> Kind {
+    let today = utc_date(now);
+    let week =
+        |date: jiff::civil::Date| (date.iso_week_date().year(), date.iso_week_date().week(), date.month());
+    let last =
+        |is_base: fn(Kind) -> bool| backups.iter().rfind(|b| is_base(b.kind)).map(|b| utc_date(b.started));
+    if last(|kind| kind == Kind::Full).map(week) != Some(week(today)) {
+        Kind::Full
+    } else if last(|kind| kind != Kind::Incr) != Some(today) {
+        Kind::Diff
+    } else {
+        Kind::Incr
+    }
+}
+
+pub(super) struct Plan<'a> {
+    /// Oldest first.
+    pub(super) expired: Vec<&'a Backup>,
+    /// The backup from which on all WAL stays, if that of earlier ones may expire.
+    pub(super) wal_start: Option<&'a Backup>,
+}
+
+/// Ages count from the newest backup, so nothing more expires once new ones stop arriving.
+pub(super) fn plan<'a>(info: &'a Info, keep: &Keep, now: Wall) -> Plan<'a> {
+    let Some(newest) = info.backups.last() else { return Plan { expired: Vec::new(), wal_start: None } };
+    let now = now.min(newest.time);
+    let holds: Vec<&Hold> = info.holds().map(|(_, hold)| hold).collect();
+    // Each period in which any moment must be restorable needs the last backup before it.
+    let starts =
+        holds.iter().map(|hold| hold.from.unwrap_or(Wall(i64::MIN))).chain([before(now, keep.archive)]);
+    let continuous = info.continuous();
+    let bases: Vec<&Backup> =
+        starts.map(|from| continuous.iter().rfind(|b| b.time <= from).unwrap_or(&continuous[0])).collect();
+
+    let times: Vec<Wall> = info.backups.iter().map(|backup| backup.started).collect();
+    let by_tiers = info.backups.iter().zip(kept_by_tiers(&times, keep, &holds, now));
+    let wanted =
+        by_tiers.filter(|(backup, is_kept)| *is_kept || !backup.holds.is_empty()).map(|(backup, _)| backup);
+    let verified =
+        info.backups.iter().filter(|backup| backup.verified.is_some()).max_by_key(|backup| backup.verified);
+    let wanted = wanted.chain(bases.iter().copied()).chain(verified).chain([newest]);
+    let mut kept: BTreeSet<&str> = wanted.map(|backup| backup.label.as_str()).collect();
+    for backup in info.backups.iter().rev() {
+        if kept.contains(backup.label.as_str()) {
+            kept.extend(backup.prior.as_deref());
+        }
+    }
+    // pgBackRest keeps one unbroken range of WAL, so a hold keeps all of it since its start.
+    let wal_start = bases.into_iter().min_by_key(|backup| backup.time);
+    Plan {
+        expired: info.backups.iter().filter(|backup| !kept.contains(backup.label.as_str())).collect(),
+        wal_start: wal_start.filter(|backup| backup.label != info.backups[0].label),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::wal::tests::backup;
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+    const DAY: i64 = 24 * HOUR;
+    /// Monday, 5 January 2026.
+    const START: i64 = 1_767_571_200_000;
+
+    /// Backs up every six hours and prunes each time, with `hold` placed on the first backup.
+    fn simulate(days: i64, hold: Option<Hold>) -> Info {
+        let mut info = Info::default();
+        for now in (0..days * 4).map(|step| Wall(START + step * 6 * HOUR)) {
+            let kind = next_kind(&info.backups, now);
+            let prior = info
+                .backups
+                .iter()
+                .rfind(|b| kind == Kind::Incr || kind == Kind::Diff && b.kind == Kind::Full);
+            let prior = prior.map(|backup| backup.label.clone());
+            let holds =
+                hold.iter().filter(|_| now.0 == START).map(|hold| ("a".to_owned(), hold.clone())).collect();
+            info.backups.push(Backup {
+                label: now.to_string(),
+                kind,
+                started: now,
+                time: now,
+                prior,
+                holds,
+                ..backup(1, 1)
+            });
+            let plan = plan(&info, &Keep::default(), now);
+            let (expired, start): (Vec<Backup>, _) =
+                (plan.expired.into_iter().cloned().collect(), plan.wal_start.cloned());
+            info.backups.retain(|backup| !expired.contains(backup));
+            info.backups
+                .iter_mut()
+                .for_each(|backup| backup.is_wal_start |= Some(&*backup) == start.as_ref());
+
+            assert!(info.continuous()[0].time.0 <= START.max(now.0 - 7 * DAY), "{now}");
+            assert!(
+                info.backups.iter().flat_map(|backup| &backup.prior).all(|prior| info.find(prior).is_ok()),
+                "{now}"
+            );
+        }
+        info
+    }
+
+    #[test]
+    fn tiers_and_the_last_week_stay_restorable() {
+        let info = simulate(400, None);
+        let kind = |day: i64| info.find(&Wall(START + day * DAY).to_string()).ok().map(|backup| backup.kind);
+        // 1 February is monthly, and days 7 and 42 are Mondays more and less than a year ago.
+        assert_eq!(
+            [27, 7, 42, 43, 380].map(kind),
+            [Some(Kind::Full), None, Some(Kind::Full), None, Some(Kind::Diff)]
+        );
+        assert!(info.continuous()[0].time.0 > START + 391 * DAY);
+        assert!(info.backups.len() < 100, "{}", info.backups.len());
+    }
+
+    #[test]
+    fn hold_keeps_its_backups_and_wal() {
+        let (from, until) = (Wall(START + 3 * DAY + 7 * HOUR), Wall(START + 4 * DAY));
+        let info = simulate(60, Some(Hold { from: Some(from), until: Some(until) }));
+        let hours: Vec<i64> = info.continuous().iter().take(5).map(|b| (b.time.0 - START) / HOUR).collect();
+        assert_eq!(hours, [78, 84, 90, 96, 168]);
+    }
+
+    #[test]
+    fn nothing_expires_when_backups_stop() {
+        assert!(plan(&simulate(20, None), &Keep::default(), Wall(START + 9000 * DAY)).expired.is_empty());
+    }
+}

@@ -1,0 +1,201 @@
+//! Takes, verifies and prunes backups on a schedule, while this host's server is the primary.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use seawall_net::host::chain;
+use seawall_net::telemetry::Counter;
+use seawall_policy::{Clock, Mono, Wall};
+use serde::Deserialize;
+
+use super::setup::State;
+use super::{Error, PgBackRest, Sets, Target};
+use crate::time::before;
+use crate::verify::Extent;
+use crate::{Config, Metrics};
+
+/// The label of the metrics.
+const SOURCE: &str = "postgres";
+/// The longest time between two looks at the server and the repository, and before a failed backup is repeated.
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The longest time before a failed verification, which is expensive, is repeated.
+const VERIFY_RETRY_MAX: Duration = Duration::from_secs(3600);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The handle of the scheduling threads. Dropping it interrupts their programs and waits for them.
+pub struct Scheduler {
+    stop: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+#[derive(Clone)]
+struct Context {
+    config: Config,
+    sets: Sets,
+    metrics: Metrics,
+    clock: Arc<dyn Clock>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Scheduler {
+    /// Starts the threads. Their failures are logged, counted and retried, because the server may start later.
+    pub fn start(
+        config: &Config,
+        sets: Sets,
+        metrics: Metrics,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Scheduler, Error> {
+        super::validate(config).map_err(Error::Config)?;
+        let mut scheduler = Scheduler { stop: Arc::default(), threads: Vec::new() };
+        let context = Context { config: config.clone(), sets, metrics, clock, stop: scheduler.stop.clone() };
+        // Two, so that the metrics stay current during a long backup.
+        for body in [Context::monitor, Context::work] {
+            let context = context.clone();
+            let thread =
+                thread::Builder::new().name("backup-postgres".to_owned()).spawn(move || body(&context));
+            scheduler
+                .threads
+                .push(thread.map_err(|error| Error::Setup(format!("cannot start a thread: {error}")))?);
+        }
+        Ok(scheduler)
+    }
+}
+
+impl Drop for Scheduler {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+impl Context {
+    /// Reads the secrets again, so that a corrected file needs no restart.
+    fn open(&self) -> Result<PgBackRest, Error> {
+        PgBackRest::new(&self.config, self.clock.clone(), self.stop.clone())
+    }
+
+    /// Waits for the next round. False if there is none.
+    fn sleep(&self) -> bool {
+        let end = self.clock.now() + INTERVAL_MAX.min(self.config.snapshot_every);
+        while self.clock.now() < end && !self.stop.load(Ordering::Relaxed) {
+            thread::sleep(STOP_POLL_INTERVAL);
+        }
+        !self.stop.load(Ordering::Relaxed)
+    }
+
+    fn monitor(&self) {
+        loop {
+            if let Err(error) = self.update_metrics() {
+                report(
+                    &error,
+                    &self.metrics.of(SOURCE).archive_failures,
+                    "PostgreSQL is not being backed up",
+                );
+            }
+            if !self.sleep() {
+                return;
+            }
+        }
+    }
+
+    fn update_metrics(&self) -> Result<(), Error> {
+        #[derive(Deserialize)]
+        struct Backlog {
+            since_ms: i64,
+            bytes: i64,
+        }
+        let backups = self.open()?;
+        let server = backups.server()?;
+        let state = State::read(&server)?;
+        if state.is_standby {
+            self.metrics.remove(SOURCE);
+            return Ok(());
+        }
+        let (metrics, info) = (self.metrics.of(SOURCE), backups.info()?);
+        info.backups.last().inspect(|backup| metrics.snapshot.set(backup.time));
+        info.verified().inspect(|time| metrics.verified.set(*time));
+        backups.require_setup(&state)?;
+        let sql =
+            "SELECT (extract(epoch FROM coalesce(min(modification), now())) * 1000)::bigint AS since_ms,
+            count(*) * pg_size_bytes(current_setting('wal_segment_size')) AS bytes
+            FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'";
+        for Backlog { since_ms, bytes } in server.query("postgres", sql)? {
+            metrics.spooled_bytes.set(bytes);
+            // A segment is closed at most `archive_timeout` after its first commit.
+            if !info.backups.is_empty() {
+                metrics.archived.set(before(Wall(since_ms), self.config.postgres.archive_timeout));
+            }
+        }
+        Ok(())
+    }
+
+    /// The first round waits too, so that the systems have created their tables.
+    fn work(&self) {
+        let mut verify_after = Mono(0);
+        while self.sleep() {
+            // `monitor` reports why there is no primary to back up.
+            let is_primary = |backups: &PgBackRest| {
+                backups.server().and_then(|s| State::read(&s)).is_ok_and(|s| !s.is_standby)
+            };
+            if let Some(backups) = self.open().ok().filter(is_primary) {
+                self.round(&backups, &mut verify_after);
+            }
+        }
+    }
+
+    fn round(&self, backups: &PgBackRest, verify_after: &mut Mono) {
+        let metrics = self.metrics.of(SOURCE);
+        match self.back_up_if_due(backups) {
+            Err(error) => report(&error, &metrics.snapshot_failures, "cannot back up PostgreSQL"),
+            // Ages count from the newest backup, so only a new one makes others expire.
+            Ok(true) if self.config.prune => match backups.prune(false) {
+                Ok(deleted) if deleted.is_empty() => {}
+                Ok(deleted) => tracing::info!(backups = deleted.len(), "PostgreSQL backups pruned"),
+                Err(error) => report(&error, &metrics.prune_failures, "cannot prune PostgreSQL's backups"),
+            },
+            Ok(_) => {}
+        }
+        let every = self.config.verify_every;
+        let is_due = |info: super::Info| {
+            !info.backups.is_empty()
+                && info.verified().is_none_or(|time| time <= before(self.clock.wall(), every))
+        };
+        if every.is_zero() || self.clock.now() < *verify_after || !backups.info().is_ok_and(is_due) {
+            return;
+        }
+        let verified = backups.verify(&Target::Latest, Extent::Target, self.sets, &|_| ()).and_then(
+            |result| match result.problems.is_empty() {
+                true => Ok(result.rows),
+                false => Err(Error::Repository(result.problems.join("; "))),
+            },
+        );
+        match verified {
+            Ok(rows) => tracing::info!(rows, "PostgreSQL backup verified"),
+            Err(error) => report(&error, &metrics.verify_failures, "PostgreSQL backup verification failed"),
+        }
+        *verify_after = self.clock.now() + every.min(VERIFY_RETRY_MAX);
+    }
+
+    fn back_up_if_due(&self, backups: &PgBackRest) -> Result<bool, Error> {
+        let (info, now) = (backups.info()?, self.clock.wall());
+        // A failover may have lost WAL that the old primary had not archived, and only a new backup gets past that.
+        let is_current = |last: &super::Backup| {
+            last.started > before(now, self.config.snapshot_every) && last.wal.1.timeline >= info.timeline
+        };
+        if info.backups.last().is_some_and(is_current) {
+            return Ok(false);
+        }
+        let backup = backups.backup(false)?;
+        tracing::info!(label = backup.label, stored_bytes = backup.stored_bytes, "PostgreSQL backed up");
+        Ok(true)
+    }
+}
+
+fn report(error: &Error, failures: &Counter, effect: &str) {
+    if !matches!(error, Error::Stopped) {
+        failures.inc();
+        tracing::error!(error = chain(error), "{effect}");
+    }
+}
