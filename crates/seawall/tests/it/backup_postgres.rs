@@ -1,0 +1,376 @@
+//! `seawall backup` and `seawall restore` on PostgreSQL, with pgBackRest.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use seawall_drill::rig::LocalPostgres;
+use seawall_testkit::servers::program::PGBACKREST;
+use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
+use serde_json::{Value, json};
+
+use crate::harness::{
+    Site, UpProcess, assert_contains, assert_exit, binary, create_link, eventually, http_get, json_of,
+    stdout_of,
+};
+
+const PASSPHRASE: &str = "correct horse battery";
+
+/// A server, and a configuration that backs it up to an encrypted directory.
+struct Fixture {
+    postgres: LocalPostgres,
+    site: Site,
+    /// `KEY=VALUE` for `--set`.
+    settings: Vec<String>,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        PGBACKREST.find().unwrap();
+        let postgres = LocalPostgres::create().unwrap();
+        let dir = postgres.dir().display();
+        fs::write(postgres.dir().join("passphrase"), PASSPHRASE).unwrap();
+        let settings = vec![
+            format!("store.url={}", json!([postgres.url()])),
+            format!("backup.url={dir}/backups"),
+            format!("backup.postgres.data_dir={dir}/data"),
+            // The tests decide when a segment ends.
+            "backup.postgres.archive_timeout=1h".to_owned(),
+            format!("backup.postgres.work_dir={dir}/work"),
+            format!("backup.postgres.passphrase_file={dir}/passphrase"),
+        ];
+        Fixture { postgres, site: Site::temporary(), settings }
+    }
+
+    fn args<'a>(&'a self, first: &[&'a str]) -> Vec<&'a str> {
+        first.iter().copied().chain(self.settings.iter().flat_map(|setting| ["--set", setting])).collect()
+    }
+
+    fn run(&self, args: &[&str]) -> Output {
+        self.site.run(&self.args(args))
+    }
+
+    /// Runs `seawall backup ARGS` on PostgreSQL alone.
+    fn backup(&self, args: &[&str]) -> Output {
+        self.run(&[&["backup"], args, &["--only", "postgres", "--json"]].concat())
+    }
+
+    #[track_caller]
+    fn json(&self, args: &[&str]) -> Value {
+        json_of(&self.backup(args))["postgres"].take()
+    }
+
+    fn restart(&mut self) {
+        self.postgres.stop().unwrap();
+        self.postgres.start().unwrap();
+    }
+
+    fn set_up(&mut self) {
+        let first = self.run(&["backup", "setup"]);
+        assert_exit(&first, 1, &[]);
+        assert!(String::from_utf8_lossy(&first.stdout).contains("Restart PostgreSQL"), "{first:?}");
+        self.restart();
+        stdout_of(&self.run(&["backup", "setup"]));
+    }
+
+    fn up(&self) -> UpProcess {
+        self.site.start(&self.args(&["registry", "links"]))
+    }
+
+    fn sql(&self, sql: &str) -> String {
+        self.postgres.psql(sql).unwrap()
+    }
+
+    /// Creates a link. Its alias is its name.
+    fn shorten(&self, alias: &str) {
+        let link = json!({"url": "https://example.com/", "alias": alias});
+        eventually("the link is created", || {
+            matches!(create_link(self.site.links, "localhost", &link).status, 201 | 409)
+        });
+    }
+
+    fn existing<'a>(&self, aliases: &[&'a str]) -> Vec<&'a str> {
+        let exists = |alias: &&str| {
+            let mut status = 0;
+            eventually("links responds", || {
+                status = http_get(self.site.links, &format!("/{alias}")).status;
+                matches!(status, 302 | 404)
+            });
+            status == 302
+        };
+        aliases.iter().copied().filter(exists).collect()
+    }
+
+    /// A time after every commit and backup so far, and before the next.
+    fn mark(&self) -> String {
+        let time = self.sql("SELECT ceil(extract(epoch FROM now()))");
+        self.sql(&format!("SELECT pg_sleep({time} + 0.01 - extract(epoch FROM now()))"));
+        format!("@{time}")
+    }
+
+    /// Ends the current WAL segment, waits until it is archived, and returns its name.
+    fn archive(&self) -> String {
+        self.sql("CREATE TEMPORARY TABLE commit_something ()");
+        let name = self.sql("SELECT pg_walfile_name(pg_switch_wal())");
+        let sql = format!("SELECT last_archived_wal >= '{name}' FROM pg_stat_archiver");
+        eventually("the segment is archived", || self.sql(&sql) == "t");
+        name
+    }
+
+    fn restore(&self, dir: &Path, args: &[&str]) -> Output {
+        self.run(&[&["restore", "--pgdata", dir.to_str().unwrap()], args].concat())
+    }
+
+    /// Replaces the server with a restored one.
+    fn replace(&mut self, args: &[&str]) {
+        self.postgres.stop().unwrap();
+        self.postgres.destroy().unwrap();
+        stdout_of(&self.restore(&self.postgres.data(), args));
+        assert!(!self.postgres.data().join("postmaster.pid").exists());
+        self.postgres.start().unwrap();
+        assert_eq!(self.sql("SELECT pg_is_in_recovery()"), "f");
+    }
+
+    /// The repository's file whose path contains `part`.
+    fn stored(&self, part: &str) -> Option<PathBuf> {
+        let found = Command::new("find")
+            .arg(self.postgres.dir().join("backups"))
+            .args(["-type", "f"])
+            .output()
+            .unwrap();
+        stdout_of(&found).lines().find(|path| path.contains(part)).map(PathBuf::from)
+    }
+}
+
+#[test]
+fn restores_reach_their_time_across_timelines_and_are_accepted() {
+    const ALL: [&str; 4] = ["first", "second", "abandoned", "after-restore"];
+    let mut fixture = Fixture::new();
+    fixture.set_up();
+    let up = fixture.up();
+    fixture.shorten("first");
+    assert_eq!(fixture.json(&["run"])["type"], "full");
+    fixture.shorten("second");
+    let before_mistake = fixture.mark();
+    fixture.shorten("abandoned");
+    // This backup ends up on a branch that the restore leaves.
+    fixture.json(&["run"]);
+    // The shard map learns an epoch that no backup has.
+    drop(up);
+    fixture.sql("UPDATE links_0.sw_shard SET epoch = epoch + 5");
+    let up = fixture.up();
+    eventually("the shard map has the epoch", || {
+        http_get(fixture.site.registry, "/v1/kv/seawall/shards/links?raw").text().contains("\"epoch\":6")
+    });
+    drop(up);
+
+    let history = |fixture: &Fixture| fixture.sql("SELECT value FROM links_0.sw_meta WHERE name = 'history'");
+    let mut histories = vec![history(&fixture)];
+    fixture.replace(&["--until", &before_mistake]);
+    histories.push(history(&fixture));
+    let up = fixture.up();
+    assert_eq!(fixture.existing(&ALL), ["first", "second"]);
+    fixture.shorten("after-restore");
+    drop(up);
+
+    fixture.replace(&[]);
+    assert!(!histories.contains(&history(&fixture)) && histories[0] != histories[1]);
+    let _up = fixture.up();
+    assert_eq!(fixture.existing(&ALL), ["first", "second", "after-restore"]);
+
+    let other = fixture.postgres.dir().join("other");
+    assert_exit(&fixture.restore(&fixture.postgres.data(), &[]), 1, &["not empty"]);
+    assert_exit(&fixture.restore(&other, &["--until", "2020-01-01T00:00:00Z"]), 1, &["the earliest time"]);
+    assert_exit(&fixture.restore(&other, &["--snapshot", "nonsense"]), 1, &["no PostgreSQL backup nonsense"]);
+}
+
+#[test]
+fn damage_is_reported_by_verify_and_refused_by_restore() {
+    let mut fixture = Fixture::new();
+    fixture.set_up();
+    drop(fixture.up());
+    let label = fixture.json(&["run"])["id"].as_str().unwrap().to_owned();
+    let (middle, last) = (fixture.archive(), fixture.archive());
+    let target = fixture.postgres.dir().join("restored");
+    let refused = |args: &[&str], error: &str| {
+        assert_exit(&fixture.restore(&target, args), 1, &[error]);
+        assert_eq!(fs::read_dir(&target).map_or(0, Iterator::count), 0, "{error}");
+    };
+    let reported = |problem: &str| {
+        let output = fixture.backup(&["verify"]);
+        assert_exit(&output, 1, &[]);
+        assert_contains(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), &[problem]);
+    };
+
+    for (part, problem, error) in [
+        (
+            format!("{label}/bundle/1"),
+            format!("damaged files in backup: {label}"),
+            "pgbackrest restore failed",
+        ),
+        (format!("{last}-"), "damaged files in archiveId".to_owned(), &last),
+    ] {
+        let file = fixture.stored(&part).unwrap();
+        let intact = fs::read(&file).unwrap();
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 1;
+        fs::write(&file, flipped).unwrap();
+        reported(&problem);
+        refused(&[], error);
+        fs::write(&file, intact).unwrap();
+    }
+
+    let (file, aside) =
+        (fixture.stored(&format!("{middle}-")).unwrap(), fixture.postgres.dir().join("aside"));
+    fs::rename(&file, &aside).unwrap();
+    reported(&format!("WAL segment {middle} is missing"));
+    refused(&[], &middle);
+    fs::rename(&aside, &file).unwrap();
+
+    let passphrase = fixture.postgres.dir().join("passphrase");
+    fs::write(&passphrase, "another").unwrap();
+    reported("passphrase_file is wrong");
+    refused(&[], "passphrase_file is wrong");
+    assert_exit(&fixture.run(&["backup", "setup"]), 1, &["passphrase_file is wrong"]);
+    fs::write(&passphrase, PASSPHRASE).unwrap();
+    assert_eq!(fixture.json(&["list"])["verified"], Value::Null);
+
+    refused(&["--until", &fixture.mark()], "no later commit");
+    fixture.sql("UPDATE links_0.sw_meta SET value = '9999' WHERE name = 'schema'");
+    fixture.archive();
+    refused(&[], "newer build");
+    // The backup alone predates that, and is intact again.
+    assert!(fixture.json(&["verify", "--snapshot", &label])["rows"].as_u64() > Some(0));
+}
+
+#[test]
+fn up_backs_up_to_s3_and_verifies_on_the_primary_only() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let Some(s3) = runtime.block_on(SeaweedFs::start()) else { return };
+    let mut fixture = Fixture::new();
+    let ca_file = fixture.postgres.dir().join("ca.pem");
+    fs::copy(s3.ca_file(), &ca_file).unwrap();
+    fs::set_permissions(&ca_file, fs::Permissions::from_mode(0o644)).unwrap();
+    fixture.settings.extend([
+        format!("backup.url=s3://{BUCKET}/site"),
+        format!("backup.s3.endpoint={}", s3.tls_endpoint()),
+        format!("backup.s3.ca_file={}", ca_file.display()),
+        format!("backup.s3.credentials_file={}", s3.credentials_file().display()),
+    ]);
+    fixture.set_up();
+    // Creates the shards, so that the first verification finds them.
+    drop(fixture.up());
+    fixture.settings.push("backup.snapshot_every=2s".to_owned());
+    let up = fixture.up();
+    let links = fixture.site.links;
+    let metric = |name: &str| {
+        let series = format!("seawall_backup_{name}_timestamp_seconds{{source=\"postgres\"}} ");
+        http_get(links, "/metrics")
+            .text()
+            .lines()
+            .find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
+    };
+    for name in ["snapshot", "archived", "verified"] {
+        eventually(name, || metric(name) > Some(0));
+    }
+    assert!(s3.head("site/postgres/backup/seawall/backup.info").is_some());
+    assert!(!up.log().contains(PASSPHRASE));
+
+    fs::write(fixture.postgres.data().join("standby.signal"), "").unwrap();
+    fixture.restart();
+    eventually("a standby's host has no series", || metric("snapshot").is_none());
+    assert_exit(&fixture.backup(&["run"]), 1, &["standby"]);
+}
+
+#[test]
+fn pruning_deletes_backups_and_wal_unless_they_are_held() {
+    let mut fixture = Fixture::new();
+    fixture.set_up();
+    let back_up = || fixture.json(&["run", "--full"])["id"].as_str().unwrap().to_owned();
+    let first = back_up();
+    let between = fixture.archive();
+    let kept = [back_up(), back_up()];
+    fixture.mark();
+    fixture.settings.extend(
+        ["archive", "hourly", "daily", "weekly", "monthly"].map(|tier| format!("backup.keep.{tier}=0s")),
+    );
+
+    fixture.json(&["hold", "case-1"]);
+    assert_eq!(fixture.json(&["prune"])["snapshots"], json!([]));
+    assert!(fixture.stored(&between).is_some());
+    fixture.json(&["release", "case-1"]);
+    assert_eq!(fixture.json(&["prune", "--dry-run"])["snapshots"], json!([first, kept[0]]));
+    assert!(fixture.stored(&format!("{first}/")).is_some());
+
+    // The first of the month stays, without the WAL after it.
+    fixture.settings.extend(["backup.keep.monthly=1y".to_owned(), "backup.keep.hourly=1h".to_owned()]);
+    assert_eq!(fixture.json(&["prune"])["snapshots"], json!([]));
+    assert_eq!(fixture.stored(&format!("{between}-")), None);
+    stdout_of(&fixture.restore(&fixture.postgres.dir().join("old"), &["--snapshot", &first]));
+
+    fixture.settings.truncate(fixture.settings.len() - 2);
+    assert_eq!(fixture.json(&["prune"])["snapshots"], json!([first, kept[0]]));
+    assert_eq!(
+        (fixture.stored(&format!("{first}/")), &fixture.json(&["list"])["snapshots"][0]["id"]),
+        (None, &json!(kept[1]))
+    );
+}
+
+#[test]
+fn what_would_leave_the_database_unprotected_is_refused() {
+    let mut fixture = Fixture::new();
+    assert_exit(&fixture.backup(&["run"]), 1, &["seawall backup setup"]);
+
+    // Without `data_dir`, the data directory alone is no success.
+    drop(fixture.site.start(&["registry"]));
+    let data = fixture.site.dir.join("data");
+    let url = format!("backup.url={}", fixture.site.dir.join("backups").display());
+    let args =
+        ["backup", "run", "--data", data.to_str().unwrap(), "--set", &fixture.settings[0], "--set", &url];
+    let output = fixture.site.run(&args);
+    assert_exit(&output, 1, &[]);
+    assert_contains(&String::from_utf8_lossy(&output.stdout), &["PostgreSQL is not included"]);
+    stdout_of(&fixture.site.run(&[&args[..], &["--only", "data"]].concat()));
+
+    fixture.sql("ALTER SYSTEM SET archive_mode = on");
+    fixture.sql("ALTER SYSTEM SET archive_command = 'true'");
+    fixture.restart();
+    assert_exit(&fixture.run(&["backup", "setup"]), 1, &["already archives"]);
+
+    fs::write(fixture.postgres.data().join("patroni.dynamic.json"), "{}").unwrap();
+    let output = fixture.run(&["backup", "setup"]);
+    assert_exit(&output, 1, &[]);
+    assert_contains(&String::from_utf8_lossy(&output.stdout), &["patronictl edit-config", "archive-push %p"]);
+    assert_eq!(fixture.sql("SHOW archive_command"), "true");
+    let config = fs::metadata(fixture.postgres.dir().join("work/pgbackrest.conf")).unwrap();
+    let owner = fs::metadata(fixture.postgres.data()).unwrap();
+    assert_eq!((config.mode() & 0o777, config.uid()), (0o600, owner.uid()));
+
+    // Only root can test other users. They may be unable to reach the binary where it was built.
+    if fs::metadata(&fixture.site.dir).unwrap().uid() == 0 {
+        fs::remove_file(fixture.postgres.data().join("patroni.dynamic.json")).unwrap();
+        fixture.sql("ALTER SYSTEM RESET archive_command");
+        fixture.restart();
+        let copy = fixture.postgres.dir().join("seawall");
+        fs::hard_link(binary(), &copy).or_else(|_| fs::copy(binary(), &copy).map(drop)).unwrap();
+        for (path, mode) in
+            [(fixture.postgres.dir(), 0o755), (&fixture.postgres.dir().join("passphrase"), 0o644)]
+        {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let set_up_as = |uid| {
+            let mut command = Command::new(&copy);
+            command
+                .args(fixture.args(&["backup", "setup"]))
+                .uid(uid)
+                .gid(owner.gid())
+                .current_dir("/")
+                .output()
+                .unwrap()
+        };
+        assert_exit(&set_up_as(owner.uid() + 1), 1, &["belongs to another user"]);
+        assert_contains(&stdout_of(&set_up_as(owner.uid())), &["archives its WAL"]);
+    }
+}
