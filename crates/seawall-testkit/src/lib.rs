@@ -22,5 +22,6 @@ pub mod wait;
 
 pub use error::ServerError;
 pub use fixtures::{host, host_on};
+pub use seawall_drill::fault;
 pub use seawall_drill::fault::process::free_ports;
 pub use servers::free_address;

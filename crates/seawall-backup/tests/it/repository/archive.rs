@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use seawall_backup::Repository;
 use seawall_backup::catalog::{Hold, Target};
-use seawall_drill::fault::disk::Disk;
 use seawall_policy::Wall;
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::fault::disk::Disk;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 
 use super::support::{Site, accept, noise};

@@ -1,7 +1,7 @@
 use std::fs;
 
-use seawall_drill::fault::proxy::Proxy;
-use seawall_drill::fault::{Stream, Toxic};
+use seawall_testkit::fault::proxy::Proxy;
+use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use seawall_testkit::wait::{HANG, eventually_blocking};
 use tokio::runtime::Runtime;
