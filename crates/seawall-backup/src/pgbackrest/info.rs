@@ -100,6 +100,8 @@ impl Info {
 
     pub(super) fn parse(json: &str) -> Result<Info, Error> {
         let invalid = |reason: String| Error::Output { command: "pgbackrest info", reason };
+        // With a wrong passphrase, its message has the decrypted bytes without escapes.
+        let json = &json.replace(char::is_control, "");
         let [stanza]: [RawStanza; 1] = serde_json::from_str(json).map_err(|e| invalid(e.to_string()))?;
         // 1 and 2: there is no stanza, or no backup, yet. The exit code is 0 in any case.
         if let Some(repo) = stanza.repo.iter().find(|repo| repo.status.code > 2) {
@@ -191,5 +193,20 @@ impl RawBackup {
             wal: (Segment::parse(&self.archive.start)?, Segment::parse(&self.archive.stop)?),
             lsn: (parse_lsn(&self.lsn.start)?, parse_lsn(&self.lsn.stop)?),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_passphrase_is_named_without_its_garbage() {
+        let message = "[FormatError] unable to load info file 'backup.info': \u{1}\u{fffd}";
+        let json = format!(
+            r#"[{{"archive":[],"backup":[],"db":[],"repo":[{{"status":{{"code":99,"message":"{message}"}}}}]}}]"#
+        );
+        let error = Info::parse(&json).unwrap_err().to_string();
+        assert!(error.contains("passphrase_file is wrong") && error.is_ascii(), "{error}");
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::{Pid, Signal, geteuid, kill_process_group, test_kill_process_group};
 
 use super::Error;
 
@@ -135,7 +135,8 @@ impl Runner {
     }
 }
 
-/// A child process whose output goes to unnamed files, so that it never blocks. Dropping it ends it.
+/// A child process whose output goes to unnamed files, so that it never blocks. Dropping it ends it, and
+/// waits for its whole process group: pgBackRest's workers outlive it, and would write into a directory being deleted.
 pub(super) struct Running {
     child: Child,
     program: PathBuf,
@@ -150,7 +151,8 @@ impl Running {
         let program = PathBuf::from(command.get_program());
         let mut start = || {
             let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
-            let child = command.stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).spawn()?;
+            let child =
+                command.stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).process_group(0).spawn()?;
             Ok(Running { child, program: program.clone(), abort, stdout, stderr })
         };
         start().map_err(Error::io("run", &program))
@@ -159,7 +161,7 @@ impl Running {
     pub(super) fn signal(&mut self, signal: Signal) {
         // Only before it is reaped, when the id cannot have been reused.
         if matches!(self.child.try_wait(), Ok(None)) {
-            let _ = kill_process(Pid::from_child(&self.child), signal);
+            let _ = kill_process_group(Pid::from_child(&self.child), signal);
         }
     }
 
@@ -173,12 +175,13 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.signal(self.abort);
         for _ in 0..EXIT_POLLS_MAX {
-            if !matches!(self.child.try_wait(), Ok(None)) {
+            let has_exited = !matches!(self.child.try_wait(), Ok(None));
+            if has_exited && test_kill_process_group(Pid::from_child(&self.child)).is_err() {
                 return;
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        let _ = self.child.kill();
+        self.signal(Signal::KILL);
         let _ = self.child.wait();
     }
 }
