@@ -7,6 +7,7 @@ pub(super) mod after_loss;
 mod machine;
 pub(super) mod point_in_time;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,13 +19,14 @@ use tokio::time::{sleep, timeout};
 
 use self::machine::Machine;
 use super::chat_process_kill::create_fixture;
-use super::common::{join_load, start_load};
+use super::common::{LOAD_MAX, join_load, start_schedule};
 use super::hosts::api::{self, Item};
 use super::traffic::{Api, Links, TIMEOUT, Traffic, read_back};
 use super::{DrillError, RunContext, Value};
+use crate::Endpoint;
 use crate::check::ledger::Verification;
 use crate::fault::process::POLL_INTERVAL;
-use crate::load::{self, Stopper};
+use crate::load::{self, Schedule, Stopper};
 
 /// Requests per second to each system. It is also the resolution of the RPO.
 const RATE: f64 = 25.0;
@@ -73,7 +75,7 @@ impl<'a> Writes<'a> {
     ) -> Result<Self, DrillError> {
         let traffic = apis.all().map(|api| Arc::new(Traffic::with_api(api, machine.ctx.clock.clone(), MIX)));
         for (traffic, address) in traffic.iter().zip(machine.addresses) {
-            let (mut client, mut problem) = (Traffic::connect(address), String::new());
+            let (mut client, mut problem) = (Traffic::connect(endpoint(address)), String::new());
             let writing = async {
                 for _ in 0..count {
                     while let Err(failure) = traffic.create(rng, &mut client).await {
@@ -94,15 +96,22 @@ impl<'a> Writes<'a> {
 
     fn start_load(&self, machine: &Machine<'_>) -> Result<Load, DrillError> {
         let all = self.traffic.iter().zip(machine.addresses);
-        all.map(|(traffic, address)| start_load(machine.ctx, address, traffic.clone(), RATE))
-            .collect::<Result<_, _>>()
-            .map(Load)
+        all.map(|(traffic, address)| {
+            start_schedule(
+                machine.ctx,
+                endpoint(address),
+                traffic.clone(),
+                Schedule::constant(RATE, LOAD_MAX, machine.ctx.seed),
+            )
+        })
+        .collect::<Result<_, _>>()
+        .map(Load)
     }
 
     /// Sends a DELETE for every item. Reading them back shows whether it worked.
     async fn delete(&self, machine: &Machine<'_>) {
         for (system, api) in self.apis.all().iter().enumerate() {
-            let mut client = Traffic::connect(machine.addresses[system]);
+            let mut client = Traffic::connect(endpoint(machine.addresses[system]));
             for item in self.traffic[system].ledger.all_acknowledged() {
                 // Only links has one path for reading and another for managing.
                 let mut request = match system {
@@ -119,7 +128,7 @@ impl<'a> Writes<'a> {
     async fn verify(&self, machine: &Machine<'_>, at: Mono) -> Verification {
         let mut total = Verification::default();
         for (system, api) in self.apis.all().iter().enumerate() {
-            let mut client = Traffic::connect(machine.addresses[system]);
+            let mut client = Traffic::connect(endpoint(machine.addresses[system]));
             let ledger = &self.traffic[system].ledger;
             let part = ledger.verify(at, async |item| read_back(api.as_ref(), item, &mut client).await).await;
             total.attempted += part.attempted;
@@ -146,6 +155,10 @@ impl Load {
         }
         Ok(())
     }
+}
+
+fn endpoint(address: SocketAddr) -> Endpoint {
+    Endpoint::from(address).with_host("localhost")
 }
 
 /// `value`, unless some writes could not be read.
