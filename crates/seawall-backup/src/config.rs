@@ -7,6 +7,7 @@ use seawall_store::objects::{Location, S3Settings};
 use serde::{Deserialize, Serialize};
 
 use crate::keys::Keys;
+use crate::pgbackrest::{self, Postgres};
 use crate::time::{DAY, YEAR, period};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -37,6 +38,7 @@ pub struct Config {
     pub prune: bool,
     pub keep: Keep,
     pub s3: S3,
+    pub postgres: Postgres,
 }
 
 impl Default for Config {
@@ -51,6 +53,7 @@ impl Default for Config {
             prune: true,
             keep: Keep::default(),
             s3: S3::default(),
+            postgres: Postgres::default(),
         }
     }
 }
@@ -68,6 +71,9 @@ impl Config {
         let mut problems = Vec::new();
         if self.is_enabled() {
             problems.extend(self.location().err());
+        }
+        if self.is_enabled() && self.postgres.is_enabled() {
+            problems.extend(pgbackrest::validate(self).err());
         }
         if !self.host.is_empty() && !is_name(&self.host) {
             problems.push("backup.host: use letters, digits, dots, dashes and underscores".to_owned());

@@ -24,6 +24,7 @@ pub mod finish;
 mod format;
 pub mod keys;
 mod metrics;
+pub mod pgbackrest;
 mod prune;
 mod repository;
 pub mod restore;

@@ -46,6 +46,13 @@ impl Metrics {
         registry
     }
 
+    /// Removes the gauges of `source`, once another host does its work.
+    pub(crate) fn remove(&self, source: &'static str) {
+        for gauges in [&self.archived, &self.snapshot, &self.verified, &self.spooled_bytes] {
+            gauges.remove(&Source { source });
+        }
+    }
+
     /// The series of `source`, which is `data` for the data directory. Creates them.
     pub(crate) fn of(&self, source: &'static str) -> SourceMetrics {
         let gauge = |family: &Family<Source, Gauge>| family.get_or_create(&Source { source }).clone();

@@ -68,6 +68,9 @@ pub use types::{
 };
 pub use value::{Mismatch, Row, Rows, Value};
 
+/// The newest format of a shard's internal tables that this build reads.
+pub const SHARD_FORMAT: u32 = sql::schema::FORMAT;
+
 pub use seawall_policy::placement::{hash::hk, spread::Spread};
 
 #[allow(deprecated, reason = "re-exports the deprecated names")]

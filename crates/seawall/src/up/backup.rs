@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_backup::pgbackrest::Scheduler;
 use seawall_backup::{Archiver, Metrics};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
@@ -35,6 +36,24 @@ pub(super) fn start(
     let finish = Box::new(move |dir: &Path| finish(dir, &config));
     let archiver = Archiver::start(section, data.to_owned(), files, finish, clock.clone(), metrics.clone());
     archiver.map(Some).map_err(|error| chain(&error))
+}
+
+/// Starts the backups of this host's PostgreSQL, if it has one.
+pub(super) fn schedule_postgres(
+    config: &Config,
+    clock: &Arc<dyn Clock>,
+    metrics: &Metrics,
+) -> Result<Option<Scheduler>, String> {
+    if config.backup.postgres.is_enabled() {
+        let scheduler = Scheduler::start(&config.backup, &SETS, metrics.clone(), clock.clone());
+        return scheduler.map(Some).map_err(|error| chain(&error));
+    }
+    if config.backup.is_enabled() && !config.store.url.is_empty() {
+        tracing::warn!(
+            "this process backs up only its data directory, not PostgreSQL; see docs/backup-postgresql.md"
+        );
+    }
+    Ok(None)
 }
 
 /// Checks a rebuilt data directory and prepares it for `seawall up`. Returns a description of its contents.

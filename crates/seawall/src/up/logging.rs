@@ -17,7 +17,7 @@ use super::System;
 use crate::config::{Log, LogFormat};
 use crate::exit::Failure;
 
-pub(super) fn init(log: &Log) -> Result<(), Failure> {
+pub(crate) fn init(log: &Log) -> Result<(), Failure> {
     let filter = EnvFilter::try_new(&log.level)
         .map_err(|e| Failure::Internal(format!("log.level passed validation but is invalid: {e}")))?;
     let subscriber = tracing_subscriber::fmt()

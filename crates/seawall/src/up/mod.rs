@@ -40,6 +40,7 @@ use crate::cli::ConfigSource;
 use crate::config::Config;
 use crate::exit::Failure;
 pub(crate) use data::{check as check_data_directory, random_seed};
+pub(crate) use logging::init as init_logging;
 use main_pid::PidFile;
 use shortcut::Shortcut;
 use supervise::{Event, Shared, SystemThread};
@@ -122,6 +123,9 @@ impl Up {
             .build()
             .map_err(|e| Failure::Failed(format!("cannot start a runtime: {e}")))?;
         let live_config = watch::Sender::new(Arc::new(config));
+        let scheduler =
+            backup::schedule_postgres(&live_config.borrow(), &shared.clock, &shared.backup_metrics);
+        let _scheduler = scheduler.map_err(Failure::Failed)?;
         let archiver =
             backup::start(&self.data, live_config.subscribe(), &shared.clock, &shared.backup_metrics);
         let archiver = archiver.map_err(Failure::Failed)?;

@@ -6,6 +6,7 @@
 mod access;
 mod alerts;
 mod backup;
+mod backup_postgres;
 mod bad_input;
 mod balancer_changes;
 mod balancer_drills;

@@ -76,7 +76,7 @@ pub(super) fn list(config: &Config, json: bool) -> Result<(), Failure> {
     })
 }
 
-fn describe_hold(hold: &Hold) -> String {
+pub(super) fn describe_hold(hold: &Hold) -> String {
     let end = |time: Option<Wall>, open: &str| time.map_or_else(|| open.to_owned(), |time| time.to_string());
     format!("from {} until {}", end(hold.from, "the first backup"), end(hold.until, "it is released"))
 }

@@ -1,6 +1,8 @@
 //! `seawall backup` and `seawall restore`. They work on files and the repository, with or without a running process.
 
 mod data;
+mod parts;
+mod postgres;
 mod progress;
 
 use std::fs::File;
@@ -15,6 +17,7 @@ use seawall_net::clock::SystemClock;
 use seawall_policy::{Clock, Wall};
 use serde_json::json;
 
+use self::parts::{Part, Parts};
 use super::terminal::print;
 use crate::cli::ConfigSource;
 use crate::config::Config;
@@ -24,6 +27,9 @@ use crate::exit::Failure;
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     verb: Verb,
+    /// Act on this part alone (default: the data directory, and PostgreSQL if backup.postgres.data_dir is set)
+    #[arg(long, value_name = "PART", global = true)]
+    only: Option<Part>,
     #[command(flatten)]
     common: Common,
 }
@@ -52,6 +58,9 @@ enum Verb {
         /// Data directory
         #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
         data: PathBuf,
+        /// Copy all of PostgreSQL, not only what has changed
+        #[arg(long)]
+        full: bool,
     },
     /// Show the snapshots, the periods that can be restored to the second, and the holds
     List,
@@ -95,6 +104,16 @@ enum Verb {
         /// Name of the hold
         name: String,
     },
+    /// Make this host's PostgreSQL archive its WAL with pgBackRest, and test that
+    ///
+    /// Exits 1 while a step is left to you, such as restarting the server.
+    Setup,
+    /// Back up, prune and verify this host's PostgreSQL on schedule, where `seawall up` does not
+    Schedule {
+        /// Keep the metrics in this file, for the textfile collector of node_exporter
+        #[arg(long, value_name = "FILE")]
+        metrics_file: Option<PathBuf>,
+    },
     /// Create an age identity for backup.identity_file, and print its public key
     Keygen {
         /// File to create
@@ -117,6 +136,9 @@ pub(crate) struct RestoreArgs {
     /// Data directory to create; it must be empty or absent
     #[arg(long, value_name = "DIR", default_value = "./seawall-data")]
     data: PathBuf,
+    /// Restore PostgreSQL instead, into this empty or absent directory
+    #[arg(long, value_name = "DIR", conflicts_with = "data")]
+    pgdata: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
@@ -152,28 +174,70 @@ impl Common {
     }
 }
 
-pub(crate) fn run(BackupArgs { verb, common }: BackupArgs) -> Result<ExitCode, Failure> {
+pub(crate) fn run(BackupArgs { verb, only, common }: BackupArgs) -> Result<ExitCode, Failure> {
     crate::private::new_files();
-    let (config, json) = (|| common.config(), common.json);
-    match verb {
-        Verb::Run { data } => data::back_up(&config()?, &data, json)?,
-        Verb::List => data::list(&config()?, json)?,
-        Verb::Verify { target, quick, scratch } => {
-            return data::verify(&config()?, &target.into(), quick, scratch.as_deref(), json);
-        }
-        Verb::Prune { dry_run } => data::prune(&config()?, dry_run, json)?,
-        Verb::Hold { name, since, until } => {
-            data::hold(&config()?, &name, &Hold { from: since, until }, json)?
-        }
-        Verb::Release { name } => data::release(&config()?, &name, json)?,
-        Verb::Keygen { file } => generate_key(&file, json)?,
+    let json = common.json;
+    let done = |result: Result<(), Failure>| result.map(|()| ExitCode::SUCCESS);
+    if let Verb::Keygen { file } = &verb {
+        return done(generate_key(file, json));
     }
-    Ok(ExitCode::SUCCESS)
+    let config = &common.config()?;
+    let parts = Parts::new(config, only, json);
+    let usage = |problem: &str| Err(Failure::Usage(problem.to_owned()));
+    match verb {
+        Verb::Run { data, full } => parts.protect(&|| done(data::back_up(config, &data, json)), &|| {
+            done(postgres::back_up(config, full, json))
+        }),
+        Verb::List => parts.run(&|| done(data::list(config, json)), &|| done(postgres::list(config, json))),
+        Verb::Verify { target, .. } if target.snapshot.is_some() && parts.data && parts.postgres => {
+            usage("--snapshot needs --only data or --only postgres")
+        }
+        Verb::Verify { scratch: Some(_), .. } if !parts.data => {
+            usage("PostgreSQL is verified in backup.postgres.work_dir, not in --scratch")
+        }
+        Verb::Verify { target, quick, scratch } => {
+            let target = &target.into();
+            parts.protect(&|| data::verify(config, target, quick, scratch.as_deref(), json), &|| {
+                postgres::verify(config, target, quick, json)
+            })
+        }
+        Verb::Prune { dry_run } => parts.run(&|| done(data::prune(config, dry_run, json)), &|| {
+            done(postgres::prune(config, dry_run, json))
+        }),
+        Verb::Hold { name, since, until } => {
+            let hold = &Hold { from: since, until };
+            parts.protect(&|| done(data::hold(config, &name, hold, json)), &|| {
+                done(postgres::hold(config, &name, hold, json))
+            })
+        }
+        Verb::Release { name } => parts.run(&|| done(data::release(config, &name, json)), &|| {
+            done(postgres::release(config, &name, json))
+        }),
+        Verb::Setup | Verb::Schedule { .. } if only == Some(Part::Data) => {
+            usage("this command is only for PostgreSQL")
+        }
+        Verb::Setup => postgres::setup(config, json),
+        Verb::Schedule { metrics_file } => done(postgres::schedule(config, metrics_file.as_deref())),
+        Verb::Keygen { .. } => unreachable!("it needs no configuration, and has run above"),
+    }
 }
 
-pub(crate) fn restore(RestoreArgs { data, target, common }: RestoreArgs) -> Result<ExitCode, Failure> {
+pub(crate) fn restore(
+    RestoreArgs { data, pgdata, target, common }: RestoreArgs,
+) -> Result<ExitCode, Failure> {
     crate::private::new_files();
-    data::restore(&common.config()?, &target.into(), &data, common.json)?;
+    let (config, target) = (common.config()?, target.into());
+    match pgdata {
+        Some(pgdata) => postgres::restore(&config, &target, &pgdata, common.json)?,
+        None => {
+            data::restore(&config, &target, &data, common.json)?;
+            if !config.store.url.is_empty() && !common.json {
+                super::terminal::print_line(
+                    "This does not include PostgreSQL. Restore it with --pgdata, or at its provider.",
+                )?;
+            }
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }
 
