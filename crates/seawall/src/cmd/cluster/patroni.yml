@@ -88,6 +88,8 @@ postgresql:
       sslrootcert: /etc/patroni/ca.pem
   parameters:
     unix_socket_directories: /var/run/postgresql
+    # Tells Seawall that a promoted server was the synchronous standby, so that it keeps its caches.
+    seawall.standby_name: "{host}"
     ssl: "on"
     ssl_cert_file: /etc/patroni/server.pem
     ssl_key_file: /etc/patroni/server.pem
