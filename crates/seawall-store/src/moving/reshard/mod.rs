@@ -9,11 +9,13 @@
 //! or rolled back. Only then may the next one begin, which makes repeating a command safe.
 
 mod balance;
+mod copies;
 mod cutover;
 mod engine;
 mod fan_out;
 mod forward;
 mod rollback;
+mod split;
 mod state;
 
 use std::ops::ControlFlow;

@@ -1,10 +1,6 @@
-//! How far a set's resharding has got, as its shards record it, and the steps that need no transfer.
+//! How far a set's resharding has got, as its shards record it.
 
-use std::collections::HashMap;
 use std::fs;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
-use std::path::Path;
 use std::time::Duration;
 
 use seawall_policy::Rng;
@@ -13,27 +9,24 @@ use seawall_policy::placement::spread::Spread;
 use super::engine::{self, DESTINATION};
 use super::{Change, Plan, Reshard, ShardInfo, ShardState, Step};
 use crate::error::OpenError;
-use crate::files::{Migration, ShardLocation, sync_dir};
-use crate::layout::control::Control;
-use crate::layout::{CLEARED, Entry, Found, GENERATION, KEPT, Layout, RETIRED, ShardId, Survey};
-use crate::limits;
-use crate::moving::file::{self, MOVING_TO, SqliteSource};
-use crate::moving::rollback::SqliteTarget;
+use crate::files::{Migration, ShardLocation};
+use crate::layout::{CLEARED, Entry, Found, KEPT, Layout, ShardId, Survey};
+use crate::moving::file::{self, MOVING_TO};
 use crate::moving::table::Table;
 use crate::moving::transfer::Context;
-use crate::moving::{MoveError, MoveReport, STALE, forward, migrations_up_to, spread};
+use crate::moving::{MoveError, MoveReport, forward, migrations_up_to, spread};
 use crate::sql::postgres::{BulkConnection, SchemaLocation};
-use crate::sql::schema::{Identity, PrepareError, ShardMeta};
+use crate::sql::schema::Identity;
 
 /// Metadata key of a copy: the schema name of the shard that it was made from.
-const REPLACES: &str = "replaces";
+pub(super) const REPLACES: &str = "replaces";
 /// Metadata key of a copy: the command that made it.
-const COMMAND: &str = "made_by";
+pub(super) const COMMAND: &str = "made_by";
 
 pub(super) struct SetState<'j> {
     pub(super) job: &'j Reshard,
     pub(super) set: &'static str,
-    migrations: &'static [Migration],
+    pub(super) migrations: &'static [Migration],
     pub(super) survey: Survey,
     pub(super) layout: Layout,
     pub(super) set_id: i64,
@@ -147,7 +140,7 @@ impl<'j> SetState<'j> {
     }
 
     /// `None` for a tombstone.
-    fn state_of(&self, shard: &Found) -> Option<ShardState> {
+    pub(super) fn state_of(&self, shard: &Found) -> Option<ShardState> {
         match shard.retired() {
             _ if self.layout.get(shard.id).is_some() => Some(ShardState::Active),
             Some(CLEARED) => None,
@@ -159,7 +152,7 @@ impl<'j> SetState<'j> {
         }
     }
 
-    fn command(&self) -> &'static str {
+    pub(super) fn command(&self) -> &'static str {
         if self.job.plan == Plan::Rebalance { "rebalance" } else { "split" }
     }
 
@@ -193,68 +186,6 @@ impl<'j> SetState<'j> {
         Ok(())
     }
 
-    /// The split that is left to do, or `None` if an earlier attempt has cut over.
-    pub(super) fn plan_split(
-        &self,
-        shard: Option<u32>,
-        to: Option<usize>,
-    ) -> Result<Option<Change>, MoveError> {
-        let (set, count) = (self.set, self.layout.entries.len() as u32);
-        let refuse = |reason: String| Err(MoveError::Unsupported(reason));
-        if to.is_some_and(|to| to >= self.job.databases.len()) {
-            return refuse("the database for the upper half must be listed in store.url".to_owned());
-        }
-        let matches = |index: u32, halves: &[&Found]| {
-            let is_elsewhere = halves.get(1).zip(to).is_some_and(|(upper, to)| upper.database != to);
-            match shard.is_some_and(|shard| shard != index) || is_elsewhere {
-                true => Err(MoveError::Pending { set: set.to_owned(), command: "split".to_owned() }),
-                false => Ok(()),
-            }
-        };
-        if let Some(parent) = self.retired().first() {
-            return matches(parent.id.index, &self.successors(parent)).map(|()| None);
-        }
-        let source = match (self.active().find(|shard| !self.copies_of(shard).is_empty()), shard) {
-            (Some(begun), _) => begun,
-            (None, Some(index)) if index >= count => {
-                return refuse(format!("{set} has no shard {index}; its shards are 0 to {}", count - 1));
-            }
-            (None, Some(index)) => self.survey.get(self.layout.entries[index as usize].id)?,
-            (None, None) => self.largest()?,
-        };
-        let copies = self.copies_of(source);
-        matches(source.id.index, &copies)?;
-        if spread(&source.meta) != Spread::Ranges {
-            return refuse(format!("{set} places its keys on a CRC-32 ring; only hash ranges can be split"));
-        }
-        if count >= limits::SHARDS_MAX || self.entry(source.id)?.halves().is_none() {
-            return refuse(format!("a set has at most {} shards, of one hash or more", limits::SHARDS_MAX));
-        }
-        let is_divisible = |table: &Table| table.is_keyed_by_hash() || table.name.starts_with("sw_");
-        if let Some(table) = self.tables(source)?.iter().find(|table| !is_divisible(table)) {
-            return refuse(format!(
-                "cannot divide table {}: its primary key does not start with hk",
-                table.name
-            ));
-        }
-        let generation = copies.first().map_or(self.layout.generation + 1, |copy| copy.id.generation);
-        let database = to.or(copies.get(1).map(|upper| upper.database)).unwrap_or(source.database);
-        let targets = vec![
-            (ShardId { index: source.id.index, generation }, source.database),
-            (ShardId { index: count, generation }, database),
-        ];
-        Ok(Some(Change { set: 0, source: source.id, targets }))
-    }
-
-    fn largest(&self) -> Result<&Found, MoveError> {
-        let mut largest: Option<(u64, &Found)> = None;
-        for shard in self.active() {
-            let (_, bytes) = engine::usage(self.job, &shard.location, &[])?;
-            largest = largest.filter(|(most, _)| *most >= bytes).or(Some((bytes, shard)));
-        }
-        Ok(largest.expect("a layout has a shard").1)
-    }
-
     /// A shard's tables, those in hash order first. Fails if it has one that a copy would lack.
     pub(super) fn tables(&self, shard: &Found) -> Result<Vec<Table>, MoveError> {
         shard.meta.check(&shard.location.to_string(), &self.identity(shard, shard.id), self.migrations)?;
@@ -271,107 +202,8 @@ impl<'j> SetState<'j> {
         Ok(tables)
     }
 
-    fn identity(&self, like: &Found, id: ShardId) -> Identity {
+    pub(super) fn identity(&self, like: &Found, id: ShardId) -> Identity {
         Identity { set: self.set, index: id.index, shards: self.layout.created, spread: spread(&like.meta) }
-    }
-
-    /// Creates an empty, inactive shard to copy `source` into.
-    pub(super) fn create_copy(&self, source: &Found, id: ShardId, database: usize) -> Result<(), MoveError> {
-        let own = [
-            ("id", self.set_id.to_string()),
-            (GENERATION, id.generation.to_string()),
-            (REPLACES, source.id.schema_name(self.set)),
-            (COMMAND, self.command().to_owned()),
-        ];
-        let entries = self.identity(source, id).initial_meta().into_iter().chain(own);
-        let meta =
-            ShardMeta(entries.map(|(name, value)| (name.to_owned(), value)).collect::<HashMap<_, _>>());
-        let location = self.job.storage().location(self.set, id, database);
-        let migrations = migrations_up_to(self.migrations, source.meta.number("schema"));
-        if let (ShardLocation::File(path), ShardLocation::File(model)) = (&location, &source.location) {
-            create_like(path, model)
-                .map_err(|error| MoveError::Place { to: location.to_string(), why: error.to_string() })?;
-        }
-        location.rebuild(&self.job.clock, &meta, migrations, |shard| self.ensure_unused(shard, &location))?;
-        if let ShardLocation::File(_) = location {
-            let data = &self.job.data;
-            sync_dir(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
-        }
-        Ok(())
-    }
-
-    /// The last check before rows are deleted: only an inactive shard of this set may lose them.
-    fn ensure_unused(&self, shard: &mut dyn Control, location: &ShardLocation) -> Result<(), PrepareError> {
-        let tables = shard.tables()?;
-        let is_inactive = tables.iter().any(|table| table == "moved_sw_shard");
-        match tables.is_empty() || (is_inactive && shard.read_meta()?.number("id") == self.set_id) {
-            true => Ok(()),
-            false => Err(OpenError::Occupied { place: location.to_string() }.into()),
-        }
-    }
-
-    /// Deletes a retired shard's rows. It gets the tables of version `schema`, or becomes a tombstone.
-    pub(super) fn empty(&self, retired: &Found, schema: Option<i64>) -> Result<(), MoveError> {
-        let mut meta = ShardMeta(retired.meta.0.clone());
-        meta.0.retain(|name, _| ![STALE, MOVING_TO, file::MOVING_SCHEMA].contains(&name.as_str()));
-        meta.0.extend(schema.is_none().then(|| (RETIRED.to_owned(), CLEARED.to_owned())));
-        let (location, migrations) =
-            (&retired.location, migrations_up_to(self.migrations, schema.unwrap_or(0)));
-        Ok(location
-            .rebuild(&self.job.clock, &meta, migrations, |shard| self.ensure_unused(shard, location))?)
-    }
-
-    pub(super) fn complete(&self) -> Result<(), MoveError> {
-        for retired in self.retired() {
-            self.successors(retired)
-                .iter()
-                .try_for_each(|shard| engine::stop_capture(self.job, &shard.location))?;
-            self.empty(retired, None)?;
-        }
-        // All tombstones, because an earlier attempt may have ended before this step.
-        for shard in self.survey.found.iter().filter(|shard| shard.retired().is_some()) {
-            if let (ShardLocation::File(path), None | Some(ShardState::Retired)) =
-                (&shard.location, self.state_of(shard))
-            {
-                SqliteTarget(SqliteSource::open(path, self.job.seed)?).shrink()?;
-            }
-        }
-        self.delete_abandoned()
-    }
-
-    pub(super) fn cancel(&self) -> Result<(), MoveError> {
-        for shard in self.active().filter(|shard| !self.copies_of(shard).is_empty()) {
-            engine::stop_capture(self.job, &shard.location)?;
-        }
-        // Upper half first, so that an interruption leaves what an interrupted creation does.
-        self.copies().into_iter().rev().try_for_each(|copy| self.delete(copy))?;
-        self.delete_abandoned()
-    }
-
-    pub(super) fn delete_abandoned(&self) -> Result<(), MoveError> {
-        self.abandoned().into_iter().try_for_each(|shard| self.delete(shard))
-    }
-
-    fn delete(&self, shard: &Found) -> Result<(), MoveError> {
-        let location = &shard.location;
-        location.control(&self.job.clock, |control| {
-            self.ensure_unused(control, location)?;
-            let ShardLocation::Schema(SchemaLocation { schema, .. }) = location else { return Ok(()) };
-            control.wipe()?;
-            control.run(&format!("DROP SCHEMA \"{schema}\""))
-        })?;
-        let ShardLocation::File(path) = location else { return Ok(()) };
-        // The database first: without its write-ahead file it could show an earlier, active state.
-        for extension in ["db", "db-wal", "db-shm", "move-lock"] {
-            let path = path.with_extension(extension);
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(MoveError::Place { to: path.display().to_string(), why: error.to_string() });
-                }
-                _ => {}
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn describe(&self) -> Result<Vec<ShardInfo>, MoveError> {
@@ -423,19 +255,6 @@ impl<'j> SetState<'j> {
     fn name(&self, id: ShardId) -> String {
         format!("{}-{}", self.set, id.index)
     }
-}
-
-/// Creates an empty file with the owner and permissions of `model`. The command may run as root, and the systems
-/// must be able to write the file.
-fn create_like(path: &Path, model: &Path) -> io::Result<()> {
-    let model = fs::metadata(model)?;
-    // Never opens an existing file: closing it would release this process's SQLite locks.
-    match fs::File::options().write(true).create_new(true).mode(0o600).open(path) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
-    chown(path, Some(model.uid()), Some(model.gid()))?;
-    fs::set_permissions(path, model.permissions())
 }
 
 fn has_capture(shard: &Found) -> bool {
