@@ -19,7 +19,7 @@ use seawall_net::listeners::Listeners;
 use seawall_net::process;
 use seawall_net::tasks::{Tasks, panic_text};
 use seawall_net::telemetry::{Registry, Scope};
-use seawall_policy::{Clock, restart};
+use seawall_policy::{Clock, Rng, restart};
 use seawall_store::{Outdated, ShardSet};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
@@ -216,8 +216,9 @@ impl Supervisor {
             metrics: self.metrics.clone(),
             tasks: tasks.clone(),
             workers: self.shared.workers,
-            // Ids and idempotency keys come from it, so it must differ for every start.
-            seed: self.shared.seed ^ incarnation.number.rotate_left(32),
+            // Ids come from it, so it must differ for every start. It is mixed, because systems combine it with
+            // counters of their own, which would cancel a difference of a few bits.
+            seed: Rng::new(self.shared.seed ^ incarnation.number).next_u64(),
             life: self.history.clone(),
             plants: self.shared.failpoints.clone(),
         };
