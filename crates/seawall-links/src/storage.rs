@@ -451,10 +451,16 @@ impl Storage {
             }
             shard.read(freshness, sql, args).await
         });
-        let read =
-            guard.call(priority, read, |read| read.as_ref().map_or(Outcome::Timeout, read_outcome)).await?;
+        let classify =
+            |read: &Result<_, _>| self.unless_outdated(read.as_ref().map_or(Outcome::Timeout, read_outcome));
+        let read = guard.call(priority, read, classify).await?;
         self.metrics.store_read_seconds.observe(self.clock.now().since(started).as_secs_f64());
         read.map_err(|_| StorageError::Busy)?.map_err(read_error)
+    }
+
+    /// An outdated set rejects every call, which says nothing about the store.
+    fn unless_outdated(&self, outcome: Outcome) -> Outcome {
+        if self.shards.outdated().is_some() { Outcome::Abandoned } else { outcome }
     }
 
     /// Writes `batch`, and retries once if the outcome is unknown and the deadline allows. The batch must be
@@ -488,7 +494,8 @@ impl Storage {
             return Err(StorageError::DeadlineExceeded);
         }
         let guard = &self.guards[shard.index() as usize].writes;
-        let classify = |written: &WriteOutcome| write_outcome(written, deadline, self.clock.now());
+        let classify =
+            |written: &WriteOutcome| self.unless_outdated(write_outcome(written, deadline, self.clock.now()));
         let write = async {
             // A timeout does not cancel the write, so the outcome is unknown.
             shard
