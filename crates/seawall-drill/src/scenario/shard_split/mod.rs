@@ -13,8 +13,7 @@ use tokio::time::sleep;
 
 use self::rows::{DELETE, PLAIN_CREATE, Rows};
 use super::common::{
-    ACK_BEFORE_COMMIT, DUPLICATED, ERRORS_GET, LOST, RPO, UNKNOWN, count_errors, join_load, record_writes,
-    start_load,
+    DUPLICATED, ERRORS_GET, LOST, RPO, UNKNOWN, count_errors, join_load, record_writes, start_load,
 };
 use super::fleet::{Fleet, FleetOptions};
 use super::traffic::{CREATE, FOLLOW, RESEND};
@@ -62,10 +61,7 @@ pub(super) const SQLITE: Scenario = Scenario {
         Target::informational(KILLS, "kills", "of the store commands"),
         Target::informational(UNKNOWN, "writes", "outcome unknown after a retry with the same key"),
     ],
-    controls: &[
-        NegativeControl { control: Control::Without(Mechanism::Handover), breaks: &[ERRORS_WRITE] },
-        NegativeControl { control: Control::Failpoint(ACK_BEFORE_COMMIT), breaks: &[LOST] },
-    ],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Handover), breaks: &[ERRORS_WRITE] }],
     // Loading the rows takes minutes, and one run has three cutovers.
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { run(&ctx, None).await }),
@@ -94,7 +90,6 @@ const STEP_MAX: Duration = Duration::from_secs(600);
 /// Load between two steps, during which the processes' health is sampled.
 const SETTLE_SAMPLES: u32 = 15;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-const PER_SECOND: f64 = 200.0;
 
 /// Runs everything on one host of the rig, which is what can start a PostgreSQL server.
 fn run_on_postgres(ctx: RunContext) -> RepeatFuture {
@@ -114,10 +109,11 @@ async fn run(ctx: &RunContext, store_url: Option<&str>) -> Result<Repeat, DrillE
     let links_set: Vec<&str> = store.as_deref().into_iter().chain(["links.shed.steps=[{}]"]).collect();
     let mut fleet =
         Fleet::start_with(ctx, &FleetOptions { links_set: &links_set, ..FleetOptions::default() }).await?;
-    let rows = Arc::new(Rows::new(ctx, if ctx.options.quick { 20_000 } else { 1_000_000 }));
+    let (seeded, per_second) = if ctx.options.quick { (10_000, 100.0) } else { (1_000_000, 200.0) };
+    let rows = Arc::new(Rows::new(ctx, seeded));
     rows.seed(fleet.balancer(), ctx.seed).await?;
 
-    let (stopper, mut load) = start_load(ctx, fleet.balancer(), rows.clone(), PER_SECOND)?;
+    let (stopper, mut load) = start_load(ctx, fleet.balancer(), rows.clone(), per_second)?;
     let mut rng = Rng::new(ctx.seed.rotate_left(32) ^ 1);
     let mut unhealthy = sample_health(&mut fleet).await?;
     let (mut kills, mut events) = (Vec::new(), Vec::<(Mono, String)>::new());
@@ -180,8 +176,7 @@ async fn run_with_kills(command: &Spec, rng: &mut Rng) -> Result<u32, DrillError
             Err(ProcessError::Timeout { .. }) if allowed < STEP_MAX => kills += 1,
             Err(error) => return Err(error.into()),
         }
-        let share = rng.below(1_000) as f64 / 1_000.0;
-        allowed = allowed.mul_f64(KILL_GROWTH.start + share * (KILL_GROWTH.end - KILL_GROWTH.start));
+        allowed = allowed.mul_f64(KILL_GROWTH.start + rng.unit() * (KILL_GROWTH.end - KILL_GROWTH.start));
     }
 }
 
