@@ -78,6 +78,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let host = deps.host;
     let bound = host.listeners.tcp("links.listen", config.listener.listen, Purpose::Api)?;
     let service = open(&config, &host, deps.files).await?;
+    // Before the port serves: after a restart, a balancer's probe is already waiting in the kernel's queue.
+    service.degradation.mark_started();
     let addr = host.node().advertised(bound.addr);
     let discovery = Discovery::start(deps.discovery, &host);
     let (discovery, state) =
@@ -114,7 +116,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         }
         tasks.finish(End::Stopped(drained));
     });
-    service.degradation.mark_started();
 
     // Register last: clients must not be sent here before the socket accepts, and nothing above needs the
     // registry.
