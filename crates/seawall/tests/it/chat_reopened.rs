@@ -245,8 +245,14 @@ async fn stopped_process_forgets_what_a_restore_has_lost() {
             .await;
         lost = new;
     }
-    let log = listener.stop().await.unwrap();
-    assert_eq!((log.identified, log.resumed), (3, 0));
+
+    // Within the new history, a restart keeps the session and the index.
+    up.process.kill().unwrap();
+    let _up = start(&site, &[]);
+    ann.send_until_received(guild, &listener, "last").await;
+    assert_eq!(ann.search(guild, "kept").await, 1);
+    assert_eq!(metric(site.chat, "seawall_chat_search_builds_total"), Some(0));
+    assert_eq!(listener.stop().await.unwrap().identified, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
