@@ -53,13 +53,27 @@ impl Hello {
         let clusters = (self.cluster, other.cluster);
         if self.protocol != other.protocol {
             Err(ConnectionError::VersionMismatch { ours: self.protocol, theirs: other.protocol })
+        } else if matches!(clusters, (Some(ours), Some(theirs)) if ours != theirs) {
+            // Before the ids: a restored copy has its original's id, and a cluster of its own.
+            Err(ConnectionError::OtherCluster)
         } else if self.id == other.id {
             let is_self = self.address == other.address;
             Err(if is_self { ConnectionError::SelfConnection } else { ConnectionError::DuplicateId })
-        } else if matches!(clusters, (Some(ours), Some(theirs)) if ours != theirs) {
-            Err(ConnectionError::OtherCluster)
         } else {
             Ok(())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_is_a_duplicate_only_within_its_cluster() {
+        let hello = |address, cluster| Hello::new(NodeId(1), "a", address, Some(cluster), true);
+        let meet = |cluster| hello("a:1", 1).check_compatible(&hello("b:1", cluster));
+        assert!(matches!(meet(1), Err(ConnectionError::DuplicateId)));
+        assert!(matches!(meet(2), Err(ConnectionError::OtherCluster)));
     }
 }
