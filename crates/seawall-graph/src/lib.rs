@@ -111,7 +111,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let election = leadership.clone();
     http_server.ops =
         Some(Ops::new(NAME, state.clone(), &host).with_check(move || election.status().condition()));
-    let relay = Relay::new(service.upstream().shard_set(), &host);
+    let relay = Relay::new(service.upstream().shard_set(), &host).with_client_keys();
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {

@@ -107,7 +107,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(cut_off)),
     };
-    let (relay, tasks) = (Relay::new(service.storage.shards(), &host), host.tasks.clone());
+    let (relay, tasks) = (Relay::new(service.storage.shards(), &host).with_client_keys(), host.tasks.clone());
     let served = service.clone();
     host.tasks.critical("links-http", async move {
         let drained = relay.serve(server, bound).await;

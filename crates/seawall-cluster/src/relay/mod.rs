@@ -70,7 +70,15 @@ struct Incarnation {
 pub struct Relay {
     set: ShardSet,
     host: Host,
-    accepts_key: fn(&str) -> bool,
+    keys: Keys,
+}
+
+/// What the system does with idempotency keys.
+#[derive(Clone, Copy)]
+struct Keys {
+    /// The paths on which a request with a key may be repeated.
+    accepted: fn(&str) -> bool,
+    are_generated: bool,
 }
 
 /// Whether an incarnation of `system` has ended because of an outdated set, and its successor does not serve yet.
@@ -87,14 +95,24 @@ impl Relay {
     /// A relay for the incarnation that has opened `set`.
     #[must_use]
     pub fn new(set: &ShardSet, host: &Host) -> Relay {
-        Relay { set: set.clone(), host: host.clone(), accepts_key: |_| false }
+        Relay {
+            set: set.clone(),
+            host: host.clone(),
+            keys: Keys { accepted: |_| false, are_generated: false },
+        }
     }
 
     /// Gives writes an idempotency key if they have none, so that one that was partly applied can be served again.
     /// `accepts_key` says for which paths a request with a key may be repeated.
     #[must_use]
     pub fn with_generated_keys(self, accepts_key: fn(&str) -> bool) -> Relay {
-        Relay { accepts_key, ..self }
+        Relay { keys: Keys { accepted: accepts_key, are_generated: true }, ..self }
+    }
+
+    /// Declares that the system applies a request with a client's idempotency key only once, on every path.
+    #[must_use]
+    pub fn with_client_keys(self) -> Relay {
+        Relay { keys: Keys { accepted: |_| true, are_generated: false }, ..self }
     }
 
     /// Like [`Server::serve`], but once the set is outdated, stops accepting and returns without draining. From then
@@ -115,8 +133,8 @@ impl Relay {
         let mut ports = ports();
         let port = ports.entry(addr).or_insert_with(new_port).clone();
         port.current.send_replace(Some(own.clone()));
-        let (clock, accepts_key) = (self.host.clock.clone(), self.accepts_key);
-        Serving(Arc::new(Handler { addr, port, own, clock, accepts_key }))
+        let (clock, keys) = (self.host.clock.clone(), self.keys);
+        Serving(Arc::new(Handler { addr, port, own, clock, keys }))
     }
 }
 
@@ -140,11 +158,11 @@ struct Handler {
     port: Arc<Port>,
     own: Arc<Incarnation>,
     clock: Arc<dyn Clock>,
-    accepts_key: fn(&str) -> bool,
+    keys: Keys,
 }
 
 async fn handle(State(handler): State<Arc<Handler>>, mut request: Request) -> Response {
-    let has_own_key = add_key(&mut request, handler.accepts_key);
+    let has_own_key = handler.keys.are_generated && add_key(&mut request, handler.keys.accepted);
     let (head, body) = request.into_parts();
     let (own, recording) = (&handler.own, Recording::new(body));
     let mut response = match own.set.outdated() {
@@ -152,7 +170,7 @@ async fn handle(State(handler): State<Arc<Handler>>, mut request: Request) -> Re
         Some(_) => restarting(),
     };
     if own.set.outdated().is_some() {
-        if may_repeat(&head, &response) {
+        if may_repeat(&head, &response, handler.keys.accepted) {
             response = handler.relay(&head, recording, response).await;
         }
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -172,7 +190,7 @@ impl Handler {
             let Some(successor) = self.successor(head.extensions.get::<Deadline>()).await else { break };
             let request = Request::from_parts(head.clone(), Body::from(body.clone()));
             let response = successor.clone().call_on_own_runtime(request).await;
-            if successor.set.outdated().is_none() || !may_repeat(head, &response) {
+            if successor.set.outdated().is_none() || !may_repeat(head, &response, self.keys.accepted) {
                 return response;
             }
             // A later refusal must not hide that an earlier attempt may have been applied.
@@ -218,8 +236,9 @@ fn restarting() -> Response {
     Problem::unavailable("the system is reopening its store; nothing was written").into_response()
 }
 
-fn may_repeat(head: &Parts, response: &Response) -> bool {
-    let is_idempotent = head.method.is_idempotent() || head.headers.contains_key(idempotency::KEY);
+fn may_repeat(head: &Parts, response: &Response, accepts_key: fn(&str) -> bool) -> bool {
+    let has_key = head.headers.contains_key(idempotency::KEY) && accepts_key(head.uri.path());
+    let is_idempotent = head.method.is_idempotent() || has_key;
     response.status().is_server_error() && is_idempotent || is_refusal(response)
 }
 
@@ -252,7 +271,9 @@ mod tests {
                 head.headers.insert(idempotency::KEY, HeaderValue::from_static("k"));
             }
             let case = format!("{method} {has_key} {}", problem.code);
-            assert_eq!(may_repeat(&head, &problem.into_response()), is_repeated, "{case}");
+            let response = problem.into_response();
+            assert_eq!(may_repeat(&head, &response, |_| true), is_repeated, "{case}");
+            assert_eq!(may_repeat(&head, &response, |_| false), is_repeated && !has_key, "{case}");
         }
     }
 }
