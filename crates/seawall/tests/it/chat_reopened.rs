@@ -86,12 +86,21 @@ impl User {
         self.client().send(guild.channel, text, text).await.unwrap()
     }
 
-    /// Sends without a nonce, so the response must say whether the message was created.
+    /// Repeats only a request whose outcome is unknown, so a refusal must mean that no message was created.
     fn send_once(&self, guild: Guild, text: &str) -> Option<ChatMessage> {
-        let (path, body) =
-            (format!("/api/v10/channels/{}/messages", guild.channel), json!({"content": text}));
+        let (path, body) = (
+            format!("/api/v10/channels/{}/messages", guild.channel),
+            json!({"content": text, "nonce": text, "enforce_nonce": true}),
+        );
         let headers = [&format!("Authorization: Bot {}", self.token), "Content-Type: application/json"];
-        let response = request(self.addr, "POST", &path, "localhost", &headers, body.to_string().as_bytes());
+        let post = || request(self.addr, "POST", &path, "localhost", &headers, body.to_string().as_bytes());
+        let mut response = post();
+        if response.status == 504 {
+            crate::harness::eventually("the outcome is known", || {
+                response = post();
+                response.status == 200
+            });
+        }
         assert!(matches!(response.status, 200 | 429 | 503), "{response:?}");
         ChatMessage::from_json(&response.json())
     }

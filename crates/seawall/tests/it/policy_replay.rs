@@ -284,8 +284,8 @@ fn long_trace_is_read_in_bounded_memory() {
     }
     drop(out);
     let mut child = Command::new("sh")
-        // Limit the address space to 128 MiB, which must suffice for a trace of any length.
-        .args(["-c", "ulimit -v 131072; exec \"$0\" policy replay failure-count --trace \"$1\""])
+        // Limit the heap to 24 MiB, which must suffice for a trace of any length.
+        .args(["-c", "ulimit -d 24576; exec \"$0\" policy replay failure-count --trace \"$1\""])
         .arg(binary())
         .arg(&file)
         .stdout(Stdio::piped())
