@@ -24,6 +24,7 @@ pub mod finish;
 mod format;
 pub mod keys;
 mod metrics;
+mod ownership;
 pub mod pgbackrest;
 mod prune;
 mod repository;
@@ -38,6 +39,7 @@ pub use archiver::Archiver;
 pub use config::Config;
 pub use error::Error;
 pub use metrics::Metrics;
+pub use ownership::check_user;
 pub use prune::PruneReport;
 pub use repository::Repository;
 

@@ -38,6 +38,7 @@ impl Repository {
             stored_bytes: sizes.chain(expired.segments.iter().map(|(_, segment)| segment.size)).sum(),
         };
         if !dry_run {
+            self.check_user()?;
             self.delete_expired(&catalog, &expired)?;
             self.delete_unfinished(&catalog)?;
         }
@@ -91,6 +92,13 @@ impl Repository {
         if hold.from.zip(hold.until).is_some_and(|(from, until)| from > until) {
             return Err(Error::Refused("the hold would end before it starts".to_owned()));
         }
+        let oldest = self.catalog()?.snapshots.first().map(|snapshot| snapshot.time);
+        if let Some(oldest) = oldest.filter(|oldest| hold.until.is_some_and(|until| until < *oldest)) {
+            return Err(Error::Refused(format!(
+                "the hold would keep nothing: the oldest backup is from {oldest}"
+            )));
+        }
+        self.check_user()?;
         match self.get::<Hold>(&key)? {
             Some(existing) if existing != *hold => Err(Error::Refused(format!(
                 "the hold {name} exists with another period; choose another name"

@@ -9,8 +9,7 @@
 //! holds/NAME.json, verified.json
 //! ```
 
-use std::fs;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,18 +19,15 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 use seawall_store::objects::{Location, Object, ObjectError, Objects, Upload};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
 use crate::catalog::Stored;
 use crate::format::{RecordReader, Sealer, decode_document, encode_document, unseal};
 use crate::keys::Keys;
-use crate::{Config, Error, STATE_DIR};
+use crate::{Config, Error};
 
-pub(crate) const INSTALLATION: &str = "installation.json";
-/// The data directory's copy of its id. It is backed up, so a restored directory continues in the same repository.
-const INSTALLATION_FILE: &str = "installation";
 const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 /// Small segments are downloaded this many at a time, since their cost is the round trip.
 const PREFETCH_OBJECTS: usize = 16;
@@ -44,11 +40,6 @@ pub struct Repository {
     pub(crate) config: Config,
     pub(crate) clock: Arc<dyn Clock>,
     runtime: Runtime,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Installation {
-    id: String,
 }
 
 impl Repository {
@@ -65,33 +56,23 @@ impl Repository {
         let hosts = names.iter().flatten().filter_map(|name| Config::host_of_directory(name));
         let hosts: Vec<String> =
             hosts.filter(|host| *host != config.host).map(|host| format!("{host:?}")).collect();
+        let is_too_deep = names.iter().flatten().any(|name| name == "snapshots");
         Err(Error::Refused(match hosts.is_empty() {
+            true if is_too_deep => format!("use the directory above {} as the URL", config.url),
             true => format!("there are no backups in {location}"),
             false => format!("there are no backups in {location}; set backup.host to {}", hosts.join(" or ")),
         }))
     }
 
     /// Opens the repository for writing backups of `data`, and creates it if needed.
-    ///
-    /// Refuses one that holds another installation's backups. Otherwise a process that starts on an empty disk after
-    /// a loss would make its empty state the newest backup.
+    /// Refuses one that another directory writes to.
     pub fn claim(config: &Config, data: &Path, clock: Arc<dyn Clock>) -> Result<Repository, Error> {
         config.check_outside(data).map_err(Error::Refused)?;
         let location = config.data_location().map_err(Error::Refused)?;
         location.create()?;
         let repository = Repository::connect(config, &location, clock)?;
-        let id = installation_id(data)?;
-        match repository.get::<Installation>(INSTALLATION)? {
-            None => repository.put(INSTALLATION, &Installation { id })?,
-            Some(owner) if owner.id == id => {}
-            Some(_) => {
-                return Err(Error::Refused(format!(
-                    "{location} holds the backups of another data directory than {}; restore them with `seawall \
-                     restore`, or give this one its own backup.url or backup.host",
-                    data.display()
-                )));
-            }
-        }
+        repository.check_user()?;
+        repository.take_ownership(data)?;
         Ok(repository)
     }
 
@@ -202,25 +183,6 @@ impl Repository {
     fn reader<'a>(&'a self, pieces: Pieces, on_read: &'a dyn Fn(u64)) -> Download<'a> {
         Download { runtime: &self.runtime, pieces: pieces.fuse().boxed(), piece: Bytes::new(), on_read }
     }
-}
-
-/// Reads the data directory's id, and creates it first if it has none.
-fn installation_id(data: &Path) -> Result<String, Error> {
-    let (directory, file) = (data.join(STATE_DIR), data.join(STATE_DIR).join(INSTALLATION_FILE));
-    let create = || {
-        fs::create_dir_all(&directory)?;
-        let mut new = tempfile::NamedTempFile::new_in(&directory)?;
-        writeln!(new, "{}", seawall_net::random::hex_id().map_err(io::Error::other)?)?;
-        new.as_file().sync_all()?;
-        match new.persist_noclobber(&file) {
-            Err(error) if error.error.kind() != ErrorKind::AlreadyExists => Err(error.error),
-            _ => [&directory, data].iter().try_for_each(|directory| fs::File::open(directory)?.sync_all()),
-        }
-    };
-    if !file.exists() {
-        create().map_err(Error::file("create", &file))?;
-    }
-    Ok(fs::read_to_string(&file).map_err(Error::file("read", &file))?.trim().to_owned())
 }
 
 /// Aborts the upload when dropped, unless it is finished.

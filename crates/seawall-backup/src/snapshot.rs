@@ -24,6 +24,14 @@ pub struct Source {
 impl Repository {
     /// Takes a snapshot that belongs to no archive, whether or not the systems run.
     pub fn back_up(&self, source: &Source, progress: Progress<'_>) -> Result<Manifest, Error> {
+        let objects = self.list("snapshots")?;
+        let newest = objects.iter().rfind(|object| object.key.contains(".zst"));
+        if !self.keys.encrypts() && newest.is_some_and(|object| object.key.ends_with(".age")) {
+            let location = self.location();
+            return Err(Error::Refused(format!(
+                "the backups in {location} are encrypted, and this one would not be; pass --identity-file"
+            )));
+        }
         let (_, snapshot) = Capture::start(&source.data, self.clock.clone())?;
         let time = snapshot.time();
         let checkpoint = Checkpoint { generation: time::new_id(time)?, number: 0, time };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::Offset;
+use jiff::{Span, SpanRelativeTo, Timestamp};
 use seawall_policy::{Wall, duration};
 use serde::{Deserialize, Deserializer, Serializer};
 
@@ -18,7 +18,12 @@ pub(crate) const YEAR: Duration = Duration::from_secs(24 * 3600 * 1461 / 4);
 pub fn parse(text: &str, now: Wall) -> Result<Wall, String> {
     let text = text.trim();
     if let Some(period) = text.strip_suffix("ago") {
-        return parse_period(period).map(|period| before(now, period));
+        let in_words = period
+            .trim()
+            .parse::<Span>()
+            .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+        let in_words = in_words.ok().and_then(|period| Duration::try_from(period).ok());
+        return in_words.map_or_else(|| parse_period(period), Ok).map(|period| before(now, period));
     }
     if let Some(Ok(seconds)) = text.strip_prefix('@').map(str::parse::<f64>)
         && (0.0..1e11).contains(&seconds)
@@ -132,6 +137,7 @@ mod tests {
             "2026-11-20T15:03:07,000+01:00",
             "@1795183387",
             "10m ago",
+            "10 minutes ago",
         ] {
             assert_eq!(parse(text, now), Ok(expected), "{text}");
         }

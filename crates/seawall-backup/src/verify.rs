@@ -54,9 +54,8 @@ impl Repository {
         if let (Some(restored), None, None) = (&restored, target.until, &target.snapshot) {
             let (snapshot, restored_to) = (restored.snapshot.clone(), restored.restored_to);
             // Credentials that can only read are enough to verify.
-            if let Err(error) =
-                self.put(VERIFIED, &Verified { time: self.clock.wall(), snapshot, restored_to })
-            {
+            let verified = Verified { time: self.clock.wall(), snapshot, restored_to };
+            if let Err(error) = self.check_user().and_then(|()| self.put(VERIFIED, &verified)) {
                 tracing::warn!(%error, "cannot record the verification");
             }
         }

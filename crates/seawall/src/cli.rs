@@ -34,8 +34,8 @@ enum Noun {
     Up(Up),
     /// Show the status of each system, on every host of the cluster
     #[command(
-        after_help = "Exits 1 if a system does not respond or is neither ready nor a standby, or if a registry \
-                      cluster has a failed member or no leader."
+        after_help = "Exits 1 if a system does not respond or is neither ready nor a standby, if a registry \
+                      cluster has a failed member or no leader, or if configured backups are not being taken."
     )]
     Status(cmd::status::StatusArgs),
     /// Generate the configuration, certificates and tokens for several machines

@@ -67,9 +67,18 @@ pub(crate) struct Config {
     /// Warnings about the policies.
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,
-    /// The file that was loaded, if any.
     #[serde(skip)]
-    pub(crate) file: Option<PathBuf>,
+    pub(crate) file: LoadedFile,
+}
+
+/// The file that a configuration came from, if any. It is no setting, so it does not make two configurations differ.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LoadedFile(Option<PathBuf>);
+
+impl PartialEq for LoadedFile {
+    fn eq(&self, _: &LoadedFile) -> bool {
+        true
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -219,7 +228,7 @@ impl Config {
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut table = Table::try_from(self).unwrap_or_default();
         table.remove("backup");
-        let files: BTreeSet<PathBuf> = self.file.iter().cloned().chain(paths::files(table)).collect();
+        let files: BTreeSet<PathBuf> = self.file.0.iter().cloned().chain(paths::files(table)).collect();
         files.into_iter().collect()
     }
 
@@ -297,7 +306,7 @@ impl Config {
         config.warnings = policies::format_problems(&loaded.warnings);
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
-        config.file = source.map(|source| source.path.clone());
+        config.file = LoadedFile(source.map(|source| source.path.clone()));
         Ok(config)
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seawall_net::host::chain;
 
-use super::{Context, spawn};
+use super::{Context, catch_panic, spawn};
 use crate::catalog::{Target, VERIFIED, Verified};
 use crate::metrics::SourceMetrics;
 use crate::verify::Extent;
@@ -45,11 +45,11 @@ fn run(context: &Context, repository: &Repository, metrics: &SourceMetrics) {
         }
     }
     loop {
-        if let Err(error) = verify_if_due(context, repository, metrics, verifies) {
+        if let Err(error) = catch_panic(|| verify_if_due(context, repository, metrics, verifies)) {
             metrics.verify_failures.inc();
             tracing::error!(error = chain(&error), "backup verification failed");
         }
-        match config.prune.then(|| repository.prune(false)) {
+        match config.prune.then(|| catch_panic(|| repository.prune(false))) {
             Some(Ok(pruned)) if pruned.stored_bytes > 0 => {
                 tracing::info!(
                     snapshots = pruned.snapshots.len(),
@@ -76,6 +76,8 @@ fn verify_if_due(
     metrics: &SourceMetrics,
     verifies: bool,
 ) -> Result<(), Error> {
+    // A running process goes on archiving, but the newest backup may then be that of either directory.
+    repository.take_ownership(&context.data)?;
     let last = match repository.get::<Verified>(VERIFIED) {
         Err(Error::Damaged { .. }) => None,
         last => last?,

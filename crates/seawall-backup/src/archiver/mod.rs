@@ -15,6 +15,7 @@ mod spool;
 mod upload;
 
 use std::fs::{self, File};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -100,7 +101,8 @@ fn run(context: &Arc<Context>, metrics: &SourceMetrics) {
     let (mut pause, mut maintenance) = (RESTART_PAUSE_MIN, None);
     loop {
         let started = context.clock.now();
-        let result = match Repository::claim(&context.config, &context.data, context.clock.clone()) {
+        let claim = || Repository::claim(&context.config, &context.data, context.clock.clone());
+        let result = match catch_panic(claim) {
             Ok(repository) => {
                 let (repository, shared, metrics) = (Arc::new(repository), context.clone(), metrics.clone());
                 maintenance.get_or_insert_with(|| maintenance::start(context, &repository, &metrics));
@@ -130,9 +132,13 @@ fn spawn<T: Send + 'static>(
 }
 
 fn join<T>(thread: JoinHandle<Result<T, Error>>) -> Result<T, Error> {
-    thread
-        .join()
-        .unwrap_or_else(|panic| Err(Error::Refused(format!("a thread panicked: {}", panic_text(&*panic)))))
+    catch_panic(|| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+}
+
+/// Turns a panic into a failure, which is counted and retried. Otherwise backups would stop unnoticed.
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    let panicked = |panic: Box<_>| Error::Refused(format!("internal error: {}", panic_text(&*panic)));
+    catch_unwind(AssertUnwindSafe(work)).map_err(panicked)?
 }
 
 /// The space on the disk of `path` that this user can fill.

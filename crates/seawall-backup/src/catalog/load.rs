@@ -4,7 +4,7 @@ use seawall_policy::Wall;
 use serde::de::DeserializeOwned;
 
 use super::{Catalog, Generation, Hold, Manifest, Segment, VERIFIED};
-use crate::repository::{INSTALLATION, Installation};
+use crate::ownership::{INSTALLATION, Installation};
 use crate::{Error, Repository};
 
 impl Segment {

@@ -50,11 +50,8 @@ impl Repository {
     ) -> Result<Restored, Error> {
         self.config.check_outside(data).map_err(Error::Refused)?;
         let plan = self.catalog()?.plan(target)?;
+        crate::ownership::check_user(data)?;
         fs::create_dir_all(data).map_err(Error::file("create", data))?;
-        let lock = File::open(data).map_err(Error::file("open", data))?;
-        if lock.try_lock().is_err() {
-            return Err(Error::Refused(format!("another restore is writing to {}", data.display())));
-        }
         for entry in fs::read_dir(data).map_err(Error::file("read", data))? {
             let name = entry.map_err(Error::file("read", data))?.file_name();
             if name != STAGING_DIR && name != "lost+found" {
@@ -63,6 +60,10 @@ impl Repository {
                     "{data} is not empty: it has {name}; restore into a new directory"
                 )));
             }
+        }
+        let lock = File::open(data).map_err(Error::file("open", data))?;
+        if lock.try_lock().is_err() {
+            return Err(Error::Refused(format!("another restore is writing to {}", data.display())));
         }
         let staging = Directory::create(&data.join(STAGING_DIR))?;
         let (restored, staging) = self.rebuild(plan, staging, finish, progress)?;

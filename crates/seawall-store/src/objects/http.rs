@@ -26,7 +26,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest wait for a response to begin, or for its next piece.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The slowest upload that does not time out.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// Addresses of one host name that are tried for a request.
@@ -131,6 +131,7 @@ fn with_timeouts(response: Response<ResponseBody>) -> HttpResponse {
             };
             Some((frame, body))
         });
-        HttpResponseBody::new(StreamBody::new(frames))
+        // `object_store` polls an empty body again after its end.
+        HttpResponseBody::new(StreamBody::new(futures_util::StreamExt::fuse(frames)))
     })
 }

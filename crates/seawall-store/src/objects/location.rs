@@ -61,6 +61,13 @@ impl Location {
     pub fn parse(url: &str) -> Result<Location, String> {
         let rest = match url.split_once("://") {
             None if url.is_empty() => return Err("it is empty".to_owned()),
+            None if url.starts_with('~') => {
+                return Err("write the home directory in full, without ~".to_owned());
+            }
+            // Other tools write `s3:bucket` or `sftp:host:path`, which must not become a local directory.
+            None if url.split('/').next().is_some_and(|first| first.contains(':')) => {
+                return Err("use a directory or s3://BUCKET/PREFIX".to_owned());
+            }
             None => return Ok(Location::Directory(url.into())),
             Some(("file", path)) if !path.is_empty() => return Ok(Location::Directory(path.into())),
             Some(("s3", rest)) => rest,
@@ -217,8 +224,17 @@ mod tests {
         ] {
             assert_eq!(Location::parse(url).unwrap().join("x").to_string(), joined);
         }
-        for url in ["", "s3://", "gs://bucket", "s3://id:secret@bucket", "s3://b/a?region=x", "s3://b/a/../c"]
-        {
+        for url in [
+            "",
+            "s3://",
+            "gs://bucket",
+            "s3:bucket/a",
+            "s3:/bucket",
+            "~/backups",
+            "s3://id:secret@bucket",
+            "s3://b/a?region=x",
+            "s3://b/a/../c",
+        ] {
             let error = Location::parse(url).unwrap_err();
             assert!(!error.contains("secret"), "{error}");
         }

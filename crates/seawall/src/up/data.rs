@@ -24,7 +24,10 @@ const FORMAT_FILE: &str = "format";
 /// Creates the directory, or checks that this build can use the existing one.
 pub(super) fn prepare(data: &Path) -> Result<(), String> {
     let unusable = |e: std::io::Error| {
-        format!("cannot use the data directory {} ({e}); choose another with --data DIR", data.display())
+        format!(
+            "cannot use the data directory {} ({e}); check its owner, or choose another with --data DIR",
+            data.display()
+        )
     };
     private::new_files();
     fs::create_dir_all(data).map_err(unusable)?;

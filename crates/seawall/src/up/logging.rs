@@ -18,7 +18,8 @@ use crate::config::{Log, LogFormat};
 use crate::exit::Failure;
 
 pub(crate) fn init(log: &Log) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(&log.level)
+    // object_store logs every retry. The archiver reports the outage once.
+    let filter = EnvFilter::try_new(format!("object_store=warn,{}", log.level))
         .map_err(|e| Failure::Internal(format!("log.level passed validation but is invalid: {e}")))?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)

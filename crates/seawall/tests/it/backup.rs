@@ -60,6 +60,15 @@ fn mistaken_deletes_are_undone_after_the_machine_is_lost() {
     archived_time(&site);
     eventually("the scheduled test restore has run", || list(&site)["verified"].is_object());
     assert_contains(http_get(site.admin, "/metrics").text(), &["seawall_backup_verified_timestamp_seconds{"]);
+    assert_contains(&stdout_of(&site.run(&["status"])), &["backups (data) on", "archived"]);
+    let copy = Site::temporary();
+    stdout_of(&run(
+        &site,
+        &["restore", "--data", copy.dir.join("data").to_str().unwrap(), "--until", &before],
+    ));
+    let copy_up = copy.start(&["registry"]);
+    assert_eq!(http_get(copy.registry, "/v1/kv/app/mode?raw").text(), "blue");
+    drop(copy_up);
     up.process.kill().unwrap();
     up.wait_exit();
     let data = site.dir.join("data");

@@ -97,6 +97,22 @@ fn empty_directory_cannot_displace_the_backups_of_a_lost_one() {
 }
 
 #[test]
+fn directory_that_a_restore_replaced_cannot_undo_it() {
+    let mut site = Site::new();
+    site.back_up().unwrap();
+    let (original, restored) = (site.data.clone(), site.dir.path().join("restored"));
+    site.repository().restore(&Target::default(), &restored, &accept, &|_, _| ()).unwrap();
+    // A copy that writes no backup takes nothing over.
+    site.back_up().unwrap();
+    site.data = restored;
+    site.back_up().unwrap();
+    site.data = original;
+    assert!(site.back_up().unwrap_err().to_string().contains("a restored copy of"));
+    fs::remove_file(site.data.join("backup/copy")).unwrap();
+    site.back_up().unwrap();
+}
+
+#[test]
 fn wrong_locations_get_a_clear_error() {
     let mut site = Site::new();
     site.config.host = "web1".into();
@@ -127,6 +143,9 @@ fn age_and_zstd_read_an_encrypted_snapshot() {
         site.config.identity_file = identity;
         assert_eq!(site.restore(None).unwrap(), b"a private message");
     }
+    site.config.identity_file.clear();
+    site.config.recipients.clear();
+    assert!(site.back_up().unwrap_err().to_string().contains("this one would not be"));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use seawall_testkit::fault::proxy::Proxy;
 use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use seawall_testkit::wait::{HANG, eventually_blocking};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 
 use super::support::{Site, noise};
@@ -79,4 +80,29 @@ fn outage_delays_changes_and_leaves_no_gap() {
         (site.problems().len(), site.repository().catalog().unwrap().spans().len(), spooled()),
         (0, 1, 0.0)
     );
+}
+
+#[test]
+fn errors_without_a_body_are_reported() {
+    let runtime = Runtime::new().unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let mut site = Site::new();
+    site.config.url = "s3://bucket".into();
+    site.config.s3.endpoint = format!("http://{}", listener.local_addr().unwrap());
+    site.config.s3.credentials_file = site.dir.path().join("credentials");
+    fs::write(&site.config.s3.credentials_file, "id:secret").unwrap();
+    runtime.spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            drop(stream.read(&mut [0; 4096]).await);
+            drop(
+                stream
+                    .write_all(
+                        b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\nconnection: close\r\n\r\n",
+                    )
+                    .await,
+            );
+        }
+    });
+    let error = site.back_up().unwrap_err().to_string();
+    assert!(error.contains("503"), "{error}");
 }

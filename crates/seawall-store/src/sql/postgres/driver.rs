@@ -13,7 +13,7 @@ use futures_util::Stream;
 use seawall_policy::{Clock, Mono};
 use tokio::runtime::Runtime;
 use tokio::sync::Notify;
-use tokio_postgres::error::{DbError, Severity};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::{AsyncMessage, Client};
 
 use super::backend_key::announced_pid;
@@ -197,7 +197,8 @@ fn log_notice(server: &str, notice: &DbError) -> bool {
         notice.parsed_severity(),
         Some(Severity::Notice | Severity::Debug | Severity::Info | Severity::Log)
     );
-    if is_warning {
+    // A ROLLBACK after a failed pipeline may find that the pipeline's COMMIT has ended the transaction.
+    if is_warning && *notice.code() != SqlState::NO_ACTIVE_SQL_TRANSACTION {
         tracing::warn!(server, message, detail, "database warning");
     } else {
         tracing::debug!(server, message, detail, "database notice");

@@ -1,5 +1,6 @@
 //! The backup commands for a data directory.
 
+use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::Wall;
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 
 use super::progress::with_bar;
 use crate::cmd::terminal::{escape, print};
@@ -28,8 +31,39 @@ fn open(config: &Config) -> Result<Repository, Failure> {
     Repository::open(&config.backup, Arc::new(SystemClock::new())).map_err(failed)
 }
 
+/// For the commands that read no snapshot or segment, and so must work when the key is lost.
+fn open_without_key(config: &Config) -> Result<Repository, Failure> {
+    let mut config = config.clone();
+    config.backup.identity_file.clear();
+    open(&config)
+}
+
+/// Runs `work`, and deletes `scratch` if a signal ends the command first: it holds data in clear.
+fn delete_on_signal<T: Send + 'static>(
+    scratch: &Path,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::internal)?;
+    runtime.block_on(async {
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::internal)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(Failure::internal)?;
+        let (sender, result) = oneshot::channel();
+        std::thread::Builder::new().spawn(move || drop(sender.send(work()))).map_err(Failure::internal)?;
+        tokio::select! {
+            result = result => return result.map_err(Failure::internal),
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        // The worker runs until the process ends, and may create a file during the first attempt.
+        drop(fs::remove_dir_all(scratch).or_else(|_| fs::remove_dir_all(scratch)));
+        Err(Failure::Failed("interrupted".to_owned()))
+    })
+}
+
 pub(super) fn back_up(config: &Config, data: &Path, json: bool) -> Result<(), Failure> {
     crate::up::check_data_directory(data).map_err(Failure::Failed)?;
+    seawall_backup::check_user(data).map_err(failed)?;
     let repository = Repository::claim(&config.backup, data, Arc::new(SystemClock::new())).map_err(failed)?;
     let source = Source { data: data.to_owned(), config_files: config.files() };
     let snapshot =
@@ -46,7 +80,7 @@ pub(super) fn back_up(config: &Config, data: &Path, json: bool) -> Result<(), Fa
 }
 
 pub(super) fn list(config: &Config, json: bool) -> Result<(), Failure> {
-    let catalog = open(config)?.catalog().map_err(failed)?;
+    let catalog = open_without_key(config)?.catalog().map_err(failed)?;
     let periods: Vec<_> = catalog.spans().into_iter().filter(|span| span.from < span.until).collect();
     let Catalog { snapshots, holds, verified, .. } = &catalog;
     let (problems, stored_bytes) = (catalog.problems(), catalog.stored_bytes());
@@ -93,10 +127,11 @@ pub(super) fn verify(
     let scratch =
         parent.join(format!("seawall-verify-{:016x}", crate::up::random_seed().map_err(Failure::Failed)?));
     let extent = if quick { Extent::Target } else { Extent::All };
-    let verify = |progress: &dyn Fn(u64, u64)| {
-        repository.verify(target, extent, &scratch, &|dir| finish(dir, config), progress)
+    let (config, target, path) = (config.clone(), target.clone(), scratch.clone());
+    let verify = move |progress: &dyn Fn(u64, u64)| {
+        repository.verify(&target, extent, &path, &|dir| finish(dir, &config), progress)
     };
-    let result = with_bar("verifying", verify).map_err(failed)?;
+    let result = delete_on_signal(&scratch, || with_bar("verifying", verify))?.map_err(failed)?;
     print(json, &result, || {
         let restored = result.restored.iter().map(|restored| {
             format!("test restore of {} succeeded, from snapshot {}", restored.restored_to, restored.snapshot)
@@ -109,7 +144,7 @@ pub(super) fn verify(
 }
 
 pub(super) fn prune(config: &Config, dry_run: bool, json: bool) -> Result<(), Failure> {
-    let pruned = open(config)?.prune(dry_run).map_err(failed)?;
+    let pruned = open_without_key(config)?.prune(dry_run).map_err(failed)?;
     print(json, &pruned, || {
         let verb = if dry_run { "would delete" } else { "deleted" };
         let (snapshots, bytes) = (pruned.snapshots.len(), HumanBytes(pruned.stored_bytes));
@@ -119,12 +154,12 @@ pub(super) fn prune(config: &Config, dry_run: bool, json: bool) -> Result<(), Fa
 }
 
 pub(super) fn hold(config: &Config, name: &str, hold: &Hold, json: bool) -> Result<(), Failure> {
-    open(config)?.hold(name, hold).map_err(failed)?;
+    open_without_key(config)?.hold(name, hold).map_err(failed)?;
     print(json, hold, || format!("hold {name}: {}", describe_hold(hold)))
 }
 
 pub(super) fn release(config: &Config, name: &str, json: bool) -> Result<(), Failure> {
-    open(config)?.release(name).map_err(failed)?;
+    open_without_key(config)?.release(name).map_err(failed)?;
     print(json, &json!({ "released": name }), || format!("released {name}"))
 }
 

@@ -5,7 +5,7 @@ use seawall_backup::Progress;
 
 /// Runs `work` with a bar that shows the bytes that it reports.
 pub(super) fn with_bar<T>(label: &'static str, work: impl FnOnce(Progress<'_>) -> T) -> T {
-    let style = ProgressStyle::with_template("{prefix} {bar:30} {bytes} of {total_bytes} ({eta})");
+    let style = ProgressStyle::with_template("{prefix} {wide_bar} {bytes} of {total_bytes} ({eta})");
     let bar = ProgressBar::new(0).with_style(style.expect("the template is valid")).with_prefix(label);
     let result = work(&|done, total| {
         bar.update(|state| {

@@ -1,5 +1,6 @@
 //! `seawall status`: finds the cluster's instances and queries each one's readiness endpoint.
 
+mod backups;
 mod catalog;
 mod report;
 mod targets;
@@ -12,7 +13,10 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use http::{HeaderValue, Method};
+use seawall_net::clock::SystemClock;
+use seawall_policy::Clock;
 
+use self::backups::Backups;
 use self::catalog::Catalog;
 use self::report::{Readiness, Report, Row};
 use super::http::bearer;
@@ -80,7 +84,11 @@ async fn query(client: &PeerClient, config: &Config, args: &StatusArgs) -> Repor
             Ok(addr) => fetch_readiness(client, *addr, token).await,
             Err(error) => Err(error.clone()),
         };
-        Row { target, result }
+        let backups = match (&target.addr, &result) {
+            (Ok(addr), Ok(Readiness::Detailed(_))) => fetch_backups(client, &target.host, *addr, token).await,
+            _ => Vec::new(),
+        };
+        Row { target, result, backups }
     });
     Report { rows: rows.buffered(CONCURRENT_REQUESTS_MAX).collect().await, catalog }
 }
@@ -110,4 +118,16 @@ async fn fetch_readiness(
     }
     serde_json::from_slice(response.body())
         .map_err(|_| "unexpected response; another program is listening on this address".into())
+}
+
+async fn fetch_backups(
+    client: &PeerClient,
+    host: &str,
+    addr: SocketAddr,
+    token: Option<&HeaderValue>,
+) -> Vec<Backups> {
+    let Ok(response) = client.call(addr, (Method::GET, "/metrics"), token, Bytes::new()).await else {
+        return Vec::new();
+    };
+    Backups::from_metrics(host, &String::from_utf8_lossy(response.body()), SystemClock::new().wall())
 }

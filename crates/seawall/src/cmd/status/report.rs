@@ -4,6 +4,7 @@ use seawall_net::ops::Ready;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::backups::Backups;
 use super::catalog::{Catalog, Member, registers};
 use super::targets::Target;
 use crate::cmd::terminal::{self, escape};
@@ -18,6 +19,7 @@ pub(super) struct Report {
 pub(super) struct Row {
     pub(super) target: Target,
     pub(super) result: Result<Readiness, String>,
+    pub(super) backups: Vec<Backups>,
 }
 
 /// A response of `/-/ready`.
@@ -88,7 +90,17 @@ impl Row {
 
 impl Report {
     pub(super) fn is_healthy(&self) -> bool {
-        self.rows.iter().all(Row::is_healthy) && self.problems().is_empty()
+        self.rows.iter().all(Row::is_healthy)
+            && self.problems().is_empty()
+            && !self.backups().iter().any(|backups| backups.is_behind)
+    }
+
+    /// One for each host and source, although every system of a process reports it.
+    fn backups(&self) -> Vec<&Backups> {
+        let mut all: Vec<&Backups> = self.rows.iter().flat_map(|row| &row.backups).collect();
+        all.sort();
+        all.dedup_by_key(|backups| (backups.host.clone(), backups.source));
+        all
     }
 
     /// The catalog, unless everything is on one machine.
@@ -145,13 +157,17 @@ impl Report {
         terminal::json(&json!({
             "healthy": self.is_healthy(),
             "problems": self.problems(),
+            "backups": self.backups(),
             "members": self.catalog.as_ref().map_or(&[][..], |catalog| &catalog.members),
             "systems": self.rows.iter().map(Row::json).collect::<Vec<_>>(),
         }))
     }
 
     pub(super) fn text(&self) -> String {
-        self.cluster().map_or_else(|| self.machine_lines(), |catalog| self.cluster_lines(catalog)).join("\n")
+        let mut lines =
+            self.cluster().map_or_else(|| self.machine_lines(), |catalog| self.cluster_lines(catalog));
+        lines.extend(self.backups().iter().map(|backups| escape(&backups.line())));
+        lines.join("\n")
     }
 
     fn machine_lines(&self) -> Vec<String> {

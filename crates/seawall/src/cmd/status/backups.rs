@@ -1,0 +1,73 @@
+//! Reads the state of a host's scheduled backups from its metrics.
+
+use std::time::Duration;
+
+use seawall_policy::{Wall, duration};
+use serde::Serialize;
+
+/// As for the alert `SeawallBackupBehind`.
+const LAG_SECONDS_MAX: u64 = 300;
+
+/// The backups of one source. An age is in seconds, and absent if that has never happened.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct Backups {
+    pub(super) host: String,
+    pub(super) source: &'static str,
+    archived_age: Option<u64>,
+    verified_age: Option<u64>,
+    pub(super) is_behind: bool,
+}
+
+impl Backups {
+    pub(super) fn from_metrics(host: &str, page: &str, now: Wall) -> Vec<Backups> {
+        let value = |series: String| {
+            page.lines().find_map(|line| line.strip_prefix(&series)?.trim().parse::<u64>().ok())
+        };
+        let of_source = |source| {
+            let timestamp =
+                |name| value(format!("seawall_backup_{name}_timestamp_seconds{{source=\"{source}\"}}"));
+            let age = |seconds: u64| (seconds > 0).then(|| (now.0 as u64 / 1000).saturating_sub(seconds));
+            let archived_age = age(timestamp("archived")?);
+            let failures =
+                value(format!("seawall_backup_failures_total{{source=\"{source}\",operation=\"archive\"}}"));
+            // Without a failure, the first snapshot is still on its way.
+            let is_behind = archived_age.map_or(failures > Some(0), |age| age > LAG_SECONDS_MAX);
+            let verified_age = timestamp("verified").and_then(age);
+            Some(Backups { host: host.to_owned(), source, archived_age, verified_age, is_behind })
+        };
+        ["data", "postgres"].into_iter().filter_map(of_source).collect()
+    }
+
+    pub(super) fn line(&self) -> String {
+        let ago = |seconds| format!("{} ago", duration::format(Duration::from_secs(seconds)));
+        let [archived, verified] =
+            [self.archived_age, self.verified_age].map(|age| age.map_or("never".into(), ago));
+        let advice = if self.is_behind { "; changes are not being backed up, see the log" } else { "" };
+        format!(
+            "backups ({}) on {}: archived {archived}, verified {verified}{advice}",
+            self.source, self.host
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_is_behind_when_it_is_old_or_has_only_failed() {
+        for (archived, failures, is_behind) in [(999, 3, false), (600, 0, true), (0, 0, false), (0, 1, true)]
+        {
+            let page = format!(
+                "seawall_backup_archived_timestamp_seconds{{source=\"data\"}} {archived}\n\
+                 seawall_backup_failures_total{{source=\"data\",operation=\"archive\"}} {failures}\n"
+            );
+            let found = Backups::from_metrics("a", &page, Wall(1_000_000));
+            assert_eq!(
+                found.iter().map(|backups| backups.is_behind).collect::<Vec<_>>(),
+                [is_behind],
+                "{page}"
+            );
+        }
+    }
+}
