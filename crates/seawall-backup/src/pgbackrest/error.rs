@@ -49,8 +49,9 @@ pub enum Error {
     #[error("WAL segment {0} is missing or damaged; only times before it can be restored, with --until")]
     MissingWal(String),
     #[error(
-        "recovery did not reach {until}: the archive has no later commit{}; choose an earlier time, or omit \
-         --until to restore everything",
+        "recovery did not reach {until}: the archive has no later commit{}; if the server still runs, call \
+         pg_switch_wal() there or wait for archive_timeout, and try again; otherwise choose an earlier time, or omit \
+         --until",
         last.as_ref().map_or(String::new(), |last| format!(" (the last is at {last})"))
     )]
     NotReached { until: Wall, last: Option<String> },

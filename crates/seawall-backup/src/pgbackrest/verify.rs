@@ -117,7 +117,8 @@ fn damage(output: &str) -> Vec<String> {
     let lines: Vec<&str> = output.lines().map(str::trim).collect();
     let is_count = |line: &str| line.starts_with("missing:") && line.contains(|c| ('1'..='9').contains(&c));
     let damaged = lines.windows(2).filter(|pair| is_count(pair[1])).map(|pair| pair.join("; "));
-    let mut problems: Vec<String> = damaged.map(|line| format!("damaged files in {line}")).collect();
+    let mut problems: Vec<String> =
+        damaged.map(|line| format!("damaged files in {line}; `pgbackrest verify` names them")).collect();
     if problems.is_empty() {
         problems.push(format!("pgbackrest verify reports: {}", super::process::summary(output)));
     }

@@ -92,7 +92,7 @@ pub(super) fn setup(config: &Config, json: bool) -> Result<ExitCode, Failure> {
     let outcome = with_spinner("testing the archive", |_| backups.setup())?;
     let (state, text) = match outcome {
         Setup::Archiving => {
-            ("archiving", "PostgreSQL archives its WAL. Take the first backup with `seawall backup run`.")
+            ("archiving", "PostgreSQL archives its WAL. `seawall backup run --only postgres` takes a backup.")
         }
         Setup::Standby => ("standby", "This standby will archive its WAL once it is promoted."),
         Setup::NeedsRestart => {

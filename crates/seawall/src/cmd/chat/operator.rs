@@ -98,6 +98,7 @@ pub(super) async fn resolve_user(chat: &ChatClient, user: &str) -> Result<String
     let found = chat.operator(Method::GET, &format!("/users?username={name}"), None).await?;
     match found[0]["id"].as_str() {
         Some(id) => Ok(id.to_owned()),
+        None if user == "me" => Err(Failure::Failed("no user named me; your own account is @me".to_owned())),
         None => Err(Failure::Failed(format!("no user named {}", escape(user)))),
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn bin_dir(text: &str) -> Result<String, String> {
 pub(super) fn check_hosts(hosts: &[String]) -> Result<(), Failure> {
     if hosts.len() < HOSTS_MIN {
         return Err(Failure::Usage(format!(
-            "--patroni needs at least {HOSTS_MIN} hosts, because commits need a standby after a failover too"
+            "--patroni needs at least {HOSTS_MIN} hosts, separated by commas, because commits need a standby after a failover too"
         )));
     }
     if let Some(long) = hosts.iter().find(|host| host.len() > NAME_LEN_MAX) {

@@ -25,6 +25,9 @@ ctl:
 
 # Read only when the cluster is created. Afterwards, change `dcs` with `patronictl edit-config`.
 bootstrap:
+  # Unused, since `postgresql.pg_hba` replaces it, but `patroni --validate-config` of 3.0 requires it.
+  pg_hba:
+    - local all postgres peer
   initdb:
     - encoding: UTF8
     - locale: C.UTF-8

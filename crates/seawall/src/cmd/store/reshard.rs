@@ -139,7 +139,11 @@ pub(super) fn split(args: &SplitArgs, clock: Arc<dyn Clock>) -> Result<ExitCode,
 }
 
 pub(super) fn rebalance(args: &RebalanceArgs, clock: Arc<dyn Clock>) -> Result<ExitCode, Failure> {
-    run(&args.common.location.job(&args.systems, Plan::Rebalance, clock)?, &args.common, "moved")
+    let job = args.common.location.job(&args.systems, Plan::Rebalance, clock)?;
+    if job.databases.len() == 1 && args.common.dry_run && !args.common.step.json {
+        print_line("store.url names one database. Add another to move shards to it.")?;
+    }
+    run(&job, &args.common, "moved")
 }
 
 /// The index of the database that `--to` names. The error does not repeat the value, which may have a password.
@@ -165,6 +169,10 @@ fn run(
     CommonArgs { dry_run, step, .. }: &CommonArgs,
     done: &str,
 ) -> Result<ExitCode, Failure> {
+    // Otherwise a wrong --data or --config would look like success.
+    let has_leftovers =
+        || job.shards().map(|shards| shards.iter().any(|shard| shard.state != ShardState::Active));
+    let is_idle = (step.complete || step.cancel) && !has_leftovers().map_err(|error| failed(&error))?;
     if *dry_run || !(step.cancel || step.complete || step.rollback || step.json) {
         print_plan(&job.steps().map_err(|error| failed(&error))?, step.json)?;
     }
@@ -201,6 +209,8 @@ fn run(
         (shards, done, hint)
     };
     bar.finish_and_clear();
+    let hint =
+        if is_idle { "There was no split or rebalance under way; check --data and --config." } else { hint };
     print_reports(&shards.map_err(|error| failed(&error))?, outcome, hint, step.json)?;
     if let Some(time) = step.soak {
         bar.reset();
@@ -221,7 +231,7 @@ fn print_plan(steps: &[Step], is_json: bool) -> Result<(), Failure> {
         print_line(&format!("{shard}: {from} -> {}", to.join(" and ")))?;
     }
     if steps.is_empty() {
-        print_line("Nothing to copy.")?;
+        print_line("Nothing to copy: the shards are already where the command would put them.")?;
     }
     Ok(())
 }
