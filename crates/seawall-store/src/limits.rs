@@ -97,6 +97,12 @@ pub const HOUSEKEEPING_EVERY_QUIET: Duration = Duration::from_secs(3600);
 /// Expired rows deleted per step, so that no caller waits behind a long delete.
 pub const HOUSEKEEPING_ROWS_MAX: usize = 2000;
 
+/// A step that takes this long is followed by a rest. An ordinary one takes a few milliseconds.
+pub const HOUSEKEEPING_SLOW: Duration = Duration::from_millis(25);
+
+/// The length of that rest. It ends early under heavy writes, so that deletion keeps up with them.
+pub const HOUSEKEEPING_REST: Duration = Duration::from_secs(2);
+
 /// Pause after a full step on an idle shard. Allows 200,000 rows per second and leaves gaps for other
 /// processes' writers.
 pub const HOUSEKEEPING_PAUSE: Duration = Duration::from_millis(10);

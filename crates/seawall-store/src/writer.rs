@@ -178,6 +178,9 @@ pub(crate) struct Writer {
     housekeeping_at: Mono,
     /// The last housekeeping step hit its row limit.
     has_expired_rows: bool,
+    /// After a slow housekeeping step, the next waits for this time or for enough writes to need it.
+    housekeeping_rest_until: Mono,
+    batches_since_housekeeping: usize,
     /// The size and duration of the last group.
     last_group: (usize, Duration),
 }
@@ -189,6 +192,8 @@ impl Writer {
             engine,
             housekeeping_at: Mono(0),
             has_expired_rows: false,
+            housekeeping_rest_until: Mono(0),
+            batches_since_housekeeping: 0,
             last_group: (0, Duration::ZERO),
         }
     }
@@ -206,6 +211,7 @@ impl Writer {
             };
             let (count, started) = (jobs.len(), core.clock.now());
             core.backlog.store(usize::MAX, Ordering::Relaxed);
+            self.batches_since_housekeeping += count;
             // A panic loses only the current jobs; their callers see an unknown outcome.
             let round = AssertUnwindSafe(|| {
                 self.write(jobs);
@@ -251,11 +257,19 @@ impl Writer {
 
     fn delete_expired(&mut self) {
         let now = self.core.clock.now();
-        if now < self.housekeeping_at || self.core.is_outdated() {
+        let is_resting = now < self.housekeeping_rest_until
+            && self.batches_since_housekeeping < limits::HOUSEKEEPING_ROWS_MAX / 4;
+        if now < self.housekeeping_at || is_resting || self.core.is_outdated() {
             return;
         }
         let epoch = Epoch(self.core.epoch.load(Ordering::Acquire));
         let rows = self.engine.delete_expired(epoch, self.core.clock.wall());
+        self.batches_since_housekeeping = 0;
+        // During a move or split, each deleted row is also a change to copy. At full speed, the deletions after a
+        // bulk import would outrun the copy, which would then block the writers to catch up.
+        if rows > 0 && self.core.clock.now().since(now) >= limits::HOUSEKEEPING_SLOW {
+            self.housekeeping_rest_until = self.core.clock.now() + limits::HOUSEKEEPING_REST;
+        }
         self.core.metrics.expired_rows.inc_by(rows as u64);
         // A full step means more rows remain: continue after the next group, or soon if none arrives.
         self.has_expired_rows = rows >= limits::HOUSEKEEPING_ROWS_MAX;

@@ -173,21 +173,21 @@ impl<S: Source, T: Target> Transfer<S, T> {
     }
 
     pub(super) fn copy(&mut self, on_progress: &mut OnProgress<'_>) -> Result<(), MoveError> {
-        let counts = self.source.row_counts()?;
-        let total = counts.iter().sum();
+        let total = self.source.row_counts()?.iter().sum();
         let mut rows = 0;
-        for (table, initial_rows) in counts.into_iter().enumerate() {
+        for table in 0..self.progress.len() {
             let mut last = match &self.progress[table] {
                 CopyProgress::UpTo(key) => Some(key.clone()),
                 CopyProgress::Nothing | CopyProgress::All => None,
             };
-            let before = rows;
+            // The rows up to here never block writers. Their count cannot tell: PostgreSQL only estimates it.
+            let (mut initial_end, mut appended) = (self.source.last_key(table)?, 0);
             loop {
                 // On an append-only table such as the event log, the copy could chase new rows forever. Block
                 // writers for the remainder.
-                let is_growing = rows - before > initial_rows + limits::MOVE_BACKLOG_MAX;
+                let is_growing = appended > limits::MOVE_BACKLOG_MAX;
                 let copy = |source: &S, target: &mut T| {
-                    let page = source.page(table, last.as_ref(), None)?;
+                    let page = source.page(table, last.as_ref(), initial_end.as_ref())?;
                     target.add(table, &page.rows)?;
                     Ok((page.rows.len() as u64, page))
                 };
@@ -196,15 +196,20 @@ impl<S: Source, T: Target> Transfer<S, T> {
                     false => self.step(|transfer| copy(&transfer.source, &mut transfer.target))?,
                 };
                 rows += count;
+                appended += if initial_end.is_none() { count } else { 0 };
                 // Rows added after the last page are captured as changes; chasing them might never end.
-                let end = page.rows.last().filter(|_| !page.is_last);
-                last = end.map(|row| self.source.tables()[table].key_of(row));
-                self.progress[table] = last.clone().map_or(CopyProgress::All, CopyProgress::UpTo);
-                if !is_growing || page.is_last {
+                let is_done = page.is_last && initial_end.take().is_none();
+                last = page.rows.last().map(|row| self.source.tables()[table].key_of(row)).or(last);
+                self.progress[table] = match &last {
+                    _ if is_done => CopyProgress::All,
+                    Some(key) => CopyProgress::UpTo(key.clone()),
+                    None => CopyProgress::Nothing,
+                };
+                if !is_growing || is_done {
                     self.catch_up(limits::MOVE_BACKLOG_MAX)?;
                 }
                 self.report_progress(on_progress, Phase::Copying, rows, total)?;
-                if page.is_last {
+                if is_done {
                     break;
                 }
             }
