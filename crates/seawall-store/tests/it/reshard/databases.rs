@@ -1,12 +1,14 @@
 //! Resharding across PostgreSQL databases, and through failovers.
 
+use std::ops::ControlFlow;
+
 use seawall_store::moving::ShardState::Active;
 use seawall_store::moving::{MoveError, Plan};
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually_blocking;
 
 use super::site::{SPLIT, Site};
-use crate::moving::{before_switchover, keep_going, stop_after};
+use crate::moving::{before_switchover, keep_going};
 use crate::postgres::{database, fast_server, multi_host_url};
 use crate::support::{Client, block_on};
 
@@ -60,8 +62,15 @@ fn rebalance_moves_whole_shards_under_writes() {
     let job = site.job(Plan::Rebalance);
     assert_eq!((job.steps().unwrap().len(), placement(&site).as_str()), (2, "aaaa"));
     site.under_load(|some_writes| {
-        // Stops in the second shard.
-        assert!(matches!(job.run(stop_after(16)), Err(MoveError::Stopped)));
+        let mut first = None;
+        let stop_in_second_shard = |progress: &seawall_store::moving::Progress<'_>| match *first
+            .get_or_insert_with(|| progress.shard.to_owned())
+            == progress.shard
+        {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
+        };
+        assert!(matches!(job.run(stop_in_second_shard), Err(MoveError::Stopped)));
         assert_eq!(job.steps().unwrap().len(), 1);
         job.run(before_switchover(some_writes)).unwrap();
         assert_eq!(placement(&site), "aacb");
