@@ -129,6 +129,11 @@ async fn other_writes_arrive_by_stream_or_ticket() {
     let detached = TestFollower::detached(&leader.upstream, false, host());
     let a = detached.add_user("Ada").await;
     let b = detached.add_user("Bob").await;
+    // The first poll of a shard clears its cache entries, so it must come before the fills.
+    for shard in 0..2 {
+        let position = leader.upstream.position(shard).await.unwrap();
+        eventually("the follower has caught up", async || tailing.follower.applied(shard) >= position).await;
+    }
     for node in [&tailing, &detached] {
         assert_eq!(node.name(a, None).await.0, Version(1));
         assert_eq!(node.count(a, FOLLOWS, None).await, 0);
