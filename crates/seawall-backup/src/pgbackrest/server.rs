@@ -128,7 +128,7 @@ impl PrivateServer {
             ("unix_socket_permissions", "0700"),
             // Otherwise recovery needs the primary's limits, and the server is ready before it is promoted.
             ("hot_standby", "off"),
-            // With no command, the server marks the new timeline's files for whoever archives later.
+            // With no command, the server marks the new timeline's files for a later archive command.
             ("archive_mode", "on"),
             // A subscription would consume its publisher's changes.
             ("max_logical_replication_workers", "0"),

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | arrives after the set became outdated | served by the successor |
 //! | failed, and is idempotent or was not applied | served again by the successor |
-//! | failed otherwise | answered with that failure |
+//! | failed otherwise | given that failure as its response |
 //!
 //! Each such response closes its connection. The supervisor keeps the old runtime for a few seconds if
 //! [`is_relaying`], so a system that uses a [`Relay`] must hold nothing that its successor needs once it has ended.

@@ -1,6 +1,6 @@
 //! Finds out from a promoted standby whether a COMMIT that got no response on the old primary took effect.
 //!
-//! The transaction's id alone does not tell: a standby that never heard of it gives the same id to another
+//! The transaction's id alone does not tell: a standby that never received it gives the same id to another
 //! transaction. So the WAL position before the COMMIT is noted too. A standby that replayed less cannot have the
 //! commit, and one that replayed more knows the id.
 

@@ -64,7 +64,7 @@ pub(super) fn identify(
     contacts.record(shard, server).map_err(Abort::Failed)
 }
 
-/// Who asks for an admission.
+/// The kind of caller that requests an admission.
 #[derive(Clone, Copy)]
 pub(super) enum Applicant<'a> {
     /// A process that opens the shard, or follows it here from a file.
