@@ -10,11 +10,13 @@ use seawall_policy::deadline::Deadline;
 use siphasher::sip::SipHasher24;
 
 use crate::api::import::{ImportLink, ImportStatus};
+use crate::caller::Caller;
 use crate::codes::{self, Codes};
+use crate::link::{LinkId, StoredLink};
 use crate::metrics::CreateOutcome;
 use crate::name::Name;
-use crate::service::{LinkError, Service};
-use crate::storage::{StorageError, StoredLink};
+use crate::service::{LinkError, Service, ShortenRequest};
+use crate::storage::StorageError;
 
 /// Derived codes tried for one URL. With a billion links stored, one in 3,500 is taken.
 const PROBES_MAX: u8 = 8;
@@ -35,35 +37,39 @@ pub(crate) async fn import(
     service: &Service,
     links: &[ImportLink],
     dry_run: bool,
+    caller: &Caller,
     deadline: Deadline,
 ) -> Result<Vec<ImportOutcome>, StorageError> {
     let mut results = BTreeMap::new();
     let mut pending = Vec::new();
     for (index, link) in links.iter().enumerate() {
-        match validate(service, index, link) {
+        match validate(service, index, link, caller).await {
             Ok(valid) => pending.push(valid),
+            Err(LinkError::Store(error)) => return Err(error),
             Err(error) => drop(results.insert(index, Err(error))),
         }
     }
     while let Some(first) = pending.first() {
-        let shard = service.shard_of(&first.link.name);
+        let shard = service.shard_of(&first.link.id.code);
         let batch: Vec<_> =
-            pending.extract_if(.., |entry| service.shard_of(&entry.link.name) == shard).collect();
+            pending.extract_if(.., |entry| service.shard_of(&entry.link.id.code) == shard).collect();
         let existing = match dry_run {
             true => look_up(service, &batch).await?,
             false => insert(service, shard, &batch, deadline).await?,
         };
         for (Pending { index, link, probe }, existing) in batch.into_iter().zip(existing) {
             let result = match (existing, probe) {
-                (None, _) => Ok((link.name, ImportStatus::Created)),
-                (Some(row), _) if row.url == link.url => match row.deleted_at {
-                    Some(_) => Err(LinkError::Deleted),
-                    None => Ok((link.name, ImportStatus::Existing)),
-                },
+                (None, _) => Ok((link.id.code, ImportStatus::Created)),
+                (Some(row), _) if row.url == link.url && caller.may_access(&row, service.clock.wall()) => {
+                    match row.deleted_at {
+                        Some(_) => Err(LinkError::Deleted),
+                        None => Ok((link.id.code, ImportStatus::Existing)),
+                    }
+                }
                 (Some(_), None) => Err(LinkError::AliasTaken),
                 (Some(_), Some(probe)) => match derive_code(service, &link.url, probe + 1) {
                     Ok((name, probe)) => {
-                        let link = StoredLink { name, ..link };
+                        let link = StoredLink { id: LinkId { code: name, ..link.id }, ..link };
                         pending.push(Pending { index, link, probe: Some(probe) });
                         continue;
                     }
@@ -83,14 +89,28 @@ pub(crate) async fn import(
     Ok(results.into_values().collect())
 }
 
-fn validate(service: &Service, index: usize, link: &ImportLink) -> Result<Pending, LinkError> {
-    let url = service.rules.check(&link.url).map_err(LinkError::Url)?;
-    let (name, probe) = match &link.code {
+async fn validate(
+    service: &Service,
+    index: usize,
+    given: &ImportLink,
+    caller: &Caller,
+) -> Result<Pending, LinkError> {
+    let url = service.rules.check(&given.url).map_err(LinkError::Url)?;
+    let (code, probe) = match &given.code {
         Some(code) => (Name::imported(code).map_err(LinkError::Alias)?, None),
         None => derive_code(service, &url, 0).map(|(name, probe)| (name, Some(probe)))?,
     };
-    let created_at = link.created_at_ms.map_or_else(|| service.clock.wall(), Wall);
-    Ok(Pending { index, link: StoredLink { name, url, created_at, deleted_at: None }, probe })
+    let request = ShortenRequest {
+        url: &url,
+        alias: Some(code.as_str()),
+        domain: given.domain.as_deref(),
+        key: None,
+        properties: given.properties.clone().unwrap_or_default(),
+        caller: caller.clone(),
+    };
+    let mut link = service.new_link(code.clone(), &request).await?;
+    link.created_at = given.created_at_ms.map_or(link.created_at, Wall);
+    Ok(Pending { index, link, probe })
 }
 
 /// The first usable code for a URL from probe number `from` on, and its probe number.
@@ -114,7 +134,7 @@ async fn insert(
     let (position, existing) = service.storage.insert_absent(shard, &links, deadline).await?;
     for link in links {
         // The cache may hold "no such link" for it.
-        service.cache.invalidate(shard, link.name.as_str(), position);
+        service.cache.invalidate(shard, link.id.code.as_str(), position);
     }
     Ok(existing)
 }
@@ -123,7 +143,7 @@ async fn insert(
 async fn look_up(service: &Service, batch: &[Pending]) -> Result<Vec<Option<StoredLink>>, StorageError> {
     let mut existing = Vec::new();
     for entry in batch {
-        existing.push(service.storage.find(&entry.link.name, None).await?.0);
+        existing.push(service.storage.find(&entry.link.id).await?);
     }
     Ok(existing)
 }

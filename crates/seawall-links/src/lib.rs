@@ -18,22 +18,32 @@
 //! asks the registry only whether the other instances use the same store, so it works without one.
 //! `hk` is the shard-key hash.
 
+pub mod abuse;
 pub mod allocator;
+pub mod analytics;
 pub mod api;
+pub mod caller;
 pub mod codes;
 mod config;
 pub mod degradation;
+pub mod domains;
+pub mod edit;
 pub mod guard;
 pub mod ids;
 mod import;
+pub mod link;
 pub mod metrics;
 pub mod name;
+pub mod notifications;
+mod pages;
+pub mod password;
 pub mod redirect;
 pub mod resolution;
 pub mod safety;
 pub mod service;
 mod stack;
 pub mod storage;
+pub mod visitor;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,8 +63,10 @@ use siphasher::sip;
 use crate::allocator::Allocator;
 use crate::api::Api;
 use crate::degradation::{Capability, Degradation};
+use crate::domains::Domains;
 use crate::ids::IdSource;
 use crate::metrics::Metrics;
+use crate::password::Passwords;
 use crate::redirect::Redirects;
 use crate::resolution::NOT_FOUND_TTL;
 use crate::safety::UrlRules;
@@ -86,11 +98,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         discovery.for_store(NAME, addr, service.storage.shards(), service.degradation.state()).await?;
 
     let panic_tasks = host.plants.has("panic").then(|| host.tasks.clone());
-    let api = Api {
-        service: service.clone(),
-        public_url: config.public_url.trim_end_matches('/').to_owned(),
-        body_max: config.body_max,
-    };
+    let api = Api { service: service.clone(), body_max: config.body_max };
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks));
@@ -156,12 +164,18 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
 
     let shard_set = storage.shards().clone();
     let ids = IdSource::new(storage.clone(), config, host.clock.clone());
-    let own_domains = config.domains.iter().cloned().chain(config.public_host()).collect::<Vec<_>>();
+    let domains = Domains::new(config);
     Ok(Arc::new(Service {
         allocator: Allocator::new(ids.codes(&secret), ids.layout(), move |name| {
             shard_set.index_of(shard_set.hk(name.as_str().as_bytes()))
         }),
-        rules: UrlRules::new(own_domains.iter().map(String::as_str), config.url_len_max),
+        rules: UrlRules::new(domains.all(), config.url_len_max),
+        domains,
+        passwords: Passwords::new(host),
+        geo: visitor::Geo::default(),
+        abuse: abuse::Abuse::default(),
+        analytics: analytics::Analytics::default(),
+        notifications: notifications::Notifications::default(),
         storage,
         cache,
         degradation,
@@ -173,9 +187,9 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
 }
 
 /// Cache settings. The Redis namespace derives from the secret, so installations that share a Redis do not
-/// collide.
+/// collide, and from the entries' format: an earlier release caches a protected link as a plain URL.
 fn cache_settings(config: &Config, secret: &[u8; 16]) -> Settings {
-    let installation_id = sip::SipHasher24::new_with_key(secret).hash(b"redis");
+    let installation_id = sip::SipHasher24::new_with_key(secret).hash(b"redis, format 2");
     Settings {
         entries_max: config.cache_entries,
         ttl: config.cache_ttl,

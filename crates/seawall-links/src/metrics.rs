@@ -8,14 +8,16 @@ use seawall_store::cache::Tier;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RedirectOutcome {
-    /// 302.
+    /// A redirect.
     Found,
-    /// 302 from a stale cache entry, because the store was unavailable.
+    /// A redirect from a stale cache entry, because the store was unavailable.
     Stale,
     /// 404.
     NotFound,
     /// 410.
     Gone,
+    /// Another 4xx: a missing or wrong password, or a link that is held for review.
+    Denied,
     /// 503.
     Unavailable,
 }
@@ -39,6 +41,7 @@ impl EncodeLabelValue for RedirectOutcome {
             RedirectOutcome::Stale => "stale",
             RedirectOutcome::NotFound => "not_found",
             RedirectOutcome::Gone => "gone",
+            RedirectOutcome::Denied => "denied",
             RedirectOutcome::Unavailable => "unavailable",
         };
         label.encode(encoder)
@@ -89,7 +92,7 @@ impl Metrics {
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         let redirects: Family<RedirectLabels, Counter> =
-            scope.counters("redirects", "GET requests for a short link, by outcome and serving tier");
+            scope.counters("redirects", "Visits of short links, by outcome and serving tier");
         let hit = redirects.get_or_create(&HIT).clone();
         Metrics {
             hit,

@@ -83,6 +83,11 @@ impl Name {
         is_valid(text).then(|| Name(text.into()))
     }
 
+    /// Stands for a code that has yet to be generated.
+    pub(crate) fn placeholder() -> Name {
+        Name("".into())
+    }
+
     /// Validates a user-chosen alias.
     pub fn alias(text: &str) -> Result<Name, AliasError> {
         if is_reserved(text) {
@@ -125,8 +130,13 @@ impl fmt::Display for Name {
 
 #[must_use]
 pub fn is_valid(text: &str) -> bool {
-    (1..=LEN_MAX).contains(&text.len())
-        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
+    (1..=LEN_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// Whether a name can contain this character.
+#[inline]
+pub(crate) fn is_allowed(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'
 }
 
 #[must_use]

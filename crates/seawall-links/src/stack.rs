@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::routing::{get, post};
+use axum::handler::Handler;
 use http::Method;
 use seawall_net::access::{Level, Requirement};
 use seawall_net::host::Host;
@@ -38,24 +38,17 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
     match path.strip_prefix("/api/v1/") {
         Some(_) => Requirement::Level(if method.is_safe() { Level::Read } else { Level::Write }),
         None if method.is_safe() && !path.bytes().skip(1).any(|byte| byte == b'/') => Requirement::Public,
+        None if redirect::code_in(path).is_some() => Requirement::Public,
         None => Requirement::Unlisted,
     }
 }
 
 pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host: &Host) -> Router {
-    // Runs before the body is read, so a rate-limited client costs nothing more.
-    let rate_limit = RateLimitLayer::new("creates", &config.create_rate, host);
-    let create = post(api::create).layer(rate_limit.clone());
-    let management = Router::new()
-        .route("/api/v1/links", get(api::list).merge(create))
-        .route("/api/v1/links/{code}", get(api::show).delete(api::delete))
-        .route("/api/v1/import", post(api::import::import).layer(rate_limit))
-        .route("/api/v1/hot-links", get(api::hot_links))
-        .with_state(Arc::new(api));
-    let redirects = Router::new().route("/{code}", get(redirect::slow_path)).with_state(redirects);
-    management
-        .merge(redirects)
-        .fallback(async || problems::unknown_endpoint())
+    let creates = RateLimitLayer::new("creates", &config.create_rate, host);
+    api::routes(&creates)
+        .router()
+        .with_state(Arc::new(api))
+        .fallback_service(redirect::slow_path.with_state(redirects))
         .method_not_allowed_fallback(async || problems::method_not_allowed())
         // Honour the client's deadline, so no work continues after it has given up.
         .layer(DeadlineLayer::new(host.clock.clone()))

@@ -17,7 +17,7 @@ use seawall_policy::retry::Attempt;
 use seawall_policy::{Mono, Outcome};
 use tokio::net::TcpStream;
 
-use crate::access::{Denial, Requirement};
+use crate::access::{ClientAddr, Denial, Requirement};
 use crate::problem::Problem;
 use crate::server::Connected;
 
@@ -61,6 +61,18 @@ pub trait Exchange: Send + Sync + 'static {
 
     /// Called when a request head has arrived and the request was admitted.
     fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut InlineResponse) -> Next<Self::Held>;
+
+    /// Like [`Exchange::on_head`], which it calls by default, for a system that needs the client's address.
+    #[inline]
+    fn on_request(
+        &self,
+        head: &Head<'_>,
+        _client: ClientAddr,
+        now: Mono,
+        out: &mut InlineResponse,
+    ) -> Next<Self::Held> {
+        self.on_head(head, now, out)
+    }
 
     /// Called when a backend responds or fails.
     fn on_upstream(&self, held: &mut Self::Held, event: Upstream<'_>, now: Mono) -> Step;

@@ -9,17 +9,20 @@ use seawall_net::body;
 use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::{Api, problem, problems};
+use super::{Api, ItemError, problem, problems};
+use crate::caller::Caller;
+use crate::edit::{LinkUpdate, TIMES_MS};
 
 /// Maximum links per request. Even with maximum-length URLs they fit in one store transaction.
 pub const LINKS_MAX: usize = 100;
 /// Largest request body, in bytes.
 pub const BODY_MAX: usize = 1 << 20;
 /// Accepted creation times: the years 1970 to 9999.
-pub const CREATED_AT_MS: RangeInclusive<i64> = 0..=253_402_300_799_999;
+pub const CREATED_AT_MS: RangeInclusive<i64> = TIMES_MS;
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportRequest {
     /// At most [`LINKS_MAX`].
@@ -29,7 +32,7 @@ pub struct ImportRequest {
     pub dry_run: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportLink {
     pub url: String,
@@ -37,16 +40,22 @@ pub struct ImportLink {
     pub code: Option<String>,
     /// When it was created, in milliseconds since 1970; now when left out.
     pub created_at_ms: Option<i64>,
+    /// One of the server's domains; the default one when left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
+    /// Its title, tags and settings. They are not applied to a link that exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub properties: Option<LinkUpdate>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ImportResponse {
     /// One per link, in the order of the request.
     pub results: Vec<ImportResult>,
 }
 
 /// What happened to one link.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ImportResult {
     pub status: ImportStatus,
     /// The link's code, unless it was rejected.
@@ -54,11 +63,11 @@ pub struct ImportResult {
     pub code: Option<String>,
     /// Why it was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<ImportError>,
+    pub error: Option<ItemError>,
 }
 
 /// The outcome for one link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImportStatus {
     /// It is new.
@@ -69,16 +78,10 @@ pub enum ImportStatus {
     Rejected,
 }
 
-/// Why a link was rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImportError {
-    pub code: String,
-    pub message: String,
-}
-
 pub(crate) async fn import(
     State(api): State<Arc<Api>>,
     Extension(deadline): Extension<Deadline>,
+    caller: Caller,
     request: Request,
 ) -> Result<Json<ImportResponse>, Problem> {
     let (head, body) = request.into_parts();
@@ -94,13 +97,11 @@ pub(crate) async fn import(
         let message = format!("created_at_ms: {ms} is not in the years 1970 to 9999");
         return Err(problems::bad_request("bad_body", message));
     }
-    let imported = crate::import::import(&api.service, &links, dry_run, deadline).await;
+    let imported = crate::import::import(&api.service, &links, dry_run, &caller, deadline).await;
     let results = imported.map_err(|error| problem(error.into()))?.into_iter().map(|result| match result {
         Ok((name, status)) => ImportResult { status, code: Some(name.to_string()), error: None },
         Err(error) => {
-            let Problem { code, message, .. } = problem(error);
-            let error = Some(ImportError { code: code.to_owned(), message });
-            ImportResult { status: ImportStatus::Rejected, code: None, error }
+            ImportResult { status: ImportStatus::Rejected, code: None, error: Some(problem(error).into()) }
         }
     });
     Ok(Json(ImportResponse { results: results.collect() }))

@@ -1,172 +1,128 @@
-//! The management API's handlers: parse the request, call the service, encode the response.
-//!
-//! | request | response |
-//! |---|---|
-//! | `POST /api/v1/links` [`CreateLink`], `Idempotency-Key` optional | 201 [`Link`]; a replay adds `Idempotent-Replayed: true` |
-//! | `GET /api/v1/links?limit=&after=` | 200 [`ListPage`] |
-//! | `GET /api/v1/links/{code}` | 200 [`Link`] |
-//! | `DELETE /api/v1/links/{code}` | 204, even if already deleted |
-//! | `POST /api/v1/import` [`import::ImportRequest`] | 200 [`import::ImportResponse`] |
-//! | `GET /api/v1/hot-links` | 200 [`HotLinks`] |
-//!
-//! Errors are listed in [`problems`].
+//! The management API. Each handler parses the request, calls the service and encodes the response; [`routes`]
+//! lists them with their OpenAPI descriptions, and [`problems`] maps the errors.
 
+pub mod bulk;
 pub mod import;
+mod links;
+mod list;
 pub mod problems;
+mod types;
 
 use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Path, Query, Request, State};
-use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
-use http::{HeaderValue, StatusCode};
+use axum::extract::{FromRequestParts, Path, Query};
+use axum::handler::Handler;
+use http::request::Parts;
+use seawall_net::layer::rate::RateLimitLayer;
+use seawall_net::openapi::{Document, Operation};
 use seawall_net::problem::Problem;
-use seawall_net::{body, idempotency};
-use seawall_policy::deadline::Deadline;
-use serde::{Deserialize, Serialize};
+use seawall_net::routes::Routes;
+use seawall_policy::Wall;
+use serde::Deserialize;
+use utoipa::{IntoParams, PartialSchema};
 
-use crate::name::Name;
-use crate::service::{Service, ShortenRequest};
-use crate::storage::StoredLink;
+use crate::edit::LinkUpdate;
+use crate::link::{LinkId, StoredLink};
+use crate::service::Service;
 
+pub use list::{LIMIT_DEFAULT, LIMIT_MAX};
 pub(crate) use problems::problem;
-
-pub const LIMIT_DEFAULT: usize = 100;
-/// Maximum page size. 1,000 links with maximum-length URLs are 8 MB, below the store's result size limit.
-pub const LIMIT_MAX: usize = 1000;
-
-/// Maximum number of hot links returned.
-const HOT_MAX: usize = 20;
-
-/// The request body of a create.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct CreateLink {
-    /// The target URL: absolute, http or https.
-    pub url: String,
-    /// The requested name, instead of a generated code.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub alias: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Link {
-    pub code: String,
-    pub short_url: String,
-    /// The normalized target URL: `HTTP://Example.org` is stored as `http://example.org/`.
-    pub url: String,
-    /// Creation time, as RFC 3339 in UTC with milliseconds.
-    pub created_at: String,
-}
-
-/// One page of links, in an arbitrary but stable order.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListPage {
-    pub links: Vec<Link>,
-    /// Cursor to pass as `after` for the next page. Absent on the last page.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<String>,
-}
-
-/// The links most visited through this process, over roughly the last million visits; older visits count
-/// less.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct HotLinks {
-    /// Most visited first.
-    pub links: Vec<HotLink>,
-}
-
-/// One frequently visited link.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct HotLink {
-    pub code: String,
-    /// Its share of the visits served from the in-process cache, from 0 to 1.
-    pub share: f64,
-}
+pub use types::{CreateLink, DomainList, HotLink, HotLinks, ItemError, Link, ListPage};
 
 /// State shared by the handlers.
-pub(crate) struct Api {
+pub struct Api {
     pub(crate) service: Arc<Service>,
-    /// Base URL of short links, without a trailing slash.
-    pub(crate) public_url: String,
     pub(crate) body_max: usize,
 }
 
-impl Api {
-    fn link(&self, link: StoredLink) -> Link {
+impl Link {
+    pub(crate) fn new(link: StoredLink, service: &Service) -> Link {
+        let (state, short_url) = (link.state(service.clock.wall()), service.domains.short_url(&link.id));
+        let settings = link.settings;
         Link {
-            short_url: format!("{}/{}", self.public_url, link.name),
-            code: link.name.to_string(),
+            code: link.id.code.to_string(),
+            short_url,
             url: link.url,
             created_at: link.created_at.to_string(),
+            updated_at: link.updated_at.map(|at| at.to_string()),
+            domain: link.id.domain,
+            title: link.title,
+            tags: link.tags,
+            state,
+            disabled: settings.disabled,
+            not_before: settings.not_before_ms.map(|ms| Wall(ms).to_string()),
+            expires_at: settings.expires_at_ms.map(|ms| Wall(ms).to_string()),
+            max_visits: settings.max_visits,
+            visits_left: settings.max_visits.map(|max| max.saturating_sub(link.visits)),
+            has_password: settings.password_hash.is_some(),
+            redirect_status: settings.redirect_status.unwrap_or(302),
+            forward_query: settings.forward_query,
+            rules: settings.rules,
+            owner: link.owner,
+            review: link.review,
+            version: link.version,
         }
     }
 }
 
-#[derive(Deserialize)]
+/// The query of a request that names a link and takes no other parameter.
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Paging {
-    limit: Option<usize>,
-    after: Option<String>,
+pub(crate) struct OnDomain {
+    /// The link's domain, unless it is the default one.
+    domain: Option<String>,
 }
 
-pub(crate) async fn create(
-    State(api): State<Arc<Api>>,
-    Extension(deadline): Extension<Deadline>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let (head, body) = request.into_parts();
-    let key = idempotency::key(&head.headers)?;
-    let bytes = body::read(&head.headers, body, api.body_max).await?;
-    let create = body::parse::<CreateLink>(&bytes)?;
-    let shorten_request = ShortenRequest { url: &create.url, alias: create.alias.as_deref(), key };
-    let shortened = api.service.shorten(shorten_request, deadline).await.map_err(problem)?;
-    let mut response = (StatusCode::CREATED, Json(api.link(shortened.link))).into_response();
-    if shortened.replayed {
-        response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
+/// Reads `{code}` and `?domain=`. A handler with further parameters calls [`crate::domains::Domains::id`] instead.
+impl FromRequestParts<Arc<Api>> for LinkId {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<LinkId, Problem> {
+        let code =
+            Path::<String>::from_request_parts(parts, api).await.map_err(|_| problems::link_not_found())?;
+        let on: OnDomain = query(Query::try_from_uri(&parts.uri))?;
+        api.service.domains.id(&code, on.domain.as_deref()).map_err(problem)
     }
-    Ok(response)
 }
 
-pub(crate) async fn list(
-    State(api): State<Arc<Api>>,
-    paging: Result<Query<Paging>, QueryRejection>,
-) -> Result<Json<ListPage>, Problem> {
-    let Query(paging) = paging.map_err(|e| problems::bad_query(e.body_text()))?;
-    let limit = paging.limit.unwrap_or(LIMIT_DEFAULT);
-    if !(1..=LIMIT_MAX).contains(&limit) {
-        return Err(problems::bad_query(format!("limit: use 1 to {LIMIT_MAX}, not {limit}")));
-    }
-    let bad_cursor = || problems::bad_query("after: use the `next` of an earlier page");
-    let after = paging.after.map(|text| Name::parse(&text).ok_or_else(bad_cursor)).transpose()?;
-    let (links, has_more) = api.service.list(after.as_ref(), limit).await.map_err(problem)?;
-    let next = links.last().filter(|_| has_more).map(|last| last.name.to_string());
-    Ok(Json(ListPage { links: links.into_iter().map(|link| api.link(link)).collect(), next }))
+pub(crate) fn query<T>(parsed: Result<Query<T>, QueryRejection>) -> Result<T, Problem> {
+    parsed.map(|query| query.0).map_err(|error| problems::bad_query(error.body_text()))
 }
 
-pub(crate) async fn hot_links(State(api): State<Arc<Api>>) -> Json<HotLinks> {
-    let keys = api.service.cache.hot_keys(HOT_MAX);
-    Json(HotLinks {
-        links: keys.into_iter().map(|(code, share)| HotLink { code: code.to_string(), share }).collect(),
-    })
-}
+/// `creates` limits each client's requests that create links, before their bodies are read.
+pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
+    let mut routes = Routes::default();
+    let (all, one) = ("/api/v1/links", "/api/v1/links/{code}");
+    let create = Operation::new("post", all, "createLink", "Create a link").idempotent().body::<CreateLink>();
+    routes.add(create.returns::<Link>(201, "The link.").replayable(), links::create.layer(creates.clone()));
+    let list = Operation::new("get", all, "listLinks", "List or search links").query::<list::ListQuery>();
+    routes.add(list.returns::<ListPage>(200, "A page of links."), list::list);
+    let show = Operation::new("get", one, "getLink", "Read a link").query::<OnDomain>();
+    routes.add(show.returns::<Link>(200, "The link."), links::show);
+    let update = Operation::new("patch", one, "updateLink", "Change a link").query::<OnDomain>();
+    routes.add(update.body::<LinkUpdate>().returns::<Link>(200, "The changed link."), links::update);
+    let delete = Operation::new("delete", one, "deleteLink", "Delete a link for good").query::<OnDomain>();
+    routes.add(delete.returns_empty(204, "It is deleted, or was already."), links::delete);
+    let bulk =
+        Operation::new("post", "/api/v1/bulk", "bulk", "Create, change and delete many links").idempotent();
+    let bulk = bulk.body::<bulk::BulkRequest>().returns::<bulk::BulkResponse>(200, "A result per operation.");
+    routes.add(bulk, bulk::bulk.layer(creates.clone()));
+    let import =
+        Operation::new("post", "/api/v1/import", "importLinks", "Import links with their codes and dates");
+    let import =
+        import.body::<import::ImportRequest>().returns::<import::ImportResponse>(200, "A result per link.");
+    routes.add(import, import::import.layer(creates.clone()));
+    let domains = Operation::new("get", "/api/v1/domains", "listDomains", "List the domains");
+    routes.add(domains.returns::<DomainList>(200, "The domains."), list::domains);
+    let hot =
+        Operation::new("get", "/api/v1/hot-links", "listHotLinks", "List this process's most visited links");
+    routes.add(hot.returns::<HotLinks>(200, "Up to 20 links."), list::hot_links);
 
-pub(crate) async fn show(
-    State(api): State<Arc<Api>>,
-    Path(code): Path<String>,
-) -> Result<Json<Link>, Problem> {
-    let link = api.service.get(&code).await.map_err(problem)?;
-    Ok(Json(api.link(link)))
-}
-
-pub(crate) async fn delete(
-    State(api): State<Arc<Api>>,
-    Extension(deadline): Extension<Deadline>,
-    Path(code): Path<String>,
-) -> Result<StatusCode, Problem> {
-    api.service.delete(&code, deadline).await.map_err(problem)?;
-    Ok(StatusCode::NO_CONTENT)
+    let document = Document::new("Seawall links", "A link shortener.")
+        .bearer("token", "An API key or a token with a `links` scope.")
+        .path_parameter("code", "The link's code or alias.", String::schema());
+    routes.with_document(document, "getOpenApi")
 }
 
 #[cfg(test)]
@@ -175,9 +131,16 @@ mod tests {
 
     #[test]
     fn cli_request_and_response_bodies_round_trip() {
-        let plain = CreateLink { url: "http://x/".to_owned(), alias: None };
+        let plain = CreateLink { url: "http://x/".to_owned(), ..CreateLink::default() };
         assert_eq!(serde_json::to_string(&plain).unwrap(), r#"{"url":"http://x/"}"#);
         let page: ListPage = serde_json::from_str(r#"{"links":[]}"#).unwrap();
         assert_eq!(page, ListPage { links: vec![], next: None });
+    }
+
+    #[tokio::test]
+    async fn openapi_document_matches_routes() {
+        let routes =
+            routes(&RateLimitLayer::new("creates", &Default::default(), &seawall_testkit::host("links")));
+        assert_eq!(routes.mismatches(routes.document()), [""; 0]);
     }
 }

@@ -1,37 +1,4 @@
-//! Maps errors to API responses, and lists every error code.
-//!
-//! | status | code | meaning |
-//! |---|---|---|
-//! | 400 | `bad_json` | the body is not JSON |
-//! | 400 | `bad_body` | an unknown, missing, repeated or wrongly typed field; the message names it |
-//! | 400 | `incomplete_body` | the body was truncated |
-//! | 400 | `bad_url` | not an absolute URL with a host |
-//! | 400 | `bad_scheme` | neither http nor https |
-//! | 400 | `url_too_long` | longer than `url_len_max`, as sent or once escaped |
-//! | 400 | `url_credentials` | a user name or password in the URL |
-//! | 400 | `private_target` | a host that only one machine or network can reach |
-//! | 400 | `own_domain` | a link to this service |
-//! | 400 | `bad_alias` | not 3 to 64 characters of `A-Za-z0-9_-`, or reserved |
-//! | 400 | `bad_idempotency_key` | not 1 to 255 printable ASCII characters, or sent twice |
-//! | 400 | `bad_query` | invalid `limit` or `after`, or an unknown parameter |
-//! | 404 | `link_not_found` | the link never existed |
-//! | 404 | `not_found` | no such endpoint |
-//! | 405 | `method_not_allowed` | the endpoint does not support the method |
-//! | 409 | `alias_taken` | the alias is in use or was deleted; aliases are never reused |
-//! | 410 | `link_deleted` | the link was deleted |
-//! | 413 | `body_too_large` | more than `body_max` bytes |
-//! | 422 | `idempotency_key_reused` | the key was used for another URL within a day |
-//! | 500 | `internal` | a server error; see the log |
-//! | 503 | `store_unavailable` | the store cannot be read, or its circuit breaker is open; retry after `Retry-After` |
-//! | 503 | `store_busy` | nothing was written; retry after `Retry-After` |
-//! | 503 | `store_read_only` | disk full, or another database has taken over; nothing was written |
-//! | 503 | `outcome_unknown` | the write may have committed; retry with the same Idempotency-Key |
-//! | 503 | `codes_exhausted` | no code is left for this shard |
-//! | 503 | `clock_behind` | the clock is behind the store, so no code is generated; aliases still work |
-//! | 504 | `deadline_exceeded` | the deadline passed before the request completed |
-//!
-//! The server adds `overloaded` and `shed` (503), `rate_limited` (429), `head_too_large` (431),
-//! `token_required` (401) and a few codes for malformed request heads (`seawall_net::server`).
+//! Maps errors to API responses. `docs/links-api.md` lists the codes.
 
 use http::StatusCode;
 use seawall_net::problem::Problem;
@@ -50,13 +17,30 @@ pub(crate) fn problem(error: LinkError) -> Problem {
     match error {
         LinkError::Url(reason) => bad_request(url_code(&reason), reason.to_string()),
         LinkError::Alias(reason) => bad_request("bad_alias", reason.to_string()),
+        LinkError::Invalid { field, reason } => bad_request("bad_field", format!("{field}: {reason}")),
+        LinkError::UnknownDomain(known) => {
+            bad_request("unknown_domain", format!("domain: use one of {known}, or add it to links.domains"))
+        }
+        LinkError::DomainNotAllowed(only) => Problem::new(
+            StatusCode::FORBIDDEN,
+            "domain_not_allowed",
+            format!("this key creates links on {only} only"),
+        ),
+        LinkError::VersionConflict(version) => {
+            let message = format!("the link has changed and now has version {version}; read it again");
+            Problem::new(StatusCode::CONFLICT, "version_conflict", message)
+        }
+        LinkError::TooManyAttempts(wait) => {
+            let message = "too many wrong passwords; wait a little and try again";
+            Problem::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message).retry_in(wait)
+        }
         LinkError::AliasTaken => {
             Problem::new(StatusCode::CONFLICT, "alias_taken", "this alias is taken; choose another")
         }
         LinkError::KeyReused => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "idempotency_key_reused",
-            "this Idempotency-Key was used for another URL; use a new key for each link",
+            "this Idempotency-Key was used for another request; use a new key for each link",
         ),
         LinkError::NotFound => link_not_found(),
         LinkError::Deleted => link_deleted(),
@@ -119,10 +103,6 @@ pub(crate) fn link_not_found() -> Problem {
 
 pub(crate) fn link_deleted() -> Problem {
     Problem::new(StatusCode::GONE, "link_deleted", "this link was deleted")
-}
-
-pub(crate) fn invalid_stored_url() -> Problem {
-    Problem::internal("a stored URL is not a valid header value")
 }
 
 pub(crate) fn unknown_endpoint() -> Problem {

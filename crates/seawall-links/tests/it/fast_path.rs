@@ -22,10 +22,13 @@ async fn service(data: &TempDir) -> Arc<Service> {
     let service = open_service(&config(), data.path()).await;
     service.degradation.mark_started();
     for alias in ["abc", "gone"] {
-        let request = ShortenRequest { url: URL, alias: Some(alias), key: None };
+        let request = ShortenRequest { url: URL, alias: Some(alias), key: None, ..Default::default() };
         service.shorten(request, deadline(&service)).await.unwrap();
     }
-    service.delete("gone", deadline(&service)).await.unwrap();
+    service
+        .delete(&service.domains.id("gone", None).unwrap(), &Default::default(), deadline(&service))
+        .await
+        .unwrap();
     service
 }
 

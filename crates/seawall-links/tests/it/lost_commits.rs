@@ -34,9 +34,9 @@ async fn open(shards: u32, data: &Path, clock: &Arc<TestClock>) -> Arc<Service> 
 }
 
 async fn shorten(service: &Service, alias: Option<&str>, key: Option<&str>) -> Result<String, LinkError> {
-    let request = ShortenRequest { url: "https://example.org/", alias, key };
+    let request = ShortenRequest { url: "https://example.org/", alias, key, ..Default::default() };
     let shortened = service.shorten(request, Deadline::after(service.clock.now(), HANG)).await?;
-    Ok(shortened.link.name.to_string())
+    Ok(shortened.link.id.code.to_string())
 }
 
 /// Takes the last shard back to its state before the first link.

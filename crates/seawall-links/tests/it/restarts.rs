@@ -164,9 +164,14 @@ async fn concurrent_creates_share_blocks_and_get_unique_codes() {
         let service = service.clone();
         creates.spawn(async move {
             let (url, key) = (format!("https://example.org/{i}"), format!("key {i}"));
-            let request = ShortenRequest { url: &url, alias: None, key: (i % 2 == 0).then_some(&key) };
+            let request = ShortenRequest {
+                url: &url,
+                alias: None,
+                key: (i % 2 == 0).then_some(&key),
+                ..Default::default()
+            };
             let deadline = Deadline::after(service.clock.now(), Duration::from_secs(20));
-            service.shorten(request, deadline).await.unwrap().link.name
+            service.shorten(request, deadline).await.unwrap().link.id.code
         });
     }
     let names: HashSet<_> = creates.join_all().await.into_iter().collect();

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_links::metrics::{RedirectLabels, RedirectOutcome};
 use seawall_links::name::Name;
 use seawall_links::resolution::Resolution;
+use seawall_links::service::Resolved;
 use seawall_links::{Config, storage};
 use seawall_store::cache::Tier;
 use seawall_store::{Batch, Epoch, Expect, Op, Position, Scope, Shard, Sql, WriteOutcome};
@@ -142,8 +142,8 @@ async fn unreadable_store_serves_stale_cache_entries() {
     let link = Resolution::Link("https://example.org/".into());
     assert!(service.cache.insert(0, name.key(), link.clone().into(), Position(1_000)));
     inject_fault(&shard(data.path()), &NO_LINKS).await;
-    let stale = RedirectLabels { outcome: RedirectOutcome::Stale, tier: Some(Tier::App) };
-    assert_eq!(service.resolve("abc").await, Ok((link, stale)));
+    let stale = Resolved { resolution: link, tier: Some(Tier::App), is_stale: true };
+    assert_eq!(service.resolve("abc").await, Ok(stale));
     assert!(service.resolve("xyz").await.is_err());
 }
 

@@ -312,9 +312,11 @@ impl<E: Exchange> Port<E> {
             }
         };
         let mut out = InlineResponse::default();
+        let hop = Hop { ip: peer.ip(), is_tls: self.node.tls.is_some(), is_peer: remote.is_peer };
+        let client = ClientAddr::resolve(hop, request.headers(), &self.node.trusted_proxies);
         let next = match verdict {
             Verdict::Granted { is_partial: true, .. } => Next::General,
-            _ => exchange.on_head(&head::view(&request, peer, deadline.at)?, now, &mut out),
+            _ => exchange.on_request(&head::view(&request, peer, deadline.at)?, client, now, &mut out),
         };
         match next {
             Next::Replied => Ok(redact(out.into())),
@@ -332,7 +334,7 @@ impl<E: Exchange> Port<E> {
                 let mut request = request.map(|b| body::with_timeout(b, body_timeout));
                 request.extensions_mut().insert(admitted.clone());
                 request.extensions_mut().insert(deadline);
-                self.describe_caller(&mut request, remote);
+                describe_caller(&mut request, client, remote);
                 if let Verdict::Granted { grant, .. } = verdict {
                     request.extensions_mut().insert(grant);
                 }
@@ -348,7 +350,7 @@ impl<E: Exchange> Port<E> {
                     let value = HeaderValue::from_static(priority.as_str());
                     request.headers_mut().insert(priority::HEADER, value);
                 }
-                self.describe_caller(&mut request, remote);
+                describe_caller(&mut request, client, remote);
                 self.forward(request, peer, deadline, target, held, permit).await
             }
         }
@@ -360,18 +362,6 @@ impl<E: Exchange> Port<E> {
             Some(requirement) if self.server.ops.is_some() => requirement,
             _ if path == crate::degradation::PATH => Requirement::Operator(Level::Admin),
             _ => self.server.exchange.requirement(request.method(), path),
-        }
-    }
-
-    /// Adds the extensions that say where a request comes from.
-    fn describe_caller<B>(&self, request: &mut Request<B>, remote: Remote) {
-        let hop = Hop { ip: remote.addr.ip(), is_tls: self.node.tls.is_some(), is_peer: remote.is_peer };
-        let client = ClientAddr::resolve(hop, request.headers(), &self.node.trusted_proxies);
-        let extensions = request.extensions_mut();
-        extensions.insert(client);
-        extensions.insert(ConnectInfo(remote.addr));
-        if remote.is_peer {
-            extensions.insert(FromPeer);
         }
     }
 
@@ -388,6 +378,16 @@ impl<E: Exchange> Port<E> {
             }
             result => result.map_err(|rejection| admission.reject(rejection, now)),
         }
+    }
+}
+
+/// Adds the extensions that say where a request comes from.
+fn describe_caller<B>(request: &mut Request<B>, client: ClientAddr, remote: Remote) {
+    let extensions = request.extensions_mut();
+    extensions.insert(client);
+    extensions.insert(ConnectInfo(remote.addr));
+    if remote.is_peer {
+        extensions.insert(FromPeer);
     }
 }
 

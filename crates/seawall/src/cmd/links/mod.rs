@@ -74,7 +74,9 @@ pub(crate) fn run(args: LinksArgs) -> Result<ExitCode, Failure> {
     block_on(REQUEST_TIMEOUT, async |http| {
         let links = ApiClient::new(http, server, remote.token()?, false);
         match verb {
-            Verb::Shorten { url, alias, json } => shorten(&links, &CreateLink { url, alias }, json).await,
+            Verb::Shorten { url, alias, json } => {
+                shorten(&links, &CreateLink { url, alias, ..CreateLink::default() }, json).await
+            }
             Verb::Ls { limit, json } => list(&links, limit, json).await,
             Verb::Import(args) => import::run(&links, &args).await,
             Verb::Export => list(&links, usize::MAX, true).await,

@@ -145,7 +145,12 @@ impl<'a> LinkFile<'a> {
         };
         let entry = |code: Option<&str>| Entry {
             line,
-            link: ImportLink { url: url.to_owned(), code: code.map(str::to_owned), created_at_ms },
+            link: ImportLink {
+                url: url.to_owned(),
+                code: code.map(str::to_owned),
+                created_at_ms,
+                ..ImportLink::default()
+            },
             rejection: rejection.clone(),
         };
         Ok(codes.into_iter().map(entry).collect())

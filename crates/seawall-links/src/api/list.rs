@@ -1,0 +1,104 @@
+//! Handlers that return lists.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::{Extension, Json};
+use seawall_net::problem::Problem;
+use seawall_policy::deadline::Deadline;
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+
+use super::problems::bad_query;
+use super::{Api, DomainList, HotLink, HotLinks, Link, ListPage, problem, query};
+use crate::caller::Caller;
+use crate::link::{LinkId, LinkState};
+use crate::service::Filter;
+use crate::storage::Cursor;
+
+pub const LIMIT_DEFAULT: usize = 100;
+/// Maximum page size. 1,000 links with maximum-length URLs are 8 MB, below the store's result size limit.
+pub const LIMIT_MAX: usize = 1000;
+/// Maximum number of hot links returned.
+const HOT_MAX: usize = 20;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    /// 1 to 1000; 100 by default.
+    limit: Option<usize>,
+    /// The `next` of the previous page.
+    after: Option<String>,
+    /// Words that each occur in the code, the URL, the title or a tag.
+    q: Option<String>,
+    tag: Option<String>,
+    domain: Option<String>,
+    #[param(inline)]
+    state: Option<LinkState>,
+    /// Implied by a filter, and for a key that sees only its own links. Otherwise the order is stable but arbitrary.
+    #[param(inline)]
+    sort: Option<Sort>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Sort {
+    Newest,
+}
+
+pub(super) async fn list(
+    State(api): State<Arc<Api>>,
+    Extension(deadline): Extension<Deadline>,
+    caller: Caller,
+    parsed: Result<Query<ListQuery>, QueryRejection>,
+) -> Result<Json<ListPage>, Problem> {
+    let ListQuery { limit, after, q, tag, domain, state, sort } = query(parsed)?;
+    let limit = limit.unwrap_or(LIMIT_DEFAULT);
+    if !(1..=LIMIT_MAX).contains(&limit) {
+        return Err(bad_query(format!("limit: use 1 to {LIMIT_MAX}, not {limit}")));
+    }
+    if state == Some(LinkState::Deleted) {
+        return Err(bad_query("state: deleted links are not listed"));
+    }
+    let bad_cursor = || bad_query("after: use the `next` of an earlier page with the same parameters");
+    let has_filter = q.is_some() || tag.is_some() || domain.is_some() || state.is_some();
+    let service = &api.service;
+    let (links, next) = if has_filter || sort.is_some() || caller.own_links_only {
+        let canonical = |text: String| {
+            crate::safety::canonical(&text).ok_or_else(|| bad_query("domain: not a host name"))
+        };
+        let filter =
+            Filter { text: q.unwrap_or_default(), tag, domain: domain.map(canonical).transpose()?, state };
+        let after = after.map(|text| Cursor::parse(&text).ok_or_else(bad_cursor)).transpose()?;
+        let page = service.search(&filter, after, limit, &caller, deadline).await.map_err(problem)?;
+        (page.links, page.next.map(|next| next.to_string()))
+    } else {
+        let after = after.map(|text| LinkId::parse(&text).ok_or_else(bad_cursor)).transpose()?;
+        let page = service.list(after.as_ref(), limit, &caller).await.map_err(problem)?;
+        (page.links, page.next.map(|next| next.to_string()))
+    };
+    Ok(Json(ListPage { links: links.into_iter().map(|link| Link::new(link, service)).collect(), next }))
+}
+
+pub(super) async fn domains(State(api): State<Arc<Api>>, caller: Caller) -> Json<DomainList> {
+    let is_allowed = |domain: &&str| caller.domain.as_ref().is_none_or(|only| only == domain);
+    Json(DomainList { domains: api.service.domains.all().filter(is_allowed).map(str::to_owned).collect() })
+}
+
+pub(super) async fn hot_links(
+    State(api): State<Arc<Api>>,
+    caller: Caller,
+) -> Result<Json<HotLinks>, Problem> {
+    let mut links = Vec::new();
+    for (code, share) in api.service.cache.hot_keys(HOT_MAX) {
+        if let Some(id) = LinkId::parse(&code).filter(|_| caller.own_links_only) {
+            let found = api.service.storage.find(&id).await.map_err(|error| problem(error.into()))?;
+            if found.is_none_or(|link| link.owner != caller.key_id) {
+                continue;
+            }
+        }
+        links.push(HotLink { code: code.to_string(), share });
+    }
+    Ok(Json(HotLinks { links }))
+}

@@ -1,0 +1,212 @@
+//! A link as it is stored: its identity, its target, and the settings that decide what a visitor gets.
+
+use std::fmt;
+
+use seawall_policy::Wall;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::name::Name;
+use crate::visitor::Device;
+
+/// Identifies a link. Displayed and stored as `code` or `code@domain`.
+///
+/// A link without a domain is served on every host, except where a link for that host has the same code.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct LinkId {
+    pub code: Name,
+    /// A canonical host name.
+    pub domain: Option<String>,
+}
+
+impl LinkId {
+    /// Parses the displayed form.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<LinkId> {
+        let (code, domain) = text.split_once('@').map_or((text, None), |(code, domain)| (code, Some(domain)));
+        if domain.is_some_and(|domain| domain.is_empty() || !domain.bytes().all(|b| b.is_ascii_graphic())) {
+            return None;
+        }
+        Some(LinkId { code: Name::parse(code)?, domain: domain.map(str::to_owned) })
+    }
+}
+
+impl From<Name> for LinkId {
+    fn from(code: Name) -> LinkId {
+        LinkId { code, domain: None }
+    }
+}
+
+impl fmt::Display for LinkId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.domain {
+            Some(domain) => write!(f, "{}@{domain}", self.code),
+            None => self.code.fmt(f),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredLink {
+    pub id: LinkId,
+    pub url: String,
+    pub created_at: Wall,
+    pub updated_at: Option<Wall>,
+    pub deleted_at: Option<Wall>,
+    pub title: Option<String>,
+    pub tags: Vec<String>,
+    /// The id of the API key that created it.
+    pub owner: Option<String>,
+    pub settings: Settings,
+    pub review: Option<Review>,
+    /// Visits counted against [`Settings::max_visits`]. Links without a limit do not count here.
+    pub visits: u32,
+    /// The number of edits so far.
+    pub version: u32,
+}
+
+impl StoredLink {
+    /// A link with default settings.
+    #[must_use]
+    pub fn new(id: LinkId, url: String, created_at: Wall) -> StoredLink {
+        StoredLink {
+            id,
+            url,
+            created_at,
+            updated_at: None,
+            deleted_at: None,
+            title: None,
+            tags: Vec::new(),
+            owner: None,
+            settings: Settings::default(),
+            review: None,
+            visits: 0,
+            version: 0,
+        }
+    }
+
+    /// Every URL that a visitor can be sent to.
+    pub fn targets(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.url.as_str()).chain(self.settings.rules.iter().map(|rule| rule.url.as_str()))
+    }
+
+    /// The state that does not depend on the time.
+    #[must_use]
+    pub fn stored_state(&self) -> LinkState {
+        match self.review.as_ref().map(|review| review.verdict) {
+            _ if self.deleted_at.is_some() => LinkState::Deleted,
+            Some(Verdict::Blocked) => LinkState::Blocked,
+            Some(Verdict::Held) => LinkState::Held,
+            _ if self.settings.disabled => LinkState::Disabled,
+            _ if self.settings.max_visits.is_some_and(|max| self.visits >= max) => LinkState::Expired,
+            _ => LinkState::Active,
+        }
+    }
+
+    #[must_use]
+    pub fn state(&self, now: Wall) -> LinkState {
+        self.settings.state_at(self.stored_state(), now)
+    }
+}
+
+/// Whether a link redirects, or why not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LinkState {
+    #[default]
+    Active,
+    /// Before `not_before`.
+    Scheduled,
+    /// After `expires_at`, or `max_visits` is reached.
+    Expired,
+    Disabled,
+    /// Waiting for an administrator's review.
+    Held,
+    /// Taken down by an administrator.
+    Blocked,
+    Deleted,
+}
+
+/// What changes a redirect. Stored as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
+    /// In milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_before_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_visits: Option<u32>,
+    /// An Argon2id hash in the PHC string format.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password_hash: Option<String>,
+    /// `None` for 302.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub redirect_status: Option<u16>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub forward_query: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<Rule>,
+}
+
+impl Settings {
+    /// Applies the link's period of validity to its [stored state](StoredLink::stored_state).
+    #[must_use]
+    pub fn state_at(&self, stored: LinkState, now: Wall) -> LinkState {
+        match stored {
+            LinkState::Active if self.expires_at_ms.is_some_and(|at| now.0 >= at) => LinkState::Expired,
+            LinkState::Active if self.not_before_ms.is_some_and(|at| now.0 < at) => LinkState::Scheduled,
+            state => state,
+        }
+    }
+}
+
+/// Sends some visitors to another URL. A visitor must match one entry of each list that is given.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Rule {
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<Device>,
+    /// Language tags, compared with the visitor's first choice. `de` also matches `de-CH`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub languages: Vec<String>,
+    /// Two-letter codes of ISO 3166-1.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub countries: Vec<String>,
+    pub url: String,
+}
+
+/// The result of checking a link for abuse. Only an administrator can change it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Review {
+    pub verdict: Verdict,
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// Does not redirect until an administrator decides.
+    Held,
+    Blocked,
+    Approved,
+}
+
+impl Verdict {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Verdict::Held => "held",
+            Verdict::Blocked => "blocked",
+            Verdict::Approved => "approved",
+        }
+    }
+
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Verdict> {
+        [Verdict::Held, Verdict::Blocked, Verdict::Approved].into_iter().find(|v| v.as_str() == text)
+    }
+}

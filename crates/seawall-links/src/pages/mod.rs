@@ -1,0 +1,3 @@
+//! Server-rendered pages.
+
+pub(crate) mod visitor;

@@ -1,0 +1,250 @@
+//! `/{code}`: a fast path serves in-process cache hits, and the router handles misses, passwords and visit limits.
+//! Both decide in `target` and write the response in `response`.
+
+mod path;
+mod response;
+mod restricted;
+mod target;
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::header::{CACHE_CONTROL, HOST};
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderValue, Method, StatusCode};
+use seawall_net::access::{ClientAddr, Requirement};
+use seawall_net::body;
+use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
+use seawall_net::problem::Problem;
+use seawall_net::tasks::Tasks;
+use seawall_policy::Mono;
+use seawall_policy::deadline::Deadline;
+use seawall_policy::priority::Priority;
+use seawall_store::cache::Tier;
+use url::form_urlencoded;
+
+use self::response::{Caching, NO_STORE, write_problem, write_redirect};
+use self::target::{Target, decide};
+use crate::api::{self, problems};
+use crate::metrics::{RedirectLabels, RedirectOutcome};
+use crate::service::{Resolved, Service};
+use crate::visitor::Visit;
+use crate::{name, stack};
+
+pub(crate) use path::code_in;
+
+/// One in this many in-process cache hits is sampled for the hot links list.
+const HOT_SAMPLE_INTERVAL: u64 = 64;
+/// Holds the longest password, with every byte escaped.
+const FORM_MAX: usize = 2048;
+
+/// The fast path: sees every request on the port, serves cached redirects and passes the rest to the router.
+pub struct Redirects {
+    service: Arc<Service>,
+    caching: Caching,
+    /// The task set to panic in; `Some` only if the `panic` failpoint is enabled.
+    panic_tasks: Option<Tasks>,
+}
+
+impl Redirects {
+    /// `cdn_ttl` is how long shared caches may keep a redirect. With `panic_tasks`, a request for the code
+    /// `panic-now` panics a critical task in that set.
+    #[must_use]
+    pub fn new(service: Arc<Service>, cdn_ttl: Duration, panic_tasks: Option<Tasks>) -> Redirects {
+        Redirects { service, caching: Caching::new(cdn_ttl), panic_tasks }
+    }
+
+    #[inline]
+    fn serve_cached(
+        &self,
+        head: &Head<'_>,
+        address: IpAddr,
+        now: Mono,
+        out: &mut InlineResponse,
+    ) -> Next<Infallible> {
+        // Percent-escapes and punctuation are left to the router.
+        let code = head.path.strip_prefix('/').filter(|code| name::is_valid(code));
+        let Some(code) = code.filter(|_| is_get(head.method)) else { return Next::General };
+        if let Some(tasks) = self.panic_tasks.as_ref().filter(|_| code == "panic-now") {
+            tasks.critical("failpoint", async { panic!("failpoint") });
+        }
+        let Some(resolution) = self.service.resolve_cached(code, now) else { return Next::General };
+        let visit = Visit { code, host: head.host, query: head.query, headers: head.headers, address };
+        let decision = decide(resolution, &visit, &self.service);
+        if decision.as_ref().is_ok_and(Target::is_restricted) {
+            return Next::General;
+        }
+        self.respond(decision, &visit, head.method, Some(Tier::App), RedirectOutcome::Found, out);
+        Next::Replied
+    }
+
+    /// Decides on a visit that missed the fast path. `None` for a HEAD request that must not learn the target,
+    /// because it uses up no visit.
+    async fn serve(
+        &self,
+        resolved: Resolved,
+        visit: &Visit<'_>,
+        head: &Parts,
+        body: Body,
+        deadline: Deadline,
+    ) -> Result<Option<Target>, Problem> {
+        let decision = decide(resolved.resolution, visit, &self.service);
+        let target = match decision {
+            Err(problem) if problem.code == "link_not_found" && !is_get(&head.method) => {
+                return Err(problems::method_not_allowed());
+            }
+            decision => decision?,
+        };
+        let is_form = target.has_password && head.method == Method::POST;
+        let keeps_method =
+            matches!(target.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+        if !(is_get(&head.method) || is_form || keeps_method) {
+            return Err(problems::method_not_allowed());
+        }
+        if head.method == Method::HEAD && target.max_visits.is_some() && !target.has_password {
+            return Ok(None);
+        }
+        let form =
+            if is_form { body::read(&head.headers, body, FORM_MAX).await? } else { Default::default() };
+        let password =
+            form_urlencoded::parse(&form).find_map(|(name, value)| (name == "password").then_some(value));
+        let target = restricted::admit(target, visit, password.as_deref(), &self.service, deadline).await?;
+        // Any other status could make the browser send the password on to the target.
+        let status = if is_form { StatusCode::SEE_OTHER } else { target.status };
+        Ok(Some(Target { status, ..target }))
+    }
+
+    /// Writes the response and counts the visit, unless it is a HEAD request. `found` is the outcome of a redirect.
+    #[inline]
+    fn respond(
+        &self,
+        decision: Result<Target, Problem>,
+        visit: &Visit<'_>,
+        method: &Method,
+        tier: Option<Tier>,
+        found: RedirectOutcome,
+        out: &mut InlineResponse,
+    ) {
+        let written = decision.and_then(|mut target| {
+            let domain = target.domain.take();
+            write_redirect(target, &self.caching, out).map(|()| domain)
+        });
+        if let Err(problem) = &written {
+            write_problem(problem, visit.headers, out);
+        }
+        let service = &self.service;
+        let outcome = match out.status {
+            _ if method == Method::HEAD => return,
+            _ if written.is_ok() => found,
+            StatusCode::METHOD_NOT_ALLOWED => return,
+            StatusCode::NOT_FOUND => RedirectOutcome::NotFound,
+            StatusCode::GONE => RedirectOutcome::Gone,
+            status if status.is_client_error() => RedirectOutcome::Denied,
+            // The next incarnation serves the request, and counts it.
+            _ if service.is_outdated() => return,
+            _ => RedirectOutcome::Unavailable,
+        };
+        let previous_count = service.metrics.record_redirect(RedirectLabels { outcome, tier });
+        if let Ok(domain) = written {
+            service.analytics.record(visit, domain.as_deref());
+            if tier == Some(Tier::App) && previous_count.is_multiple_of(HOT_SAMPLE_INTERVAL) {
+                service.cache.record_access(visit.code);
+            }
+        }
+    }
+}
+
+fn is_get(method: &Method) -> bool {
+    method == Method::GET || method == Method::HEAD
+}
+
+impl Exchange for Redirects {
+    type Held = Infallible;
+
+    fn priority(&self, head: &Head<'_>) -> Priority {
+        stack::priority(head.method, head.path)
+    }
+
+    fn system(&self) -> &'static str {
+        crate::NAME
+    }
+
+    fn requirement(&self, method: &Method, path: &str) -> Requirement {
+        stack::requirement(method, path)
+    }
+
+    /// Anonymous creates are allowed; `links.create_rate` limits each client.
+    fn is_public_without_tokens(&self, method: &Method, path: &str) -> bool {
+        method == Method::POST && path == "/api/v1/links"
+    }
+
+    fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut InlineResponse) -> Next<Infallible> {
+        self.serve_cached(head, head.peer.ip(), now, out)
+    }
+
+    fn on_request(
+        &self,
+        head: &Head<'_>,
+        client: ClientAddr,
+        now: Mono,
+        out: &mut InlineResponse,
+    ) -> Next<Infallible> {
+        self.serve_cached(head, client.ip, now, out)
+    }
+
+    fn on_upstream(&self, held: &mut Infallible, _: Upstream<'_>, _: Mono) -> Step {
+        match *held {}
+    }
+
+    fn on_end(&self, held: Infallible, _: Finish, _: Mono) {
+        match held {}
+    }
+}
+
+/// The router's fallback: a visit that missed the fast path, or an unknown path.
+pub(crate) async fn slow_path(
+    State(redirects): State<Arc<Redirects>>,
+    Extension(client): Extension<ClientAddr>,
+    Extension(deadline): Extension<Deadline>,
+    request: Request,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let mut out = InlineResponse::default();
+    let path = head.uri.path();
+    let code = match code_in(path) {
+        Some(code) => code,
+        None if path.len() > 1 && !path[1..].contains('/') => "".into(),
+        None => {
+            write_problem(&problems::unknown_endpoint(), &head.headers, &mut out);
+            return out.into();
+        }
+    };
+    let authority = head.headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let host = head.uri.host().or(authority.as_ref().map(Authority::host)).unwrap_or_default();
+    let visit =
+        Visit { code: &code, host, query: head.uri.query(), headers: &head.headers, address: client.ip };
+    let (decision, tier, is_stale) = match redirects.service.resolve(&code).await {
+        Ok(resolved @ Resolved { tier, is_stale, .. }) => {
+            (redirects.serve(resolved, &visit, &head, body, deadline).await, tier, is_stale)
+        }
+        Err(error) => (Err(api::problem(error)), None, false),
+    };
+    let found = if is_stale { RedirectOutcome::Stale } else { RedirectOutcome::Found };
+    match decision.transpose() {
+        Some(decision) => redirects.respond(decision, &visit, &head.method, tier, found, &mut out),
+        None => out.header(CACHE_CONTROL, NO_STORE),
+    }
+    if is_stale {
+        // The link may have changed since, so the response must not be cached.
+        out.header(CACHE_CONTROL, NO_STORE);
+        out.header(seawall_cluster::forward::STALE, HeaderValue::from_static("true"));
+    }
+    out.into()
+}

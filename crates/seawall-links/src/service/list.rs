@@ -1,0 +1,96 @@
+//! Lists and searches links.
+
+use seawall_policy::deadline::Deadline;
+
+use super::{LinkError, Service};
+use crate::caller::Caller;
+use crate::link::{LinkId, LinkState, StoredLink, Verdict};
+use crate::storage::{Cursor, Index};
+
+/// Rows per shard and step once a first step has not filled the page: the store cannot apply the whole filter.
+const SCAN_ROWS: usize = 250;
+
+/// A link must meet every condition that is set. Text is compared without regard to case.
+#[derive(Debug, Clone, Default)]
+pub struct Filter {
+    /// Words that each occur in the code, the URL, the title or a tag.
+    pub text: String,
+    pub tag: Option<String>,
+    /// A canonical host name.
+    pub domain: Option<String>,
+    pub state: Option<LinkState>,
+}
+
+/// A page may be short, or empty, although there is a next one.
+#[derive(Debug)]
+pub struct Page<C> {
+    pub links: Vec<StoredLink>,
+    pub next: Option<C>,
+}
+
+impl Service {
+    /// Returns at most `limit` links after `after`, in the store's key order.
+    pub async fn list(
+        &self,
+        after: Option<&LinkId>,
+        limit: usize,
+        caller: &Caller,
+    ) -> Result<Page<LinkId>, LinkError> {
+        let mut links = self.storage.page(after, limit + 1).await?;
+        let next = (links.len() > limit).then(|| links[limit - 1].id.clone());
+        links.truncate(limit);
+        links.retain(|link| caller.may_access(link, self.clock.wall()));
+        Ok(Page { links, next })
+    }
+
+    /// Returns at most `limit` matching links, newest first. Stops early after half of the time until `deadline`.
+    pub async fn search(
+        &self,
+        filter: &Filter,
+        mut after: Option<Cursor>,
+        limit: usize,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<Page<Cursor>, LinkError> {
+        let stop_at = self.clock.now() + deadline.remaining(self.clock.now()) / 2;
+        let index = match (&caller.key_id, filter.state) {
+            (Some(owner), _) if caller.own_links_only => Index::Owner(owner),
+            (_, Some(LinkState::Held)) => Index::Review(Verdict::Held),
+            (_, Some(LinkState::Blocked)) => Index::Review(Verdict::Blocked),
+            _ => Index::All,
+        };
+        let (text, tag) =
+            (filter.text.to_lowercase(), filter.tag.as_deref().map(|tag| tag.trim().to_lowercase()));
+        // The databases agree on the case of ASCII only, and this needs no escaping.
+        let runs =
+            [&text].into_iter().chain(&tag).flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric()));
+        let word = runs.max_by_key(|run| run.len()).unwrap_or_default();
+        let now = self.clock.wall();
+        let matches = |link: &StoredLink| {
+            caller.may_access(link, now)
+                && filter.state.is_none_or(|state| link.state(now) == state)
+                && filter.domain.as_ref().is_none_or(|domain| domain == self.domains.host(&link.id))
+                && tag.as_ref().is_none_or(|tag| link.tags.iter().any(|own| own.to_lowercase() == *tag))
+                && contains_words(link, &text)
+        };
+        let (mut links, mut rows) = (Vec::new(), limit + 1);
+        loop {
+            let scan = self.storage.scan(index, word, after.as_ref(), rows).await?;
+            links.extend(scan.links.into_iter().filter(matches));
+            if links.len() > limit {
+                links.truncate(limit);
+                return Ok(Page { next: links.last().map(Cursor::from), links });
+            }
+            if scan.next.is_none() || self.clock.now() >= stop_at {
+                return Ok(Page { links, next: scan.next });
+            }
+            (after, rows) = (scan.next, rows.max(SCAN_ROWS));
+        }
+    }
+}
+
+fn contains_words(link: &StoredLink, words: &str) -> bool {
+    let title = link.title.as_deref().unwrap_or_default();
+    let text = format!("{} {} {title} {}", link.id.code, link.url, link.tags.join(" ")).to_lowercase();
+    words.split_whitespace().all(|word| text.contains(word))
+}

@@ -1,0 +1,111 @@
+//! Link operations, independent of HTTP and SQL. `hk` is the shard-key hash.
+
+mod create;
+mod list;
+mod manage;
+mod resolve;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_policy::Clock;
+use seawall_store::Position;
+use seawall_store::cache::Cache;
+
+use crate::abuse::Abuse;
+use crate::allocator::Allocator;
+use crate::analytics::Analytics;
+use crate::degradation::Degradation;
+use crate::domains::Domains;
+use crate::ids::IdSource;
+use crate::link::StoredLink;
+use crate::metrics::Metrics;
+use crate::name::{AliasError, Name};
+use crate::notifications::Notifications;
+use crate::password::Passwords;
+use crate::resolution::Resolution;
+use crate::safety::{UrlError, UrlRules};
+use crate::storage::{Storage, StorageError};
+use crate::visitor::Geo;
+
+pub use create::{ShortenRequest, Shortened};
+pub use list::{Filter, Page};
+pub use manage::Change;
+pub use resolve::Resolved;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum LinkError {
+    /// The URL is invalid or not allowed.
+    Url(UrlError),
+    /// The alias is invalid or reserved.
+    Alias(AliasError),
+    /// Another field has an invalid value.
+    Invalid {
+        field: &'static str,
+        reason: String,
+    },
+    /// The domain is none of these.
+    UnknownDomain(String),
+    /// The caller's key is limited to this domain.
+    DomainNotAllowed(String),
+    /// The alias is in use or belonged to a deleted link.
+    AliasTaken,
+    /// The idempotency key was used for another request.
+    KeyReused,
+    /// No link ever had this id, or the caller may not see it.
+    NotFound,
+    Deleted,
+    /// The link has changed since the caller read it, and now has this version.
+    VersionConflict(u32),
+    /// The client has sent too many wrong passwords, and may try again after this long.
+    TooManyAttempts(Duration),
+    /// All codes are used up.
+    Exhausted,
+    Store(StorageError),
+}
+
+impl From<StorageError> for LinkError {
+    fn from(error: StorageError) -> LinkError {
+        LinkError::Store(error)
+    }
+}
+
+/// Link operations on one shard set.
+pub struct Service {
+    pub storage: Arc<Storage>,
+    /// The cache tiers in front of the store.
+    pub cache: Arc<Cache<StorageError>>,
+    pub allocator: Allocator,
+    pub rules: UrlRules,
+    pub domains: Domains,
+    pub passwords: Passwords,
+    pub geo: Geo,
+    pub abuse: Abuse,
+    pub analytics: Analytics,
+    pub notifications: Notifications,
+    pub degradation: Degradation,
+    pub metrics: Metrics,
+    pub clock: Arc<dyn Clock>,
+    pub ids: IdSource,
+    /// Key for hashing idempotency keys, so that clients cannot craft collisions.
+    pub secret: [u8; 16],
+}
+
+impl Service {
+    /// Replaces the in-process cache's entry with the links that have `code` at `position`, so that this process
+    /// serves a change before the change stream delivers it.
+    fn recache(&self, code: &Name, links: &[StoredLink], position: Position) {
+        let shard = self.shard_of(code);
+        self.cache.invalidate(shard, code.as_str(), position);
+        self.cache.insert(shard, code.key(), Resolution::of(links).into(), position);
+    }
+
+    /// Whether the system is restarting on a newly opened shard set.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.storage.shards().outdated().is_some()
+    }
+
+    pub(crate) fn shard_of(&self, name: &Name) -> u32 {
+        self.storage.shards().index_of(self.storage.hk(name))
+    }
+}

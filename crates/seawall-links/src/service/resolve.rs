@@ -1,0 +1,89 @@
+//! Looks up a code for a redirect, through the cache tiers.
+
+use bytes::Bytes;
+use seawall_policy::Mono;
+use seawall_policy::cache::Age;
+use seawall_store::Position;
+use seawall_store::cache::{Lookup, Tier};
+
+use super::{LinkError, Service};
+use crate::link::StoredLink;
+use crate::name::{self, Name};
+use crate::resolution::Resolution;
+use crate::storage::StorageError;
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Resolved {
+    pub resolution: Resolution,
+    /// `None` for a code that no link can have.
+    pub tier: Option<Tier>,
+    /// The store failed, and this is the last known result.
+    pub is_stale: bool,
+}
+
+impl Service {
+    /// Looks up a name in the in-process cache without blocking; `None` on a miss or if the cache is not
+    /// trusted.
+    #[must_use]
+    pub fn resolve_cached(&self, name: &str, now: Mono) -> Option<Resolution> {
+        let (value, age) = self.cache.get(name, now)?;
+        let shards = self.storage.shards();
+        let shard = shards.index_of(shards.hk(name.as_bytes()));
+        if !self.degradation.trusts_cache(shard) {
+            return None;
+        }
+        if age == Age::Ageing {
+            self.refresh(shard, name);
+        }
+        Some(value.into())
+    }
+
+    #[cold]
+    fn refresh(&self, shard: u32, text: &str) {
+        if let Some(name) = Name::parse(text) {
+            self.cache.renew(shard, name.key(), || self.load(shard, name.clone(), true));
+        }
+    }
+
+    /// Resolves a code through the shared cache and then the store, falling back to a stale entry of any age
+    /// if that fails.
+    ///
+    /// # Errors
+    /// [`LinkError::Store`] if the store fails and nothing is cached.
+    pub async fn resolve(&self, text: &str) -> Result<Resolved, LinkError> {
+        let Some(name) = Name::parse(text).filter(|n| !name::is_reserved(n.as_str())) else {
+            return Ok(Resolved { resolution: Resolution::NotFound, tier: None, is_stale: false });
+        };
+        let shard = self.shard_of(&name);
+        let cache_trusted = self.degradation.trusts_cache(shard);
+        let source = self.load(shard, name.clone(), cache_trusted);
+        let Lookup { value, tier, is_stale } =
+            self.cache.fetch(shard, name.key(), cache_trusted, source).await?;
+        Ok(Resolved { resolution: value.into(), tier: Some(tier), is_stale })
+    }
+
+    /// Reads a code's links from the primary, and caches them.
+    pub(crate) async fn reload(&self, code: &Name) -> Result<Vec<StoredLink>, LinkError> {
+        let (links, position) = self.storage.find_all(code, None).await?;
+        self.recache(code, &links, position);
+        Ok(links)
+    }
+
+    /// The cache's loader: reads a link from the store. A standby may serve the read if it has caught up with
+    /// the change stream; without the stream that position is unknown, so the primary is used.
+    fn load(
+        &self,
+        shard: u32,
+        name: Name,
+        cache_trusted: bool,
+    ) -> impl Future<Output = Result<(Option<Bytes>, Position), StorageError>> + Send + use<> {
+        let (cache, storage) = (self.cache.clone(), self.storage.clone());
+        async move {
+            // Read the position only when the load starts: callers that join it rely on every invalidation
+            // received up to then.
+            let min_position = cache_trusted.then(|| cache.invalidated_up_to(shard));
+            let (found, position) = storage.find_all(&name, min_position).await?;
+            Ok((Resolution::of(&found).into(), position))
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Database access: the shards behind their guards. The submodules hold the tables and statements.
+
+mod counters;
+mod links;
+mod row;
+mod schema;
+mod search;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_net::host::Failpoints;
+use seawall_policy::deadline::Deadline;
+use seawall_policy::priority::Priority;
+use seawall_policy::{Clock, Mono, Outcome};
+use seawall_store::cache::LoadAborted;
+use seawall_store::{
+    Batch, Freshness, Mismatch, Op, Position, ReadError, ReadResponse, RejectReason, Row, Rows, Shard,
+    ShardSet, Spread, Sql, Value, WriteOutcome,
+};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use crate::config::Config;
+use crate::degradation::{Capability, Degradation};
+use crate::guard::{Guard, GuardRejection};
+use crate::metrics::Metrics;
+use crate::name::Name;
+
+pub use links::Written;
+pub use schema::{SCHEMA, SET};
+pub use search::{Cursor, Index, Scan};
+
+/// A slower read counts as a store failure. A point read takes microseconds; after a second a stale cache
+/// entry serves the client better.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Leaves time within the request's 5 s deadline to resolve an unknown outcome.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The `slow-store` failpoint's concurrency and latency, which simulate a remote database.
+const SLOW_READS: usize = 4;
+const SLOW_READ: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StorageError {
+    /// The name is taken, or there is no such row.
+    Conflict,
+    /// The idempotency key belongs to another request.
+    KeyReused,
+    /// The breaker is open for this long.
+    BreakerOpen(Duration),
+    /// A read failed or timed out, for this reason.
+    Unavailable(String),
+    /// The store is overloaded.
+    Busy,
+    /// The store rejects writes: the disk is full, or it is fenced.
+    ReadOnly,
+    /// The write may have committed; only a retry with the same key reveals it.
+    OutcomeUnknown,
+    /// The caller's deadline passed. A write that had started may still commit.
+    DeadlineExceeded,
+    /// This host's clock is behind the time that a counter of [timed ids](crate::ids) has reached.
+    ClockBehind,
+    /// An engine failure or an invalid statement; the text is for the log.
+    Internal(String),
+}
+
+impl From<GuardRejection> for StorageError {
+    fn from(rejection: GuardRejection) -> StorageError {
+        match rejection {
+            GuardRejection::BreakerOpen(remaining) => StorageError::BreakerOpen(remaining),
+            GuardRejection::Full => StorageError::Busy,
+        }
+    }
+}
+
+impl From<LoadAborted> for StorageError {
+    fn from(error: LoadAborted) -> StorageError {
+        StorageError::Internal(error.to_string())
+    }
+}
+
+impl From<Mismatch> for StorageError {
+    fn from(mismatch: Mismatch) -> StorageError {
+        StorageError::Internal(mismatch.to_string())
+    }
+}
+
+/// The shards, each behind a read guard and a write guard.
+pub struct Storage {
+    shards: ShardSet,
+    guards: Box<[Guards]>,
+    /// Shard indexes in the order of a list.
+    list_order: Box<[u32]>,
+    clock: Arc<dyn Clock>,
+    metrics: Metrics,
+    /// The `slow-store` failpoint: limits concurrent reads and delays each by [`SLOW_READ`].
+    slow: Option<Semaphore>,
+}
+
+struct Guards {
+    reads: Guard,
+    writes: Guard,
+}
+
+impl Storage {
+    /// Wraps each shard in its guards.
+    #[must_use]
+    pub fn new(
+        shards: ShardSet,
+        config: &Config,
+        clock: &Arc<dyn Clock>,
+        degradation: &Degradation,
+        metrics: &Metrics,
+        failpoints: &Failpoints,
+    ) -> Storage {
+        let guard =
+            |capability, shard: &Shard| Guard::new(config, clock, degradation, capability, shard.index());
+        let guards = shards
+            .iter()
+            .map(|s| Guards { reads: guard(Capability::Reads, s), writes: guard(Capability::Writes, s) });
+        let slow = failpoints.has("slow-store").then(|| Semaphore::new(SLOW_READS));
+        // By hash, so that a cursor means the same before and after a split.
+        let mut list_order: Box<[u32]> = (0..shards.len()).collect();
+        if config.spread == Spread::Ranges {
+            list_order.sort_by_key(|index| shards.get(*index).hk_min());
+        }
+        Storage {
+            guards: guards.collect(),
+            list_order,
+            shards,
+            clock: clock.clone(),
+            metrics: metrics.clone(),
+            slow,
+        }
+    }
+
+    #[must_use]
+    pub fn shards(&self) -> &ShardSet {
+        &self.shards
+    }
+
+    /// The shard-key hash of a code, which is the same on every domain.
+    #[must_use]
+    pub fn hk(&self, name: &Name) -> i64 {
+        self.shards.hk(name.as_str().as_bytes())
+    }
+
+    pub(crate) async fn read(
+        &self,
+        priority: Priority,
+        shard: &Shard,
+        sql: &'static Sql,
+        args: Vec<Value>,
+    ) -> Result<ReadResponse<Rows>, StorageError> {
+        self.read_with(Freshness::Primary, priority, shard, sql, args).await
+    }
+
+    async fn read_with(
+        &self,
+        freshness: Freshness,
+        priority: Priority,
+        shard: &Shard,
+        sql: &'static Sql,
+        args: Vec<Value>,
+    ) -> Result<ReadResponse<Rows>, StorageError> {
+        let started = self.clock.now();
+        let guard = &self.guards[shard.index() as usize].reads;
+        let read = shard.timeout(READ_TIMEOUT, async {
+            if let Some(slow) = &self.slow {
+                let _permit = slow.acquire().await;
+                sleep(SLOW_READ).await;
+            }
+            shard.read(freshness, sql, args).await
+        });
+        let classify =
+            |read: &Result<_, _>| self.unless_outdated(read.as_ref().map_or(Outcome::Timeout, read_outcome));
+        let read = guard.call(priority, read, classify).await?;
+        self.metrics.store_read_seconds.observe(self.clock.now().since(started).as_secs_f64());
+        read.map_err(|_| StorageError::Busy)?.map_err(read_error)
+    }
+
+    /// An outdated set rejects every call, which says nothing about the store.
+    fn unless_outdated(&self, outcome: Outcome) -> Outcome {
+        if self.shards.outdated().is_some() { Outcome::Abandoned } else { outcome }
+    }
+
+    /// Writes `batch`, and retries once if the outcome is unknown and the deadline allows. The batch must be
+    /// safe to repeat. Also returns whether it was retried.
+    pub(crate) async fn write_with_retry(
+        &self,
+        shard: &Shard,
+        batch: &Batch,
+        deadline: Deadline,
+    ) -> (Result<Committed, StorageError>, bool) {
+        let first_attempt = self.write(shard, batch, deadline).await;
+        if first_attempt != Err(StorageError::OutcomeUnknown) || deadline.is_past(self.clock.now()) {
+            return (first_attempt, false);
+        }
+        let second = match self.write(shard, batch, deadline).await {
+            // These results reflect the first attempt. Any other error leaves its outcome unknown.
+            conclusive @ (Ok(_) | Err(StorageError::Conflict | StorageError::KeyReused)) => conclusive,
+            Err(_) => Err(StorageError::OutcomeUnknown),
+        };
+        (second, true)
+    }
+
+    pub(crate) async fn write(
+        &self,
+        shard: &Shard,
+        batch: &Batch,
+        deadline: Deadline,
+    ) -> Result<Committed, StorageError> {
+        let started = self.clock.now();
+        if deadline.is_past(started) {
+            return Err(StorageError::DeadlineExceeded);
+        }
+        let guard = &self.guards[shard.index() as usize].writes;
+        let classify =
+            |written: &WriteOutcome| self.unless_outdated(write_outcome(written, deadline, self.clock.now()));
+        let write = async {
+            // A timeout does not cancel the write, so the outcome is unknown.
+            shard
+                .timeout(WRITE_TIMEOUT, shard.write(batch.clone(), deadline.at))
+                .await
+                .unwrap_or(WriteOutcome::Unknown)
+        };
+        let written = guard.call(Priority::P0, write, classify).await?;
+        let now = self.clock.now();
+        self.metrics.store_write_seconds.observe(now.since(started).as_secs_f64());
+        match written {
+            WriteOutcome::Committed { at: position, rows, again: replayed } => Ok((position, rows, replayed)),
+            WriteOutcome::Unknown if deadline.is_past(now) => Err(StorageError::DeadlineExceeded),
+            WriteOutcome::Unknown => Err(StorageError::OutcomeUnknown),
+            WriteOutcome::Rejected(reason) => Err(match reason {
+                RejectReason::Conflict { .. } => StorageError::Conflict,
+                RejectReason::KeyReused => StorageError::KeyReused,
+                RejectReason::Busy if deadline.is_past(now) => StorageError::DeadlineExceeded,
+                RejectReason::Busy => StorageError::Busy,
+                RejectReason::ReadOnly | RejectReason::Fenced { .. } => StorageError::ReadOnly,
+                RejectReason::TooLarge | RejectReason::Invalid(_) => {
+                    StorageError::Internal(reason.to_string())
+                }
+            }),
+        }
+    }
+}
+
+/// The position, each statement's rows, and whether the write was a replay.
+pub(crate) type Committed = (Position, Vec<Rows>, bool);
+
+/// A batch without an idempotency key or events.
+pub(crate) fn batch(hk: i64, ops: Vec<Op>) -> Batch {
+    Batch { hk, key: None, owned: None, ops, tell: Vec::new() }
+}
+
+fn first_row(rows: &[Rows]) -> Result<&Row, StorageError> {
+    rows.first()
+        .and_then(|r| r.first())
+        .ok_or_else(|| StorageError::Internal("the statement returned no row".to_owned()))
+}
+
+/// Classifies a write for the breaker. A conflict or an invalid statement is not a failure of the store.
+fn write_outcome(written: &WriteOutcome, deadline: Deadline, now: Mono) -> Outcome {
+    match written {
+        WriteOutcome::Committed { .. } => Outcome::Success,
+        // A caller with a short deadline must not open the breaker for all callers.
+        WriteOutcome::Unknown | WriteOutcome::Rejected(RejectReason::Busy | RejectReason::ReadOnly)
+            if deadline.is_past(now) =>
+        {
+            Outcome::Abandoned
+        }
+        WriteOutcome::Unknown => Outcome::Failed,
+        WriteOutcome::Rejected(reason) => match reason {
+            RejectReason::Conflict { .. }
+            | RejectReason::KeyReused
+            | RejectReason::TooLarge
+            | RejectReason::Invalid(_) => Outcome::Success,
+            RejectReason::ReadOnly | RejectReason::Fenced { .. } => Outcome::Failed,
+            RejectReason::Busy => Outcome::Overloaded,
+        },
+    }
+}
+
+fn read_outcome(read: &Result<ReadResponse<Rows>, ReadError>) -> Outcome {
+    match read {
+        Ok(_) | Err(ReadError::TooMany | ReadError::Invalid(_)) => Outcome::Success,
+        Err(ReadError::Busy) => Outcome::Overloaded,
+        Err(ReadError::Deadline) => Outcome::Timeout,
+        Err(ReadError::Engine(_) | ReadError::Lost) => Outcome::Failed,
+    }
+}
+
+fn read_error(error: ReadError) -> StorageError {
+    match error {
+        ReadError::Busy => StorageError::Busy,
+        ReadError::Deadline | ReadError::Engine(_) | ReadError::Lost => {
+            StorageError::Unavailable(error.to_string())
+        }
+        other => StorageError::Internal(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_past_caller_deadline_is_not_a_store_failure() {
+        let deadline = Deadline { at: Mono(10) };
+        for written in [WriteOutcome::Unknown, WriteOutcome::Rejected(RejectReason::ReadOnly)] {
+            assert_eq!(write_outcome(&written, deadline, Mono(9)), Outcome::Failed);
+            assert_eq!(write_outcome(&written, deadline, Mono(11)), Outcome::Abandoned);
+        }
+    }
+}
