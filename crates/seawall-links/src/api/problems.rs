@@ -142,9 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn module_table_lists_every_error_code() {
-        let source = include_str!("problems.rs");
-        let (table, code) = source.split_once("\nuse ").unwrap();
+    fn manual_lists_every_error_code() {
+        let (table, code) = (include_str!("../../../../docs/links-api.md"), include_str!("problems.rs"));
         let body = include_str!("../../../seawall-net/src/body.rs");
         let used =
             [code.split("#[cfg(test)]").next().unwrap(), body.split("#[cfg(test)]").next().unwrap()].concat();

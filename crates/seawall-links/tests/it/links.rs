@@ -56,7 +56,7 @@ async fn unknown_link_is_404_cacheable_for_ten_seconds() {
     }
     assert_eq!(get(p.addr, "/api/v1/links/nothere").await.error_code(), "link_not_found");
     assert_eq!(call(p.addr, "DELETE", "/api/v1/links/nothere", "", "").await.status, 404);
-    for (method, path) in [("POST", "/nothere"), ("PUT", "/api/v1/links"), ("PATCH", "/api/v1/links/abc")] {
+    for (method, path) in [("POST", "/nothere"), ("PUT", "/api/v1/links"), ("PUT", "/api/v1/links/abc")] {
         let response = call(p.addr, method, path, "", "").await;
         assert_eq!((response.status, response.error_code().as_str()), (405, "method_not_allowed"));
     }

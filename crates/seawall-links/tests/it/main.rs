@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod client;
+mod editing;
 mod fast_path;
 mod import;
 mod invalid_input;
@@ -10,5 +11,8 @@ mod limits;
 mod links;
 mod lost_commits;
 mod restarts;
+mod search;
+mod site;
 mod store_failures;
 mod support;
+mod visits;

@@ -1,0 +1,112 @@
+//! Searching and filtering the list.
+
+use seawall_testkit::servers::postgres::Cluster;
+use serde_json::{Value, json};
+use tempfile::tempdir;
+
+use crate::site::{Site, URL, outcome};
+
+/// The codes on all pages.
+async fn find(site: &Site, query: &str) -> Vec<String> {
+    let (mut codes, mut after) = (Vec::new(), String::new());
+    loop {
+        let response = site.api("GET", &format!("links?{query}{after}"), Value::Null).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        let page = response.json();
+        codes.extend(
+            page["links"].as_array().unwrap().iter().map(|link| link["code"].as_str().unwrap().to_owned()),
+        );
+        let Some(next) = page["next"].as_str() else { return codes };
+        after = format!("&after={next}");
+    }
+}
+
+async fn import(site: &Site, links: Vec<Value>) {
+    for links in links.chunks(100) {
+        let response = site.api("POST", "import", json!({"links": links})).await;
+        assert!(response.status == 200 && !response.text().contains("rejected"), "{}", response.text());
+    }
+}
+
+async fn filters_find_links_newest_first(site: Site) {
+    let links = [
+        json!({"code": "Alpha", "url": "https://example.org/Spring-Sale", "properties": {"tags": ["News Letter"]}}),
+        json!({"code": "beta", "url": URL, "properties": {"title": "MÜNCHEN 100% \"Sale\"", "tags": ["news"]}}),
+        json!({"code": "gamma", "url": URL, "domain": "go.example", "properties": {"title": "東京", "disabled": true}}),
+        json!({"code": "delta", "url": URL, "properties": {"title": "sale"}}),
+    ];
+    let dated = (1..).zip(links).map(|(ms, mut link)| {
+        link["created_at_ms"] = ms.into();
+        link
+    });
+    import(&site, dated.collect()).await;
+    site.api("DELETE", "links/delta", Value::Null).await;
+    for (query, expected) in [
+        ("sort=newest&limit=1", "gamma beta Alpha"),
+        ("q=SALE", "beta Alpha"),
+        ("q=sale+alph", "Alpha"),
+        ("q=m%C3%BCnchen", "beta"),
+        ("q=%E6%9D%B1", "gamma"),
+        ("q=%25", "beta"),
+        ("q=%22sale%22", "beta"),
+        ("q=_", ""),
+        ("q=%5C%00'", ""),
+        ("tag=NEWS", "beta"),
+        ("tag=news+letter", "Alpha"),
+        ("domain=go.example", "gamma"),
+        ("domain=sho.example", "beta Alpha"),
+        ("state=disabled", "gamma"),
+        ("state=active&q=example", "beta Alpha"),
+        ("state=held", ""),
+    ] {
+        assert_eq!(find(&site, query).await.join(" "), expected, "{query}");
+    }
+    assert_eq!(find(&site, "limit=1").await.len(), 3);
+    for query in
+        ["state=asleep", "state=deleted", "sort=oldest", "q=a&after=Alpha", "after=1.Alpha", "domain=a+b"]
+    {
+        assert_eq!(
+            outcome(&site.api("GET", &format!("links?{query}"), Value::Null).await),
+            "400 bad_query",
+            "{query}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn filters_find_links_newest_first_on_sqlite() {
+    filters_find_links_newest_first(Site::sqlite().await).await;
+}
+
+#[tokio::test]
+async fn filters_find_links_newest_first_on_postgres() {
+    filters_find_links_newest_first(Site::postgres().await).await;
+}
+
+#[tokio::test]
+async fn pages_across_shards_neither_skip_nor_repeat_links_of_one_age() {
+    let site = Site::sqlite().await;
+    let link = |n: usize| {
+        let domain = ["sho.example", "go.example"][n % 2];
+        json!({"code": format!("c{}", n / 2), "domain": domain, "url": URL, "created_at_ms": n / 50})
+    };
+    import(&site, (0..200).map(link).collect()).await;
+    let all = find(&site, "sort=newest&limit=1000").await;
+    assert_eq!(all.len(), 200);
+    for limit in [1, 7] {
+        assert_eq!(find(&site, &format!("sort=newest&limit={limit}")).await, all);
+    }
+}
+
+#[tokio::test]
+async fn search_continues_beyond_one_window_of_rows() {
+    let site = Site::start(tempdir().unwrap(), Some(Cluster::start_new(&[]).await.unwrap()), 1).await;
+    // A window is 5,000 rows, so these are the first and the last row of two windows.
+    let url = |n| if [0, 99, 100, 5099].contains(&n) { "https://example.org/needle" } else { URL };
+    import(
+        &site,
+        (0..5100).map(|n| json!({"code": format!("c{n}"), "url": url(n), "created_at_ms": n})).collect(),
+    )
+    .await;
+    assert_eq!(find(&site, "q=needle").await, ["c5099", "c100", "c99", "c0"]);
+}

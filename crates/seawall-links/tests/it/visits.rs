@@ -1,0 +1,185 @@
+//! What a link's settings do to a visit.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use seawall_links::Config;
+use seawall_policy::{Clock, Wall};
+use seawall_testkit::wait::eventually;
+use serde_json::{Value, json};
+
+use crate::client::{call, get, shorten};
+use crate::site::{Site, URL, outcome};
+use crate::support::{config, start_fresh};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const FOUND: &str = "302 https://example.org/";
+
+#[tokio::test]
+async fn cached_link_starts_and_expires_on_time() {
+    let site = Site::sqlite().await;
+    let in_hours = |hours: i64| Wall(site.clock.wall().0 + hours * 3_600_000).to_string();
+    site.create("sale", json!({"not_before": in_hours(1), "expires_at": in_hours(2)})).await;
+    for (state, expected) in
+        [("scheduled", "404 link_not_active"), ("active", FOUND), ("expired", "410 link_expired")]
+    {
+        assert_eq!(site.visit("/sale", "").await, expected);
+        assert_eq!(site.show("sale").await["state"], state);
+        site.clock.advance_wall(HOUR);
+    }
+    site.edit("sale", json!({"expires_at": null})).await;
+    assert_eq!(site.visit("/sale", "").await, FOUND);
+}
+
+async fn visit_limit_holds_across_processes(site: Site) {
+    site.create("ten", json!({"max_visits": 10})).await;
+    let head = call(site.a, "HEAD", "/ten", "", "").await;
+    assert_eq!((head.status, head.header("location")), (200, None));
+    let visits = join_all([site.a, site.b].repeat(20).into_iter().map(|addr| get(addr, "/ten"))).await;
+    let count = |status| visits.iter().filter(|response| response.status == status).count();
+    // A visit whose outcome is unknown may have been counted.
+    assert!(count(302) <= 10 && count(410) <= 30, "{visits:?}");
+    eventually("the limit is reached", async || site.visit("/ten", "").await == "410 link_expired").await;
+    let link = site.edit("ten", json!({"max_visits": 11})).await;
+    assert_eq!((&link["visits_left"], &link["state"]), (&json!(1), &json!("active")));
+    eventually("the other process sees the new limit", async || get(site.b, "/ten").await.status == 302)
+        .await;
+    assert_eq!(site.visit("/ten", "").await, "410 link_expired");
+    site.edit("ten", json!({"max_visits": null})).await;
+    assert_eq!(site.edit("ten", json!({"max_visits": 2})).await["visits_left"], 2);
+}
+
+#[tokio::test]
+async fn visit_limit_holds_across_processes_on_sqlite() {
+    visit_limit_holds_across_processes(Site::sqlite().await).await;
+}
+
+#[tokio::test]
+async fn visit_limit_holds_across_processes_on_postgres() {
+    visit_limit_holds_across_processes(Site::postgres().await).await;
+}
+
+#[tokio::test]
+async fn only_the_right_password_passes_and_uses_a_visit() {
+    let site = Site::sqlite().await;
+    let link =
+        site.create("vault", json!({"password": "gr ün&", "max_visits": 1, "redirect_status": 307})).await;
+    assert!(link["has_password"] == true && !link.to_string().contains("argon2"), "{link}");
+    let post = async |form: &str| outcome(&call(site.a, "POST", "/vault", "", form).await);
+    assert_eq!(site.visit("/vault?password=gr+%C3%BCn%26", "").await, "403 password_required");
+    assert_eq!(call(site.a, "HEAD", "/vault", "", "").await.header("location"), None);
+    assert_eq!(post("").await, "403 password_required");
+    assert_eq!(post("password=green").await, "403 wrong_password");
+    assert_eq!(post(&"x".repeat(3000)).await, "413 body_too_large");
+    assert_eq!(post("password=gr+%C3%BCn%26").await, format!("303 {URL}"));
+    assert_eq!(post("password=gr+%C3%BCn%26").await, "410 link_expired");
+}
+
+#[tokio::test]
+async fn wrong_passwords_are_limited_per_client() {
+    let site = Site::sqlite().await;
+    site.create("vault", json!({"password": "right"})).await;
+    let post = async |client: &str, password: &str| {
+        call(
+            site.a,
+            "POST",
+            "/vault",
+            &format!("X-Forwarded-For: {client}\r\n"),
+            &format!("password={password}"),
+        )
+        .await
+    };
+    for _ in 0..12 {
+        assert_eq!(post("203.0.113.1", "right").await.status, 303);
+    }
+    for _ in 0..10 {
+        assert_eq!(post("203.0.113.1", "wrong").await.status, 403);
+    }
+    eventually("guesses are refused", async || {
+        post("203.0.113.1", "wrong").await.header("retry-after").is_some()
+    })
+    .await;
+    assert_eq!(post("203.0.113.2", "right").await.status, 303);
+}
+
+#[tokio::test]
+async fn first_matching_rule_decides_and_the_query_is_forwarded() {
+    let site = Site::sqlite().await;
+    let rules = json!([
+        {"devices": ["ios"], "languages": ["de"], "url": "https://example.org/ios-de"},
+        {"devices": ["ios", "android"], "url": "https://example.org/app?from=link"},
+        {"languages": ["pt-BR"], "url": "https://example.org/br"},
+    ]);
+    site.create("app", json!({"rules": rules, "forward_query": true})).await;
+    let (iphone, windows) =
+        ("Mozilla/5.0 (iPhone; CPU iPhone OS 17_5 like Mac OS X)", "Mozilla/5.0 (Windows NT 10.0)");
+    for (agent, language, path, target) in [
+        (iphone, "de-CH,de;q=0.9", "/app", "ios-de"),
+        (iphone, "en,de;q=0.9", "/app?utm_source=a%20b", "app?from=link&utm_source=a%20b"),
+        (windows, "pt-br", "/app", "br"),
+        (windows, "pt", "/app/?x", "?x"),
+    ] {
+        let headers = format!("User-Agent: {agent}\r\nAccept-Language: {language}\r\n");
+        assert_eq!(site.visit(path, &headers).await, format!("{FOUND}{target}"));
+    }
+}
+
+#[tokio::test]
+async fn each_domain_has_its_own_codes_and_falls_back_to_the_default() {
+    let site = Site::sqlite().await;
+    let on = async |host: &str, path: &str| site.visit(path, &format!("Host: {host}\r\n")).await;
+    site.create("sale", json!({"domain": "SHO.example"})).await;
+    assert_eq!(on("go.example", "/sale").await, FOUND);
+    let link = site.create("sale", json!({"domain": "go.example", "url": "https://example.org/go"})).await;
+    assert_eq!(link["short_url"], "https://go.example/sale");
+    let books = site.api("POST", "links", json!({"url": URL, "domain": "bücher.example"})).await.json();
+    let path = format!("/{}", books["code"].as_str().unwrap());
+    assert_eq!(on("xn--bcher-kva.example", &path).await, FOUND);
+    assert_eq!(on("sho.example", &path).await, "404 link_not_found");
+    for path in ["/sale", "/sale."] {
+        assert_eq!(on("GO.example.:443", path).await, format!("{FOUND}go"));
+        assert_eq!(on("sho.example", path).await, FOUND);
+    }
+    let create = async |domain| {
+        outcome(&site.api("POST", "links", json!({"url": URL, "alias": "sale", "domain": domain})).await)
+    };
+    assert_eq!(create("go.example").await, "409 alias_taken");
+    assert_eq!(create("other.example").await, "400 unknown_domain");
+
+    assert_eq!(site.api("DELETE", "links/sale?domain=go.example", Value::Null).await.status, 204);
+    assert_eq!(on("go.example", "/sale").await, "410 link_deleted");
+    assert_eq!(on("sho.example", "/sale").await, FOUND);
+}
+
+#[tokio::test]
+async fn only_links_that_keep_the_method_redirect_a_post() {
+    let site = Site::sqlite().await;
+    site.create("hook", json!({"redirect_status": 307})).await;
+    site.create("plain", json!({})).await;
+    assert_eq!(outcome(&call(site.a, "POST", "/hook", "", "{}").await), format!("307 {URL}"));
+    for path in ["/plain", "/unknown"] {
+        assert_eq!(outcome(&call(site.a, "POST", path, "", "{}").await), "405 method_not_allowed");
+    }
+}
+
+#[tokio::test]
+async fn caches_keep_only_what_every_visitor_gets_and_never_past_expiry() {
+    let (_data, links) = start_fresh(Config { cdn_ttl: HOUR, ..config() }).await;
+    let cache_control = async |mut fields: Value| {
+        fields["url"] = URL.into();
+        let link = shorten(links.addr, &fields.to_string()).await.json();
+        let response = get(links.addr, &format!("/{}", link["code"].as_str().unwrap())).await;
+        response.header("cache-control").unwrap().to_owned()
+    };
+    assert_eq!(cache_control(json!({"title": "T"})).await, "public, max-age=0, s-maxage=3600");
+    assert_eq!(cache_control(json!({"redirect_status": 301})).await, "public, max-age=90, s-maxage=3600");
+    let rules = json!({"rules": [{"devices": ["ios"], "url": URL}], "redirect_status": 301});
+    for fields in [rules, json!({"max_visits": 5}), json!({"password": "p"}), json!({"forward_query": true})]
+    {
+        assert_eq!(cache_control(fields).await, "private, max-age=0, no-store");
+    }
+    let expires_at = Wall(links.host.clock.wall().0 + 1_800_000).to_string();
+    let header = cache_control(json!({"expires_at": expires_at})).await;
+    let seconds: u32 = header.strip_prefix("public, max-age=0, s-maxage=").unwrap().parse().unwrap();
+    assert!(seconds <= 1800, "{header}");
+}
