@@ -400,6 +400,67 @@ fn to_error<R>(outcome: &Outcome<R>) -> RequestError {
 mod tests {
     use super::*;
 
+    /// Replies with the size of each command's batch. Blocks the Raft thread in its first batch until released.
+    struct BatchSizes {
+        hold: Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>,
+    }
+
+    impl StateMachine for BatchSizes {
+        type Reply = usize;
+
+        fn apply(&mut self, commands: &[(u64, Bytes)]) -> Result<Vec<usize>, String> {
+            if let Some((held, released)) = self.hold.take() {
+                held.send(()).unwrap();
+                released.blocking_recv().unwrap();
+            }
+            Ok(vec![commands.len(); commands.len()])
+        }
+
+        fn snapshot(&self) -> SnapshotWriter {
+            Box::new(|_| Ok(()))
+        }
+
+        fn restore(&mut self, _: &[u8]) -> Result<(), String> {
+            Ok(())
+        }
+
+        fn last_index(&self) -> u64 {
+            0
+        }
+
+        fn skip_to(&mut self, _: u64) {}
+    }
+
+    /// An iteration syncs once and then applies what that sync committed, so one batch means one sync.
+    #[tokio::test]
+    async fn proposals_that_arrive_during_an_iteration_commit_as_one_batch() {
+        let (dir, host) = (tempfile::tempdir().unwrap(), seawall_testkit::host("test"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = NodeConfig {
+            name: "only".to_owned(),
+            address: listener.local_addr().unwrap().to_string(),
+            seeds: Vec::new(),
+            wants_vote: true,
+            force_bootstrap: true,
+            timing: Timing::default(),
+            log_bytes_max: 1 << 20,
+        };
+        let ((held, is_held), (release, released)) = (oneshot::channel(), oneshot::channel());
+        let machine = BatchSizes { hold: Some((held, released)) };
+        let (mut node, _calls) = start(dir.path(), machine, config, listener, None, &host).await.unwrap();
+        node.status.wait_for(|status| status.is_active_leader).await.unwrap();
+
+        let propose = || node.submit(Bytes::from_static(b"command")).unwrap();
+        let first = propose();
+        is_held.await.unwrap();
+        let queued: Vec<_> = (0..64).map(|_| propose()).collect();
+        release.send(()).unwrap();
+        assert_eq!(first.applied().await, Ok(1));
+        for pending in queued {
+            assert_eq!(pending.applied().await, Ok(64));
+        }
+    }
+
     #[tokio::test]
     async fn hung_thread_times_out_with_unknown_outcome() {
         let (thread, response) = oneshot::channel::<Outcome<()>>();
