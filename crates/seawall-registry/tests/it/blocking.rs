@@ -136,7 +136,7 @@ async fn identical_watchers_share_one_encoded_response() {
     };
     let all = async { tokio::join!(watch(), watch(), watch(), watch(), watch(), watch(), watch(), watch()) };
     let change = async {
-        tokio::time::sleep(QUIET).await;
+        eventually("all are waiting", async || r.metric("watchers") == 8).await;
         r.put_ok("/v1/agent/check/warn/service:web", "").await;
     };
     timeout(HANG, async { tokio::join!(all, change) }).await.expect("all woken");
@@ -165,7 +165,7 @@ async fn shutdown_ends_blocking_queries() {
     let query = b"GET /v1/kv/a?index=1&wait=5m HTTP/1.1\r\nHost: r\r\n\r\n";
     let mut stream = tokio::net::TcpStream::connect(r.addr).await.unwrap();
     stream.write_all(query).await.unwrap();
-    tokio::time::sleep(QUIET).await;
+    eventually("the query is waiting", async || r.metric("watchers") == 1).await;
     r.stop().await;
     let mut received = Vec::new();
     timeout(HANG, stream.read_to_end(&mut received)).await.unwrap().unwrap();

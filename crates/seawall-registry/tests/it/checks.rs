@@ -1,8 +1,10 @@
 //! Health checks: heartbeats, TTL expiry, maintenance mode and aggregated status.
 
-use std::time::Duration;
+use seawall_registry::Config;
+use seawall_registry::leases::TICK;
+use seawall_testkit::clock::ManualClock;
 
-use crate::harness::{ConsulResponse, TestRegistry, registry};
+use crate::harness::{ConsulResponse, TestRegistry, registry, registry_with_clock, run_clock};
 
 async fn status(r: &TestRegistry) -> (String, String) {
     let checks = r.get("/v1/health/checks/web").await.json();
@@ -12,11 +14,13 @@ async fn status(r: &TestRegistry) -> (String, String) {
 
 #[tokio::test]
 async fn expired_ttl_turns_critical_and_wakes_watchers() {
-    let r = registry().await;
+    let (dir, clock) = (tempfile::tempdir().unwrap(), ManualClock::new());
+    let r = registry_with_clock(dir.path(), Config::default(), clock.clone()).await.unwrap();
     r.register_web("web", "500ms").await;
     assert_eq!(status(&r).await.0, "passing");
     let index = r.get("/v1/health/service/web?passing").await.index();
-    let expired = r.get(&format!("/v1/health/service/web?passing&wait=1m&index={index}")).await;
+    let expired =
+        run_clock(&clock, r.get(&format!("/v1/health/service/web?passing&wait=1m&index={index}"))).await;
     assert_eq!(expired.text(), "[]");
     assert_eq!(status(&r).await, ("critical".into(), "TTL expired".into()));
     r.put_ok("/v1/agent/check/pass/service:web?note=back", "").await;
@@ -25,12 +29,14 @@ async fn expired_ttl_turns_critical_and_wakes_watchers() {
 
 #[tokio::test]
 async fn heartbeats_keep_check_passing_without_log_entries() {
-    let r = registry().await;
+    let (dir, clock) = (tempfile::tempdir().unwrap(), ManualClock::new());
+    let r = registry_with_clock(dir.path(), Config::default(), clock.clone()).await.unwrap();
     r.register_web("web", "1s").await;
     let (index, commands) = (r.get("/v1/health/service/web").await.index(), r.metric("commands_total"));
     for _ in 0..15 {
         r.put_ok("/v1/agent/check/pass/service:web", "").await;
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        clock.advance(TICK);
+        tokio::time::sleep(TICK).await;
     }
     assert_eq!(r.get("/v1/health/service/web").await.index(), index);
     assert_eq!((r.metric("commands_total"), r.metric("heartbeats_total")), (commands, 15));

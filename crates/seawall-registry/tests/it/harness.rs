@@ -12,6 +12,7 @@ use seawall_policy::Clock;
 use seawall_registry::config::ClusterConfig;
 use seawall_registry::{Config, StartError, start};
 use seawall_store::{Files, Options};
+use seawall_testkit::clock::ManualClock;
 use seawall_testkit::http::{self, Response};
 pub(crate) use seawall_testkit::wait::HANG;
 use tempfile::TempDir;
@@ -72,6 +73,19 @@ pub(crate) async fn registry_with_clock(
     let deps = Deps { host, files: Files::new(options), discovery, config: config_rx };
     let running = start(config, deps).await?;
     Ok(TestRegistry { addr: running.endpoints[0].addr, running, metrics, _dir: None })
+}
+
+/// Advances `clock` at about normal speed until `future` completes. A jump would count as a process pause, which
+/// renews every lease.
+pub(crate) async fn run_clock<T>(clock: &ManualClock, future: impl Future<Output = T>) -> T {
+    const STEP: Duration = Duration::from_millis(10);
+    let mut future = std::pin::pin!(future);
+    loop {
+        match tokio::time::timeout(STEP, &mut future).await {
+            Ok(output) => return output,
+            Err(_) => clock.advance(STEP),
+        }
+    }
 }
 
 impl TestRegistry {
