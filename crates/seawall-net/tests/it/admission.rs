@@ -6,8 +6,9 @@ use seawall_net::admission::Admission;
 use seawall_net::load;
 use seawall_net::server::Limits;
 use seawall_policy::shed;
+use seawall_testkit::wait::eventually;
 
-use crate::{HANG, TestServer};
+use crate::TestServer;
 
 /// A server with ten permits and the default shedding policy.
 fn start_server() -> TestServer {
@@ -25,12 +26,7 @@ async fn get_with_priority(server: &TestServer, path: &str, priority: &str) -> S
 
 /// Runs `action` while nine of the ten permits are taken.
 async fn at_90_percent_load<T>(server: &TestServer, action: impl Future<Output = T>) -> T {
-    let slow = futures_util::future::join_all((0..9).map(|_| server.get("/slow")));
-    let action = async {
-        tokio::time::sleep(Duration::from_millis(80)).await;
-        action.await
-    };
-    tokio::time::timeout(HANG, async { tokio::join!(slow, action).1 }).await.unwrap()
+    server.while_holding(9, action).await
 }
 
 #[tokio::test]
@@ -84,7 +80,8 @@ async fn expired_request_is_rejected_before_it_starts() {
 #[tokio::test]
 async fn load_ratio_is_exported() {
     let server = start_server();
-    tokio::time::sleep(Duration::from_millis(1_200)).await;
-    let metrics = server.get("/metrics").await;
-    assert!(metrics.contains("seawall_test_load_ratio"), "{metrics}");
+    eventually("the load is exported", async || {
+        server.get("/metrics").await.contains("seawall_test_load_ratio")
+    })
+    .await;
 }

@@ -33,7 +33,8 @@ use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
 use seawall_testkit::http::{encode, exchange};
 pub(crate) use seawall_testkit::wait::HANG;
-use tokio::sync::watch;
+use seawall_testkit::wait::eventually;
+use tokio::sync::{Semaphore, watch};
 
 pub(crate) fn host() -> Host {
     seawall_testkit::host("test")
@@ -67,6 +68,9 @@ impl Exchange for FastPath {
 pub(crate) struct TestServer {
     pub(crate) addr: SocketAddr,
     pub(crate) host: Host,
+    admission: Arc<Admission>,
+    /// Each permit lets one request for `/held` finish.
+    release: Arc<Semaphore>,
 }
 
 impl TestServer {
@@ -96,7 +100,14 @@ impl TestServer {
             tokio::time::sleep(Duration::from_millis(300)).await;
             "slow"
         };
+        let release = Arc::new(Semaphore::new(0));
+        let released = release.clone();
+        let held = || async move {
+            released.acquire().await.unwrap().forget();
+            "held"
+        };
         let general = Router::new()
+            .route("/held", get(held))
             .route("/slow", get(slow))
             .route("/panic", get(async || -> &'static str { panic!("injected panic") }))
             .route("/echo", post(async |body: Bytes| body));
@@ -104,7 +115,7 @@ impl TestServer {
         let server = Server {
             exchange: Arc::new(FastPath),
             general,
-            admission,
+            admission: admission.clone(),
             limits,
             ops: Some(Ops::new("test", state_rx, &host)),
         };
@@ -114,7 +125,20 @@ impl TestServer {
             drop(state);
             server_host.tasks.finish(End::Stopped(drained));
         });
-        TestServer { addr, host }
+        TestServer { addr, host, admission, release }
+    }
+
+    /// Runs `action` while `count` other requests hold a permit each. They must succeed afterwards.
+    pub(crate) async fn while_holding<T>(&self, count: usize, action: impl Future<Output = T>) -> T {
+        let held = futures_util::future::join_all((0..count).map(|_| self.get("/held")));
+        let (responses, output) = tokio::join!(held, async {
+            eventually("the requests are admitted", async || self.admission.in_flight() == count).await;
+            let output = action.await;
+            self.release.add_permits(count);
+            output
+        });
+        assert!(responses.iter().all(|response| response.ends_with("held")), "{responses:?}");
+        output
     }
 
     /// Sends bytes, shuts down the sending side, and returns the whole response.

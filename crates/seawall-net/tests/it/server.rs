@@ -24,13 +24,8 @@ async fn fast_path_and_router_both_respond() {
 #[tokio::test]
 async fn fast_path_shares_admission_with_the_router() {
     let server = TestServer::start(1, Limits::default());
-    let slow = server.get("/slow");
-    let fast = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        (server.get("/fast").await, server.get("/-/ready").await)
-    };
-    let (slow, (fast, ready)) = tokio::join!(slow, fast);
-    assert!(slow.ends_with("slow"));
+    let (fast, ready) =
+        server.while_holding(1, async { (server.get("/fast").await, server.get("/-/ready").await) }).await;
     assert!(fast.starts_with("HTTP/1.1 503") && fast.contains("retry-after: 1"), "{fast}");
     assert!(fast.contains(r#""code":"overloaded""#), "{fast}");
     assert!(ready.starts_with("HTTP/1.1 200"), "operational endpoints stay available: {ready}");
@@ -94,14 +89,11 @@ async fn handler_panic_closes_only_its_connection() {
 #[tokio::test]
 async fn in_flight_request_completes_after_stop() {
     let server = start_server();
-    let slow = server.get("/slow");
     let stop = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
         server.host.tasks.stop(Duration::from_secs(4));
         server.get("/-/ready").await
     };
-    let (slow, ready) = tokio::join!(slow, stop);
-    assert!(slow.ends_with("slow"), "{slow}");
+    let ready = server.while_holding(1, stop).await;
     assert!(ready.starts_with("HTTP/1.1 503") && ready.contains("draining"), "{ready}");
     let end = timeout(HANG, server.host.tasks.ended()).await.unwrap();
     assert!(matches!(end, End::Stopped(d) if d.left == 0), "{end:?}");

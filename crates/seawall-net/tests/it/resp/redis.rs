@@ -16,7 +16,7 @@ impl Redis {
     /// Starts the server and waits until it accepts connections.
     pub(crate) fn start(options: &[&str]) -> Redis {
         let dir = tempfile::tempdir().unwrap();
-        let addr = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap();
+        let addr = seawall_testkit::free_address().unwrap();
         let process = Command::new("redis-server")
             .args(["--port", &addr.port().to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
