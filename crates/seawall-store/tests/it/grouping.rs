@@ -7,8 +7,7 @@ use proptest::test_runner::TestRunner;
 use seawall_store::{Batch, Epoch, Expect, Op, Position, RejectReason, Sql, WriteOutcome};
 
 use crate::support::{
-    BUSY, Engine, HK, batch, count, insert, join_all, runtime, with_events, with_key, with_owner,
-    write_as_group,
+    BUSY, Engine, HK, batch, count, insert, runtime, with_events, with_key, with_owner, write_as_group,
 };
 
 #[tokio::test]
@@ -16,17 +15,16 @@ async fn sixty_four_writers_share_commits() {
     const WRITERS: i64 = 64;
     const ROUNDS: i64 = 20;
     let e = Engine::new(1);
-    let writer = async |id: i64| {
-        for round in 0..ROUNDS {
-            e.commit(insert(id * ROUNDS + round)).await;
-        }
-    };
-    join_all((0..WRITERS).map(writer)).await;
+    for round in 0..ROUNDS {
+        // Holds the writer while they queue; otherwise the size of a group depends on the disk's speed.
+        write_as_group(&e, (0..WRITERS).map(|id| insert(id * ROUNDS + round)).collect()).await;
+    }
     let batches = WRITERS * ROUNDS;
     let metrics = e.files.metrics();
-    assert_eq!(metrics.batches.get(), batches as u64);
+    // Each round starts with an empty batch, which may have a commit of its own.
+    assert_eq!(metrics.batches.get(), (batches + ROUNDS) as u64);
     let commits = metrics.commits.get();
-    assert!(commits * 4 <= batches as u64, "{commits} commits for {batches} batches");
+    assert!(commits <= 2 * ROUNDS as u64, "{commits} commits for {batches} batches");
     assert_eq!(e.items().await, (0..batches).collect::<Vec<_>>());
 }
 

@@ -1,7 +1,7 @@
 //! Moving shards to PostgreSQL: under writes, interrupted at any step, and followed by open handles.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_policy::Clock;
@@ -10,6 +10,7 @@ use seawall_store::{
     Batch, Epoch, Failpoints, Freshness, OpenError, Position, Shard, Sql, Value, WriteOutcome,
 };
 use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::eventually_blocking;
 
 use crate::postgres::{database, fast_server};
 use crate::support::{
@@ -88,30 +89,35 @@ fn move_under_writes_loses_and_duplicates_nothing() {
         }
     });
     let other = e.other_process();
-    let stop = AtomicBool::new(false);
+    let (stop, progress) = (AtomicBool::new(false), [AtomicU64::new(0), AtomicU64::new(0)]);
     let counts = std::thread::scope(|scope| {
-        let writers = [(&e.set, 0), (&other, 1 << 32)].map(|(set, from)| {
-            let (e, stop) = (&e, &stop);
-            scope.spawn(move || {
-                block_on(async {
-                    let mut done = 0;
-                    while !stop.load(Ordering::Relaxed) {
-                        increment_until_committed(e, set.get(0), from + done).await;
-                        done += 1;
-                        assert_eq!(items(set.get(0)).await.len(), 2000);
-                    }
-                    done
+        let writers =
+            [(&e.set, 0, &progress[0]), (&other, 1 << 32, &progress[1])].map(|(set, from, progress)| {
+                let (e, stop) = (&e, &stop);
+                scope.spawn(move || {
+                    block_on(async {
+                        let mut done = 0;
+                        while !stop.load(Ordering::Relaxed) {
+                            increment_until_committed(e, set.get(0), from + done).await;
+                            done += 1;
+                            progress.store(done, Ordering::Relaxed);
+                            assert_eq!(items(set.get(0)).await.len(), 2000);
+                        }
+                        done
+                    })
                 })
-            })
-        });
+            });
         let stop_guard = StopOnDrop(&stop);
         assert!(run_move(&job(&e, &to)).unwrap() >= 2000);
-        // Let the writers continue on the server.
-        std::thread::sleep(Duration::from_millis(200));
+        for done in &progress {
+            let before = done.load(Ordering::Relaxed);
+            eventually_blocking("the writer continues on the server", || {
+                done.load(Ordering::Relaxed) > before + 10
+            });
+        }
         drop(stop_guard);
         writers.map(|writer| writer.join().unwrap())
     });
-    assert!(counts.iter().all(|done| *done > 10), "{counts:?}");
     let all = counts.iter().sum::<u64>() as i64;
     block_on(async {
         for set in [&e.set, &other, &e.other_process()] {

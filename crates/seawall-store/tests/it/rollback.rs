@@ -11,6 +11,7 @@ use seawall_store::{
     Epoch, Failpoints, Migration, OpenError, Position, Scope, ShardSet, WriteOutcome, limits,
 };
 use seawall_testkit::servers::postgres::Cluster;
+use seawall_testkit::wait::eventually_blocking;
 use tempfile::TempDir;
 
 use crate::moving::{
@@ -105,11 +106,13 @@ fn repeated_moves_and_rollbacks_lose_no_calls() {
             run_move(&m.job).unwrap();
             m.job.soak(Duration::from_millis(200), keep_going).unwrap();
             m.roll_back();
-            std::thread::sleep(Duration::from_millis(100));
+            let before = committed.load(Ordering::SeqCst);
+            eventually_blocking("writes continue in the file", || {
+                committed.load(Ordering::SeqCst) > before + 10
+            });
         }
     });
     let all = committed.into_inner() as i64;
-    assert!(all > 20, "{all}");
     assert_eq!(m.e.in_file("SELECT n FROM counter"), Some(all));
     assert_eq!(m.e.in_file("SELECT count(*) FROM sw_log"), Some(all));
     let again = block_on(e.write(increment_with_event(0)));

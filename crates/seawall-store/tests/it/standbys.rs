@@ -310,11 +310,11 @@ async fn rolling_failures_cause_no_loss_duplicates_or_stale_reads() {
         a_while().await;
         Client::new(&near.url()).run("SELECT pg_promote()").unwrap();
         load.wait_for_progress().await;
+        eventually("enough reads are checked", async || load.reads.get() > 20).await;
         load.stop.set(true);
     };
     tokio::join!(join_all((0..LANES).map(|lane| load.write(lane))), load.read(), faults);
     assert_eq!(load.e.counter().await, load.acknowledged.get());
-    assert!(load.reads.get() > 20, "{} reads", load.reads.get());
 }
 
 #[tokio::test]
