@@ -107,8 +107,9 @@ async fn heartbeat_timeout_closes_4000_before_and_after_identify() {
     let mut silent = Client::connect(server.addr, JSON).await;
     let mut session = server.session(&ann, 0).await;
     let mut heartbeating = server.session(&ann, 0).await;
-    for _ in 0..4 {
-        tokio::time::sleep(Duration::from_millis(900)).await;
+    // Far more often than required, so that a stall does not use up the 1.5 s timeout.
+    for _ in 0..36 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
         heartbeating.heartbeat().await;
     }
     assert_eq!((silent.wait_closed().await, session.wait_closed().await), (4000, 4000));
