@@ -15,6 +15,13 @@ fn without_breakers(c: &mut seawall_balancer::Config) {
     c.breaker.trip = vec![Trip::External];
 }
 
+/// Sets a timeout only where the test needs one, because a stall can trip it on a backend that responds.
+fn time_out_if_hung(c: &mut seawall_balancer::Config, behavior: &Behavior) {
+    if *behavior == Behavior::Hang {
+        c.try_timeout = Duration::from_secs(2);
+    }
+}
+
 #[test]
 fn killing_one_of_two_backends_fails_no_request() {
     let (first, second) = (Backend::start(Behavior::Respond), Backend::start(Behavior::Respond));
@@ -68,7 +75,7 @@ fn delivered_post_without_key_is_not_retried() {
         let (first, second) = (Backend::start(behavior.clone()), Backend::start(behavior.clone()));
         let fixture = Fixture::configured(&[&first, &second], |c| {
             without_breakers(c);
-            (c.connect_timeout, c.try_timeout) = (Duration::from_millis(100), Duration::from_millis(200));
+            time_out_if_hung(c, &behavior);
         });
         for body in [&b""[..], b"body"] {
             let response = fixture.client().call("POST", "/", "", body).unwrap();
@@ -120,7 +127,7 @@ fn failed_get_is_retried_on_healthy_backend() {
         let (bad, good) = (Backend::start(behavior.clone()), Backend::start(Behavior::Respond));
         let fixture = Fixture::configured(&[&bad, &good], |c| {
             without_breakers(c);
-            (c.connect_timeout, c.try_timeout) = (Duration::from_millis(100), Duration::from_millis(200));
+            time_out_if_hung(c, &behavior);
         });
         let mut client = fixture.client();
         for n in 0.. {

@@ -7,6 +7,7 @@ use seawall_net::host::End;
 
 use seawall_policy::priority::Priority;
 use seawall_testkit::http::blocking::Connection;
+use seawall_testkit::wait::HANG;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, wait_until};
@@ -141,10 +142,7 @@ fn disconnect_mid_response_releases_in_flight_count() {
 
 #[test]
 fn disconnect_from_hung_backend_releases_in_flight_count() {
-    let backend = Backend::start(Behavior::Hang);
-    let fixture = Fixture::configured(&[&backend], |c| {
-        (c.connect_timeout, c.try_timeout) = (Duration::from_millis(100), Duration::from_millis(300));
-    });
+    let (backend, fixture) = Fixture::single(Behavior::Hang);
     let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
     wait_until("the backend receives the request", || backend.requests() == 1);
@@ -154,19 +152,14 @@ fn disconnect_from_hung_backend_releases_in_flight_count() {
 }
 
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the test measures that the balancer does not wait for the backend"
-)]
 fn client_disconnect_cancels_backend_request() {
-    let (_backend, fixture) = Fixture::single(Behavior::Slow(Duration::from_secs(5)));
+    // The backend responds only after the last wait has timed out.
+    let (_backend, fixture) = Fixture::single(Behavior::Slow(HANG));
     let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
     wait_until("the request is in flight", || fixture.in_flight() == 1);
     drop(client);
-    let started = std::time::Instant::now();
     wait_until("the in-flight count drops to zero", || fixture.in_flight() == 0);
-    assert!(started.elapsed() < Duration::from_secs(2), "the request was held until the backend responded");
 }
 
 #[test]
