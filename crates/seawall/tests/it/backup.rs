@@ -59,7 +59,9 @@ fn mistaken_deletes_are_undone_after_the_machine_is_lost() {
     let lost = site.shorten("https://example.org/lost");
     archived_time(&site);
     eventually("the scheduled test restore has run", || list(&site)["verified"].is_object());
-    assert_contains(http_get(site.admin, "/metrics").text(), &["seawall_backup_verified_timestamp_seconds{"]);
+    eventually("the metric shows it", || {
+        http_get(site.admin, "/metrics").text().contains("seawall_backup_verified_timestamp_seconds{")
+    });
     assert_contains(&stdout_of(&site.run(&["status"])), &["backups (data) on", "archived"]);
     let copy = Site::temporary();
     stdout_of(&run(

@@ -34,9 +34,9 @@ fn panic_in_one_system_does_not_affect_others() {
         let ready = http_get(site.links, "/-/ready");
         ready.status == 200 && ready.json()["restarts"] == 1
     });
+    eventually("enough requests are sent", || sent.load(Ordering::Relaxed) > 20);
     stop.store(true, Ordering::Relaxed);
     clients.into_iter().for_each(|a| a.join().unwrap());
-    assert!(sent.load(Ordering::Relaxed) > 20);
     assert_eq!(failed.load(Ordering::Relaxed), 0, "requests to the other systems failed");
 
     let status = stdout_of(&site.run(&["status"]));

@@ -41,7 +41,9 @@ fn schedule_takes_snapshots_verifies_and_prunes() {
     site.archive("first");
     site.archive("second");
     eventually_blocking("the segment is pruned", || site.objects("-000000000001-").is_empty());
-    assert!(site.metric("verified_timestamp_seconds{source=\"data\"}") > 1e9);
+    eventually_blocking("a backup is verified", || {
+        site.metric("verified_timestamp_seconds{source=\"data\"}") > 1e9
+    });
     archiver.stop(HANG);
     assert_eq!(site.restore(None).unwrap(), b"second");
     assert_eq!(site.failures("archive") + site.failures("prune"), 0.0);
