@@ -43,6 +43,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("wrk", "wrk", BOTH, "an independent HTTP load generator"),
     ("haproxy", "haproxy", BOTH, "a peer of the balancer, and its other baseline"),
     ("ngx_stream_module.so", "libnginx-mod-stream", BOTH, "an nginx module; a baseline for TCP proxying"),
+    ("varnishd", "varnish", TEST, "the cache that links purges in tests"),
     ("chromium", "chromium", TEST, "the browser for web page tests"),
     ("chromedriver", "chromium-driver", TEST, "drives the browser in tests"),
     ("redis-server", "redis-server", BOTH, "the reference for the graph's RESP port, and its baseline"),

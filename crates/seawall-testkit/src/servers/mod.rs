@@ -15,6 +15,7 @@ pub mod proxies;
 pub mod redis;
 pub mod seawall;
 pub mod seaweedfs;
+pub mod varnish;
 
 use std::ffi::OsString;
 use std::fs;

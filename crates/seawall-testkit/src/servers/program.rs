@@ -18,6 +18,8 @@ pub struct Program {
 pub const NGINX: Program = Program { name: "nginx", package: "nginx-light" };
 /// nginx's module for proxying TCP.
 pub const NGINX_STREAM: Program = Program { name: "ngx_stream_module.so", package: "libnginx-mod-stream" };
+/// An HTTP cache that can be purged.
+pub const VARNISH: Program = Program { name: "varnishd", package: "varnish" };
 /// The balancer's other baseline.
 pub const HAPROXY: Program = Program { name: "haproxy", package: "haproxy" };
 /// The load generator for TLS and HTTP/2.
