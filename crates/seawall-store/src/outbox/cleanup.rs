@@ -1,0 +1,70 @@
+//! Enforces the limits on age and backlog for every destination, known to this process or not, and sets the gauges.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use seawall_policy::Wall;
+
+use super::{OutboxError, Queue, Shared};
+
+#[derive(Default)]
+struct Totals {
+    destinations: HashSet<String>,
+    pending: u64,
+    failed: u64,
+    pending_since: Option<Wall>,
+    /// The destinations that were over the backlog limit.
+    overflowing: HashSet<String>,
+}
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    let mut overflowing = HashSet::new();
+    while shared.tasks.sleep(shared.options.cleanup_interval).await {
+        let mut totals = Totals::default();
+        for queue in shared.queues() {
+            if queue.may_have_rows.swap(false, Ordering::Relaxed)
+                && let Err(error) = clean(&shared, &queue, &mut totals).await
+            {
+                // The store reports its own failures.
+                tracing::debug!(%error, "cannot clean up messages");
+                queue.may_have_rows.store(true, Ordering::Relaxed);
+            }
+        }
+        for destination in totals.overflowing.difference(&overflowing) {
+            let limit = shared.options.backlog_max;
+            tracing::error!(destination, limit, "too many undelivered messages; dropping the oldest");
+        }
+        overflowing = totals.overflowing;
+        shared.throttles.retain(|destination| totals.destinations.contains(destination));
+        let age_ms = totals.pending_since.map_or(0, |since| shared.clock.wall().0 - since.0);
+        shared.metrics.pending_age.set(age_ms.max(0) / 1000);
+        shared.metrics.pending_now.set(totals.pending.cast_signed());
+        shared.metrics.failed_now.set(totals.failed.cast_signed());
+    }
+}
+
+/// Writes only if a limit is exceeded.
+async fn clean(shared: &Shared, queue: &Queue, totals: &mut Totals) -> Result<(), OutboxError> {
+    let (Shared { options, metrics, .. }, table, now) = (shared, &queue.table, shared.clock.wall());
+    let ago = |time: Duration| Wall(now.0.saturating_sub(time.as_millis().try_into().unwrap_or(i64::MAX)));
+    for (destination, counts) in table.counts().await? {
+        queue.may_have_rows.store(true, Ordering::Relaxed);
+        totals.pending += counts.pending;
+        totals.failed += counts.failed;
+        totals.pending_since = totals.pending_since.into_iter().chain(counts.pending_since).min();
+        totals.destinations.insert(destination.clone());
+        if counts.pending + counts.failed > options.backlog_max.into() {
+            metrics.dropped.inc_by(table.keep_newest(&destination, options.backlog_max).await?);
+            totals.overflowing.insert(destination.clone());
+        }
+        if counts.pending_since.is_some_and(|since| since < ago(options.age_max)) {
+            metrics.failed.inc_by(table.expire(&destination, ago(options.age_max)).await?);
+        }
+        if counts.failed_since.is_some_and(|since| since < ago(options.failed_kept)) {
+            table.delete_failed(&destination, ago(options.failed_kept)).await?;
+        }
+    }
+    Ok(())
+}
