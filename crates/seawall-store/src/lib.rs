@@ -11,13 +11,13 @@
 //! transaction: `sql::group` on SQLite, `sql::postgres` on PostgreSQL. `reader` serves reads, and `changes`
 //! wakes change stream followers. `files` opens each shard once per process, and `shard_map` locates shards
 //! across several databases. [`moving`] moves or splits a live shard, and `layout` finds the result. [`cache`] adds cache tiers
-//! for read-heavy workloads.
+//! for read-heavy workloads, and [`outbox`] delivers messages that commit with a change.
 //!
 //! ## What is absent
 //!
 //! No shared tokio runtime: the store uses standard threads (each drives the PostgreSQL connection that it
 //! has checked out), and replies travel over channels that work on any runtime with timers, so a system can
-//! restart while its shards stay open. Only the [`cache`] runs on the system's runtime and stops with it. No
+//! restart while its shards stay open. Only [`cache`] and [`outbox`] run on the system's runtime and stop with it. No
 //! clock or randomness except those in [`Options`] and the host. No automatic retry of writes: the caller
 //! resolves an `Unknown` by writing again with the same idempotency key.
 
@@ -39,6 +39,7 @@ pub mod log;
 mod metrics;
 pub mod moving;
 pub mod objects;
+pub mod outbox;
 mod outdated;
 mod queue;
 mod reader;

@@ -16,6 +16,7 @@ mod history;
 mod log;
 mod lost_commits;
 mod moving;
+mod outbox;
 mod pgbouncer;
 mod pool;
 mod postgres;
