@@ -1,0 +1,242 @@
+//! The `[[links.webhooks]]` and `[[links.cdn_purge]]` sections.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use url::{Position, Url};
+
+use super::EventType;
+use crate::config::Config;
+use crate::domains::Domains;
+
+/// Entries of each section. Each adds up to two rows to a write.
+const ENTRIES_MAX: usize = 8;
+const NAME_LEN_MAX: usize = 64;
+
+/// A receiver of events.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct WebhookConfig {
+    /// Identifies its stored messages. Empty for the host and port of `url`.
+    pub name: String,
+    pub url: String,
+    pub secret_file: PathBuf,
+    /// Empty for the system's CAs.
+    pub ca_file: PathBuf,
+    pub events: Vec<EventType>,
+}
+
+/// A cache to purge. The first four keys are those of a webhook.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PurgeConfig {
+    pub name: String,
+    pub url: String,
+    pub secret_file: PathBuf,
+    pub ca_file: PathBuf,
+    pub kind: PurgeKind,
+    /// The domains that this cache serves. Empty for all.
+    pub domains: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PurgeKind {
+    /// The `PURGE` method.
+    #[default]
+    Http,
+    Cloudflare,
+    Fastly,
+    Webhook,
+}
+
+impl Default for WebhookConfig {
+    fn default() -> WebhookConfig {
+        use EventType::{Blocked, Created, Deleted, Held, Updated};
+        WebhookConfig {
+            name: String::new(),
+            url: String::new(),
+            secret_file: PathBuf::new(),
+            ca_file: PathBuf::new(),
+            events: vec![Created, Updated, Deleted, Held, Blocked],
+        }
+    }
+}
+
+/// The keys that both sections have.
+pub(super) struct Entry<'a> {
+    /// As errors print it: `links.webhooks[0]`.
+    pub(super) key: String,
+    /// The name in the outbox. Its prefix keeps a webhook from getting a cache's messages.
+    pub(super) destination: String,
+    name: &'a str,
+    /// `None` if it is invalid.
+    pub(super) url: Option<Url>,
+    pub(super) secret_file: &'a PathBuf,
+    pub(super) ca_file: &'a PathBuf,
+    pub(super) section: Section<'a>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Section<'a> {
+    Webhook(&'a WebhookConfig),
+    Purge(&'a PurgeConfig),
+}
+
+impl<'a> Entry<'a> {
+    pub(super) fn all(config: &'a Config) -> impl Iterator<Item = Entry<'a>> {
+        let webhooks = config.webhooks.iter().map(Section::Webhook).enumerate();
+        webhooks.chain(config.cdn_purge.iter().map(Section::Purge).enumerate()).map(Entry::new)
+    }
+
+    fn new((index, section): (usize, Section<'a>)) -> Entry<'a> {
+        let (Section::Webhook(WebhookConfig { name, url, secret_file, ca_file, .. })
+        | Section::Purge(PurgeConfig { name, url, secret_file, ca_file, .. })) = section;
+        let (key, prefix) = match section {
+            Section::Webhook(_) => ("webhooks", "webhook"),
+            Section::Purge(_) => ("cdn_purge", "purge"),
+        };
+        let url = Url::parse(url).ok().filter(|url| {
+            matches!(url.scheme(), "http" | "https")
+                && !url.authority().contains('@')
+                && url.fragment().is_none()
+        });
+        let host = url.as_ref().map_or("", Url::authority);
+        let destination = format!("{prefix}:{}", if name.is_empty() { host } else { name });
+        Entry { key: format!("links.{key}[{index}]"), destination, name, url, secret_file, ca_file, section }
+    }
+
+    /// Whether `secret_file` holds signing secrets, and not an API token.
+    pub(super) fn is_signed(&self) -> bool {
+        matches!(
+            self.section,
+            Section::Webhook(_) | Section::Purge(PurgeConfig { kind: PurgeKind::Webhook, .. })
+        )
+    }
+
+    /// No message quotes the URL, whose path may be a secret.
+    fn check(&self, domains: &Domains, require: &mut dyn FnMut(bool, &str, &str)) {
+        let is_word = self.name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.:".contains(&b));
+        require(is_word && self.name.len() <= NAME_LEN_MAX, "name", "use up to 64 letters, digits and -_.:");
+        let Some(url) = &self.url else {
+            return require(false, "url", "use an http or https URL without a user name or a fragment");
+        };
+        let (has_secret, has_ca) =
+            (!self.secret_file.as_os_str().is_empty(), !self.ca_file.as_os_str().is_empty());
+        require(!has_ca || url.scheme() == "https", "ca_file", "remove it, or use an https URL");
+        require(has_secret || !self.is_signed(), "secret_file", super::secret::ADVICE);
+        let purge = match self.section {
+            Section::Purge(purge) => purge,
+            Section::Webhook(webhook) => {
+                return require(
+                    !webhook.events.is_empty(),
+                    "events",
+                    "list one or more, such as \"link.created\"",
+                );
+            }
+        };
+        let path = &url[Position::BeforePath..];
+        let (is_valid, example) = match purge.kind {
+            PurgeKind::Http => {
+                (path == "/", "the cache's address without a path, such as http://10.0.0.5:6081")
+            }
+            PurgeKind::Fastly => (path == "/", "https://api.fastly.com"),
+            PurgeKind::Cloudflare => (
+                path.ends_with("/purge_cache"),
+                "https://api.cloudflare.com/client/v4/zones/ZONE_ID/purge_cache",
+            ),
+            PurgeKind::Webhook => (true, ""),
+        };
+        require(is_valid, "url", &format!("for this kind, use {example}"));
+        let needs_token = matches!(purge.kind, PurgeKind::Cloudflare | PurgeKind::Fastly);
+        require(has_secret || !needs_token, "secret_file", "name a file with an API token that may purge");
+        for domain in &purge.domains {
+            let message = format!("{domain:?} is neither the host of links.public_url nor in links.domains");
+            require(domains.configured(domain).is_ok(), "domains", &message);
+        }
+    }
+}
+
+/// Validates both sections, without reading their files.
+pub(crate) fn check(config: &Config) -> Vec<String> {
+    let (mut errors, mut destinations, domains) = (Vec::new(), HashSet::new(), Domains::new(config));
+    for (key, count) in [("webhooks", config.webhooks.len()), ("cdn_purge", config.cdn_purge.len())] {
+        errors
+            .extend((count > ENTRIES_MAX).then(|| format!("links.{key}: use at most {ENTRIES_MAX} entries")));
+    }
+    for entry in Entry::all(config) {
+        let mut require = |ok: bool, key: &str, message: &str| {
+            errors.extend((!ok).then(|| format!("{}.{key}: {message}", entry.key)));
+        };
+        entry.check(&domains, &mut require);
+        let is_unique = entry.url.is_none() || destinations.insert(entry.destination.clone());
+        require(is_unique, "name", "set one that no other entry has; the default is the URL's host");
+    }
+    errors
+}
+
+/// Leaves out the URL.
+impl fmt::Debug for WebhookConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WebhookConfig").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Leaves out the URL.
+impl fmt::Debug for PurgeConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PurgeConfig").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn errors(section: &str, entries: &Value) -> Vec<String> {
+        match serde_json::from_value::<Config>(json!({ section: entries })) {
+            Ok(config) => config.check(),
+            Err(error) => vec![error.to_string()],
+        }
+    }
+
+    #[test]
+    fn each_mistake_gets_one_error_that_names_its_key_and_no_url() {
+        let (url, file) = ("http://a.test/hunter2", "f");
+        let valid = json!({"url": url, "secret_file": file});
+        let numbered = |n: usize| json!({"url": url, "secret_file": file, "name": n.to_string()});
+        assert_eq!(errors("webhooks", &json!([valid, numbered(1)])), [""; 0]);
+        assert_eq!(
+            errors("cdn_purge", &json!([{"url": "http://a.test", "domains": ["Links.localhost"]}])),
+            [""; 0]
+        );
+        for (section, entries, expected) in [
+            ("webhooks", json!([{"url": url}]), "links.webhooks[0].secret_file: "),
+            ("webhooks", json!([{"secret_file": file}]), "[0].url: "),
+            ("webhooks", json!([{"url": "ftp://a.test/hunter2", "secret_file": file}]), "[0].url: "),
+            ("webhooks", json!([{"url": "http://me:hunter2@a.test/", "secret_file": file}]), "[0].url: "),
+            ("webhooks", json!([{"url": url, "secret_file": file, "events": []}]), "[0].events: "),
+            ("webhooks", json!([{"url": url, "secret_file": file, "events": ["link.x"]}]), "link.created"),
+            ("webhooks", json!([{"url": url, "secret_file": file, "ca_file": file}]), "[0].ca_file: "),
+            ("webhooks", json!([{"url": url, "secret_file": file, "name": "a b"}]), "[0].name: "),
+            ("webhooks", json!([{"url": url, "secret": file}]), "unknown field"),
+            ("webhooks", json!([valid, valid]), "[1].name: "),
+            ("webhooks", (0..9).map(numbered).collect(), "links.webhooks: "),
+            ("cdn_purge", json!([{"url": url}]), "links.cdn_purge[0].url: "),
+            ("cdn_purge", json!([{"url": url, "secret_file": file, "kind": "cloudflare"}]), "ZONE_ID"),
+            ("cdn_purge", json!([{"url": "http://a.test", "kind": "fastly"}]), "[0].secret_file: "),
+            ("cdn_purge", json!([{"url": url, "kind": "webhook"}]), "[0].secret_file: "),
+            ("cdn_purge", json!([{"url": "http://a.test", "domains": ["b.test"]}]), "[0].domains: "),
+        ] {
+            let errors = errors(section, &entries);
+            assert!(
+                matches!(&errors[..], [one] if one.contains(expected) && !one.contains("hunter2")),
+                "{errors:?}"
+            );
+        }
+    }
+}
