@@ -241,6 +241,10 @@ pub(crate) async fn slow_path(
         Some(decision) => redirects.respond(decision, &visit, &head.method, tier, found, &mut out),
         None => out.header(CACHE_CONTROL, NO_STORE),
     }
+    // A purge names only the exact short URL.
+    if path.strip_prefix('/') != Some(&code) && redirects.service.notifications.purges() {
+        out.header(CACHE_CONTROL, NO_STORE);
+    }
     if is_stale {
         // The link may have changed since, so the response must not be cached.
         out.header(CACHE_CONTROL, NO_STORE);

@@ -44,7 +44,7 @@ pub(super) fn decide(
     visit: &Visit<'_>,
     service: &Service,
 ) -> Result<Target, Problem> {
-    let target = match resolution {
+    let mut target = match resolution {
         Resolution::Link(location) => Target {
             location,
             status: StatusCode::FOUND,
@@ -60,6 +60,10 @@ pub(super) fn decide(
     };
     if service.abuse.blocks(&target.location) {
         return Err(blocked());
+    }
+    // A purge names only the exact short URL.
+    if (visit.query.is_some() || visit.host.ends_with('.')) && service.notifications.purges() {
+        target.valid_for = Duration::ZERO;
     }
     Ok(target)
 }
