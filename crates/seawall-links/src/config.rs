@@ -9,6 +9,7 @@ use seawall_store::cache::Redis;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use crate::notifications::{self, PurgeConfig, WebhookConfig};
 use crate::safety;
 
 /// Maximum shard count; every process keeps one file open per shard.
@@ -17,7 +18,7 @@ const SHARDS_MAX: u32 = 1024;
 const BLOCK_SIZE_MAX: u32 = 1_000_000;
 /// Maximum `url_len_max`; browsers and proxies start to limit headers at 8 KiB.
 const URL_LEN_MAX: usize = 8192;
-/// Maximum `cdn_ttl`. Deletes do not reach a CDN, so this is how long a deleted link can keep working.
+/// Maximum `cdn_ttl`. Without a purge, this is how long a deleted link can keep working.
 const CDN_TTL_MAX: Duration = Duration::from_secs(3600);
 /// Maximum `body_max`.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -45,9 +46,14 @@ pub struct Config {
     #[serde(with = "duration")]
     pub cache_ttl: Duration,
     /// How long a CDN may cache a redirect, in whole seconds up to an hour. Zero by default, because a CDN
-    /// sees no deletes and hides visits from this service.
+    /// hides visits from this service, and sees no edits without `cdn_purge`.
     #[serde(with = "duration")]
     pub cdn_ttl: Duration,
+    /// Caches to purge when a link changes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cdn_purge: Vec<PurgeConfig>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub webhooks: Vec<WebhookConfig>,
     /// Optional Redis cache shared by all processes, behind their in-process caches.
     pub redis: Redis,
     /// Longest URL accepted, in bytes.
@@ -82,6 +88,8 @@ impl Default for Config {
             cache_entries: 100_000,
             cache_ttl: Duration::from_secs(300),
             cdn_ttl: Duration::ZERO,
+            cdn_purge: Vec::new(),
+            webhooks: Vec::new(),
             redis: Redis::default(),
             url_len_max: 2048,
             body_max: 64 * 1024,
@@ -98,6 +106,7 @@ impl Config {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let mut errors = self.listener.check("links");
+        errors.extend(notifications::check(self));
         let mut require = |ok: bool, key: &str, message: &str| {
             if !ok {
                 errors.push(format!("links.{key}: {message}"));
@@ -131,8 +140,8 @@ impl Config {
         require(
             self.cdn_ttl <= CDN_TTL_MAX && self.cdn_ttl.subsec_nanos() == 0,
             "cdn_ttl",
-            "use whole seconds up to \"1h\", or \"0s\" without a CDN; a deleted link keeps working for \
-                 this long",
+            "use whole seconds up to \"1h\", or \"0s\" without a CDN; without links.cdn_purge, a deleted \
+                 link keeps working for this long",
         );
         require(
             (64..=URL_LEN_MAX).contains(&self.url_len_max),

@@ -163,6 +163,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     }
 
     let shard_set = storage.shards().clone();
+    let notifications = notifications::Notifications::start(config, &shard_set, host)?;
     let ids = IdSource::new(storage.clone(), config, host.clock.clone());
     let domains = Domains::new(config);
     Ok(Arc::new(Service {
@@ -175,7 +176,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
         geo: visitor::Geo::default(),
         abuse: abuse::Abuse::default(),
         analytics: analytics::Analytics::default(),
-        notifications: notifications::Notifications::default(),
+        notifications,
         storage,
         cache,
         degradation,

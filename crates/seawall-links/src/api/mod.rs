@@ -38,7 +38,11 @@ pub struct Api {
 
 impl Link {
     pub(crate) fn new(link: StoredLink, service: &Service) -> Link {
-        let (state, short_url) = (link.state(service.clock.wall()), service.domains.short_url(&link.id));
+        Link::at(link, service.clock.wall(), &service.domains)
+    }
+
+    pub(crate) fn at(link: StoredLink, now: Wall, domains: &crate::domains::Domains) -> Link {
+        let (state, short_url) = (link.state(now), domains.short_url(&link.id));
         let settings = link.settings;
         Link {
             code: link.id.code.to_string(),
@@ -118,6 +122,7 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
     let hot =
         Operation::new("get", "/api/v1/hot-links", "listHotLinks", "List this process's most visited links");
     routes.add(hot.returns::<HotLinks>(200, "Up to 20 links."), list::hot_links);
+    crate::notifications::admin::routes(&mut routes);
 
     let document = Document::new("Seawall links", "A link shortener.")
         .bearer("token", "An API key or a token with a `links` scope.")

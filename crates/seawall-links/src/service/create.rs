@@ -123,7 +123,9 @@ impl Service {
         deadline: Deadline,
     ) -> Result<Written, LinkError> {
         let code = &link.id.code;
-        let also = self.notifications.on_change(self.storage.hk(code), None, link);
+        let mut also = self.notifications.on_change(self.storage.hk(code), None, link);
+        // A CDN may hold "not found" for it, or the link that it shadows.
+        also.extend(self.notifications.purge(self.storage.hk(code), code));
         let written = self.storage.insert(link, key, true, also, deadline).await.map_err(create_error)?;
         // A concurrent lookup may be about to cache "not found" for this alias.
         self.cache.invalidate(self.shard_of(code), code.as_str(), written.position);

@@ -47,4 +47,5 @@ pub const SCHEMA: &[Migration] = &[
         CREATE INDEX links_by_owner ON links (owner, created_at, hk, code) WHERE owner IS NOT NULL;
         CREATE INDEX links_by_review ON links (review, created_at, hk, code) WHERE review IS NOT NULL;",
     },
+    Migration { version: 3, sql: seawall_store::outbox::SCHEMA },
 ];

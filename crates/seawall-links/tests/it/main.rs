@@ -10,6 +10,7 @@ mod invalid_input;
 mod limits;
 mod links;
 mod lost_commits;
+mod notifications;
 mod restarts;
 mod search;
 mod site;

@@ -47,7 +47,8 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
                 problems.extend(seawall_balancer::check_files(&config.balancer));
                 problems.extend(access_log(config));
             }
-            System::Links | System::Chat | System::Graph | System::Feed => {}
+            System::Links => problems.extend(seawall_links::notifications::check_files(&config.links)),
+            System::Chat | System::Graph | System::Feed => {}
         }
     }
     problems
