@@ -261,6 +261,21 @@ groups:
           summary: "{{ $labels.instance }}: a scheduled {{ $labels.operation }} of the backups ({{ $labels.source }}) failed"
           action: Find the cause in the log, then run `seawall backup verify`
 
+      - alert: SeawallMessagesDelayed
+        expr: seawall_links_outbox_pending_age_seconds > 900
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a webhook or CDN purge has been undelivered for 15 minutes"
+          action: Run `seawall links webhooks` for the destination and its error, then repair the receiver
+
+      - alert: SeawallMessagesLost
+        expr: seawall_links_outbox_failed_messages > 0 or increase(seawall_links_outbox_dropped_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: webhooks or CDN purges have failed, or were dropped at the backlog limit"
+          action: Repair the receiver, then run `seawall links webhooks retry` or `discard`
+
       - alert: SeawallTrafficSpike
         expr: seawall_balancer_spike_active == 1
         for: 1m

@@ -296,3 +296,19 @@ tests:
           - {labels: '{alertname="SeawallQuorum", instance="c", severity="critical"}', value: 1}
           - {labels: '{alertname="SeawallNotReady", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallOpenFiles", instance="b", severity="warning"}', value: 1}
+
+  - interval: 1m
+    input_series:
+      - {series: 'seawall_links_outbox_pending_age_seconds{instance="a"}', values: '10x40'}
+      - {series: 'seawall_links_outbox_failed_messages{instance="a"}', values: '0x40'}
+      - {series: 'seawall_links_outbox_dropped_total{instance="a"}', values: '7x40'}
+      - {series: 'seawall_links_outbox_pending_age_seconds{instance="b"}', values: '0+60x40'}
+      - {series: 'seawall_links_outbox_failed_messages{instance="b"}', values: '1x40'}
+      - {series: 'seawall_links_outbox_dropped_total{instance="c"}', values: '0+1x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallMessagesDelayed", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallMessagesLost", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallMessagesLost", instance="c", severity="warning"}', value: 1}
