@@ -65,7 +65,8 @@ impl Notifications {
         Ok(Notifications(Some(Arc::new(started))))
     }
 
-    /// Also delivers the messages of another shard set, whose schema includes [`SCHEMA`]. Call it once.
+    /// Also delivers the messages of another shard set, whose schema includes [`SCHEMA`]. Call it whenever that
+    /// set has been opened.
     pub fn deliver_clicks_from(&self, set: &ShardSet) {
         let Some(this) = &self.0 else { return };
         if this.destinations.has_webhooks() {

@@ -88,7 +88,8 @@ impl Outbox {
         Ok(Outbox(shared))
     }
 
-    /// Delivers the messages of a shard set, and enforces the limits on them.
+    /// Delivers the messages of a shard set, and enforces the limits on them, until the set is
+    /// [outdated](crate::Outdated). Call it again with the newly opened set, which replaces the old one.
     pub fn deliver_from(&self, set: &ShardSet) {
         for queue in self.add(set) {
             self.0.tasks.critical("outbox", worker::run(self.0.clone(), queue));
@@ -105,7 +106,9 @@ impl Outbox {
         let tables = set.iter().map(|shard| Table::new(shard.clone(), self.0.clock.clone()));
         let queue = |table| Arc::new(Queue { table, may_have_rows: true.into(), rescheduled: Notify::new() });
         let added: Vec<_> = tables.map(queue).collect();
-        self.0.queues.lock().unwrap_or_else(PoisonError::into_inner).extend(added.iter().cloned());
+        let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.retain(|queue| queue.table.shard.running.core.set != set.get(0).running.core.set);
+        queues.extend(added.iter().cloned());
         added
     }
 

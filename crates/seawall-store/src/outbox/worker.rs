@@ -34,6 +34,7 @@ pub(super) async fn run(shared: Arc<Shared>, queue: Arc<Queue>) {
     tokio::select! {
         biased;
         _ = shared.tasks.stopping() => {}
+        _ = queue.table.shard.running.core.outdated.wait() => {}
         () = work(&shared, &queue) => {}
     }
 }

@@ -192,9 +192,10 @@ async fn backlog_limit_drops_the_oldest(site: &Site) {
 }
 
 #[tokio::test]
-async fn messages_survive_a_split() {
-    let (site, receiver) = (Site::new(None, 0), Receiver::start());
-    site.process(options(), &[]).send(&["a"], 0..40).await;
+async fn messages_survive_a_split_and_are_delivered_from_the_reopened_set() {
+    let (site, address) = (Site::new(None, 0), free_address().unwrap());
+    let mut process = site.process(options(), &[("a", format!("http://{address}"))]);
+    process.send(&["a"], 0..40).await;
     let split = Reshard {
         data: site.data.path().to_owned(),
         databases: Vec::new(),
@@ -205,7 +206,12 @@ async fn messages_survive_a_split() {
         failpoints: MoveFailpoints::default(),
     };
     split.run(keep_going).unwrap();
-    let process = site.process(options(), &[("a", receiver.url(""))]);
+    process.set.until_outdated().await;
+    // Ends the leases whose attempts the old set could not record.
+    site.clock.advance_wall(HOUR);
+    let receiver = Receiver::start_at(address);
+    process.set = process.files.open(site.name, 2, SCHEMA).unwrap();
+    process.outbox.deliver_from(&process.set);
     process.wait_for("a", 0, 0).await;
-    assert_eq!((process.set.len(), numbers(&receiver).len(), receiver.requests().len()), (3, 40, 40));
+    assert_eq!((process.set.len(), numbers(&receiver).len()), (3, 40));
 }

@@ -8,7 +8,7 @@ use http::Request;
 use seawall_net::host::Host;
 use seawall_policy::Clock;
 use seawall_store::outbox::{self, Attempt, Endpoint, Failure, Message, Options, Outbox, Sender};
-use seawall_store::{Batch, Failpoints, Migration, Op, ShardSet, WriteOutcome, hk};
+use seawall_store::{Batch, Failpoints, Files, Migration, Op, ShardSet, WriteOutcome, hk};
 use seawall_testkit::http::receiver::Receiver;
 use seawall_testkit::wait::{HANG, eventually};
 use tempfile::TempDir;
@@ -27,6 +27,7 @@ pub(super) struct Site {
 pub(super) struct Process {
     pub(super) outbox: Outbox,
     pub(super) set: ShardSet,
+    pub(super) files: Files,
     host: Host,
 }
 
@@ -75,7 +76,7 @@ impl Site {
         } else {
             outbox.deliver_from(&set)
         }
-        Process { outbox, set, host }
+        Process { outbox, set, files, host }
     }
 }
 
