@@ -1,6 +1,7 @@
 //! `seawall links shorten|ls|import|export`.
 
 mod import;
+mod webhooks;
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
@@ -66,6 +67,8 @@ enum Verb {
     Import(Box<import::ImportArgs>),
     /// Print all links, one JSON object per line
     Export,
+    /// Show, retry or discard undelivered webhooks and CDN purges
+    Webhooks(webhooks::WebhooksArgs),
 }
 
 pub(crate) fn run(args: LinksArgs) -> Result<ExitCode, Failure> {
@@ -80,6 +83,7 @@ pub(crate) fn run(args: LinksArgs) -> Result<ExitCode, Failure> {
             Verb::Ls { limit, json } => list(&links, limit, json).await,
             Verb::Import(args) => import::run(&links, &args).await,
             Verb::Export => list(&links, usize::MAX, true).await,
+            Verb::Webhooks(args) => webhooks::run(&links, args).await,
         }
     })
 }
