@@ -43,6 +43,13 @@ pub trait Exchange: Send + Sync + 'static {
         Requirement::ByMethod
     }
 
+    /// Whether the request carries a key that the system issues itself. It then passes a [`Requirement::Level`] or
+    /// [`Requirement::Operator`] unchecked, and the system's router must verify the key and its level. Return true only
+    /// for paths on which it does: this is also asked for `/metrics`.
+    fn verifies_key(&self, _path: &str, _headers: &HeaderMap) -> bool {
+        false
+    }
+
     /// Builds the response for a request that was not authorised. JSON by default.
     fn denied(&self, _path: &str, _headers: &HeaderMap, denial: Denial) -> Response {
         denial.problem.into_response()

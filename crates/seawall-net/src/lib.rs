@@ -24,6 +24,7 @@ pub mod node;
 pub mod openapi;
 pub mod operator;
 pub mod ops;
+pub mod page;
 pub mod probe;
 pub mod problem;
 pub mod process;

@@ -4,9 +4,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 
 use super::token::hash;
 use super::{Token, TokenFile};
+use crate::auth;
+
+const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// Why a presented token is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -92,6 +97,18 @@ impl Tokens {
         self.find(&hash(secret))
     }
 
+    /// Looks up each token that a request carries. Any of them counts: `Authorization` may be meant for a proxy.
+    pub fn presented(
+        &self,
+        headers: &HeaderMap,
+        uri: &Uri,
+    ) -> impl Iterator<Item = Result<Arc<Token>, TokenError>> {
+        let in_headers = [AUTHORIZATION, CONSUL_TOKEN].into_iter().filter_map(|name| headers.get(name));
+        let in_headers = in_headers.map(HeaderValue::as_bytes).map(|v| self.authenticate(auth::parse(v).1));
+        let in_query = std::iter::once(uri).filter_map(query_token);
+        in_headers.chain(in_query.map(|secret| self.authenticate(&secret)))
+    }
+
     /// The current state of a token that authenticated earlier. A long-lived connection calls this for each command,
     /// so that a revocation reaches it.
     ///
@@ -123,6 +140,12 @@ impl Tokens {
         let process = sources.process.as_ref().map(|(secret, _)| secret);
         sources.configured.as_ref().or(sources.file.clear.first()).or(process).cloned()
     }
+}
+
+/// The `?token=` parameter, where older Consul clients put it.
+fn query_token(uri: &Uri) -> Option<Vec<u8>> {
+    let token = uri.query()?.split('&').find_map(|parameter| parameter.strip_prefix("token="))?;
+    Some(percent_encoding::percent_decode_str(token).collect())
 }
 
 impl std::fmt::Debug for Tokens {

@@ -12,8 +12,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::header::AUTHORIZATION;
-use http::{HeaderName, HeaderValue, Request, StatusCode, Uri};
+use http::{Request, StatusCode};
 use hyper::body::Incoming;
 
 use crate::access::{Denial, Grant, Level, Requirement, Resource, Token, TokenError, Tokens};
@@ -22,8 +21,6 @@ use crate::exchange::Exchange;
 use crate::listeners::{Bound, Listeners, WriteAccess};
 use crate::operator;
 use crate::problem::Problem;
-
-const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 pub(super) struct Guard {
     listeners: Listeners,
@@ -83,6 +80,11 @@ impl Guard {
         exchange: &impl Exchange,
     ) -> Result<Verdict, Box<Denial>> {
         if matches!(requirement, Requirement::Public | Requirement::UserToken) {
+            return Ok(Verdict::Allowed);
+        }
+        if matches!(requirement, Requirement::Level(_) | Requirement::Operator(_))
+            && exchange.verifies_key(request.uri().path(), request.headers())
+        {
             return Ok(Verdict::Allowed);
         }
         let anonymous_reads = self.listeners.anonymous_reads();
@@ -192,13 +194,8 @@ impl<E: Exchange> Check<'_, E> {
                 || Caller::from_headers(headers) == Caller::Remote)
     }
 
-    /// Looks up each token that the request carries. Any of them counts: `Authorization` may be meant for a proxy.
     fn presented(&self) -> impl Iterator<Item = Result<Arc<Token>, TokenError>> {
-        let (headers, tokens) = (self.request.headers(), &self.guard.tokens);
-        let in_headers = [AUTHORIZATION, CONSUL_TOKEN].into_iter().filter_map(|name| headers.get(name));
-        let in_headers = in_headers.map(HeaderValue::as_bytes).map(|v| tokens.authenticate(auth::parse(v).1));
-        let in_query = std::iter::once(self.request.uri()).filter_map(query_token);
-        in_headers.chain(in_query.map(|secret| tokens.authenticate(&secret)))
+        self.guard.tokens.presented(self.request.headers(), self.request.uri())
     }
 
     /// The presented token that has `level` on the whole system.
@@ -232,10 +229,4 @@ impl<E: Exchange> Check<'_, E> {
     fn denial(&self, problem: Problem, token_error: Option<TokenError>) -> Box<Denial> {
         Box::new(Denial { problem, token_error, anonymous_reads: self.anonymous_reads })
     }
-}
-
-/// The `?token=` parameter, where older Consul clients put it.
-fn query_token(uri: &Uri) -> Option<Vec<u8>> {
-    let token = uri.query()?.split('&').find_map(|parameter| parameter.strip_prefix("token="))?;
-    Some(percent_encoding::percent_decode_str(token).collect())
 }
