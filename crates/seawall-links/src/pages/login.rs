@@ -1,0 +1,102 @@
+//! Signing in and out.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
+use axum::middleware::Next;
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use http::StatusCode;
+use http::request::Parts;
+use seawall_net::host::Host;
+use seawall_net::layer::rate::RateLimitLayer;
+use seawall_net::page::{self, Credential, Form, Session};
+use seawall_net::problem::Problem;
+use seawall_policy::rate::{Per, Policy, Rate};
+
+use super::HOME;
+use super::context::{Browser, User};
+use crate::api::Api;
+use crate::caller::Authenticator;
+
+/// For each client. A key cannot be guessed, but a token that someone chose by hand can.
+const ATTEMPTS_PER_MINUTE: u32 = 10;
+const CLIENTS_MAX: u32 = 4096;
+/// Holds a secret and the URL of the next page.
+const FORM_MAX: usize = 32 << 10;
+
+#[derive(Template)]
+#[template(path = "login.html")]
+struct LoginPage<'a> {
+    /// For its CSRF token.
+    page: &'a Session,
+    next: &'a str,
+    error: Option<String>,
+    /// Whether this browser needs no key.
+    is_open: bool,
+}
+
+pub(super) fn routes(host: &Host) -> Router<Arc<Api>> {
+    let rate = Rate::new(ATTEMPTS_PER_MINUTE, Per::Minute);
+    let attempts = RateLimitLayer::new(
+        "logins",
+        &Policy { rate, burst: ATTEMPTS_PER_MINUTE, keys_max: CLIENTS_MAX },
+        host,
+    );
+    Router::new()
+        .route("/admin/login", get(show).post(sign_in.layer(attempts)))
+        .route("/admin/logout", post(sign_out))
+}
+
+async fn show(Extension(browser): Extension<Browser>, request: Parts) -> Result<Response, Problem> {
+    let query = Form::parse(request.uri.query().unwrap_or_default().as_bytes())?;
+    Ok(render(&browser, &request, query.text("next"), None))
+}
+
+async fn sign_in(Extension(browser): Extension<Browser>, request: Request) -> Result<Response, Problem> {
+    let (request, form) = read_form(&browser, request).await?;
+    let (credential, next) = (Credential::of(form.text("key")), form.text("next"));
+    match User::find(&credential, &request, &browser.authenticator).await {
+        Ok(_) => browser.session.replace(Some(credential), browser.authenticator.login.safe_next(next)),
+        Err(problem) => Ok(render(&browser, &request, next, Some(problem))),
+    }
+}
+
+async fn sign_out(Extension(browser): Extension<Browser>, request: Request) -> Result<Response, Problem> {
+    read_form(&browser, request).await?;
+    browser.session.replace(None, HOME)
+}
+
+async fn read_form(browser: &Browser, request: Request) -> Result<(Parts, Form), Problem> {
+    let (head, body) = request.into_parts();
+    let form = Form::read(&head.headers, body, FORM_MAX).await?;
+    browser.session.verify(&head.headers, form.text(Session::CSRF_FIELD))?;
+    Ok((head, form))
+}
+
+fn render(browser: &Browser, request: &Parts, next: &str, problem: Option<Problem>) -> Response {
+    let login = &browser.authenticator.login;
+    let content = LoginPage {
+        page: &browser.session,
+        next: login.safe_next(next),
+        error: problem.as_ref().map(|problem| page::sentence(&problem.message)),
+        is_open: login.is_open_to(request),
+    };
+    browser.render(problem.map_or(StatusCode::OK, |problem| problem.status), "Sign in", &content)
+}
+
+/// The middleware of `/`: sends a browser that needs no key to the pages. Visitors are not shown a login form.
+pub(crate) async fn offer_home(
+    State(authenticator): State<Arc<Authenticator>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (head, body) = request.into_parts();
+    if head.method.is_safe() && page::accepts_html(&head.headers) && authenticator.login.is_open_to(&head) {
+        return page::redirect(HOME);
+    }
+    next.run(Request::from_parts(head, body)).await
+}
