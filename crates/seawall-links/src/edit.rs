@@ -188,7 +188,7 @@ fn tags(given: &[String]) -> Result<Vec<String>, LinkError> {
     Ok(tags)
 }
 
-fn time(field: &'static str, given: &str) -> Result<i64, LinkError> {
+pub(crate) fn time(field: &'static str, given: &str) -> Result<i64, LinkError> {
     let ms = given.parse().map(jiff::Timestamp::as_millisecond).ok().filter(|ms| TIMES_MS.contains(ms));
     ms.ok_or_else(|| invalid(field, "use a date and time with its offset, such as 2027-03-01T09:00:00Z"))
 }

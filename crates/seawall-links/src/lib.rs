@@ -31,6 +31,7 @@ pub mod edit;
 pub mod guard;
 pub mod ids;
 mod import;
+pub mod keys;
 pub mod link;
 pub mod metrics;
 pub mod name;

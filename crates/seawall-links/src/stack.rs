@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::handler::Handler;
+use axum::middleware::from_fn_with_state;
 use http::Method;
 use seawall_net::access::{Level, Requirement};
 use seawall_net::host::Host;
@@ -19,7 +20,9 @@ use seawall_net::layer::rate::RateLimitLayer;
 use seawall_policy::priority::Priority;
 
 use crate::api::{self, Api, problems};
+use crate::caller::{self, Authenticator};
 use crate::config::Config;
+use crate::pages;
 use crate::redirect::{self, Redirects};
 
 /// A request's shedding priority. A redirect has a user waiting with no alternative, a create can be retried,
@@ -37,18 +40,24 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
 pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
     match path.strip_prefix("/api/v1/") {
         Some(rest) if rest.starts_with("webhooks") => Requirement::Level(Level::Admin),
+        Some(rest) if rest.starts_with("keys") => Requirement::Operator(Level::Admin),
         Some(_) => Requirement::Level(if method.is_safe() { Level::Read } else { Level::Write }),
         None if method.is_safe() && !path.bytes().skip(1).any(|byte| byte == b'/') => Requirement::Public,
-        None if redirect::code_in(path).is_some() => Requirement::Public,
+        None if redirect::code_in(path).is_some() || pages::serves(path) => Requirement::Public,
         None => Requirement::Unlisted,
     }
 }
 
 pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host: &Host) -> Router {
     let creates = RateLimitLayer::new("creates", &config.create_rate, host);
+    let (authenticator, api) = (Authenticator::new(&api.service, config, host), Arc::new(api));
+    let root = redirect::slow_path.layer(from_fn_with_state(authenticator.clone(), pages::offer_home));
     api::routes(&creates)
         .router()
-        .with_state(Arc::new(api))
+        .route_layer(from_fn_with_state(authenticator.clone(), caller::identify))
+        .with_state(api.clone())
+        .merge(pages::router(api, authenticator, host))
+        .route_service("/", root.with_state(redirects.clone()))
         .fallback_service(redirect::slow_path.with_state(redirects))
         .method_not_allowed_fallback(async || problems::method_not_allowed())
         // Honour the client's deadline, so no work continues after it has given up.

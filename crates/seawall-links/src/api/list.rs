@@ -92,9 +92,9 @@ pub(super) async fn hot_links(
 ) -> Result<Json<HotLinks>, Problem> {
     let mut links = Vec::new();
     for (code, share) in api.service.cache.hot_keys(HOT_MAX) {
-        if let Some(id) = LinkId::parse(&code).filter(|_| caller.own_links_only) {
+        if let Some(id) = LinkId::parse(&code).filter(|_| !caller.sees_all_links()) {
             let found = api.service.storage.find(&id).await.map_err(|error| problem(error.into()))?;
-            if found.is_none_or(|link| link.owner != caller.key_id) {
+            if found.is_none_or(|link| !caller.may_access(&link, api.service.clock.wall())) {
                 continue;
             }
         }

@@ -123,9 +123,11 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
         Operation::new("get", "/api/v1/hot-links", "listHotLinks", "List this process's most visited links");
     routes.add(hot.returns::<HotLinks>(200, "Up to 20 links."), list::hot_links);
     crate::notifications::admin::routes(&mut routes);
+    crate::keys::api::routes(&mut routes);
 
     let document = Document::new("Seawall links", "A link shortener.")
         .bearer("token", "An API key or a token with a `links` scope.")
+        .path_parameter("id", "The key's id.", String::schema())
         .path_parameter("code", "The link's code or alias.", String::schema());
     routes.with_document(document, "getOpenApi")
 }

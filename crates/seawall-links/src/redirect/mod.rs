@@ -180,6 +180,11 @@ impl Exchange for Redirects {
         stack::requirement(method, path)
     }
 
+    /// [`crate::caller`] verifies it.
+    fn verifies_key(&self, path: &str, headers: &http::HeaderMap) -> bool {
+        path.starts_with("/api/v1/") && crate::keys::presented(headers).is_some()
+    }
+
     /// Anonymous creates are allowed; `links.create_rate` limits each client.
     fn is_public_without_tokens(&self, method: &Method, path: &str) -> bool {
         method == Method::POST && path == "/api/v1/links"

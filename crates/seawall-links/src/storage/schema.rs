@@ -48,4 +48,22 @@ pub const SCHEMA: &[Migration] = &[
         CREATE INDEX links_by_review ON links (review, created_at, hk, code) WHERE review IS NOT NULL;",
     },
     Migration { version: 3, sql: seawall_store::outbox::SCHEMA },
+    Migration {
+        version: 3,
+        sql: "
+        CREATE TABLE links_keys (
+            hk BIGINT NOT NULL,
+            id TEXT NOT NULL,
+            secret_hash TEXT NOT NULL,
+            name TEXT NOT NULL,
+            level TEXT NOT NULL,
+            all_links BIGINT NOT NULL,
+            domain TEXT,
+            created_at BIGINT NOT NULL,
+            expires_at BIGINT,
+            revoked_at BIGINT,
+            PRIMARY KEY (hk, id)
+        );
+        CREATE INDEX links_keys_by_hash ON links_keys (hk, secret_hash);",
+    },
 ];
