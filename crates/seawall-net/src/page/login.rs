@@ -104,7 +104,10 @@ impl Login {
         let content = self.read_cookie(SESSION, &request.headers);
         let Some((csrf_token, credential)) = content.as_ref().and_then(|content| content.split_once(' '))
         else {
-            return self.new_session(None, is_https);
+            let session = self.new_session(None, is_https)?;
+            // Another site's form arrives without cookies. The response must not replace the browser's session.
+            let new_cookie = session.new_cookie.filter(|_| request.method.is_safe());
+            return Ok(Session { new_cookie, ..session });
         };
         Ok(Session {
             login: self.clone(),
