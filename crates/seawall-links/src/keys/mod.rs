@@ -1,6 +1,6 @@
 //! API keys: credentials for this system only, which own the links that they create.
 //!
-//! Keys are not cached. Each request that presents one reads its row, which costs less than the rest of any API call.
+//! Keys are not cached. Each request that presents one reads its row, by an index.
 //! So a new key or a revocation holds on every process at once, and while the store cannot be read, no key is accepted.
 
 pub(crate) mod api;
@@ -109,9 +109,9 @@ async fn find(service: &Service, id: &str) -> Result<Key, Problem> {
 
 /// Returns the request in the form to store, and its expiry.
 fn validate(new: &CreateKey, service: &Service) -> Result<(CreateKey, Option<Wall>), LinkError> {
-    let name = new.name.trim().to_owned();
-    if !(1..=NAME_LEN_MAX).contains(&name.chars().count()) || name.contains(char::is_control) {
-        return Err(invalid("name", format!("use 1 to {NAME_LEN_MAX} characters on one line")));
+    let name = edit::text("name", &new.name, NAME_LEN_MAX)?.to_owned();
+    if name.is_empty() {
+        return Err(invalid("name", "say who or what will use the key"));
     }
     let is_admin = new.level == KeyLevel::Admin;
     if is_admin && (new.all_links == Some(false) || new.domain.is_some()) {

@@ -132,8 +132,7 @@ impl Table<'_> {
     }
 
     fn shard(&self) -> &Shard {
-        let shards = self.storage.shards();
-        shards.get(shards.index_of(self.hk))
+        self.storage.shards().of(self.hk)
     }
 
     async fn read(&self, sql: &'static Sql, args: Vec<Value>) -> Result<Rows, StorageError> {

@@ -47,6 +47,9 @@ pub(crate) fn router(api: Arc<Api>, authenticator: Arc<Authenticator>, host: &Ho
         .merge(login::routes(host))
         .route("/admin/", get(async || page::redirect(HOME)))
         .route("/admin/{*unknown}", any(async || Problem::not_found("there is no such page")))
+        .method_not_allowed_fallback(async || {
+            Problem::method_not_allowed("this page cannot be opened that way")
+        })
         .layer(from_fn_with_state(authenticator, context::enter))
         .with_state(api)
         .merge(page::assets())
