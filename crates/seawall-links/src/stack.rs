@@ -29,6 +29,7 @@ use crate::redirect::{self, Redirects};
 /// and a list is only informational.
 pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     match (path.strip_prefix("/api/"), method) {
+        (None, _) if path.starts_with("/admin/") || path == "/admin" => Priority::P1,
         (None, _) => Priority::P0,
         (Some("v1/links" | "v1/hot-links"), &Method::GET | &Method::HEAD) => Priority::P3,
         (Some(_), _) => Priority::P1,

@@ -93,8 +93,12 @@ pub(super) async fn hot_links(
     let mut links = Vec::new();
     for (code, share) in api.service.cache.hot_keys(HOT_MAX) {
         if let Some(id) = LinkId::parse(&code).filter(|_| !caller.sees_all_links()) {
-            let found = api.service.storage.find(&id).await.map_err(|error| problem(error.into()))?;
-            if found.is_none_or(|link| !caller.may_access(&link, api.service.clock.wall())) {
+            let found =
+                api.service.storage.find_all(&id.code, None).await.map_err(|error| problem(error.into()))?;
+            // The share is of the code on all domains.
+            if found.0.is_empty()
+                || !found.0.iter().all(|link| caller.may_access(link, api.service.clock.wall()))
+            {
                 continue;
             }
         }
