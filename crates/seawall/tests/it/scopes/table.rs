@@ -161,7 +161,7 @@ fn is_expected(
     // 500 is how Consul's API reports some invalid requests.
     let is_served = !matches!(status, 401 | 403 | 429 | 501..);
     let wants_user = (status == 401 && !body.contains("scope"))
-        || response.headers().get("location").is_some_and(|to| to == "/login");
+        || response.headers().get("location").is_some_and(|to| to.to_str().unwrap().contains("/login"));
     let own = |level: &str| format!("{}:{level}", system(port));
     if !is_direct && (requirement == "internal" || port == "ranker") {
         let level = if port == "ranker" { requirement } else { "admin" };
