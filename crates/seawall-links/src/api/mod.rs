@@ -66,6 +66,7 @@ impl Link {
             owner: link.owner,
             review: link.review,
             version: link.version,
+            clicks: None,
         }
     }
 }

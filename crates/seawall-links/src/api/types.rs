@@ -98,6 +98,8 @@ pub struct Link {
     pub review: Option<Review>,
     /// Grows with every edit.
     pub version: u32,
+    /// Lifetime clicks, without bots, when a link is read or listed. `null` if they are unknown.
+    pub clicks: Option<u64>,
 }
 
 /// One page of links. It may be short, or empty, although there is a next one.
