@@ -56,6 +56,8 @@ pub struct Config {
     pub webhooks: Vec<WebhookConfig>,
     /// Optional Redis cache shared by all processes, behind their in-process caches.
     pub redis: Redis,
+    pub analytics: crate::analytics::Config,
+    pub geo: crate::visitor::GeoConfig,
     /// Longest URL accepted, in bytes.
     pub url_len_max: usize,
     /// Largest request body accepted, in bytes.
@@ -91,6 +93,8 @@ impl Default for Config {
             cdn_purge: Vec::new(),
             webhooks: Vec::new(),
             redis: Redis::default(),
+            analytics: Default::default(),
+            geo: Default::default(),
             url_len_max: 2048,
             body_max: 64 * 1024,
             store_in_flight_max: 256,
@@ -166,6 +170,8 @@ impl Config {
         let policies = [
             ("store_breaker", self.store_breaker.check()),
             ("redis", self.redis.check()),
+            ("analytics", self.analytics.check()),
+            ("geo", self.geo.check()),
             ("create_rate", self.create_rate.check()),
         ];
         for (key, problems) in policies {

@@ -29,6 +29,8 @@ pub enum Capability {
     ChangeStream,
     Writes,
     Reads,
+    /// The analytics store as a whole, which is reported as shard 0.
+    Analytics,
 }
 
 impl Capability {
@@ -37,6 +39,7 @@ impl Capability {
             Capability::ChangeStream => "change stream unavailable, redirects read the store first",
             Capability::Writes => "the store rejects writes, creates and deletes fail",
             Capability::Reads => "store reads fail, redirects are served from the cache only",
+            Capability::Analytics => "the analytics store is unavailable, clicks wait in memory",
         }
     }
 }
@@ -149,7 +152,8 @@ impl Degradation {
 
 fn readiness(lost: &BTreeSet<(Capability, u32)>, redis_problem: Option<&str>) -> State {
     let mut reasons = Vec::new();
-    for capability in [Capability::ChangeStream, Capability::Writes, Capability::Reads] {
+    for capability in [Capability::ChangeStream, Capability::Writes, Capability::Reads, Capability::Analytics]
+    {
         let shards: Vec<_> =
             lost.iter().filter(|(l, _)| *l == capability).map(|(_, s)| s.to_string()).collect();
         if !shards.is_empty() {

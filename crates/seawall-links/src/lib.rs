@@ -14,7 +14,7 @@
 //!
 //! ## Invariants
 //!
-//! There are no DNS lookups of targets, no per-link click counts and no locks between processes. The service
+//! There are no DNS lookups of targets, no stored addresses of visitors and no locks between processes. The service
 //! asks the registry only whether the other instances use the same store, so it works without one.
 //! `hk` is the shard-key hash.
 
@@ -123,6 +123,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         if served.is_outdated() {
             served.degradation.retire();
         }
+        served.analytics.stop(served.is_outdated()).await;
         tasks.finish(End::Stopped(drained));
     });
 
@@ -138,7 +139,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 /// # Errors
 /// Fails if the store cannot be opened, read or written; the error suggests a fix.
 pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Service>, Fault> {
-    let (shards, spread) = (config.shards, config.spread);
+    let (shards, spread, analytics_files) = (config.shards, config.spread, files.clone());
     let opening =
         host.tasks.blocking(move || files.open_spread(storage::SET, spread, shards, storage::SCHEMA));
     let set = opening.await.map_err(|e| Fault::because("cannot open the links", e))?;
@@ -167,6 +168,15 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     let notifications = notifications::Notifications::start(config, &shard_set, host)?;
     let ids = IdSource::new(storage.clone(), config, host.clock.clone());
     let domains = Domains::new(config);
+    let geo = visitor::Geo::open(&config.geo, host).await?;
+    let notifications = notifications::Notifications::default();
+    let parts = analytics::Parts {
+        files: analytics_files,
+        links: storage.shards().clone(),
+        geo: geo.clone(),
+        notifications: notifications.clone(),
+        degradation: degradation.clone(),
+    };
     Ok(Arc::new(Service {
         allocator: Allocator::new(ids.codes(&secret), ids.layout(), move |name| {
             shard_set.index_of(shard_set.hk(name.as_str().as_bytes()))
@@ -174,9 +184,9 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
         rules: UrlRules::new(domains.all(), config.url_len_max),
         domains,
         passwords: Passwords::new(host),
-        geo: visitor::Geo::default(),
+        geo,
         abuse: abuse::Abuse::default(),
-        analytics: analytics::Analytics::default(),
+        analytics: analytics::Analytics::start(&config.analytics, parts, host).await?,
         notifications,
         storage,
         cache,

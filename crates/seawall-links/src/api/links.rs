@@ -45,7 +45,7 @@ pub(super) async fn show(
     id: LinkId,
 ) -> Result<Json<Link>, Problem> {
     let link = api.service.get(&id, &caller).await.map_err(problem)?;
-    Ok(Json(Link::new(link, &api.service)))
+    Ok(Json(crate::analytics::api::with_clicks(vec![link], &api.service, &caller).await.remove(0)))
 }
 
 pub(super) async fn update(

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::problems::bad_query;
-use super::{Api, DomainList, HotLink, HotLinks, Link, ListPage, problem, query};
+use super::{Api, DomainList, HotLink, HotLinks, ListPage, problem, query};
 use crate::caller::Caller;
 use crate::link::{LinkId, LinkState};
 use crate::service::Filter;
@@ -78,7 +78,7 @@ pub(super) async fn list(
         let page = service.list(after.as_ref(), limit, &caller).await.map_err(problem)?;
         (page.links, page.next.map(|next| next.to_string()))
     };
-    Ok(Json(ListPage { links: links.into_iter().map(|link| Link::new(link, service)).collect(), next }))
+    Ok(Json(ListPage { links: crate::analytics::api::with_clicks(links, service, &caller).await, next }))
 }
 
 pub(super) async fn domains(State(api): State<Arc<Api>>, caller: Caller) -> Json<DomainList> {

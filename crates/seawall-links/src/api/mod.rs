@@ -125,6 +125,7 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
     routes.add(hot.returns::<HotLinks>(200, "Up to 20 links."), list::hot_links);
     crate::notifications::admin::routes(&mut routes);
     crate::keys::api::routes(&mut routes);
+    crate::analytics::api::routes(&mut routes);
 
     let document = Document::new("Seawall links", "A link shortener.")
         .bearer("token", "An API key or a token with a `links` scope.")

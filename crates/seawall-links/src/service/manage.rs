@@ -53,7 +53,11 @@ impl Service {
             Ok(())
         };
         match self.modify(id, caller, deadline, &change).await {
-            Ok(_) | Err(LinkError::Deleted) => Ok(()),
+            Ok(link) => {
+                link.deleted_at.into_iter().for_each(|at| self.analytics.on_delete(at));
+                Ok(())
+            }
+            Err(LinkError::Deleted) => Ok(()),
             Err(error) => Err(error),
         }
     }

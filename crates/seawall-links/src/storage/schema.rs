@@ -66,4 +66,8 @@ pub const SCHEMA: &[Migration] = &[
         );
         CREATE INDEX links_keys_by_hash ON links_keys (hk, secret_hash);",
     },
+    Migration {
+        version: 5,
+        sql: "CREATE INDEX links_deleted ON links (deleted_at, hk, code) WHERE deleted_at IS NOT NULL;",
+    },
 ];

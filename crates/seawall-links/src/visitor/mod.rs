@@ -10,7 +10,7 @@ use http::header::{ACCEPT, ACCEPT_LANGUAGE, USER_AGENT};
 use http::{HeaderMap, HeaderValue};
 
 pub use device::{Device, Platform};
-pub use geo::{Country, Geo};
+pub use geo::{Country, Geo, GeoConfig};
 
 /// One request for a short link.
 #[derive(Debug, Clone, Copy)]

@@ -24,8 +24,12 @@ async fn link_can_be_created_read_followed_listed_and_deleted() {
     assert!(link["created_at"].as_str().unwrap().ends_with('Z'));
 
     let path = format!("/api/v1/links/{code}");
-    assert_eq!(get(p.addr, &path).await.json(), link);
-    assert_eq!(get(p.addr, "/api/v1/links").await.json()["links"][0], link);
+    let listed = get(p.addr, "/api/v1/links").await.json()["links"][0].take();
+    for mut read in [get(p.addr, &path).await.json(), listed] {
+        // Only reads have a count.
+        read["clicks"].take();
+        assert_eq!(read, link);
+    }
 
     let redirect = get(p.addr, &format!("/{code}?utm=x")).await;
     assert_eq!(redirect.status, 302);
