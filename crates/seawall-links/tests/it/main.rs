@@ -2,9 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod analytics;
+mod analytics_store;
 mod client;
 mod editing;
 mod fast_path;
+mod geo;
 mod import;
 mod invalid_input;
 mod keys;
