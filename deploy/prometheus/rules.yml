@@ -276,6 +276,22 @@ groups:
           summary: "{{ $labels.instance }}: webhooks or CDN purges have failed, or were dropped at the backlog limit"
           action: Repair the receiver, then run `seawall links webhooks retry` or `discard`
 
+      - alert: SeawallAnalyticsFailing
+        expr: seawall_links_analytics_failing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the analytics store is unavailable; clicks wait in memory, and are dropped when that is full"
+          action: Find the cause in the log and restore the database before you restart links
+
+      - alert: SeawallGeoDatabase
+        expr: seawall_links_geo_reload_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the country database cannot be reloaded, and the next start would fail"
+          action: Replace links.geo.database_file with a complete .mmdb file
+
       - alert: SeawallTrafficSpike
         expr: seawall_balancer_spike_active == 1
         for: 1m
