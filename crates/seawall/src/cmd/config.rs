@@ -91,7 +91,9 @@ fn explain_without_default(key: &str, value: Option<&Value>, json: bool) -> Resu
 /// Loads the configuration for display, with the passwords in its URLs masked.
 fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
     let mut config = source.load()?;
-    for url in config.store.url.iter_mut().chain([&mut config.links.redis.url]) {
+    for url in
+        config.store.url.iter_mut().chain([&mut config.links.redis.url, &mut config.links.analytics.database])
+    {
         *url = redact(url);
     }
     Ok(config)

@@ -31,7 +31,7 @@ use crate::up::random_seed;
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Migrate links, chat, graph and feed from a data directory to PostgreSQL while they run
+    /// Migrate links, analytics, chat, graph and feed from a data directory to PostgreSQL while they run
     ///
     /// Copies the data, compares both sides, and switches one shard at a time, pausing writes briefly for
     /// each. Running processes follow automatically. If interrupted, run the same command again to resume.
@@ -41,7 +41,7 @@ pub(crate) enum Verb {
         after_help = "  seawall store move --from sqlite://./seawall-data --to postgres://seawall@127.0.0.1/seawall"
     )]
     Move(MoveArgs),
-    /// List the shards of links, chat, graph and feed, with hash range, location, rows and size
+    /// List the shards of links, analytics, chat, graph and feed, with hash range, location, rows and size
     Shards(reshard::ShardsArgs),
     /// Split one shard of a system in two while it runs
     ///
@@ -127,8 +127,9 @@ pub(crate) struct VerifyArgs {
 
 /// The shard sets that can be stored in a database. The registry and the balancer always use the data
 /// directory.
-pub(crate) const SETS: [(&str, &[Migration]); 4] = [
+pub(crate) const SETS: [(&str, &[Migration]); 5] = [
     (seawall_links::storage::SET, seawall_links::storage::SCHEMA),
+    (seawall_links::analytics::SET, seawall_links::analytics::SCHEMA),
     (seawall_chat::storage::SET, seawall_chat::storage::SCHEMA),
     (seawall_graph::storage::SET, seawall_graph::storage::SCHEMA),
     (seawall_feed::storage::SET, seawall_feed::storage::SCHEMA),
@@ -251,7 +252,7 @@ fn run_verify(args: &VerifyArgs, clock: &Arc<dyn Clock>) -> Result<ExitCode, Fai
         ))?;
     } else {
         for TableChecksum { shard, table, rows, sum } in tables {
-            print_line(&format!("{shard:10} {table:24} {rows:>12} rows  {sum:016x}"))?;
+            print_line(&format!("{shard:12} {table:24} {rows:>12} rows  {sum:016x}"))?;
         }
         problems.iter().try_for_each(|problem| print_line(problem).map(drop))?;
         if problems.is_empty() {

@@ -47,7 +47,14 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
                 problems.extend(seawall_balancer::check_files(&config.balancer));
                 problems.extend(access_log(config));
             }
-            System::Links => problems.extend(seawall_links::notifications::check_files(&config.links)),
+            System::Links => {
+                problems.extend(seawall_links::notifications::check_files(&config.links));
+                problems.extend(config.links.geo.check_file());
+                problems.extend(unreadable(
+                    "links.analytics.password_file",
+                    &config.links.analytics.password_file,
+                ));
+            }
             System::Chat | System::Graph | System::Feed => {}
         }
     }

@@ -38,6 +38,7 @@ fn missing_system(fields: &impl RecordFields) -> Option<&'static str> {
     fields.record(&mut |field: &Field, _: &dyn fmt::Debug| is_named |= field.name() == "system");
     let thread = std::thread::current();
     let prefix = thread.name()?.split('-').next()?;
+    let prefix = if prefix == seawall_links::analytics::SET { seawall_links::NAME } else { prefix };
     System::ALL.into_iter().map(System::name).find(|name| *name == prefix && !is_named)
 }
 

@@ -22,6 +22,7 @@ fn config_commands_show_no_password() {
         ("store.url=postgres://app:hunter2@db.test/d?sslmode=require", true),
         ("store.url=postgres://db.test/d?password=hunter2", true),
         ("store.url=host=db.test password = 'a hunter2' dbname=d", true),
+        ("links.analytics.database=postgres://app:hunter2@db.test/clicks", true),
         ("links.redis.url=rediss://app:hunter2@cache.test/1", true),
         ("links.redis.url=redis-sentinel://cache.test/main?sentinel_password=hunter2", true),
         ("store.url=postgres://app:a/hunter2@db.test/d", false),

@@ -46,6 +46,7 @@ mod harness;
 mod imports;
 mod leadership;
 mod lifecycle;
+mod links_analytics;
 mod links_tiers;
 mod links_webhooks;
 mod load;

@@ -140,7 +140,10 @@ fn lost_link_and_lost_deletion_leave_both_cache_tiers_without_a_flush() {
     eventually("the system has restarted", is_back);
     assert_eq!((status("lost"), status("kept"), create("lost")), (404, 302, 201));
 
-    assert_eq!(stdout_of(&seawall(&["store", "adopt", &pair.standby.url()])), "links_0 has a new history\n");
+    assert_eq!(
+        stdout_of(&seawall(&["store", "adopt", &pair.standby.url()])),
+        "links_0 has a new history\nanalytics_0 has a new history\n"
+    );
     let empty = pair.standby.url().replace("/postgres", "/template1");
     assert_exit(&seawall(&["store", "adopt", &empty]), 1, &["has no shards"]);
 }

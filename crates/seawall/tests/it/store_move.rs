@@ -78,7 +78,7 @@ fn live_move_loses_nothing_when_processes_are_killed() {
                 mover.wait().unwrap();
             }
             let done = json_of(&start_move(&from, &server.url(), step).wait_with_output().unwrap());
-            assert_eq!(done[state].as_array().unwrap().len(), 2, "{done}");
+            assert_eq!(done[state].as_array().unwrap().len(), 3, "{done}");
         }
         stdout_of(&start_move(&from, &server.url(), &["--complete"]).wait_with_output().unwrap());
         // Write through the process that followed the move, then through one that finds the new address at

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use indicatif::HumanBytes;
+use seawall_links::analytics;
 use seawall_policy::Clock;
 use seawall_store::Server;
 use seawall_store::moving::{MoveFailpoints, Plan, Progress, Reshard, ShardInfo, ShardState, Step};
@@ -83,11 +84,26 @@ fn systems() -> PossibleValuesParser {
 
 impl Location {
     fn job(&self, systems: &[String], plan: Plan, clock: Arc<dyn Clock>) -> Result<Reshard, Failure> {
-        let is_chosen =
-            |(set, _): &(&str, _)| systems.is_empty() || systems.iter().any(|system| system == set);
+        let config = self.source.load()?;
+        let mut databases = config::databases(&config.store).map_err(Failure::Failed)?;
+        // A job has one list of databases, so analytics on their own database need their own job.
+        let mut left_out = None;
+        match config.links.analytics.server().map_err(|error| Failure::Failed(error.to_string()))? {
+            Some(server) if systems == [analytics::SET] => databases = vec![server],
+            Some(_) if systems.iter().any(|system| system == analytics::SET) => {
+                return Err(Failure::Usage(
+                    "analytics have a database of their own; name them alone".to_owned(),
+                ));
+            }
+            Some(_) => left_out = Some(analytics::SET),
+            None => {}
+        }
+        let is_chosen = |(set, _): &(&str, _)| {
+            left_out != Some(set) && (systems.is_empty() || systems.iter().any(|system| system == set))
+        };
         Ok(Reshard {
             data: self.data.clone(),
-            databases: config::databases(&self.source.load()?.store).map_err(Failure::Failed)?,
+            databases,
             sets: SETS.into_iter().filter(is_chosen).collect(),
             plan,
             clock,
@@ -119,7 +135,7 @@ pub(super) fn shards(args: &ShardsArgs, clock: Arc<dyn Clock>) -> Result<ExitCod
         return Ok(ExitCode::SUCCESS);
     }
     let line = |[shard, state, range, rows, size, location]: [&str; 6]| {
-        print_line(&format!("{shard:10} {state:9} {range:33} {rows:>11} {size:>11}  {location}"))
+        print_line(&format!("{shard:12} {state:9} {range:33} {rows:>11} {size:>11}  {location}"))
     };
     line(["SHARD", "STATE", "HASH RANGE", "ROWS", "SIZE", "LOCATION"])?;
     for shard in &shards {
