@@ -1,12 +1,15 @@
 //! Clicks are counted exactly once while the analytics store fails or is split.
 
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use seawall_links::{Config, analytics};
 use seawall_store::moving::{Plan, Reshard};
+use seawall_testkit::http::receiver::{Received, Receiver};
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
 
 use crate::analytics::{FIREFOX, click, stats_with};
 use crate::client::{create_code, get};
@@ -42,8 +45,13 @@ async fn links_work_without_their_analytics_database_and_clicks_wait_for_it() {
 }
 
 #[tokio::test]
-async fn split_under_load_loses_and_doubles_no_click() {
-    let (data, p) = start_fresh(config()).await;
+async fn split_under_load_loses_and_doubles_no_click_in_statistics_or_webhooks() {
+    let (receiver, secret) = (Receiver::start(), NamedTempFile::new().unwrap());
+    std::fs::write(&secret, format!("whsec_{}", "A".repeat(32))).unwrap();
+    let webhook =
+        json!([{ "url": receiver.url("/"), "secret_file": secret.path(), "events": ["link.clicks"] }]);
+    let (data, p) =
+        start_fresh(Config { webhooks: serde_json::from_value(webhook).unwrap(), ..config() }).await;
     let mut codes = Vec::new();
     for _ in 0..20 {
         codes.push(create_code(p.addr, "https://example.org/").await);
@@ -80,4 +88,12 @@ async fn split_under_load_loses_and_doubles_no_click() {
         page["links"].as_array().unwrap().iter().all(|link| link["clicks"] == rounds)
     })
     .await;
+    eventually("the webhook has got every click", async || {
+        let by_id = |request: Received| (request.header("webhook-id").to_owned(), request.json());
+        let events: HashMap<_, _> = receiver.requests().into_iter().map(by_id).collect();
+        let entries = events.values().flat_map(|event| event["data"]["links"].as_array().unwrap());
+        entries.map(|entry| entry["clicks"].as_u64().unwrap()).sum::<u64>() == rounds * codes.len() as u64
+    })
+    .await;
+    assert_eq!(get(p.addr, "/api/v1/webhooks").await.status, 200);
 }
