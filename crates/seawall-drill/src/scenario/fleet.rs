@@ -139,6 +139,11 @@ impl Fleet {
         self.balancer
     }
 
+    /// The address of one links process.
+    pub(super) fn address(&self, member: usize) -> SocketAddr {
+        self.members[member].address
+    }
+
     /// The number of links processes.
     pub(super) fn size(&self) -> usize {
         self.members.len()
@@ -517,7 +522,7 @@ pub(super) mod wire {
     use crate::load::Failure;
 
     /// The host that the balancer routes to links by default.
-    const HOST: &str = "links.localhost";
+    pub(crate) const HOST: &str = "links.localhost";
 
     fn request(
         method: Method,

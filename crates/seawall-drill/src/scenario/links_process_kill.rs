@@ -11,6 +11,7 @@ use std::time::Duration;
 use seawall_policy::{Mono, Rng};
 use tokio::time::sleep;
 
+use super::clicks::Clicks;
 use super::common::{
     ACK_BEFORE_COMMIT, DUPLICATED, ERRORS_GET, ERRORS_POST, LOST, RPO, UNKNOWN, count_errors, join_load,
     record_writes, rto, start_load,
@@ -28,6 +29,7 @@ use crate::load;
 
 const RTO: &str = "recovery (RTO)";
 const DETECTION: &str = "detection";
+const CLICKS_LOST: &str = "clicks lost";
 const FULL_STRENGTH: &str = "full strength";
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -40,6 +42,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Target::informational(FULL_STRENGTH, "s", "from the kill until all processes serve"),
         Target::at_most(LOST, 0.0, "writes", "acknowledged links are durable"),
         Target::at_most(RPO, 0.0, "s", "process crash: RPO 0"),
+        Target::at_most(CLICKS_LOST, 1.0, "s", "from the first click that was not counted until the kill"),
         Target::at_most(DUPLICATED, 0.0, "codes", "each code identifies one link"),
         Target::at_most(ERRORS_GET, 0.0, "requests", "no downtime when one process crashes"),
         Target::at_most(ERRORS_POST, 0.0, "requests", "no downtime when one process crashes"),
@@ -95,6 +98,7 @@ struct Timeline {
     restarted: Mono,
     full: Mono,
     victim: usize,
+    clicks: Clicks,
 }
 
 async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
@@ -109,7 +113,9 @@ async fn run_once(ctx: RunContext) -> Result<Repeat, DrillError> {
     let load = join_load(&mut load).await?;
     traffic.retry_unknown(fleet.balancer()).await;
     let verification = traffic.verify(fleet.balancer()).await;
-    Ok(evaluate(ctx.seed, &phases, &timeline, load, verification))
+    let mut repeat = evaluate(ctx.seed, &phases, &timeline, load, verification);
+    repeat.record(CLICKS_LOST, timeline.clicks.lost(fleet.balancer(), timeline.killed).await);
+    Ok(repeat)
 }
 
 async fn run_phases(ctx: &RunContext, fleet: &mut Fleet, phases: &Phases) -> Result<Timeline, DrillError> {
@@ -119,6 +125,7 @@ async fn run_phases(ctx: &RunContext, fleet: &mut Fleet, phases: &Phases) -> Res
     sleep(phases.steady + Duration::from_millis(rng.below(500))).await;
 
     let victim = rng.below(fleet.size() as u64) as usize;
+    let clicks = Clicks::send(fleet.address(victim), &mut rng, ctx).await?;
     let killed = clock.now();
     fleet.kill(victim)?;
     let detection = fleet.wait_for_detection(victim, phases.detection_max, clock).await;
@@ -132,7 +139,7 @@ async fn run_phases(ctx: &RunContext, fleet: &mut Fleet, phases: &Phases) -> Res
     fleet.wait_serving().await?;
     let full = clock.now();
     sleep(phases.window).await;
-    Ok(Timeline { killed, detected, restarted, full, victim })
+    Ok(Timeline { killed, detected, restarted, full, victim, clicks })
 }
 
 fn evaluate(

@@ -15,6 +15,7 @@
 
 mod balancer;
 pub mod chat_process_kill;
+mod clicks;
 mod common;
 mod feed_levels;
 pub mod feed_process_kill;
