@@ -1,8 +1,12 @@
 //! Abuse protection.
 
+mod types;
+
 use crate::caller::Caller;
 use crate::link::StoredLink;
 use crate::service::LinkError;
+
+pub use types::{REASON_LEN_MAX, ReviewRequest};
 
 #[derive(Debug, Default)]
 pub struct Abuse {}
