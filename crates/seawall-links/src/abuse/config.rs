@@ -123,7 +123,10 @@ impl Config {
                 self.unknown_codes_max <= UNKNOWN_CODES_MAX,
                 "unknown_codes_max: use at most 100000, such as 600, or 0 for no limit",
             ),
-            (self.hold_score > 0, "hold_score: use 1 or more; to hold nothing, set score_creators = \"none\""),
+            (
+                self.hold_score > 0,
+                "hold_score: use 1 or more; to hold nothing, set score_creators = \"none\"",
+            ),
             (
                 reputation.url.is_empty() || reputation.endpoint().is_some(),
                 "reputation.url: use an http or https URL without a query or a password; put a key in key_file",
@@ -158,7 +161,10 @@ mod tests {
             (r#"{"reputation": {"url": "https://checker.example/?key=s3cret"}}"#, "reputation.url"),
             (r#"{"reputation": {"url": "https://a:s3cret@checker.example/"}}"#, "reputation.url"),
             (r#"{"reputation": {"key_file": "key"}}"#, "reputation.url"),
-            (r#"{"reputation": {"url": "https://a.example", "protocol": "web-risk"}}"#, "reputation.key_file"),
+            (
+                r#"{"reputation": {"url": "https://a.example", "protocol": "web-risk"}}"#,
+                "reputation.key_file",
+            ),
             (r#"{"reputation": {"timeout": "3s"}}"#, "reputation.timeout"),
         ] {
             let errors = serde_json::from_str::<Config>(json).unwrap().check();

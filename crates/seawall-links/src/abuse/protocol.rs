@@ -41,7 +41,12 @@ impl Protocol {
         }
     }
 
-    pub(super) fn request(self, head: request::Builder, path: &str, target: &str) -> http::Result<Request<Bytes>> {
+    pub(super) fn request(
+        self,
+        head: request::Builder,
+        path: &str,
+        target: &str,
+    ) -> http::Result<Request<Bytes>> {
         match self {
             Protocol::Json => {
                 let head = head.method(Method::POST).uri(path).header(CONTENT_TYPE, "application/json");
@@ -60,7 +65,8 @@ impl Protocol {
         let reason = match self {
             Protocol::Json => {
                 let JsonResponse { harmful, reason } = serde_json::from_slice(body)?;
-                harmful.then(|| reason.filter(|text| !text.is_empty()).unwrap_or_else(|| "harmful".to_owned()))
+                harmful
+                    .then(|| reason.filter(|text| !text.is_empty()).unwrap_or_else(|| "harmful".to_owned()))
             }
             Protocol::WebRisk => {
                 let types = serde_json::from_slice::<WebRiskResponse>(body)?.threat.threat_types;

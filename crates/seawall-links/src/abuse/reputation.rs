@@ -58,7 +58,8 @@ impl Reputation {
     /// `None` if no service is configured. Reads the key and the CAs.
     pub(super) fn open(config: &ReputationConfig, host: &Host) -> Result<Option<Reputation>, Fault> {
         let Some(endpoint) = config.endpoint() else { return Ok(None) };
-        let fault = |key: &'static str| move |error| Fault::new(format!("links.abuse.reputation.{key}: {error}"));
+        let fault =
+            |key: &'static str| move |error| Fault::new(format!("links.abuse.reputation.{key}: {error}"));
         let connector = connector(&endpoint, config).map_err(fault("ca_file"))?;
         let mut policy = breaker::Policy::consecutive_failures();
         (policy.open.for_, policy.open.growth) = (BREAKER_OPEN, 1.0);
@@ -117,7 +118,8 @@ impl Reputation {
 
     async fn exchange(&self, target: &str, timeout: Duration) -> Result<Option<String>, String> {
         let url = &self.endpoint;
-        let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+        let (host, port) =
+            (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
         let head = Request::builder().header(HOST, &url[Position::BeforeHost..Position::AfterPort]);
         let request = self.protocol.request(head.header(USER_AGENT, "seawall"), url.path(), target);
         let mut request = request.map_err(|error| error.to_string())?;

@@ -43,8 +43,15 @@ impl Service {
 }
 
 pub(crate) fn routes(routes: &mut Routes<Arc<Api>>) {
-    let operation = Operation::new("put", "/api/v1/links/{code}/review", "reviewLink", "Approve, hold or block a link")
-        .description("Needs the admin level. `GET /api/v1/links?state=held` lists the links that wait for a review.");
+    let operation = Operation::new(
+        "put",
+        "/api/v1/links/{code}/review",
+        "reviewLink",
+        "Approve, hold or block a link",
+    )
+    .description(
+        "Needs the admin level. `GET /api/v1/links?state=held` lists the links that wait for a review.",
+    );
     let operation = operation.query::<OnDomain>().body::<ReviewRequest>();
     routes.add(operation.returns::<Link>(200, "The reviewed link."), put_review);
 }

@@ -78,7 +78,8 @@ impl Signals {
     /// The signals in a link's targets. `before` is the link that it replaces.
     pub(super) fn of_targets(link: &StoredLink, before: Option<&StoredLink>) -> Signals {
         let main = host(&link.url);
-        let is_new = |host: &String| before.is_some_and(|link| link.targets().all(|url| self::host(url) != *host));
+        let is_new =
+            |host: &String| before.is_some_and(|link| link.targets().all(|url| self::host(url) != *host));
         link.targets().filter_map(|url| Url::parse(url).ok()).fold(Signals::default(), |signals, url| {
             let host = host(url.as_str());
             signals
@@ -162,7 +163,10 @@ mod tests {
         }
         let before = link(&["https://example.org/a"]);
         for (url, is_swapped) in [("https://www.example.org/b", false), ("https://example.net/a", true)] {
-            assert_eq!(Signals::of_targets(&link(&[url]), Some(&before)).has(Signal::TargetSwapped), is_swapped);
+            assert_eq!(
+                Signals::of_targets(&link(&[url]), Some(&before)).has(Signal::TargetSwapped),
+                is_swapped
+            );
         }
     }
 

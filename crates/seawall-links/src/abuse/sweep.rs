@@ -91,7 +91,8 @@ async fn check(service: &Service, link: StoredLink) -> Result<(StoredLink, Optio
     left.watched.take_if(|_| service.clock.wall().0.abs_diff(link.created_at.0) > SURGE_PERIOD_MS);
     if let Some(signals) = left.watched {
         let clicks = service.analytics.totals(std::slice::from_ref(&link.id), &Caller::default()).await;
-        let signals = signals.with(Signal::ClickSurge, clicks.into_iter().flatten().any(|n| n >= SURGE_CLICKS));
+        let signals =
+            signals.with(Signal::ClickSurge, clicks.into_iter().flatten().any(|n| n >= SURGE_CLICKS));
         let is_held = abuse.config.score_creators != super::Creators::None
             && signals.score() >= abuse.config.hold_score;
         reason = reason.or_else(|| is_held.then(|| signals.explain()));

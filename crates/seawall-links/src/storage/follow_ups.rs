@@ -11,7 +11,11 @@ use crate::link::StoredLink;
 
 const DUE: Sql = Sql {
     name: "links with a due follow-up",
-    text: concat!("SELECT ", columns!(), " FROM links WHERE follow_up_at <= $1 ORDER BY follow_up_at LIMIT $2"),
+    text: concat!(
+        "SELECT ",
+        columns!(),
+        " FROM links WHERE follow_up_at <= $1 ORDER BY follow_up_at LIMIT $2"
+    ),
 };
 /// Not an edit: it changes no redirect, so it keeps the version and publishes no event.
 const REPLACE: Sql = Sql {
@@ -32,7 +36,12 @@ pub(super) fn decode((due_at, bits): (i64, i64)) -> FollowUp {
 
 impl Storage {
     /// The links that have been due longest. This poll bypasses the guard, which judges the store by what visitors see.
-    pub async fn due_follow_ups(&self, shard: u32, now: Wall, max: usize) -> Result<Vec<StoredLink>, StorageError> {
+    pub async fn due_follow_ups(
+        &self,
+        shard: u32,
+        now: Wall,
+        max: usize,
+    ) -> Result<Vec<StoredLink>, StorageError> {
         let shard = self.shards.get(shard);
         let read = shard.read(Freshness::Primary, &DUE, vec![now.0.into(), Value::Int(max as i64)]);
         let found = shard.timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)?;

@@ -44,7 +44,8 @@ impl Blocklist {
         });
         let watcher = reading.await.map_err(|error| Fault::because("cannot read the blocklist", error))?;
         // A restart within the process, as after a shard split, must bring the redirects back in any case.
-        let problem = watcher.files.iter().find_map(|file| Some((file.path.display(), file.problem.as_ref()?)));
+        let problem =
+            watcher.files.iter().find_map(|file| Some((file.path.display(), file.problem.as_ref()?)));
         if let Some((path, problem)) = problem.filter(|_| host.life.record().restarts == 0) {
             return Err(Fault::new(format!("links.abuse.blocklist_files: cannot use {path}: {problem}")));
         }
@@ -156,7 +157,9 @@ impl File {
             return Err("it is empty; to clear the list, leave a comment in it".to_owned());
         }
         if bytes.len() < size_before && had_line_break && !has_line_break {
-            return Err("it has shrunk and ends within a line; if it is complete, add a line break".to_owned());
+            return Err(
+                "it has shrunk and ends within a line; if it is complete, add a line break".to_owned()
+            );
         }
         let parsed = parse::parse(&bytes)?;
         if let Some(problem) = parsed.skipped {

@@ -52,7 +52,9 @@ fn parse_line(line: &str, keys: &mut Vec<u64>) -> Option<()> {
     }
     // A hosts file. Its usual first lines, such as `fe80::1%lo0 localhost`, block nothing.
     first.split('%').next()?.parse::<IpAddr>().ok()?;
-    for name in words.filter(|name| name.contains('.') && !matches!(*name, "localhost.localdomain" | "0.0.0.0")) {
+    for name in
+        words.filter(|name| name.contains('.') && !matches!(*name, "localhost.localdomain" | "0.0.0.0"))
+    {
         keys.push(host_key(name, false)?);
     }
     Some(())
@@ -87,7 +89,11 @@ fn host_key(text: &str, allows_top_level: bool) -> Option<u64> {
         is_name.then(|| name_key(name.as_bytes()))
     };
     // Nearly every entry is canonical already, and that check is much cheaper than IDNA.
-    if is_canonical(text) { key(text) } else { key(&safety::canonical(text).filter(|name| is_canonical(name))?) }
+    if is_canonical(text) {
+        key(text)
+    } else {
+        key(&safety::canonical(text).filter(|name| is_canonical(name))?)
+    }
 }
 
 #[cfg(test)]

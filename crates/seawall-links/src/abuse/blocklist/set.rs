@@ -46,7 +46,8 @@ impl HostSet {
         if let Some(address) = address(host) {
             return contains(address_key(address));
         }
-        let parents = host.iter().enumerate().filter(|(_, byte)| **byte == b'.').map(|(at, _)| &host[at + 1..]);
+        let parents =
+            host.iter().enumerate().filter(|(_, byte)| **byte == b'.').map(|(at, _)| &host[at + 1..]);
         std::iter::once(host).chain(parents).any(|name| contains(name_key(name)))
     }
 
@@ -63,7 +64,9 @@ impl HostSet {
 fn address(host: &[u8]) -> Option<IpAddr> {
     match host {
         [b'[', v6 @ .., b']'] => str::from_utf8(v6).ok()?.parse().ok(),
-        [.., last] if last.is_ascii_digit() => str::from_utf8(host).ok()?.parse::<Ipv4Addr>().ok().map(Into::into),
+        [.., last] if last.is_ascii_digit() => {
+            str::from_utf8(host).ok()?.parse::<Ipv4Addr>().ok().map(Into::into)
+        }
         _ => None,
     }
 }
