@@ -72,6 +72,7 @@ pub struct Config {
     pub store_breaker: breaker::Policy,
     /// Per-client rate limit on creates, against abuse. Requests from this machine are exempt.
     pub create_rate: rate::Policy,
+    pub abuse: crate::abuse::Config,
 }
 
 fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
@@ -101,6 +102,7 @@ impl Default for Config {
             heartbeat_ttl: Duration::from_secs(10),
             store_breaker: breaker::Policy::consecutive_failures().fast_probe(),
             create_rate: rate::Policy::create_link(),
+            abuse: Default::default(),
         }
     }
 }
@@ -111,6 +113,7 @@ impl Config {
     pub fn check(&self) -> Vec<String> {
         let mut errors = self.listener.check("links");
         errors.extend(notifications::check(self));
+        errors.extend(self.abuse.check());
         let mut require = |ok: bool, key: &str, message: &str| {
             if !ok {
                 errors.push(format!("links.{key}: {message}"));

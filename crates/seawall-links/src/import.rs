@@ -59,7 +59,12 @@ pub(crate) async fn import(
         };
         for (Pending { index, link, probe }, existing) in batch.into_iter().zip(existing) {
             let result = match (existing, probe) {
-                (None, _) => Ok((link.id.code, ImportStatus::Created)),
+                (None, _) => {
+                    if !dry_run {
+                        service.abuse.record(&link, None, caller);
+                    }
+                    Ok((link.id.code, ImportStatus::Created))
+                }
                 (Some(row), _) if row.url == link.url && caller.may_access(&row, service.clock.wall()) => {
                     match row.deleted_at {
                         Some(_) => Err(LinkError::Deleted),

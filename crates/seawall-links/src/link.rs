@@ -6,6 +6,7 @@ use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::abuse::FollowUp;
 use crate::name::Name;
 use crate::visitor::Device;
 
@@ -59,6 +60,7 @@ pub struct StoredLink {
     pub owner: Option<String>,
     pub settings: Settings,
     pub review: Option<Review>,
+    pub follow_up: Option<FollowUp>,
     /// Visits counted against [`Settings::max_visits`]. Links without a limit do not count here.
     pub visits: u32,
     /// The number of edits so far.
@@ -80,6 +82,7 @@ impl StoredLink {
             owner: None,
             settings: Settings::default(),
             review: None,
+            follow_up: None,
             visits: 0,
             version: 0,
         }

@@ -38,6 +38,7 @@ pub struct Api {
 
 impl Link {
     pub(crate) fn new(link: StoredLink, service: &Service) -> Link {
+        let link = service.abuse.with_blocklist(link);
         Link::at(link, service.clock.wall(), &service.domains)
     }
 
@@ -126,6 +127,7 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
     crate::notifications::admin::routes(&mut routes);
     crate::keys::api::routes(&mut routes);
     crate::analytics::api::routes(&mut routes);
+    crate::abuse::routes(&mut routes);
 
     let document = Document::new("Seawall links", "A link shortener.")
         .bearer("token", "An API key or a token with a `links` scope.")

@@ -16,6 +16,9 @@ const READ_ONLY_RETRY_SECONDS: u32 = 10;
 pub(crate) fn problem(error: LinkError) -> Problem {
     match error {
         LinkError::Url(reason) => bad_request(url_code(&reason), reason.to_string()),
+        LinkError::Blocklisted(host) => {
+            bad_request("blocked_domain", format!("{host} is on this server's blocklist; use another target"))
+        }
         LinkError::Alias(reason) => bad_request("bad_alias", reason.to_string()),
         LinkError::Invalid { field, reason } => bad_request("bad_field", format!("{field}: {reason}")),
         LinkError::UnknownDomain(known) => {

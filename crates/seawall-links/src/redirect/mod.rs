@@ -75,6 +75,9 @@ impl Redirects {
         if let Some(tasks) = self.panic_tasks.as_ref().filter(|_| code == "panic-now") {
             tasks.critical("failpoint", async { panic!("failpoint") });
         }
+        if self.service.abuse.scanning.wait(address, now).is_some() {
+            return Next::General;
+        }
         let Some(resolution) = self.service.resolve_cached(code, now) else { return Next::General };
         let visit = Visit { code, host: head.host, query: head.query, headers: head.headers, address };
         let decision = decide(resolution, &visit, &self.service);
@@ -231,6 +234,10 @@ pub(crate) async fn slow_path(
             return out.into();
         }
     };
+    if let Err(problem) = redirects.service.abuse.scanning.admit(client.ip, redirects.service.clock.now()) {
+        write_problem(&problem, &head.headers, &mut out);
+        return out.into();
+    }
     let authority = head.headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = head.uri.host().or(authority.as_ref().map(Authority::host)).unwrap_or_default();
     let visit =

@@ -56,7 +56,10 @@ pub(super) fn decide(
         },
         Resolution::Variants(json) => from_variants(&json, visit, service)?,
         Resolution::Deleted => return Err(problems::link_deleted()),
-        Resolution::NotFound => return Err(problems::link_not_found()),
+        Resolution::NotFound => {
+            service.abuse.scanning.count_unknown(visit.address, visit.code, service.clock.now());
+            return Err(problems::link_not_found());
+        }
     };
     if service.abuse.blocks(&target.location) {
         return Err(blocked());
@@ -79,6 +82,15 @@ fn from_variants(json: &[u8], visit: &Visit<'_>, service: &Service) -> Result<Ta
         on_host.max_by_key(|link| link.domain.is_some()).ok_or_else(problems::link_not_found)?;
     let now = service.clock.wall();
     check_state(settings.state_at(state, now))?;
+    // One listed target stops the link for every visitor.
+    if settings
+        .rules
+        .iter()
+        .flat_map(|rule| [&rule.url, &url])
+        .any(|url| service.abuse.blocks(url.as_bytes()))
+    {
+        return Err(blocked());
+    }
 
     let url =
         settings.rules.iter().find(|rule| applies(rule, visit, service)).map_or(url, |rule| rule.url.clone());

@@ -8,7 +8,7 @@ use super::{LinkError, Service};
 use crate::allocator::AllocateError;
 use crate::caller::Caller;
 use crate::edit::{Edit, LinkUpdate, invalid};
-use crate::link::{LinkId, StoredLink};
+use crate::link::{LinkId, StoredLink, Verdict};
 use crate::metrics::CreateOutcome;
 use crate::name::Name;
 use crate::resolution::Resolution;
@@ -85,26 +85,33 @@ impl Service {
         // The default domain's link is served on this one too until now, and may be published under it.
         if request.alias.is_some() && id.domain.is_some() && (caller.own_links_only || caller.is_anonymous) {
             let shadowed = self.storage.find(&id.code.clone().into()).await?;
-            if shadowed.is_some_and(|link| caller.is_anonymous || link.owner != caller.key_id) {
+            // Nor may its owner replace it after a takedown.
+            let is_stopped =
+                |link: &StoredLink| link.review.as_ref().is_some_and(|r| r.verdict != Verdict::Approved);
+            if shadowed
+                .is_some_and(|link| caller.is_anonymous || link.owner != caller.key_id || is_stopped(&link))
+            {
                 return Err(LinkError::AliasTaken);
             }
         }
         let mut link =
             StoredLink { owner: caller.key_id.clone(), ..StoredLink::new(id, url, self.clock.wall()) };
         Edit::prepare(properties, self).await?.apply(&mut link, self)?;
-        self.abuse.screen(&mut link, caller).await?;
+        self.abuse.screen(&mut link, None, caller)?;
         Ok(link)
     }
 
     async fn create(&self, request: &ShortenRequest<'_>, deadline: Deadline) -> Result<Shortened, LinkError> {
         let alias = request.alias.map(Name::alias).transpose().map_err(LinkError::Alias)?;
-        let link = self.new_link(alias.unwrap_or_else(Name::placeholder), request).await?;
+        let mut link = self.new_link(alias.unwrap_or_else(Name::placeholder), request).await?;
+        self.abuse.look_up(&mut link, deadline).await;
         let key = self.idempotency_key(request, &link);
         let written = match request.alias {
             Some(_) => self.insert_alias(&link, key, deadline).await?,
             None => self.insert_generated(link, key, deadline).await?,
         };
         if let Some(links) = &written.same_code {
+            self.abuse.record(&written.link, None, &request.caller);
             let code = &written.link.id.code;
             self.cache.insert(
                 self.shard_of(code),

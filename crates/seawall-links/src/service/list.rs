@@ -39,7 +39,8 @@ impl Service {
         let mut links = self.storage.page(after, limit + 1).await?;
         let next = (links.len() > limit).then(|| links[limit - 1].id.clone());
         links.truncate(limit);
-        links.retain(|link| caller.may_access(link, self.clock.wall()));
+        let links = links.into_iter().map(|link| self.abuse.with_blocklist(link));
+        let links = links.filter(|link| caller.may_access(link, self.clock.wall())).collect();
         Ok(Page { links, next })
     }
 
@@ -56,7 +57,7 @@ impl Service {
         let index = match (&caller.key_id, filter.state) {
             (Some(owner), _) if caller.own_links_only => Index::Owner(owner),
             (_, Some(LinkState::Held)) => Index::Review(Verdict::Held),
-            (_, Some(LinkState::Blocked)) => Index::Review(Verdict::Blocked),
+            (_, Some(LinkState::Blocked)) if !self.abuse.has_blocklist() => Index::Review(Verdict::Blocked),
             _ => Index::All,
         };
         let (text, tag) =
@@ -76,7 +77,7 @@ impl Service {
         let (mut links, mut rows) = (Vec::new(), limit + 1);
         loop {
             let scan = self.storage.scan(index, word, after.as_ref(), rows).await?;
-            links.extend(scan.links.into_iter().filter(matches));
+            links.extend(scan.links.into_iter().map(|link| self.abuse.with_blocklist(link)).filter(matches));
             if links.len() > limit {
                 links.truncate(limit);
                 return Ok(Page { next: links.last().map(Cursor::from), links });

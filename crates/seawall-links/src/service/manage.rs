@@ -17,7 +17,8 @@ pub type Change<'a> = dyn Fn(&mut StoredLink) -> Result<(), LinkError> + Sync + 
 impl Service {
     /// Reads a link from the store, bypassing the cache.
     pub async fn get(&self, id: &LinkId, caller: &Caller) -> Result<StoredLink, LinkError> {
-        let link = self.storage.find(id).await?.filter(|link| caller.may_access(link, self.clock.wall()));
+        let link = self.storage.find(id).await?.map(|link| self.abuse.with_blocklist(link));
+        let link = link.filter(|link| caller.may_access(link, self.clock.wall()));
         match link.ok_or(LinkError::NotFound)? {
             StoredLink { deleted_at: Some(_), .. } => Err(LinkError::Deleted),
             link => Ok(link),
@@ -85,13 +86,18 @@ impl Service {
             if after == before {
                 return Ok(before);
             }
-            if after.targets().ne(before.targets()) {
-                self.abuse.screen(&mut after, caller).await?;
+            let has_new_targets = after.targets().ne(before.targets());
+            if has_new_targets {
+                self.abuse.screen(&mut after, Some(&before), caller)?;
+                self.abuse.look_up(&mut after, deadline).await;
             }
             (after.version, after.updated_at) = (before.version + 1, Some(now));
             let also = self.notifications.on_change(self.storage.hk(&id.code), Some(&before), &after);
             match self.storage.update(&after, also, deadline).await {
                 Ok(written) => {
+                    if has_new_targets {
+                        self.abuse.record(&after, Some(&before), caller);
+                    }
                     self.recache(&id.code, &written.same_code.unwrap_or_default(), written.position);
                     return Ok(written.link);
                 }

@@ -37,6 +37,8 @@ pub use resolve::Resolved;
 pub enum LinkError {
     /// The URL is invalid or not allowed.
     Url(UrlError),
+    /// This host of a target is on the domain blocklist.
+    Blocklisted(String),
     /// The alias is invalid or reserved.
     Alias(AliasError),
     /// Another field has an invalid value.

@@ -18,8 +18,8 @@ use crate::name::Name;
 macro_rules! insert {
     () => {
         "INSERT INTO links (hk, code, url, created_at, deleted_at, title, tags, owner, settings, review, review_reason,
-                            updated_at, version)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)"
+                            updated_at, version, follow_up_at, follow_up)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)"
     };
 }
 
@@ -28,13 +28,13 @@ const INSERT_IF_ABSENT: Sql = Sql {
     name: "insert a link unless its code is taken",
     text: concat!(insert!(), " ON CONFLICT (hk, code) DO NOTHING RETURNING code"),
 };
-/// Visits go on meanwhile, so their count is kept unless `$14` says that the link has no limit.
+/// Visits go on meanwhile, so their count is kept unless `$16` says that the link has no limit.
 const UPDATE: Sql = Sql {
     name: "update a link",
     text: concat!(
         "UPDATE links SET url = $3, created_at = $4, deleted_at = $5, title = $6, tags = $7, owner = $8, settings = $9,
-             review = $10, review_reason = $11, updated_at = $12, version = $13,
-             visits = CASE WHEN $14 THEN 0 ELSE visits END
+             review = $10, review_reason = $11, updated_at = $12, version = $13, follow_up_at = $14, follow_up = $15,
+             visits = CASE WHEN $16 THEN 0 ELSE visits END
          WHERE hk = $1 AND code = $2 AND version + 1 = $13 AND deleted_at IS NULL RETURNING ",
         columns!()
     ),

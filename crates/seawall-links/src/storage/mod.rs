@@ -1,6 +1,7 @@
 //! Database access: the shards behind their guards. The submodules hold the tables and statements.
 
 mod counters;
+mod follow_ups;
 mod links;
 mod row;
 mod schema;

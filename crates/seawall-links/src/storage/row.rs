@@ -5,13 +5,14 @@ use seawall_store::{Row, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::StorageError;
+use super::{StorageError, follow_ups};
 use crate::link::{LinkId, Review, StoredLink, Verdict};
 
 /// What [`parse`] reads.
 macro_rules! columns {
     () => {
-        "code, url, created_at, deleted_at, title, tags, owner, settings, review, review_reason, updated_at, version, visits"
+        "code, url, created_at, deleted_at, title, tags, owner, settings, review, review_reason, updated_at, version, visits, \
+         follow_up_at, follow_up"
     };
 }
 pub(super) use columns;
@@ -36,6 +37,8 @@ pub(super) fn values(hk: i64, link: &StoredLink) -> Vec<Value> {
         review.map(|review| review.reason.as_str()).into(),
         link.updated_at.map(|at| at.0).into(),
         i64::from(link.version).into(),
+        link.follow_up.map(|follow_up| follow_up.due_at.0).into(),
+        link.follow_up.map(follow_ups::encode).into(),
     ]
 }
 
@@ -56,6 +59,7 @@ pub(super) fn parse(row: &Row) -> Result<StoredLink, StorageError> {
     link.updated_at = row.opt_int(10)?.map(Wall);
     link.version = u32::try_from(row.int(11)?).map_err(|_| malformed("version"))?;
     link.visits = u32::try_from(row.int(12)?).map_err(|_| malformed("visits"))?;
+    link.follow_up = row.opt_int(13)?.zip(row.opt_int(14)?).map(follow_ups::decode);
     Ok(link)
 }
 

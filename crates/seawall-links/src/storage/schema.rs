@@ -70,4 +70,11 @@ pub const SCHEMA: &[Migration] = &[
         version: 5,
         sql: "CREATE INDEX links_deleted ON links (deleted_at, hk, code) WHERE deleted_at IS NOT NULL;",
     },
+    Migration {
+        version: 3,
+        sql: "
+        ALTER TABLE links ADD follow_up_at BIGINT;
+        ALTER TABLE links ADD follow_up BIGINT;
+        CREATE INDEX links_by_follow_up ON links (follow_up_at) WHERE follow_up_at IS NOT NULL;",
+    },
 ];

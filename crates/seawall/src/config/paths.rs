@@ -61,7 +61,7 @@ fn names_input_file(key: &[&str]) -> bool {
     match key {
         // Header and parameter names are the user's, and may look like the keys below.
         ["balancer", "route", ..] => false,
-        ["graph", "schema"] | [.., "error_page"] => true,
+        ["graph", "schema"] | [.., "error_page" | "blocklist_files"] => true,
         _ => key.last().is_some_and(|name| name.ends_with("_file")),
     }
 }
