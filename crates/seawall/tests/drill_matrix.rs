@@ -14,6 +14,8 @@ use seawall_policy::Clock;
 const MUST_FAIL: &[(&str, &str, &str)] = &[
     ("links-kill-moments", "--failpoint ack-before-commit", "acknowledged and lost"),
     ("links-overload", "--without shed", "redirects not answered, spike"),
+    ("links-takedown", "--failpoint drop-invalidation", "slowest takedown, until every process refuses"),
+    ("links-takedown", "--failpoint drop-invalidation", "slowest takedown, until Redis drops the link"),
     ("chat-process-kill", "--without journal", "events lost"),
     ("graph-process-kill", "--without repair", "edges without inverse"),
     ("graph-process-kill", "--failpoint ack-before-commit", "acknowledged and lost"),

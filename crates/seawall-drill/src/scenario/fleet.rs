@@ -11,6 +11,7 @@ mod balanced;
 mod cached;
 mod proxied;
 mod registries;
+mod shared_cache;
 
 use std::ffi::OsString;
 use std::fs;
@@ -30,6 +31,7 @@ pub(super) use balanced::{Balanced, Layout, poll};
 pub(super) use cached::{CachedLinks, STORE_PERMITS};
 pub(super) use proxied::ProxiedFeed;
 pub(super) use registries::{ClusterOptions, Fault, RegistryCluster};
+pub(super) use shared_cache::SharedCacheLinks;
 
 /// Timeout for a process to become ready and for the fleet to serve. Not a target: it is generous, and only
 /// keeps a broken build from hanging the drill.
@@ -567,6 +569,11 @@ pub(super) mod wire {
             !code.is_empty() && code.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
         });
         code.map(str::to_owned).ok_or(Failure::WrongResponse("created without a code"))
+    }
+
+    pub(crate) fn block(code: &str) -> Request<Full<Bytes>> {
+        let body = json!({ "verdict": "blocked", "reason": "drill" }).to_string();
+        request(Method::PUT, &format!("/api/v1/links/{code}/review"), HOST, None, body.into())
     }
 
     pub(crate) fn follow(code: &str) -> Request<Full<Bytes>> {

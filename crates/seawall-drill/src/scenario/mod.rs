@@ -10,8 +10,8 @@
 //! Reading order: [`verdict`] and [`recovery`] evaluate a run and [`report`] prints it. `fleet` starts the
 //! processes and holds all knowledge of flags, configuration keys and wire formats. The scenarios are
 //! `links_process_kill`, [`kill_moments`], `registry_process_kill`, `registry_histories`,
-//! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, [`chat_process_kill`],
-//! [`graph_process_kill`], [`feed_process_kill`], `feed_levels` and those in `balancer` and `hosts`.
+//! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, `links_takedown`,
+//! [`chat_process_kill`], [`graph_process_kill`], [`feed_process_kill`], `feed_levels` and those in `balancer` and `hosts`.
 
 mod balancer;
 pub mod chat_process_kill;
@@ -26,6 +26,7 @@ pub mod kill_moments;
 mod links_overload;
 mod links_process_kill;
 mod links_redis_loss;
+mod links_takedown;
 mod listers;
 pub mod matrix;
 pub mod recovery;
@@ -315,6 +316,7 @@ pub fn list() -> &'static [Scenario] {
             registry_losses::ALL,
             links_overload::SCENARIO,
             links_redis_loss::SCENARIO,
+            links_takedown::SCENARIO,
             chat_process_kill::SCENARIO,
             graph_process_kill::SCENARIO,
             feed_process_kill::SCENARIO,

@@ -4,6 +4,7 @@
 
 mod analytics;
 mod analytics_store;
+mod abuse;
 mod client;
 mod editing;
 mod fast_path;

@@ -88,7 +88,7 @@ fn parse_read_seconds(page: &Bytes) -> Option<f64> {
     std::str::from_utf8(page).ok()?.lines().find_map(line)
 }
 
-async fn start_redis(ctx: &RunContext, address: SocketAddr) -> Result<Process, DrillError> {
+pub(super) async fn start_redis(ctx: &RunContext, address: SocketAddr) -> Result<Process, DrillError> {
     let port = address.port().to_string();
     let args = ["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"];
     let mut process = Process::start(&Spec {
