@@ -156,7 +156,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     let cache = Cache::open(cache_settings(config, &secret), storage.shards(), host);
     let cache = cache.map_err(|e| Fault::because("cannot open the link cache", e))?;
     cache.observe_redis(degradation.redis_observer());
-    for shard in storage.shards().iter().filter(|_| !host.plants.has("drop-invalidation")) {
+    for shard in storage.shards().iter() {
         let from = storage.position(shard.index()).await.map_err(|e| storage_fault(&e))?;
         let (degradation, index) = (degradation.clone(), shard.index());
         cache.follow(shard, from, move |connected| match connected {

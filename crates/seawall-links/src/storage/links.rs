@@ -124,7 +124,8 @@ impl Storage {
         args.push(link.settings.max_visits.is_none().into());
         let update = Op { sql: &UPDATE, args, expect: Expect::Rows(1) };
         let ops = [update, find_all(hk, code, Expect::Any)].into_iter().chain(also).collect();
-        let update = Batch { tell: vec![change_event(code)], ..batch(hk, ops) };
+        let tell = (!self.drops_events).then(|| change_event(code)).into_iter().collect();
+        let update = Batch { tell, ..batch(hk, ops) };
         Written::parse(self.write_with_retry(self.shards.of(hk), &update, deadline).await.0?)
     }
 

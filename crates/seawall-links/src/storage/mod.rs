@@ -97,6 +97,8 @@ pub struct Storage {
     metrics: Metrics,
     /// The `slow-store` failpoint: limits concurrent reads and delays each by [`SLOW_READ`].
     slow: Option<Semaphore>,
+    /// The `drop-invalidation` failpoint: an edit publishes no change event.
+    drops_events: bool,
 }
 
 struct Guards {
@@ -133,6 +135,7 @@ impl Storage {
             clock: clock.clone(),
             metrics: metrics.clone(),
             slow,
+            drops_events: failpoints.has("drop-invalidation"),
         }
     }
 
