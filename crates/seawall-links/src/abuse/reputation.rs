@@ -15,8 +15,9 @@ use seawall_net::host::{Fault, Host, chain};
 use seawall_net::resolve::Resolver;
 use seawall_net::tls::{ClientOptions, client_config};
 use seawall_net::transport::Connector;
-use seawall_policy::breaker::{self, Breaker, State};
+use seawall_policy::breaker::{self, Breaker};
 use seawall_policy::deadline::Deadline;
+use seawall_policy::rate::{self, Limiter, Per, Rate};
 use seawall_policy::{Clock, Outcome};
 use tokio::sync::Semaphore;
 use url::{Position, Url};
@@ -52,6 +53,8 @@ pub(super) struct Reputation {
     permits: Semaphore,
     request_breaker: Breaker,
     sweep_breaker: Breaker,
+    /// Lets one failure a minute into the log.
+    warnings: Limiter,
 }
 
 impl Reputation {
@@ -74,6 +77,7 @@ impl Reputation {
             permits: Semaphore::new(WAITING_LINKS_MAX),
             request_breaker: Breaker::new(policy.clone()),
             sweep_breaker: Breaker::new(policy),
+            warnings: Limiter::new(&rate::Policy { rate: Rate::new(1, Per::Minute), burst: 1, keys_max: 0 }),
         }))
     }
 
@@ -96,27 +100,24 @@ impl Reputation {
         let mut report = Report { breaker, permit: Some(permit), clock: &*self.clock };
         let targets: BTreeSet<&str> = link.targets().collect();
         let results = join_all(targets.into_iter().map(|target| self.ask(target, timeout))).await;
-        let error = results.iter().find_map(|result| result.as_ref().err());
-        match report.send(if error.is_some() { Outcome::Failed } else { Outcome::Success }) {
-            Some(change) if change.from == State::Closed => {
-                tracing::warn!(url = %self.endpoint, error, "reputation service is failing");
-            }
-            Some(change) if change.to == State::Closed => tracing::info!("reputation service has recovered"),
-            _ => {}
+        let failure = results.iter().find_map(|result| result.as_ref().err());
+        report.send(failure.map_or(Outcome::Success, |failure| failure.outcome));
+        if let Some(failure) = failure.filter(|_| self.warnings.check(self.clock.now()).is_ok()) {
+            tracing::warn!(url = %self.endpoint, error = failure.message, "reputation check failed");
         }
         match results.iter().flatten().flatten().next() {
             Some(reason) => Finding::Harmful(format!("reputation service: {reason}")),
-            None if error.is_some() => Finding::Unknown,
+            None if failure.is_some() => Finding::Unknown,
             None => Finding::Clean,
         }
     }
 
-    async fn ask(&self, target: &str, timeout: Duration) -> Result<Option<String>, String> {
+    async fn ask(&self, target: &str, timeout: Duration) -> Result<Option<String>, Failure> {
         let result = tokio::time::timeout(timeout, Box::pin(self.exchange(target, timeout))).await;
-        result.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")))
+        result.unwrap_or_else(|_| Err(format!("no response within {timeout:?}").into()))
     }
 
-    async fn exchange(&self, target: &str, timeout: Duration) -> Result<Option<String>, String> {
+    async fn exchange(&self, target: &str, timeout: Duration) -> Result<Option<String>, Failure> {
         let url = &self.endpoint;
         let (host, port) =
             (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
@@ -129,14 +130,35 @@ impl Reputation {
             match self.client.call(addr, request.clone(), timeout, RESPONSE_BYTES_MAX).await {
                 Ok(response) if response.status() == StatusCode::OK => {
                     let parsed = self.protocol.parse(response.body());
-                    return parsed.map_err(|_| "the response does not follow the protocol".to_owned());
+                    return parsed.map_err(|_| "the response does not follow the protocol".to_owned().into());
                 }
-                Ok(response) => return Err(format!("the service responded with {}", response.status())),
-                Err(error) if error.reached => return Err(chain(&error)),
+                Ok(response) => return Err(response.status().into()),
+                Err(error) if error.reached => return Err(chain(&error).into()),
                 Err(error) => unreachable = chain(&error),
             }
         }
-        Err(unreachable)
+        Err(unreachable.into())
+    }
+}
+
+struct Failure {
+    /// For the breaker.
+    outcome: Outcome,
+    message: String,
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Failure {
+        Failure { outcome: Outcome::Failed, message }
+    }
+}
+
+impl From<StatusCode> for Failure {
+    /// A service that refuses one URL is up. Otherwise a few odd URLs would turn the checks off for all links.
+    fn from(status: StatusCode) -> Failure {
+        let is_up = matches!(status.as_u16(), 400 | 413 | 414 | 422);
+        let outcome = if is_up { Outcome::Success } else { Outcome::Failed };
+        Failure { outcome, message: format!("the service responded with {status}") }
     }
 }
 
@@ -148,8 +170,10 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
-    fn send(&mut self, outcome: Outcome) -> Option<breaker::Transition> {
-        self.breaker.report(self.permit.take()?, outcome, self.clock.now())
+    fn send(&mut self, outcome: Outcome) {
+        if let Some(permit) = self.permit.take() {
+            self.breaker.report(permit, outcome, self.clock.now());
+        }
     }
 }
 

@@ -155,6 +155,18 @@ async fn shorten(service: &Service, alias: &str) -> LinkState {
     service.shorten(request, Deadline::after(service.clock.now(), HANG)).await.unwrap().link.stored_state()
 }
 
+#[tokio::test]
+async fn refused_urls_do_not_open_the_breaker() {
+    let checker = Checker::start(Mode::Responding(StatusCode::BAD_REQUEST, "")).await;
+    let (_data, p) = start_fresh(patient(checker.config())).await;
+    for n in 0..6 {
+        assert_eq!(create(p.addr, &format!("odd{n}"), "https://example.org/").await["state"], "active");
+    }
+    checker.mode.send_replace(Mode::Working);
+    assert_eq!(create(p.addr, "bad", "https://example.org/malware").await["state"], "held");
+    p.stop().await;
+}
+
 /// One process creates links while the service fails. Two others check them later.
 async fn rechecks_are_durable(database: Option<&Cluster>) {
     let (checker, data, clock) = (Checker::start(Mode::Working).await, tempdir().unwrap(), TestClock::new());
