@@ -1,10 +1,12 @@
 //! Abuse protection.
 
 mod blocklist;
+mod page;
 mod reputation;
 mod review;
 mod scanning;
 mod score;
+mod surge;
 
 use std::net::SocketAddr;
 
