@@ -7,6 +7,7 @@
 mod context;
 mod keys;
 mod login;
+mod review;
 pub(crate) mod visitor;
 
 use std::sync::Arc;
@@ -45,6 +46,7 @@ pub(crate) fn router(api: Arc<Api>, authenticator: Arc<Authenticator>, host: &Ho
     Router::new()
         .merge(keys::routes())
         .merge(login::routes(host))
+        .merge(review::routes())
         .route("/admin/", get(async || page::redirect(HOME)))
         .route("/admin/{*unknown}", any(async || Problem::not_found("there is no such page")))
         .method_not_allowed_fallback(async || {

@@ -21,7 +21,7 @@ const TO_LOGIN: Option<&str> = Some("/admin/login?next=%2Fadmin%2Fkeys");
 
 /// Keeps cookies, and the CSRF token of the last page that had one.
 #[derive(Clone)]
-struct Browser {
+pub(crate) struct Browser {
     addr: SocketAddr,
     headers: String,
     cookies: BTreeMap<String, String>,
@@ -33,7 +33,7 @@ fn between<'a>(text: &'a str, start: &str, end: char) -> Option<&'a str> {
 }
 
 impl Browser {
-    fn new(addr: SocketAddr, headers: &str) -> Browser {
+    pub(crate) fn new(addr: SocketAddr, headers: &str) -> Browser {
         Browser { addr, headers: headers.to_owned(), cookies: BTreeMap::new(), csrf: String::new() }
     }
 
@@ -51,17 +51,17 @@ impl Browser {
         response
     }
 
-    async fn get(&mut self, path: &str) -> Response {
+    pub(crate) async fn get(&mut self, path: &str) -> Response {
         self.send("GET", path, "", "").await
     }
 
-    async fn post(&mut self, path: &str, fields: &[(&str, &str)]) -> Response {
+    pub(crate) async fn post(&mut self, path: &str, fields: &[(&str, &str)]) -> Response {
         let body =
             Serializer::new(String::new()).append_pair("csrf", &self.csrf).extend_pairs(fields).finish();
         self.send("POST", path, "Content-Type: application/x-www-form-urlencoded\r\n", &body).await
     }
 
-    async fn sign_in(&mut self, secret: &str, next: &str) -> Response {
+    pub(crate) async fn sign_in(&mut self, secret: &str, next: &str) -> Response {
         self.get(LOGIN).await;
         self.post(LOGIN, &[("key", secret), ("next", next)]).await
     }
