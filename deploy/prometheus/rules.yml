@@ -300,6 +300,29 @@ groups:
           summary: "{{ $labels.instance }}: traffic is far above its usual rate"
           action: Find the heaviest clients in the access log; add backends for a crowd, and filter a flood upstream
 
+      - alert: SeawallLinksHeld
+        expr: increase(seawall_links_holds_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: links were held for review within the last hour"
+          action: Approve or block them on the page /admin/review
+
+      - alert: SeawallBlocklist
+        expr: seawall_links_blocklist_rejected > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a blocklist file cannot be loaded, and the next start may fail"
+          action: Find the cause in the log, then replace the file
+
+      - alert: SeawallReputation
+        expr: increase(seawall_links_reputation_rechecks_failed_total[15m]) > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the reputation service gives no results, so new links work unchecked"
+          action: Find the cause in the log; check the service, its API key and its quota
+
       - alert: SeawallBalancerConfig
         expr: seawall_balancer_config_rejected + seawall_balancer_config_registry_down > 0
         for: 2m

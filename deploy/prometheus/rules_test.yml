@@ -7,6 +7,22 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - {series: 'seawall_links_holds_total{instance="a"}', values: '3x40'}
+      - {series: 'seawall_links_holds_total{instance="b"}', values: '3x20 4x20'}
+      - {series: 'seawall_links_blocklist_rejected{instance="a"}', values: '0x27 1x13'}
+      - {series: 'seawall_links_blocklist_rejected{instance="b"}', values: '1x40'}
+      - {series: 'seawall_links_reputation_rechecks_failed_total{instance="a"}', values: '0x5 1x35'}
+      - {series: 'seawall_links_reputation_rechecks_failed_total{instance="b"}', values: '0+1x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallLinksHeld", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallBlocklist", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallReputation", instance="b"}', value: 1}
+
+  - interval: 1m
+    input_series:
       # Requests complete within 0.2 s, 0.5 s and 1 s.
       - {series: 'seawall_links_http_request_seconds_bucket{instance="a", le="0.2"}', values: '0+600x40'}
       - {series: 'seawall_links_http_request_seconds_bucket{instance="a", le="0.5"}', values: '0+600x40'}

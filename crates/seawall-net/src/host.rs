@@ -280,7 +280,10 @@ impl Failpoints {
     pub const KNOWN: &'static [(&'static str, &'static str)] = &[
         ("ack-before-commit", "the store acknowledges before COMMIT: a kill loses acknowledged writes"),
         ("drop-fanout", "the feed skips fan-out: followers see new posts only when their feed is rebuilt"),
-        ("drop-invalidation", "the graph's follower drops invalidations for one key in four: reads go stale"),
+        (
+            "drop-invalidation",
+            "the graph's follower drops invalidations for one key in four, and links for all edits: reads go stale",
+        ),
         ("empty-stale-reads", "a restarted registry server serves stale reads before it has its state"),
         ("forget-watchers", "the registry skips waking watchers for one change in eight: they miss it"),
         ("no-fencing", "a leader ignores the end of its lease, and the graph's writes carry no epoch"),
