@@ -3,6 +3,11 @@
 //! An import needs no idempotency key. A link with a code is identified by it. A link without one gets a code
 //! derived from a keyed hash of its URL, so importing the URL again finds the same row, however much later.
 
+mod columns;
+mod duplicates;
+mod file;
+mod list;
+
 use std::collections::BTreeMap;
 
 use seawall_policy::Wall;
@@ -17,6 +22,9 @@ use crate::metrics::CreateOutcome;
 use crate::name::Name;
 use crate::service::{LinkError, Service, ShortenRequest};
 use crate::storage::StorageError;
+
+pub use columns::ColumnChoice;
+pub use file::{Entries, Entry, LinkFile, ReadOptions};
 
 /// Derived codes tried for one URL. With a billion links stored, one in 3,500 is taken.
 const PROBES_MAX: u8 = 8;

@@ -30,7 +30,7 @@ pub mod domains;
 pub mod edit;
 pub mod guard;
 pub mod ids;
-mod import;
+pub mod import;
 pub mod keys;
 pub mod link;
 pub mod metrics;

@@ -2,10 +2,11 @@
 
 use clap::{Args, ValueEnum};
 use seawall_feed::rank::train::{INTERACTIONS_MAX, Interaction};
+use seawall_input::layout::{Layout, Preamble, Schema};
+use seawall_input::values::{Values, is_numeric};
+use seawall_input::{Error, Header, PerHeader, Record, Source, quote};
 
-use crate::input::layout::{Layout, Preamble, Schema};
-use crate::input::values::{ValueArgs, Values, is_numeric};
-use crate::input::{Error, Header, PerHeader, Record, Source, quote};
+use crate::input::ValueArgs;
 
 /// Accepted column names, normalized.
 const SOURCE: &[&str] =
@@ -61,8 +62,13 @@ enum Role {
 pub(super) fn read(source: &Source, args: &FormatArgs) -> Result<Vec<Interaction>, Error> {
     let layout = layout(source, args)?;
     let typed_columns = |header: &Header| Ok(columns(header)?.to_vec());
-    let values =
-        Values::infer(source, &layout, layout.records(source, &SCHEMA)?, &args.values, &typed_columns)?;
+    let values = Values::infer(
+        source,
+        &layout,
+        layout.records(source, &SCHEMA)?,
+        &args.values.conventions(),
+        &typed_columns,
+    )?;
     source.begin_last_pass();
     let (mut records, mut column_cache) = (layout.records(source, &SCHEMA)?, PerHeader::new());
     let mut interactions = Vec::new();

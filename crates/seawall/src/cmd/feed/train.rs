@@ -9,8 +9,7 @@ use seawall_feed::rank::train::train;
 use super::interactions::{self, FormatArgs};
 use crate::cmd::terminal::print_line;
 use crate::exit::{Failure, TARGET_MISSED};
-use crate::input::Source;
-use crate::input::source::EncodingArg;
+use crate::input::{EncodingArg, InputFile};
 
 #[derive(Args)]
 pub(crate) struct TrainArgs {
@@ -34,7 +33,7 @@ pub(crate) struct TrainArgs {
 }
 
 pub(super) fn run(args: &TrainArgs, json: bool) -> Result<ExitCode, Failure> {
-    let source = Source::open(&args.interactions, &args.encoding)?;
+    let source = InputFile::open(&args.interactions, &args.encoding)?;
     let log = interactions::read(&source, &args.format).map_err(|error| source.failure(&error))?;
     source.progress().finish_and_clear();
     source.print_notes();

@@ -10,14 +10,14 @@ use clap::Args;
 use http::{Method, StatusCode};
 use indicatif::ProgressBar;
 use seawall_graph::api::http::wire::{ExportTotals, ImportSummary, Line};
+use seawall_input::json::{self, Framing, JsonValues};
+use seawall_input::{Error, Source};
 
 use crate::cmd::backoff::RetryBackoff;
 use crate::cmd::http::{ApiClient, decode, encode_segment, response_error};
 use crate::cmd::terminal::escape;
 use crate::exit::Failure;
-use crate::input::json::{self, Framing, JsonValues};
-use crate::input::source::EncodingArg;
-use crate::input::{Error, Source};
+use crate::input::{EncodingArg, InputFile};
 
 /// Lines per export request.
 const EXPORT_PAGE: u32 = 10_000;
@@ -114,7 +114,7 @@ pub(super) struct ImportArgs {
 }
 
 pub(super) async fn import(graph: &ApiClient, args: &ImportArgs) -> Result<ExitCode, Failure> {
-    let source = Source::open(&args.file, &args.encoding)?;
+    let source = InputFile::open(&args.file, &args.encoding)?;
     let read_error = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
     let framing = json::detect(&source, LINE_MAX, &is_key).map_err(read_error)?.unwrap_or(Framing::Lines);
     let values = || JsonValues::new(&source, framing, LINE_MAX, &is_key);

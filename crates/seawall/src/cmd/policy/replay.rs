@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use seawall_input::{Error, ErrorKind};
 use seawall_policy::file::{Entry, Set};
 use seawall_policy::replay::trace::Reader;
 use seawall_policy::replay::{CHANGES_MAX, Record, Replay, Report};
@@ -15,9 +16,7 @@ use super::print;
 use super::trace::Trace;
 use crate::config;
 use crate::exit::Failure;
-use crate::input::source::EncodingArg;
-use crate::input::values::ValueArgs;
-use crate::input::{Error, ErrorKind, Source};
+use crate::input::{EncodingArg, InputFile, ValueArgs};
 
 /// Maximum bad lines printed in full; all are counted.
 const SHOWN_MAX: usize = 20;
@@ -67,7 +66,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, Failure> {
     let set = load_policies(args.policies.as_deref())?;
     let (entry, others) = resolve(&set, &args.name)?;
     let mut replay = build_replay(&set, &entry, args)?;
-    let source = Source::open(&args.trace, &args.encoding)?;
+    let source = InputFile::open(&args.trace, &args.encoding)?;
     let mut step = |record: Record| replay.step(&record).map_err(|e| Failure::Failed(e.to_string()));
     let (mut reader, bad) = read_trace(&source, args, &mut step)?;
     source.progress().finish_and_clear();
@@ -186,7 +185,7 @@ impl BadLines {
 
 /// Passes each record to `step`, except those still buffered in the returned reader.
 fn read_trace(
-    source: &Source,
+    source: &InputFile,
     args: &ReplayArgs,
     step: &mut impl FnMut(Record) -> Result<(), Failure>,
 ) -> Result<(Reader, BadLines), Failure> {
@@ -194,7 +193,8 @@ fn read_trace(
         Some(line) => Failure::Failed(format!("{}:{line}: {}", source.name(), error.message)),
         None => source.failure(&error),
     };
-    let (mut trace, mut reader) = Trace::open(source, args.by.as_deref(), &args.values).map_err(failed)?;
+    let (mut trace, mut reader) =
+        Trace::open(source, args.by.as_deref(), &args.values.conventions()).map_err(failed)?;
     let mut bad = BadLines { file: source.name().to_owned(), shown: Vec::new(), count: 0 };
     loop {
         match trace.next() {

@@ -3,11 +3,10 @@
 
 use std::borrow::Cow;
 
+use seawall_input::layout::{Layout, Records, Schema};
+use seawall_input::values::{Conventions, Values, is_numeric, split_unit};
+use seawall_input::{Error, Header, PerHeader, Record, Source, normalize};
 use seawall_policy::replay::trace::Reader;
-
-use crate::input::layout::{Layout, Records, Schema};
-use crate::input::values::{ValueArgs, Values, is_numeric, split_unit};
-use crate::input::{Error, Header, PerHeader, Record, Source, normalize};
 
 /// Normalized names, each list in order of precedence.
 const TIME: &[&str] = &["time", "ts", "at", "timestamp", "datetime", "starttime", "date"];
@@ -119,7 +118,7 @@ impl<'a> Trace<'a> {
     pub(super) fn open(
         source: &Source,
         by: Option<&'a str>,
-        args: &ValueArgs,
+        conventions: &Conventions,
     ) -> Result<(Self, Reader), Error> {
         let layout = Layout::detect(source, &SCHEMA)?;
         match &layout {
@@ -135,7 +134,8 @@ impl<'a> Trace<'a> {
             let Columns { time, latency, .. } = Columns::find(header, by)?;
             Ok(time.into_iter().chain(latency.into_iter().map(|(column, _)| column)).collect())
         };
-        let values = Values::infer(source, &layout, layout.records(source, &SCHEMA)?, args, &typed_columns)?;
+        let values =
+            Values::infer(source, &layout, layout.records(source, &SCHEMA)?, conventions, &typed_columns)?;
         source.begin_last_pass();
         let records = layout.records(source, &SCHEMA)?;
 

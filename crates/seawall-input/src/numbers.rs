@@ -1,21 +1,31 @@
 //! Parses numbers with a decimal point or comma and with thousands separators.
 
-use clap::ValueEnum;
-
 /// Characters that only ever separate groups of thousands.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '\u{2019}'];
 
 /// The decimal separator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Decimal {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decimal {
     /// 1,234.5
     Point,
     /// 1.234,5
     Comma,
 }
 
+impl std::str::FromStr for Decimal {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Decimal, &'static str> {
+        match name {
+            "point" => Ok(Decimal::Point),
+            "comma" => Ok(Decimal::Comma),
+            _ => Err("use point or comma"),
+        }
+    }
+}
+
 /// Converts `text` to Rust's number syntax, if it is a number under this convention.
-pub(super) fn canonical(text: &str, decimal: Decimal) -> Option<String> {
+pub(crate) fn canonical(text: &str, decimal: Decimal) -> Option<String> {
     let (point, group) = match decimal {
         Decimal::Point => ('.', ','),
         Decimal::Comma => (',', '.'),
@@ -47,7 +57,7 @@ pub(super) fn canonical(text: &str, decimal: Decimal) -> Option<String> {
 /// The integer part of a canonical number, exactly, and whether a fraction was dropped.
 ///
 /// `None` also for exponent notation that has lost digits, as when a spreadsheet saves an id as `1.23457E+17`.
-pub(super) fn integer(canonical: &str) -> Option<(u64, bool)> {
+pub(crate) fn integer(canonical: &str) -> Option<(u64, bool)> {
     let (mantissa, exponent) = canonical.split_once(['e', 'E']).unwrap_or((canonical, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let length = whole.len().checked_add_signed(exponent.parse().ok()?)?;

@@ -7,8 +7,7 @@ use proptest::prelude::*;
 use super::dates::DateOrder;
 use super::layout::{Layout, Schema};
 use super::numbers::Decimal;
-use super::source::EncodingArg;
-use super::values::{ValueArgs, Values, is_numeric};
+use super::values::{Conventions, Values, is_numeric};
 use super::*;
 
 const SCHEMA: Schema<'static> =
@@ -54,8 +53,7 @@ fn all_encodings_and_line_endings_give_same_records() {
             encoding_rs::WINDOWS_1252.encode(&text).0.into_owned(),
         ] {
             let trickle = Box::new(Trickle(io::Cursor::new(bytes.clone())));
-            for source in [Source::from_bytes(&bytes), Source::pipe("test", trickle, &EncodingArg::default())]
-            {
+            for source in [Source::from_bytes(&bytes), Source::pipe(trickle, None)] {
                 assert_eq!(read(&source).unwrap(), ["2 1 Zoë\n€", "5 2 café"], "{}", bytes.escape_ascii());
             }
         }
@@ -67,8 +65,8 @@ fn other_encodings_require_the_encoding_option() {
     let bytes = encoding_rs::WINDOWS_1251.encode("id,full_name\n1,Мария\n").0.into_owned();
     let error = read(&Source::from_bytes(&bytes)).unwrap_err();
     assert!(error.starts_with("line 2: ") && error.contains("--encoding"), "{error}");
-    let named = EncodingArg { encoding: Some(encoding_rs::WINDOWS_1251) };
-    assert_eq!(read(&Source::pipe("test", Box::new(io::Cursor::new(bytes)), &named)).unwrap(), ["2 1 Мария"]);
+    let named = Some(encoding_rs::WINDOWS_1251);
+    assert_eq!(read(&Source::pipe(Box::new(io::Cursor::new(bytes)), named)).unwrap(), ["2 1 Мария"]);
 }
 
 #[test]
@@ -138,7 +136,7 @@ fn endless_line_is_rejected_at_the_limit() {
     ] {
         let pipe =
             Box::new(start.as_bytes().chain(io::repeat(filler).take(4 * LINE_MAX as u64)).chain(Unreachable));
-        let error = read(&Source::pipe("test", pipe, &EncodingArg::default())).unwrap_err();
+        let error = read(&Source::pipe(pipe, None)).unwrap_err();
         assert!(error.starts_with("line ") && error.contains("65536 bytes"), "{start}: {error}");
     }
 }
@@ -150,7 +148,7 @@ fn one_line_json_document_may_exceed_record_limit() {
 }
 
 /// Infers the conventions of a file that has these cells in one column.
-fn survey(cells: &[&str], args: &ValueArgs) -> Values {
+fn survey(cells: &[&str], args: &Conventions) -> Values {
     let source = Source::from_bytes(format!("id;x\n{};\n", cells.join(";\n")).as_bytes());
     let layout = Layout::detect(&source, &SCHEMA).unwrap();
     Values::infer(&source, &layout, layout.records(&source, &SCHEMA).unwrap(), args, &|_| Ok(vec![0]))
@@ -158,7 +156,7 @@ fn survey(cells: &[&str], args: &ValueArgs) -> Values {
 }
 
 /// Parses the first cell as a timestamp.
-fn instant(cells: &[&str], args: &ValueArgs) -> Result<String, String> {
+fn instant(cells: &[&str], args: &Conventions) -> Result<String, String> {
     let at = survey(cells, args).instant(2, cells[0]).map_err(|error| error.to_string())?;
     at.map(|at| at.to_string()).ok_or_else(|| "no date".to_owned())
 }
@@ -187,28 +185,32 @@ fn common_date_formats_give_the_same_instant() {
         "1711056600000000000",
         "45372,8958333",
     ] {
-        assert_eq!(instant(&[date], &ValueArgs::default()).as_deref(), Ok("2024-03-21T21:30:00Z"), "{date}");
+        assert_eq!(
+            instant(&[date], &Conventions::default()).as_deref(),
+            Ok("2024-03-21T21:30:00Z"),
+            "{date}"
+        );
     }
     for other in
         ["2024-02-30", "2024-03-21 25:00", "2024-03-21 21:30 CST", "yesterday", "2024", "21:30", "3/21"]
     {
-        assert_eq!(instant(&[other], &ValueArgs::default()), Err("no date".to_owned()), "{other}");
+        assert_eq!(instant(&[other], &Conventions::default()), Err("no date".to_owned()), "{other}");
     }
     let zone = jiff::tz::TimeZone::fixed(jiff::tz::offset(2));
-    let args = ValueArgs { time_zone: Some(zone), ..ValueArgs::default() };
+    let args = Conventions { time_zone: Some(zone), ..Conventions::default() };
     assert_eq!(instant(&["2024-03-21 23:30"], &args).unwrap(), "2024-03-21T21:30:00Z");
 }
 
 #[test]
 fn date_order_is_inferred_or_given_never_guessed() {
-    let defaults = ValueArgs::default();
+    let defaults = Conventions::default();
     let error = instant(&["01/02/2024", "03/04/2024"], &defaults).unwrap_err();
     assert!(error.contains("2024-02-01 (--date-order dmy) or 2024-01-02 (--date-order mdy)"), "{error}");
     assert!(instant(&["24/03/01"], &defaults).unwrap_err().contains("--date-order ymd"));
     let late_evidence = [vec!["01/02/2024"; 1_500], vec!["13/02/2024"]].concat();
     assert_eq!(instant(&late_evidence, &defaults).unwrap(), "2024-02-01T00:00:00Z");
     assert_eq!(instant(&["01/02/2024", "02/13/2024"], &defaults).unwrap(), "2024-01-02T00:00:00Z");
-    let args = ValueArgs { date_order: Some(DateOrder::Mdy), ..ValueArgs::default() };
+    let args = Conventions { date_order: Some(DateOrder::Mdy), ..Conventions::default() };
     assert_eq!(instant(&["01/02/2024"], &args).unwrap(), "2024-01-02T00:00:00Z");
     let mixed = survey(&["13/02/2024", "02/13/2024"], &defaults).instant(3, "02/13/2024").unwrap_err();
     assert!(mixed.message.contains("not in the order of the file's other dates"), "{mixed}");
@@ -217,7 +219,7 @@ fn date_order_is_inferred_or_given_never_guessed() {
 #[test]
 fn decimal_mark_is_inferred_or_given_never_guessed() {
     let number = |cells: &[&str], decimal| {
-        let values = survey(cells, &ValueArgs { decimal, ..ValueArgs::default() });
+        let values = survey(cells, &Conventions { decimal, ..Conventions::default() });
         values.number(2, cells[0]).map(|number| number.unwrap().parse::<f64>().unwrap())
     };
     for cell in ["1234.5", "1234,5", "1,234.5", "1.234,5", "1\u{a0}234,5", "1'234.5", "1.2345E+03"] {

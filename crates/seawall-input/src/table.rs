@@ -12,9 +12,9 @@ use super::lines::Lines;
 use super::{Error, LINE_MAX, Record, Source, normalize};
 
 /// Splits lines into trimmed fields.
-pub(super) struct Splitter {
+pub(crate) struct Splitter {
     /// A space stands for any run of white space, without quoting.
-    pub(super) separator: u8,
+    pub(crate) separator: u8,
     csv: csv_core::Reader,
     /// The fields of the current record, one after the other.
     bytes: Vec<u8>,
@@ -22,13 +22,13 @@ pub(super) struct Splitter {
 }
 
 impl Splitter {
-    pub(super) fn new(separator: u8) -> Splitter {
+    pub(crate) fn new(separator: u8) -> Splitter {
         let csv = ReaderBuilder::new().delimiter(separator).build();
         Splitter { separator, csv, bytes: Vec::new(), ends: Vec::new() }
     }
 
     /// Splits a single line. An open quote is closed at the end of the line.
-    pub(super) fn split_line(&mut self, line: &str) -> Vec<String> {
+    pub(crate) fn split_line(&mut self, line: &str) -> Vec<String> {
         let fields = self.push(line).or_else(|| self.push("\"")).unwrap_or_default();
         self.reset();
         fields
@@ -98,7 +98,7 @@ fn without_space_before_quotes(line: &str, separator: char) -> Cow<'_, str> {
 }
 
 /// One pass over the rows of a table.
-pub(super) struct Table {
+pub(crate) struct Table {
     source: Source,
     lines: Lines,
     splitter: Splitter,
@@ -106,12 +106,12 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn new(source: &Source, layout: TableLayout) -> Result<Table, Error> {
+    pub(crate) fn new(source: &Source, layout: TableLayout) -> Result<Table, Error> {
         let lines = Lines::new(source, LINE_MAX)?;
         Ok(Table { source: source.clone(), lines, splitter: Splitter::new(layout.separator), layout })
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Record>, Error> {
+    pub(crate) fn next(&mut self) -> Result<Option<Record>, Error> {
         let header = self.layout.header.clone();
         let width = header.names.len();
         while let Some((line, mut cells, is_terminated)) = self.next_fields()? {

@@ -8,7 +8,6 @@
 //! | time | `9:30`, `09:30:00.250`, `9:30 PM` |
 //! | offset | `Z`, `UTC`, `+01`, `+0100`, `GMT+01:00` |
 
-use clap::ValueEnum;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::Offset;
 
@@ -29,8 +28,8 @@ const MONTHS: [&str; 12] = [
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
 /// The order of the parts of a numeric date.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum DateOrder {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DateOrder {
     /// Day, month, year
     Dmy,
     /// Month, day, year
@@ -39,18 +38,31 @@ pub(crate) enum DateOrder {
     Ymd,
 }
 
+impl std::str::FromStr for DateOrder {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<DateOrder, &'static str> {
+        match name {
+            "dmy" => Ok(DateOrder::Dmy),
+            "mdy" => Ok(DateOrder::Mdy),
+            "ymd" => Ok(DateOrder::Ymd),
+            _ => Err("use dmy, mdy or ymd"),
+        }
+    }
+}
+
 /// A date as written, before the order of its parts is known.
-pub(super) struct ParsedDate {
+pub(crate) struct ParsedDate {
     /// The calendar day under each order that gives a valid one.
-    pub(super) candidates: Vec<(DateOrder, Date)>,
+    pub(crate) candidates: Vec<(DateOrder, Date)>,
     /// Whether the format alone determines the order, regardless of the rest of the file.
-    pub(super) is_explicit: bool,
+    pub(crate) is_explicit: bool,
     time: Time,
-    pub(super) offset: Option<Offset>,
+    pub(crate) offset: Option<Offset>,
 }
 
 impl ParsedDate {
-    pub(super) fn parse(text: &str) -> Option<ParsedDate> {
+    pub(crate) fn parse(text: &str) -> Option<ParsedDate> {
         let text = text.to_ascii_lowercase();
         let (day, time, offset) = match text.find(':') {
             None => (text.as_str(), Time::midnight(), None),
@@ -68,11 +80,11 @@ impl ParsedDate {
     }
 
     /// Whether all candidates are the same day.
-    pub(super) fn is_unambiguous(&self) -> bool {
+    pub(crate) fn is_unambiguous(&self) -> bool {
         self.candidates.windows(2).all(|pair| pair[0].1 == pair[1].1)
     }
 
-    pub(super) fn with_date(&self, date: Date) -> DateTime {
+    pub(crate) fn with_date(&self, date: Date) -> DateTime {
         DateTime::from_parts(date, self.time)
     }
 }
@@ -145,7 +157,7 @@ fn time_and_offset(text: &str) -> Option<(Time, Option<Offset>)> {
 
 /// Parses a lowercase UTC offset. Abbreviations such as `cst` are ambiguous, so only those for UTC are
 /// accepted.
-pub(super) fn offset(text: &str) -> Option<Offset> {
+pub(crate) fn offset(text: &str) -> Option<Offset> {
     let text = ["z", "utc", "gmt"].iter().find_map(|utc| text.strip_prefix(utc)).unwrap_or(text).trim();
     // A name may follow the digits: `+0100 (cet)`, `+0000 utc`, `+01:00[europe/paris]`.
     let text = text.split([' ', '[']).next()?;

@@ -2,51 +2,55 @@
 //!
 //! | module | from | to |
 //! |---|---|---|
-//! | [`source`] | a path or standard input | bytes that can be read more than once |
-//! | [`decode`] | bytes in any supported encoding | UTF-8 |
+//! | [`Source`] | a file or a pipe | bytes that can be read more than once |
+//! | `decode` | bytes in any supported encoding | UTF-8 |
 //! | [`lines`] | UTF-8 | numbered lines of bounded length |
 //! | [`layout`] | the first lines | JSON or a table; the separator and the header |
-//! | [`table`], [`json`] | lines | [`Record`]s |
-//! | [`values`], [`dates`], [`numbers`] | cells | timestamps and numbers |
+//! | `table`, [`json`] | lines | [`Record`]s |
+//! | [`values`] | cells | timestamps and numbers |
 //!
 //! All stages stream. The reader does not guess when a file is ambiguous: it returns an [`Error`] with the
 //! line, the cause and the option that resolves it. Commands that write therefore read their input twice,
 //! once to validate it and once to act.
 
+#![expect(clippy::should_implement_trait, reason = "`next` can fail, so these are not iterators")]
+
 mod dates;
 mod decode;
-pub(crate) mod json;
-pub(crate) mod layout;
-pub(crate) mod lines;
+pub mod json;
+pub mod layout;
+pub mod lines;
 mod numbers;
-pub(crate) mod source;
+mod source;
 mod table;
 #[cfg(test)]
 mod tests;
-pub(crate) mod values;
+pub mod values;
 
 use std::rc::Rc;
 use std::{fmt, io};
 
-pub(crate) use self::source::{Source, read_text, read_to_string};
+pub use encoding_rs::Encoding;
+
+pub use self::source::{Source, parse_encoding, read_to_string};
 
 /// Longest line or record, in bytes, unless a command sets another limit.
-pub(crate) const LINE_MAX: usize = 64 * 1024;
+pub const LINE_MAX: usize = 64 * 1024;
 /// Maximum characters of a value quoted in a message.
 const QUOTED_MAX: usize = 80;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Error {
+pub struct Error {
     /// 1-based; `None` if the error concerns the whole file.
-    pub(crate) line: Option<u64>,
-    pub(crate) kind: ErrorKind,
+    pub line: Option<u64>,
+    pub kind: ErrorKind,
     /// The cause and the fix.
-    pub(crate) message: String,
+    pub message: String,
 }
 
 /// Whether reading can continue after an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ErrorKind {
+pub enum ErrorKind {
     /// Reading cannot continue.
     Fatal,
     /// One record is malformed; the next can be read.
@@ -56,11 +60,11 @@ pub(crate) enum ErrorKind {
 }
 
 impl Error {
-    pub(crate) fn fatal(line: u64, message: impl Into<String>) -> Error {
+    pub fn fatal(line: u64, message: impl Into<String>) -> Error {
         Error { line: Some(line), kind: ErrorKind::Fatal, message: message.into() }
     }
 
-    pub(crate) fn record(line: u64, message: impl Into<String>) -> Error {
+    pub fn record(line: u64, message: impl Into<String>) -> Error {
         Error { line: Some(line), kind: ErrorKind::Record, message: message.into() }
     }
 
@@ -86,27 +90,27 @@ impl fmt::Display for Error {
 
 /// Column names, or the keys of a JSON object.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Header {
-    pub(crate) line: u64,
+pub struct Header {
+    pub line: u64,
     /// The names as written.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// The names after [`normalize`].
-    pub(crate) keys: Vec<String>,
+    pub keys: Vec<String>,
 }
 
 impl Header {
-    pub(crate) fn new(line: u64, names: Vec<String>) -> Header {
+    pub fn new(line: u64, names: Vec<String>) -> Header {
         Header { line, keys: names.iter().map(|name| normalize(name)).collect(), names }
     }
 
     /// The columns that have one of these normalized names.
-    pub(crate) fn find_all(&self, keys: &[&str]) -> Vec<usize> {
+    pub fn find_all(&self, keys: &[&str]) -> Vec<usize> {
         (0..self.keys.len()).filter(|index| keys.contains(&self.keys[*index].as_str())).collect()
     }
 
     /// Finds the column that has one of these normalized names. Multiple matches are an error, which ends
     /// with `fix`.
-    pub(crate) fn find_unique(&self, keys: &[&str], role: &str, fix: &str) -> Result<Option<usize>, Error> {
+    pub fn find_unique(&self, keys: &[&str], role: &str, fix: &str) -> Result<Option<usize>, Error> {
         match self.find_all(keys)[..] {
             [] => Ok(None),
             [index] => Ok(Some(index)),
@@ -120,31 +124,37 @@ impl Header {
 
 /// A row of a table or a JSON object.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub struct Record {
     /// The line on which the record starts.
-    pub(crate) line: u64,
+    pub line: u64,
     /// Shared by consecutive records that have the same names.
-    pub(crate) header: Rc<Header>,
+    pub header: Rc<Header>,
     /// One per name, trimmed. JSON's `null` is empty; arrays and objects stay JSON.
-    pub(crate) cells: Vec<String>,
+    pub cells: Vec<String>,
 }
 
 impl Record {
     /// The cell of a column, unless the column is absent or the cell empty.
-    pub(crate) fn get(&self, column: Option<usize>) -> Option<&str> {
+    pub fn get(&self, column: Option<usize>) -> Option<&str> {
         self.cells.get(column?).map(String::as_str).filter(|cell| !cell.is_empty())
     }
 }
 
 /// Caches a value derived from a header, until a record has a different header.
-pub(crate) struct PerHeader<T>(Option<(Rc<Header>, T)>);
+pub struct PerHeader<T>(Option<(Rc<Header>, T)>);
+
+impl<T> Default for PerHeader<T> {
+    fn default() -> PerHeader<T> {
+        PerHeader::new()
+    }
+}
 
 impl<T> PerHeader<T> {
-    pub(crate) fn new() -> PerHeader<T> {
+    pub fn new() -> PerHeader<T> {
         PerHeader(None)
     }
 
-    pub(crate) fn get(
+    pub fn get(
         &mut self,
         header: &Rc<Header>,
         derive: impl FnOnce(&Header) -> Result<T, Error>,
@@ -159,12 +169,12 @@ impl<T> PerHeader<T> {
 
 /// Lowercases a name and removes spaces and punctuation: `Long URL`, `long_url` and `longUrl` all become
 /// `longurl`.
-pub(crate) fn normalize(name: &str) -> String {
+pub fn normalize(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
 /// Formats a value for a message: quoted, truncated, and with control characters escaped.
-pub(crate) fn quote(value: &str) -> String {
+pub fn quote(value: &str) -> String {
     match value.char_indices().nth(QUOTED_MAX) {
         Some((end, _)) => format!("{:?}...", &value[..end]),
         None => format!("{value:?}"),

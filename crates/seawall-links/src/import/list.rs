@@ -4,8 +4,8 @@
 //! Reading a table as a list would create links to whole rows, so a file that looks like a table is rejected
 //! unless `--columns` is given.
 
-use crate::input::lines::Lines;
-use crate::input::{Error, LINE_MAX, Source, quote};
+use seawall_input::lines::Lines;
+use seawall_input::{Error, LINE_MAX, Source, quote};
 
 /// Separators that may also be part of a URL.
 const SEPARATORS: [char; 4] = [',', ';', '|', ' '];

@@ -4,11 +4,6 @@
 //! created. A rejected link (a private address, a code in use) is reported and does not affect the others.
 //! `hk` is the shard-key hash.
 
-mod columns;
-mod duplicates;
-mod file;
-mod list;
-
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::MetadataExt;
@@ -16,25 +11,23 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use http::Method;
 use indicatif::ProgressBar;
+use seawall_input::{LINE_MAX, quote};
 use seawall_links::api::import::{
     ImportLink, ImportRequest, ImportResponse, ImportResult, ImportStatus, LINKS_MAX,
 };
+use seawall_links::import::{ColumnChoice, Entry, LinkFile, ReadOptions};
 use seawall_policy::placement::hash;
 
-use self::columns::ColumnArgs;
-use self::file::{Entry, LinkFile};
 use super::send_with_retry;
 use crate::cmd::http::{ApiClient, decode};
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
-use crate::input::source::{EncodingArg, progress_bar};
-use crate::input::values::ValueArgs;
-use crate::input::{LINE_MAX, Source, quote};
+use crate::input::{EncodingArg, InputFile, ValueArgs, progress_bar};
 
 /// Concurrent batches; the server commits them together.
 const IN_FLIGHT_MAX: usize = 4;
@@ -68,10 +61,59 @@ pub(crate) struct ImportArgs {
     encoding: EncodingArg,
 }
 
+/// Options that select columns.
+#[derive(Args)]
+struct ColumnArgs {
+    /// Column or key with the destination URL
+    #[arg(long, value_name = "NAME")]
+    url_column: Option<String>,
+    /// Column or key with the code or short link; - generates new codes
+    #[arg(long, value_name = "NAME")]
+    code_column: Option<String>,
+    /// Column or key with the creation date; - uses the time of the import
+    #[arg(long, value_name = "NAME")]
+    date_column: Option<String>,
+    /// Column order for a table without a usable header, such as url,code,-
+    #[arg(long, value_name = "LIST", value_delimiter = ',', allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["url_column", "code_column", "date_column"])]
+    columns: Vec<Role>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Role {
+    Url,
+    Code,
+    Date,
+    #[value(name = "-")]
+    Skip,
+}
+
+impl ColumnArgs {
+    fn choice(&self) -> ColumnChoice {
+        let name = |role: &Role| match role {
+            Role::Url => "url",
+            Role::Code => "code",
+            Role::Date => "date",
+            Role::Skip => "",
+        };
+        ColumnChoice {
+            url: self.url_column.clone(),
+            code: self.code_column.clone(),
+            date: self.date_column.clone(),
+            header: self.columns.iter().map(|role| name(role).to_owned()).collect(),
+        }
+    }
+}
+
 pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode, Failure> {
-    let source = Source::open(&args.file, &args.encoding)?;
+    let source = InputFile::open(&args.file, &args.encoding)?;
     let read_error = |error| Failure::Failed(format!("nothing was imported: {}", source.failure(&error)));
-    let file = LinkFile::open(&source, args).map_err(read_error)?;
+    let options = ReadOptions {
+        columns: args.columns.choice(),
+        conventions: args.values.conventions(),
+        ignore_restrictions: args.ignore_restrictions,
+    };
+    let file = LinkFile::open(&source, &options).map_err(read_error)?;
     let total = file.check().map_err(read_error)?;
     source.progress().finish_and_clear();
     source.print_notes();
@@ -83,7 +125,7 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
         existing: 0,
         rejected: 0,
     };
-    if let Err(failure) = send_all(links, &file, args.dry_run, &mut report).await {
+    if let Err(failure) = send_all(links, &source, &file, args.dry_run, &mut report).await {
         let done = report.progress.position();
         return Err(Failure::Failed(format!(
             "{failure}\nstopped after {done} of {total} links; it is safe to run the command again"
@@ -94,11 +136,12 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
 
 async fn send_all(
     links: &ApiClient,
+    source: &InputFile,
     file: &LinkFile<'_>,
     dry_run: bool,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let read_error = |error| file.source.failure(&error);
+    let read_error = |error| source.failure(&error);
     let mut entries = file.entries().map_err(read_error)?;
     loop {
         let (mut window, mut bytes) = (Vec::new(), 0);

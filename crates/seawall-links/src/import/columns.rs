@@ -1,8 +1,6 @@
 //! Identifies columns by the names that link shorteners use in their exports. All names here are normalized.
 
-use clap::{Args, ValueEnum};
-
-use crate::input::{Error, Header, normalize, quote};
+use seawall_input::{Error, Header, normalize, quote};
 
 const URL: &[&str] = &[
     "url",
@@ -63,53 +61,25 @@ const CREATED: &[&str] = &[
 /// Fallback when no name in `CREATED` matches.
 const DATE: &[&str] = &["timestamp", "date", "datetime"];
 
-/// Options that select columns.
-#[derive(Args)]
-pub(super) struct ColumnArgs {
-    /// Column or key with the destination URL
-    #[arg(long, value_name = "NAME")]
-    url_column: Option<String>,
-    /// Column or key with the code or short link; - generates new codes
-    #[arg(long, value_name = "NAME")]
-    code_column: Option<String>,
-    /// Column or key with the creation date; - uses the time of the import
-    #[arg(long, value_name = "NAME")]
-    date_column: Option<String>,
-    /// Column order for a table without a usable header, such as url,code,-
-    #[arg(long, value_name = "LIST", value_delimiter = ',', allow_hyphen_values = true)]
-    #[arg(conflicts_with_all = ["url_column", "code_column", "date_column"])]
-    columns: Vec<Role>,
+/// The user's choice of columns, by name. `-` leaves the code or the date out.
+#[derive(Debug, Clone, Default)]
+pub struct ColumnChoice {
+    pub url: Option<String>,
+    pub code: Option<String>,
+    pub date: Option<String>,
+    /// Replaces the file's header, unless it is empty.
+    pub header: Vec<String>,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum Role {
-    Url,
-    Code,
-    Date,
-    #[value(name = "-")]
-    Skip,
-}
-
-impl ColumnArgs {
-    /// Returns the header given by `--columns`; empty without that option.
-    pub(super) fn positional(&self) -> Vec<String> {
-        let name = |role: &Role| match role {
-            Role::Url => "url",
-            Role::Code => "code",
-            Role::Date => "date",
-            Role::Skip => "",
-        };
-        self.columns.iter().map(|role| name(role).to_owned()).collect()
-    }
-
+impl ColumnChoice {
     /// Whether an option refers to a column by its name.
     pub(super) fn names_a_column(&self) -> bool {
-        [&self.url_column, &self.code_column, &self.date_column].into_iter().flatten().any(|name| name != "-")
+        [&self.url, &self.code, &self.date].into_iter().flatten().any(|name| name != "-")
     }
 
     /// Whether a column with this normalized name is read.
     pub(super) fn is_column(&self, key: &str) -> bool {
-        let mut chosen = [&self.url_column, &self.code_column, &self.date_column].into_iter().flatten();
+        let mut chosen = [&self.url, &self.code, &self.date].into_iter().flatten();
         key == LINK
             || [URL, CODE, SHORT_LINK, CUSTOM_LINKS, CREATED, DATE].iter().any(|names| names.contains(&key))
             || !key.is_empty() && chosen.any(|name| normalize(name) == key)
@@ -127,18 +97,18 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    pub(super) fn find(header: &Header, args: &ColumnArgs) -> Result<Columns, Error> {
+    pub(super) fn find(header: &Header, choice: &ColumnChoice) -> Result<Columns, Error> {
         let link = header.find_unique(&[LINK], "the link", "rename one")?;
-        let url = match &args.url_column {
+        let url = match &choice.url {
             Some(name) => find_named(header, name)?,
             None => header.find_unique(URL, "the destination", "choose with --url-column NAME")?.or(link),
         };
-        let (code, custom_links) = match &args.code_column {
+        let (code, custom_links) = match &choice.code {
             Some(name) => ([find_named(header, name)?, None], Vec::new()),
-            None => (code(header, url, link, args.url_column.is_some())?, header.find_all(CUSTOM_LINKS)),
+            None => (code(header, url, link, choice.url.is_some())?, header.find_all(CUSTOM_LINKS)),
         };
         let date = |names| header.find_unique(names, "the creation date", "choose with --date-column NAME");
-        let date = match &args.date_column {
+        let date = match &choice.date {
             Some(name) => find_named(header, name)?,
             None => date(CREATED)?.map_or_else(|| date(DATE), |created| Ok(Some(created)))?,
         };

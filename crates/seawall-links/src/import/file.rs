@@ -2,47 +2,55 @@
 
 use std::collections::VecDeque;
 
-use seawall_links::api::import::{CREATED_AT_MS, ImportLink};
+use seawall_input::layout::{Layout, Records, Schema, TableLayout};
+use seawall_input::values::{Conventions, Values};
+use seawall_input::{Error, Header, PerHeader, Record, Source, quote};
 
-use super::columns::Columns;
+use super::columns::{ColumnChoice, Columns};
 use super::duplicates::Duplicates;
-use super::{ImportArgs, list};
-use crate::input::layout::{Layout, Records, Schema, TableLayout};
-use crate::input::values::Values;
-use crate::input::{Error, Header, PerHeader, Record, Source, quote};
+use super::list;
+use crate::api::import::{CREATED_AT_MS, ImportLink};
 
 /// Maximum links per file. At this size the duplicate check needs 10 MB of memory and 2.4 GB of disk.
 const LINKS_MAX: u64 = 100_000_000;
 /// Values that database dumps and spreadsheets write for an empty cell.
 const PLACEHOLDERS: [&str; 5] = ["NULL", "\\N", "N/A", "-", "0000-00-00 00:00:00"];
 
+/// How to read a file.
+#[derive(Debug, Clone, Default)]
+pub struct ReadOptions {
+    pub columns: ColumnChoice,
+    pub conventions: Conventions,
+    pub ignore_restrictions: bool,
+}
+
 /// One link of the file.
-pub(super) struct Entry {
-    pub(super) line: u64,
-    pub(super) link: ImportLink,
+pub struct Entry {
+    pub line: u64,
+    pub link: ImportLink,
     /// The reason why the link is not sent to the server, if any.
-    pub(super) rejection: Option<String>,
+    pub rejection: Option<String>,
 }
 
 /// A file whose layout and conventions are known.
-pub(super) struct LinkFile<'a> {
-    pub(super) source: &'a Source,
-    args: &'a ImportArgs,
+pub struct LinkFile<'a> {
+    source: &'a Source,
+    options: &'a ReadOptions,
     is_column: Box<dyn Fn(&str) -> bool + 'a>,
     layout: Layout,
     values: Values,
 }
 
 impl<'a> LinkFile<'a> {
-    pub(super) fn open(source: &'a Source, args: &'a ImportArgs) -> Result<LinkFile<'a>, Error> {
-        let is_column = Box::new(|key: &str| args.columns.is_column(key));
+    pub fn open(source: &'a Source, options: &'a ReadOptions) -> Result<LinkFile<'a>, Error> {
+        let is_column = Box::new(|key: &str| options.columns.is_column(key));
         let schema = schema(&is_column);
-        let mut layout = match &args.columns.positional()[..] {
+        let mut layout = match &options.columns.header[..] {
             [] => Layout::detect(source, &schema)?,
             names => Layout::named(source, &schema, names)?,
         };
         if let Layout::Headerless(preamble) = &layout {
-            if args.columns.names_a_column() {
+            if options.columns.names_a_column() {
                 let message = "the file has no header with the column that the option names";
                 return Err(Error::fatal(preamble.first_line(), message));
             }
@@ -50,7 +58,7 @@ impl<'a> LinkFile<'a> {
             layout = Layout::Table(TableLayout::single_column("url"));
         }
         if let Layout::Table(table) = &mut layout {
-            let columns = Columns::find(&table.header, &args.columns)?;
+            let columns = Columns::find(&table.header, &options.columns)?;
             if columns.url.is_none() {
                 let names = quote(&table.header.names.join(", "));
                 let message =
@@ -60,13 +68,14 @@ impl<'a> LinkFile<'a> {
             // A title may begin with `#`. A URL, code or date cannot.
             table.keeps_hash_rows = !columns.imports(0);
         }
-        let dates = |header: &Header| Ok(Columns::find(header, &args.columns)?.date.into_iter().collect());
-        let values = Values::infer(source, &layout, layout.records(source, &schema)?, &args.values, &dates)?;
-        Ok(LinkFile { source, args, is_column, layout, values })
+        let dates = |header: &Header| Ok(Columns::find(header, &options.columns)?.date.into_iter().collect());
+        let values =
+            Values::infer(source, &layout, layout.records(source, &schema)?, &options.conventions, &dates)?;
+        Ok(LinkFile { source, options, is_column, layout, values })
     }
 
     /// Reads the whole file without sending anything. Returns the number of links.
-    pub(super) fn check(&self) -> Result<u64, Error> {
+    pub fn check(&self) -> Result<u64, Error> {
         let (mut entries, mut duplicates) = (self.entries()?, Duplicates::new());
         let (mut count, mut has_url, mut first_line) = (0, false, None);
         while let Some(Entry { line, link, rejection }) = entries.next()? {
@@ -90,13 +99,13 @@ impl<'a> LinkFile<'a> {
     }
 
     /// Starts a pass over the links.
-    pub(super) fn entries(&self) -> Result<Entries<'_>, Error> {
+    pub fn entries(&self) -> Result<Entries<'_>, Error> {
         let records = self.layout.records(self.source, &schema(&self.is_column))?;
         Ok(Entries { file: self, records, columns: PerHeader::new(), ready: VecDeque::new() })
     }
 
     fn columns(&self, header: &Header) -> Result<Columns, Error> {
-        let columns = Columns::find(header, &self.args.columns)?;
+        let columns = Columns::find(header, &self.options.columns)?;
         let unused = (0..header.names.len()).filter(|column| !columns.imports(*column));
         let unused: Vec<_> =
             unused.map(|column| &header.names[column]).filter(|name| !name.is_empty()).collect();
@@ -132,7 +141,7 @@ impl<'a> LinkFile<'a> {
 
         let restriction =
             columns.restrictions.iter().find_map(|(column, kind)| kind.describe(cell(Some(*column))?));
-        let rejection = match restriction.filter(|_| !self.args.ignore_restrictions) {
+        let rejection = match restriction.filter(|_| !self.options.ignore_restrictions) {
             _ if url.is_empty() => Some("the URL is missing".to_owned()),
             // URL parsers drop these silently, which would join two values.
             _ if url.contains(['\t', '\n', '\r']) => {
@@ -181,7 +190,7 @@ fn code_of(link: &str) -> &str {
 }
 
 /// One pass over the links of a file.
-pub(super) struct Entries<'a> {
+pub struct Entries<'a> {
     file: &'a LinkFile<'a>,
     records: Records<'a>,
     columns: PerHeader<Columns>,
@@ -190,7 +199,7 @@ pub(super) struct Entries<'a> {
 }
 
 impl Entries<'_> {
-    pub(super) fn next(&mut self) -> Result<Option<Entry>, Error> {
+    pub fn next(&mut self) -> Result<Option<Entry>, Error> {
         if self.ready.is_empty()
             && let Some(record) = self.records.next()?
         {

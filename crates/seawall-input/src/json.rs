@@ -22,7 +22,7 @@ const DEPTH_MAX: usize = 8;
 
 /// How records are delimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Framing {
+pub enum Framing {
     /// One per line. A malformed line does not affect the others.
     Lines,
     /// By JSON's own syntax, on any number of lines.
@@ -30,11 +30,7 @@ pub(crate) enum Framing {
 }
 
 /// How the source is framed, or `None` if it is not JSON. `is_key` recognises the normalized keys of a record.
-pub(crate) fn detect(
-    source: &Source,
-    max: usize,
-    is_key: &dyn Fn(&str) -> bool,
-) -> Result<Option<Framing>, Error> {
+pub fn detect(source: &Source, max: usize, is_key: &dyn Fn(&str) -> bool) -> Result<Option<Framing>, Error> {
     let mut bytes = Bytes::new(source)?;
     match bytes.skip_filler(max)? {
         Some(b'{') => {}
@@ -71,7 +67,7 @@ fn is_list(key: &str, first_byte: Option<u8>) -> bool {
 }
 
 /// One pass over the records as JSON text, each on one line and not yet validated.
-pub(crate) struct JsonValues<'a>(Framer<'a>);
+pub struct JsonValues<'a>(Framer<'a>);
 
 enum Framer<'a> {
     Lines(Lines),
@@ -80,7 +76,7 @@ enum Framer<'a> {
 
 impl<'a> JsonValues<'a> {
     /// Records of more than `max` bytes are errors.
-    pub(crate) fn new(
+    pub fn new(
         source: &Source,
         framing: Framing,
         max: usize,
@@ -101,7 +97,7 @@ impl<'a> JsonValues<'a> {
     }
 
     /// The next record and the line on which it begins.
-    pub(crate) fn next(&mut self) -> Result<Option<(u64, String)>, Error> {
+    pub fn next(&mut self) -> Result<Option<(u64, String)>, Error> {
         match &mut self.0 {
             Framer::Lines(lines) => lines.next_text(),
             Framer::Document(document) => document.next(),
@@ -110,17 +106,17 @@ impl<'a> JsonValues<'a> {
 }
 
 /// One pass over the records as names and cells.
-pub(super) struct JsonRecords<'a> {
+pub(crate) struct JsonRecords<'a> {
     values: JsonValues<'a>,
     header: Rc<Header>,
 }
 
 impl<'a> JsonRecords<'a> {
-    pub(super) fn new(values: JsonValues<'a>) -> JsonRecords<'a> {
+    pub(crate) fn new(values: JsonValues<'a>) -> JsonRecords<'a> {
         JsonRecords { values, header: Rc::new(Header::new(1, Vec::new())) }
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Record>, Error> {
+    pub(crate) fn next(&mut self) -> Result<Option<Record>, Error> {
         let Some((line, text)) = self.values.next()? else { return Ok(None) };
         let malformed = |error: serde_json::Error| {
             // The error's position is relative to the record, not the file, so remove it.

@@ -15,16 +15,16 @@ const PREAMBLE_LINES_MAX: u64 = 10_000;
 const SEPARATORS: [u8; 5] = [b'\t', b';', b',', b'|', b' '];
 
 /// A command's description of its input files.
-pub(crate) struct Schema<'a> {
+pub struct Schema<'a> {
     /// Whether the command reads a column with this normalized name.
-    pub(crate) is_column: &'a dyn Fn(&str) -> bool,
+    pub is_column: &'a dyn Fn(&str) -> bool,
     /// Whether a cell is a data value that cannot be a column name, such as a URL or a number.
-    pub(crate) is_value: fn(&str) -> bool,
+    pub is_value: fn(&str) -> bool,
     /// Whether fields may be separated by spaces.
-    pub(crate) allows_spaces: bool,
+    pub allows_spaces: bool,
 }
 
-pub(crate) enum Layout {
+pub enum Layout {
     Json(json::Framing),
     Table(TableLayout),
     /// No line names a known column.
@@ -35,33 +35,33 @@ pub(crate) enum Layout {
 
 /// Where a table's rows are and how they are split.
 #[derive(Clone)]
-pub(crate) struct TableLayout {
-    pub(crate) header: Rc<Header>,
-    pub(crate) separator: u8,
+pub struct TableLayout {
+    pub header: Rc<Header>,
+    pub separator: u8,
     /// The first line that may be a row.
-    pub(super) first_line: u64,
-    pub(super) allows_spaces: bool,
+    pub(crate) first_line: u64,
+    pub(crate) allows_spaces: bool,
     /// Whether a full row that begins with `#` is data instead of a comment.
-    pub(crate) keeps_hash_rows: bool,
+    pub keeps_hash_rows: bool,
 }
 
 impl TableLayout {
     /// A file in which every line is one value.
-    pub(crate) fn single_column(name: &str) -> TableLayout {
+    pub fn single_column(name: &str) -> TableLayout {
         let header = Rc::new(Header::new(1, vec![name.to_owned()]));
         TableLayout { header, separator: b'\t', first_line: 1, allows_spaces: false, keeps_hash_rows: false }
     }
 }
 
 /// The first lines of a file that have content.
-pub(crate) struct Preamble {
+pub struct Preamble {
     /// Each line with its line number.
-    pub(crate) lines: Vec<(u64, String)>,
+    pub lines: Vec<(u64, String)>,
     separators: Vec<u8>,
 }
 
 impl Layout {
-    pub(crate) fn detect(source: &Source, schema: &Schema<'_>) -> Result<Layout, Error> {
+    pub fn detect(source: &Source, schema: &Schema<'_>) -> Result<Layout, Error> {
         if let Some(framing) = json::detect(source, LINE_MAX, schema.is_column)? {
             return Ok(Layout::Json(framing));
         }
@@ -116,7 +116,7 @@ impl Layout {
 
     /// Returns the layout for columns named by position. Every line is a row, except that a first line
     /// without any value is treated as a header.
-    pub(crate) fn named(source: &Source, schema: &Schema<'_>, names: &[String]) -> Result<Layout, Error> {
+    pub fn named(source: &Source, schema: &Schema<'_>, names: &[String]) -> Result<Layout, Error> {
         let preamble = Preamble::rows(source, &Schema { allows_spaces: true, ..*schema })?;
         let Some((number, text)) = preamble.lines.first() else { return Ok(Layout::Empty) };
         let table = preamble.table(source, schema, names).ok_or_else(|| {
@@ -128,7 +128,7 @@ impl Layout {
     }
 
     /// Starts a pass over the records. A headerless file has none until its columns are named.
-    pub(crate) fn records<'a>(&self, source: &Source, schema: &Schema<'a>) -> Result<Records<'a>, Error> {
+    pub fn records<'a>(&self, source: &Source, schema: &Schema<'a>) -> Result<Records<'a>, Error> {
         Ok(Records(match self {
             Layout::Json(framing) => {
                 Reader::Json(JsonRecords::new(JsonValues::new(source, *framing, LINE_MAX, schema.is_column)?))
@@ -170,23 +170,18 @@ impl Preamble {
     }
 
     /// The first lines of a file that is known to have no header.
-    pub(crate) fn rows(source: &Source, schema: &Schema<'_>) -> Result<Preamble, Error> {
+    pub fn rows(source: &Source, schema: &Schema<'_>) -> Result<Preamble, Error> {
         let mut preamble = Preamble::read(source, schema)?;
         preamble.lines.retain(|(_, text)| !is_number_sign_column(text.as_bytes()));
         Ok(preamble)
     }
 
-    pub(crate) fn first_line(&self) -> u64 {
+    pub fn first_line(&self) -> u64 {
         self.lines.first().map_or(1, |(number, _)| *number)
     }
 
     /// The file as a table with these columns, if its first row has as many fields.
-    pub(crate) fn table(
-        &self,
-        source: &Source,
-        schema: &Schema<'_>,
-        names: &[String],
-    ) -> Option<TableLayout> {
+    pub fn table(&self, source: &Source, schema: &Schema<'_>, names: &[String]) -> Option<TableLayout> {
         let mut splitters: Vec<_> = self.separators.iter().map(|s| Splitter::new(*s)).collect();
         let mut has_value = |text: &str| {
             splitters.iter_mut().any(|s| s.split_line(text).iter().any(|cell| (schema.is_value)(cell)))
@@ -222,7 +217,7 @@ fn is_number_sign_column(line: &[u8]) -> bool {
 }
 
 /// One pass over the records of a file.
-pub(crate) struct Records<'a>(Reader<'a>);
+pub struct Records<'a>(Reader<'a>);
 
 enum Reader<'a> {
     Json(JsonRecords<'a>),
@@ -231,7 +226,7 @@ enum Reader<'a> {
 }
 
 impl Records<'_> {
-    pub(crate) fn next(&mut self) -> Result<Option<Record>, Error> {
+    pub fn next(&mut self) -> Result<Option<Record>, Error> {
         match &mut self.0 {
             Reader::Json(json) => json.next(),
             Reader::Table(table) => table.next(),

@@ -9,7 +9,7 @@ use super::{Error, Source};
 const CELL_ERRORS: [&str; 7] = ["#N/A", "#REF!", "#VALUE!", "#DIV/0!", "#NAME?", "#NUM!", "#NULL!"];
 
 /// One pass over the lines of a source.
-pub(crate) struct Lines {
+pub struct Lines {
     input: Box<dyn BufRead>,
     max: usize,
     /// Line terminators seen so far.
@@ -22,22 +22,22 @@ pub(crate) struct Lines {
 }
 
 /// A line without its terminator.
-pub(crate) struct Line<'a> {
+pub struct Line<'a> {
     /// Counted from 1.
-    pub(crate) number: u64,
+    pub number: u64,
     /// False for a last line that has no line end.
-    pub(super) is_terminated: bool,
+    pub(crate) is_terminated: bool,
     bytes: &'a [u8],
 }
 
 impl<'a> Line<'a> {
     /// Returns the text. Also strips a byte order mark, which concatenated files have on later lines.
-    pub(crate) fn text(&self) -> Result<&'a str, Error> {
+    pub fn text(&self) -> Result<&'a str, Error> {
         Ok(utf8(self.bytes, self.number)?.trim_start_matches('\u{feff}'))
     }
 
     /// Whether it is blank, a comment or a Markdown code fence. A comment need not be decodable.
-    pub(crate) fn is_filler(&self) -> bool {
+    pub fn is_filler(&self) -> bool {
         let bytes = self.bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(self.bytes).trim_ascii();
         match bytes {
             [b'#', ..] => !CELL_ERRORS.iter().any(|error| bytes.starts_with(error.as_bytes())),
@@ -47,20 +47,20 @@ impl<'a> Line<'a> {
     }
 }
 
-pub(super) fn utf8(bytes: &[u8], line: u64) -> Result<&str, Error> {
+pub(crate) fn utf8(bytes: &[u8], line: u64) -> Result<&str, Error> {
     str::from_utf8(bytes)
         .map_err(|_| Error::record(line, format!("{UNDECODABLE}; save the file as UTF-8 or pass --encoding")))
 }
 
 impl Lines {
     /// Lines of more than `max` bytes are errors.
-    pub(crate) fn new(source: &Source, max: usize) -> Result<Lines, Error> {
+    pub fn new(source: &Source, max: usize) -> Result<Lines, Error> {
         let input = source.text()?;
         Ok(Lines { input, max, ends: 0, after_cr: false, is_skipping: false, buffer: Vec::new() })
     }
 
     /// The next line. One that is too long is reported as soon as the limit is passed.
-    pub(crate) fn next(&mut self) -> Result<Option<Line<'_>>, Error> {
+    pub fn next(&mut self) -> Result<Option<Line<'_>>, Error> {
         self.buffer.clear();
         loop {
             let number = self.ends + 1;
@@ -94,7 +94,7 @@ impl Lines {
     }
 
     /// The number and trimmed text of the next line that is not filler.
-    pub(crate) fn next_text(&mut self) -> Result<Option<(u64, String)>, Error> {
+    pub fn next_text(&mut self) -> Result<Option<(u64, String)>, Error> {
         while let Some(line) = self.next()? {
             if !line.is_filler() {
                 return Ok(Some((line.number, line.text()?.trim().to_owned())));

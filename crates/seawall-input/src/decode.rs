@@ -10,7 +10,7 @@ use std::io::{self, BufRead, Read};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 /// Error message for text that fails UTF-8 validation after decoding.
-pub(super) const UNDECODABLE: &str = "not valid in the file's encoding, or not UTF-8, UTF-16 or Windows-1252";
+pub(crate) const UNDECODABLE: &str = "not valid in the file's encoding, or not UTF-8, UTF-16 or Windows-1252";
 
 /// Bytes read at a time.
 const CHUNK: usize = 32 * 1024;
@@ -32,7 +32,7 @@ const NOT_TEXT: [(&[u8], &str); 5] = [
 
 /// A reader that yields UTF-8 without a byte order mark. Undecodable input becomes invalid UTF-8, so that the
 /// caller, which validates each line, can report the line number.
-pub(super) struct Decoded {
+pub(crate) struct Decoded {
     input: Box<dyn Read>,
     mode: Mode,
     /// Called when Windows-1252 is assumed.
@@ -53,7 +53,7 @@ enum Mode {
 }
 
 impl Decoded {
-    pub(super) fn new(
+    pub(crate) fn new(
         mut input: Box<dyn Read>,
         chosen: Option<&'static Encoding>,
         on_guess: Box<dyn Fn()>,

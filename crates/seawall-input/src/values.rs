@@ -6,14 +6,15 @@
 
 use std::borrow::Cow;
 
-use clap::Args;
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{Offset, TimeZone};
 
-use super::dates::{self, DateOrder, ParsedDate};
+pub use super::dates::DateOrder;
+use super::dates::{self, ParsedDate};
 use super::layout::{Layout, Records};
-use super::numbers::{self, Decimal};
+use super::numbers;
+pub use super::numbers::Decimal;
 use super::{Error, ErrorKind, Header, PerHeader, Source, quote};
 
 /// Minimum number of records to scan. The scan continues while a cell is still ambiguous.
@@ -25,21 +26,17 @@ const SERIAL_1970: f64 = 25_569.0;
 /// The spreadsheets' day number of 2100-01-01.
 const SERIAL_2100: f64 = 73_051.0;
 
-/// Options that resolve ambiguous values.
-#[derive(Args, Default)]
-pub(crate) struct ValueArgs {
-    /// Order of an ambiguous date such as 01/02/2024, if the file's other dates do not determine it
-    #[arg(long, value_name = "ORDER")]
-    pub(super) date_order: Option<DateOrder>,
-    /// Time zone for times without an offset, such as Europe/Paris or +02:00 (default: UTC)
-    #[arg(long, value_name = "ZONE", value_parser = parse_time_zone, allow_hyphen_values = true)]
-    pub(super) time_zone: Option<TimeZone>,
-    /// Decimal mark of an ambiguous number such as 1,234, if the file's other numbers do not determine it
-    #[arg(long, value_name = "MARK")]
-    pub(super) decimal: Option<Decimal>,
+/// The user's choices for ambiguous values. What is not set is inferred from the file.
+#[derive(Debug, Clone, Default)]
+pub struct Conventions {
+    pub date_order: Option<DateOrder>,
+    /// For times without an offset; UTC by default.
+    pub time_zone: Option<TimeZone>,
+    pub decimal: Option<Decimal>,
 }
 
-fn parse_time_zone(text: &str) -> Result<TimeZone, &'static str> {
+/// Parses an offset or the name of a time zone.
+pub fn parse_time_zone(text: &str) -> Result<TimeZone, &'static str> {
     let fixed = dates::offset(&text.to_ascii_lowercase()).map(TimeZone::fixed);
     fixed
         .or_else(|| TimeZone::get(text).ok())
@@ -47,10 +44,10 @@ fn parse_time_zone(text: &str) -> Result<TimeZone, &'static str> {
 }
 
 /// Returns the columns of a header that hold dates or numbers.
-pub(crate) type TypedColumns<'a> = &'a dyn Fn(&Header) -> Result<Vec<usize>, Error>;
+pub type TypedColumns<'a> = &'a dyn Fn(&Header) -> Result<Vec<usize>, Error>;
 
 /// A value parser with the date and number conventions of one file.
-pub(crate) struct Values {
+pub struct Values {
     source: Source,
     zone: Option<TimeZone>,
     order: Option<DateOrder>,
@@ -62,18 +59,18 @@ pub(crate) struct Values {
 
 impl Values {
     /// Takes the conventions from the options, or else from the cells of the `typed` columns.
-    pub(crate) fn infer(
+    pub fn infer(
         source: &Source,
         layout: &Layout,
         mut records: Records<'_>,
-        args: &ValueArgs,
+        chosen: &Conventions,
         typed: TypedColumns<'_>,
     ) -> Result<Values, Error> {
         let mut values = Values {
             source: source.clone(),
-            zone: args.time_zone.clone(),
-            order: args.date_order,
-            decimal: args.decimal,
+            zone: chosen.time_zone.clone(),
+            order: chosen.date_order,
+            decimal: chosen.decimal,
             points_are_ambiguous: matches!(layout, Layout::Table(table) if table.separator == b';'),
         };
         let (mut columns, mut needs_order, mut needs_decimal) = (PerHeader::new(), false, false);
@@ -99,7 +96,7 @@ impl Values {
         }
         if matches!(layout, Layout::Json(_)) {
             // JSON numbers always use a point, regardless of the strings next to them.
-            values.decimal = args.decimal;
+            values.decimal = chosen.decimal;
         }
         Ok(values)
     }
@@ -123,7 +120,7 @@ impl Values {
     }
 
     /// Converts a cell to Rust's number syntax; `None` if it is not a number.
-    pub(crate) fn number<'a>(&self, line: u64, text: &'a str) -> Result<Option<Cow<'a, str>>, Error> {
+    pub fn number<'a>(&self, line: u64, text: &'a str) -> Result<Option<Cow<'a, str>>, Error> {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Ok(Some(Cow::Borrowed(text)));
         }
@@ -149,12 +146,12 @@ impl Values {
     }
 
     /// Parses a non-negative integer; `None` if the cell is anything else.
-    pub(crate) fn whole_number(&self, line: u64, text: &str) -> Result<Option<u64>, Error> {
+    pub fn whole_number(&self, line: u64, text: &str) -> Result<Option<u64>, Error> {
         Ok(self.integer(line, text)?.filter(|(_, has_fraction)| !has_fraction).map(|(whole, _)| whole))
     }
 
     /// Returns the integer part of a non-negative number, and whether it has a fraction.
-    pub(crate) fn integer(&self, line: u64, text: &str) -> Result<Option<(u64, bool)>, Error> {
+    pub fn integer(&self, line: u64, text: &str) -> Result<Option<(u64, bool)>, Error> {
         if let Ok(whole) = text.parse() {
             return Ok(Some((whole, false)));
         }
@@ -169,7 +166,7 @@ impl Values {
     }
 
     /// Parses a calendar date; `None` if the cell is anything else.
-    pub(crate) fn date(&self, line: u64, text: &str) -> Result<Option<Timestamp>, Error> {
+    pub fn date(&self, line: u64, text: &str) -> Result<Option<Timestamp>, Error> {
         let Some(parsed) = ParsedDate::parse(text) else { return Ok(None) };
         let order = self.order.or(is_dotted(text).then_some(DateOrder::Dmy)).filter(|_| !parsed.is_explicit);
         let chosen = match order {
@@ -195,7 +192,7 @@ impl Values {
 
     /// Parses a date in any format, including numeric ones: Unix time, `20240301`, or a spreadsheet's day
     /// number.
-    pub(crate) fn instant(&self, line: u64, text: &str) -> Result<Option<Timestamp>, Error> {
+    pub fn instant(&self, line: u64, text: &str) -> Result<Option<Timestamp>, Error> {
         if let Some(date) = self.date(line, text)? {
             return Ok(Some(date));
         }
@@ -221,7 +218,7 @@ impl Values {
     }
 
     /// Warns if times that are read as seconds all look like a spreadsheet's dates of the years 2000 to 2050.
-    pub(crate) fn note_if_day_numbers(&self, seconds: &[f64]) {
+    pub fn note_if_day_numbers(&self, seconds: &[f64]) {
         if seconds.iter().all(|seconds| (36_526.0..54_789.0).contains(seconds)) {
             self.source
                 .note("times are read as seconds; if they are spreadsheet day numbers, save them as dates");
@@ -229,7 +226,7 @@ impl Values {
     }
 
     /// Parses Unix time in milli-, micro- or nanoseconds, inferring the unit from its magnitude.
-    pub(crate) fn subsecond_unix_time(&self, number: u64) -> Option<Timestamp> {
+    pub fn subsecond_unix_time(&self, number: u64) -> Option<Timestamp> {
         let units = [(1_000, "milliseconds"), (1_000_000, "microseconds"), (1_000_000_000, "nanoseconds")];
         let (per_second, unit) =
             units.into_iter().find(|(per, _)| PLAUSIBLE_SECONDS.contains(&(number / per)))?;
@@ -255,12 +252,12 @@ fn is_dotted(text: &str) -> bool {
 }
 
 /// Whether a cell looks like a number or a numeric date, and so is not a column's name.
-pub(crate) fn is_numeric(cell: &str) -> bool {
+pub fn is_numeric(cell: &str) -> bool {
     cell.starts_with(|c: char| c.is_ascii_digit()) && cell.chars().filter(|c| c.is_alphabetic()).count() <= 2
 }
 
 /// Splits `12,5 ms` into the number and its unit.
-pub(crate) fn split_unit(text: &str) -> (&str, &str) {
+pub fn split_unit(text: &str) -> (&str, &str) {
     let (number, unit) = text.split_at(text.trim_end_matches(char::is_alphabetic).len());
     (number.trim_end(), unit)
 }
