@@ -38,6 +38,7 @@ pub mod name;
 pub mod notifications;
 mod pages;
 pub mod password;
+mod qr;
 pub mod redirect;
 pub mod resolution;
 pub mod safety;

@@ -6,6 +6,7 @@ pub mod import;
 mod links;
 mod list;
 pub mod problems;
+pub(crate) mod qr;
 mod types;
 
 use std::sync::Arc;
@@ -128,6 +129,7 @@ pub(crate) fn routes(creates: &RateLimitLayer) -> Routes<Arc<Api>> {
     crate::keys::api::routes(&mut routes);
     crate::analytics::api::routes(&mut routes);
     crate::abuse::routes(&mut routes);
+    qr::routes(&mut routes);
 
     let document = Document::new("Seawall links", "A link shortener.")
         .bearer("token", "An API key or a token with a `links` scope.")
