@@ -9,6 +9,7 @@
 //! * [`hosts`]: several hosts on a private network, which can go silent.
 //! * [`tls`], [`node`]: a certificate authority, and the certificate of a Seawall process.
 //! * [`wait`]: polling with a timeout.
+//! * [`webdriver`]: a headless browser.
 
 pub mod clock;
 mod error;
@@ -19,6 +20,7 @@ pub mod node;
 pub mod servers;
 pub mod tls;
 pub mod wait;
+pub mod webdriver;
 
 pub use error::ServerError;
 pub use fixtures::{host, host_on};

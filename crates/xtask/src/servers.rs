@@ -46,6 +46,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("varnishd", "varnish", TEST, "the cache that links purges in tests"),
     ("chromium", "chromium", TEST, "the browser for web page tests"),
     ("chromedriver", "chromium-driver", TEST, "drives the browser in tests"),
+    ("zbarimg", "zbar-tools", TEST, "an independent reader of QR codes"),
     ("redis-server", "redis-server", BOTH, "the reference for the graph's RESP port, and its baseline"),
     ("redis-cli", "redis-tools", BOTH, "the standard Redis client for compatibility tests"),
     ("redis-benchmark", "redis-tools", BOTH, "an independent RESP load generator"),

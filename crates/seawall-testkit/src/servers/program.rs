@@ -48,6 +48,8 @@ pub(crate) const BASEBACKUP: Program = Program { name: "pg_basebackup", package:
 pub(crate) const SETPRIV: Program = Program { name: "setpriv", package: "util-linux" };
 /// The load generator.
 pub const WRK: Program = Program { name: "wrk", package: "wrk" };
+/// Decodes QR codes.
+pub const ZBARIMG: Program = Program { name: "zbarimg", package: "zbar-tools" };
 /// Pins a process to a core. Always installed on Debian; pinning is skipped without it.
 const TASKSET: Program = Program { name: "taskset", package: "util-linux" };
 

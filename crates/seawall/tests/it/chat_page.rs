@@ -1,8 +1,9 @@
 //! Tests the chat web page in a real browser.
 
+use seawall_testkit::webdriver::{Driver, ENTER, Window};
+
 use crate::chat_server::{ChatServer, string};
 use crate::harness::{eventually, request};
-use crate::webdriver::{Driver, ENTER, Window};
 
 /// Selects the text of the channel's messages, oldest first.
 const MESSAGES: &str = "#timeline .message .content";

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use seawall_testkit::http::Response;
+use seawall_testkit::webdriver::{Driver, ENTER, Window};
 use serde_json::json;
 
 use crate::feed::FeedFixture;
 use crate::harness::{Site, eventually, request};
-use crate::webdriver::{Driver, ENTER, Window};
 
 /// Selects the text of a page's posts, in order.
 const POSTS: &str = ".post .text";

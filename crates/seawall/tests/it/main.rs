@@ -68,4 +68,3 @@ mod standbys;
 mod store_move;
 mod tokens;
 mod upgrade;
-mod webdriver;

@@ -1,19 +1,24 @@
-//! A minimal WebDriver client for testing the web pages in headless Chrome.
+//! A minimal WebDriver client for testing the web pages in headless Chrome. Every failure is a panic.
 
 use std::net::SocketAddr;
 use std::path::Path;
 
-use seawall_drill::fault::process::{Process, Spec, free_ports};
-use seawall_testkit::http::blocking::Connection;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use seawall_drill::fault::process::{Process, Spec, free_port};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{HANG, eventually};
+use crate::http::blocking::Connection;
+use crate::wait::{HANG, eventually_blocking as eventually};
 
 /// WebDriver's code for the Enter key.
-pub(crate) const ENTER: &str = "\u{E007}";
+pub const ENTER: &str = "\u{E007}";
 /// The JSON key of an element id in responses (WebDriver, section 12).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+
+/// Names under `.example` stand for other sites, which a test serves on loopback. No other site can be reached.
+const RESOLVER_RULES: &str =
+    "MAP *.example 127.0.0.1, MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.*";
 
 /// Notes in the page that it is about to be replaced. A form's navigation starts only after the `submit` event.
 const WATCH_NAVIGATION: &str = "window.isLeaving = false;
@@ -21,14 +26,14 @@ const WATCH_NAVIGATION: &str = "window.isLeaving = false;
     window.onsubmit = event => { window.isLeaving ||= !event.defaultPrevented && event.target.method !== 'dialog' }";
 
 /// A running chromedriver. Its windows must be closed before it is.
-pub(crate) struct Driver {
+pub struct Driver {
     _process: Process,
     addr: SocketAddr,
 }
 
 impl Driver {
-    pub(crate) fn start(dir: &Path) -> Driver {
-        let port = free_ports(1).unwrap()[0];
+    pub fn start(dir: &Path) -> Driver {
+        let port = free_port().expect("a free port");
         let spec = Spec {
             name: "chromedriver".into(),
             binary: "chromedriver".into(),
@@ -36,24 +41,28 @@ impl Driver {
             env: Vec::new(),
             dir: dir.to_owned(),
         };
-        let process = Process::start(&spec).unwrap();
+        let process = Process::start(&spec).expect("chromedriver starts");
         let driver = Driver { _process: process, addr: ([127, 0, 0, 1], port).into() };
         eventually("chromedriver is ready", || driver.call("GET", "/status", &Value::Null)["ready"] == true);
         driver
     }
 
     /// Opens a headless window of this size with its own profile.
-    pub(crate) fn open(&self, width: u32, height: u32) -> Window<'_> {
-        let profile = tempfile::tempdir().unwrap();
+    pub fn open(&self, width: u32, height: u32) -> Window<'_> {
+        let profile = tempfile::tempdir().expect("a directory for the profile");
         let args = [
             "--headless=new".to_owned(),
             "--no-sandbox".to_owned(),
             // Containers often have a /dev/shm too small for a browser.
             "--disable-dev-shm-usage".to_owned(),
+            "--no-proxy-server".to_owned(),
+            format!("--host-resolver-rules={RESOLVER_RULES}"),
             format!("--window-size={width},{height}"),
             format!("--user-data-dir={}", profile.path().display()),
         ];
-        let capabilities = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": args}}}});
+        let wanted =
+            json!({"goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "WARNING"}});
+        let capabilities = json!({"capabilities": {"alwaysMatch": wanted}});
         let session = self.call("POST", "/session", &capabilities);
         let id = session["sessionId"].as_str().unwrap_or_else(|| panic!("no browser: {session}")).to_owned();
         Window { driver: self, id, _profile: profile }
@@ -73,27 +82,40 @@ impl Driver {
 }
 
 /// A browser window, closed normally on drop.
-pub(crate) struct Window<'a> {
+pub struct Window<'a> {
     driver: &'a Driver,
     id: String,
     _profile: TempDir,
 }
 
 impl Window<'_> {
-    pub(crate) fn navigate(&self, url: &str) {
+    pub fn navigate(&self, url: &str) {
         self.call("POST", "/url", &json!({ "url": url }));
     }
 
-    pub(crate) fn reload(&self) {
+    pub fn reload(&self) {
         self.call("POST", "/refresh", &json!({}));
     }
 
     /// Types into the element that matches `selector`.
-    pub(crate) fn type_text(&self, selector: &str, text: &str) {
+    pub fn type_text(&self, selector: &str, text: &str) {
         self.act(selector, "value", &json!({ "text": text }));
     }
 
-    pub(crate) fn click(&self, selector: &str) {
+    /// Replaces a field's value. Keystrokes would depend on the locale in a date field.
+    pub fn set_value(&self, selector: &str, value: &str) {
+        self.find(selector);
+        self.script(&format!("document.querySelector({}).value = {}", json!(selector), json!(value)));
+    }
+
+    /// The current value of a field.
+    pub fn value(&self, selector: &str) -> String {
+        let value =
+            self.call("GET", &format!("/element/{}/property/value", self.find(selector)), &Value::Null);
+        value.as_str().unwrap_or_default().to_owned()
+    }
+
+    pub fn click(&self, selector: &str) {
         self.act(selector, "click", &json!({}));
     }
 
@@ -112,12 +134,12 @@ impl Window<'_> {
     }
 
     /// Runs a JavaScript function body and returns its result.
-    pub(crate) fn script(&self, script: &str) -> Value {
+    pub fn script(&self, script: &str) -> Value {
         self.call("POST", "/execute/sync", &json!({"script": script, "args": []}))
     }
 
     /// The texts of all matching elements, including hidden ones.
-    pub(crate) fn texts(&self, selector: &str) -> Vec<String> {
+    pub fn texts(&self, selector: &str) -> Vec<String> {
         let selector = json!(selector);
         let found = self
             .script(&format!("return [...document.querySelectorAll({selector})].map(e => e.textContent)"));
@@ -125,10 +147,47 @@ impl Window<'_> {
     }
 
     /// Waits until a matching element's text contains `expected`.
-    pub(crate) fn wait_for_text(&self, selector: &str, expected: &str) {
+    pub fn wait_for_text(&self, selector: &str, expected: &str) {
         eventually(&format!("{selector} shows {expected:?}"), || {
             self.texts(selector).iter().any(|text| text.contains(expected))
         });
+    }
+
+    /// Sends a command of the Chrome DevTools Protocol.
+    pub fn devtools(&self, command: &str, parameters: &Value) -> Value {
+        self.call("POST", "/goog/cdp/execute", &json!({"cmd": command, "params": parameters}))
+    }
+
+    /// Sets the viewport, which can be narrower than a window.
+    pub fn set_viewport(&self, width: u32, height: u32) {
+        let metrics = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
+        self.devtools("Emulation.setDeviceMetricsOverride", &metrics);
+    }
+
+    /// `scheme` is `light` or `dark`.
+    pub fn set_color_scheme(&self, scheme: &str) {
+        let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
+        self.devtools("Emulation.setEmulatedMedia", &features);
+    }
+
+    /// A PNG image of the whole page.
+    pub fn screenshot(&self) -> Vec<u8> {
+        let size = &self.devtools("Page.getLayoutMetrics", &json!({}))["cssContentSize"];
+        let clip = json!({"x": 0, "y": 0, "width": size["width"], "height": size["height"], "scale": 1});
+        let image =
+            self.devtools("Page.captureScreenshot", &json!({"captureBeyondViewport": true, "clip": clip}));
+        BASE64_STANDARD.decode(image["data"].as_str().unwrap_or_default()).expect("a screenshot in Base64")
+    }
+
+    /// The console's warnings and errors since the last call, which include violations of the content security policy.
+    pub fn take_console_errors(&self) -> Vec<String> {
+        let entries = self.call("POST", "/se/log", &json!({"type": "browser"}));
+        entries
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|e| Some(e["message"].as_str()?.to_owned()))
+            .collect()
     }
 
     fn find(&self, selector: &str) -> String {
@@ -139,7 +198,7 @@ impl Window<'_> {
             id = found[ELEMENT].as_str().map(str::to_owned);
             id.is_some()
         });
-        id.unwrap()
+        id.unwrap_or_default()
     }
 
     fn call(&self, method: &str, path: &str, body: &Value) -> Value {
