@@ -12,7 +12,7 @@ use http::Method;
 use seawall_balancer::api::Routes;
 
 use super::http::{ApiClient, ServerArgs, block_on, decode};
-use super::terminal::escape;
+use super::terminal::table;
 use crate::cli::ConfigSource;
 use crate::exit::Failure;
 
@@ -90,17 +90,4 @@ async fn is_another_server(admin: &ApiClient) -> bool {
         200..300 => decode::<Routes>(&response).is_err(),
         status => matches!(status, 300..400 | 404 | 502),
     }
-}
-
-/// Aligns the columns, and escapes the cells.
-fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows = rows.into_iter().map(|row| row.map(|cell| escape(&cell)));
-    let rows: Vec<[String; N]> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; N] = std::array::from_fn(width);
-    let line = |row: &[String; N]| {
-        let pad = |(cell, width): (&String, usize)| cell.clone() + &" ".repeat(width - cell.chars().count());
-        row.iter().zip(widths).map(pad).collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
