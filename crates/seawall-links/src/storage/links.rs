@@ -16,17 +16,21 @@ use crate::link::{LinkId, StoredLink};
 use crate::name::Name;
 
 macro_rules! insert {
-    () => {
-        "INSERT INTO links (hk, code, url, created_at, deleted_at, title, tags, owner, settings, review, review_reason,
-                            updated_at, version, follow_up_at, follow_up)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)"
+    ($visits:literal) => {
+        concat!(
+            "INSERT INTO links (hk, code, url, created_at, deleted_at, title, tags, owner, settings, review, review_reason,
+                                updated_at, version, follow_up_at, follow_up, visits)
+             VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, ",
+            $visits,
+            ")"
+        )
     };
 }
 
-const INSERT: Sql = Sql { name: "insert a link", text: concat!(insert!(), " RETURNING ", columns!()) };
+const INSERT: Sql = Sql { name: "insert a link", text: concat!(insert!("0"), " RETURNING ", columns!()) };
 const INSERT_IF_ABSENT: Sql = Sql {
     name: "insert a link unless its code is taken",
-    text: concat!(insert!(), " ON CONFLICT (hk, code) DO NOTHING RETURNING code"),
+    text: concat!(insert!("$16"), " ON CONFLICT (hk, code) DO NOTHING RETURNING code"),
 };
 /// Visits go on meanwhile, so their count is kept unless `$16` says that the link has no limit.
 const UPDATE: Sql = Sql {
@@ -158,7 +162,9 @@ impl Storage {
         let mut all = batch(shard.hk_min(), Vec::new());
         for link in links {
             let hk = self.hk(&link.id.code);
-            all.ops.push(Op { sql: &INSERT_IF_ABSENT, args: row::values(hk, link), expect: Expect::Any });
+            let mut args = row::values(hk, link);
+            args.push(i64::from(link.visits).into());
+            all.ops.push(Op { sql: &INSERT_IF_ABSENT, args, expect: Expect::Any });
             all.ops.push(Op {
                 sql: &FIND,
                 args: vec![hk.into(), link.id.to_string().into()],
