@@ -1,30 +1,38 @@
-//! Imports a batch of links, keeping their original codes and creation times.
+//! Imports a batch of links, keeping their original codes and creation times. [`LinkFile`] reads them from a
+//! file, for the command line and the import page alike.
 //!
 //! An import needs no idempotency key. A link with a code is identified by it. A link without one gets a code
 //! derived from a keyed hash of its URL, so importing the URL again finds the same row, however much later.
 
+mod changes;
 mod columns;
 mod duplicates;
 mod file;
 mod list;
+mod properties;
+mod spreadsheet;
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join_all;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use siphasher::sip::SipHasher24;
 
+use crate::abuse::REASON_LEN_MAX;
 use crate::api::import::{ImportLink, ImportStatus};
 use crate::caller::Caller;
 use crate::codes::{self, Codes};
-use crate::link::{LinkId, StoredLink};
+use crate::edit::{invalid, text};
+use crate::link::{LinkId, LinkState, Review, StoredLink, Verdict};
 use crate::metrics::CreateOutcome;
 use crate::name::Name;
 use crate::service::{LinkError, Service, ShortenRequest};
 use crate::storage::StorageError;
 
 pub use columns::ColumnChoice;
-pub use file::{Entries, Entry, LinkFile, ReadOptions};
+pub use file::{Entries, Entry, LinkFile, ReadOptions, Survey, split_short_link};
+pub use spreadsheet::{CSV_HEADER, csv_row};
 
 /// Derived codes tried for one URL. With a billion links stored, one in 3,500 is taken.
 const PROBES_MAX: u8 = 8;
@@ -50,8 +58,10 @@ pub(crate) async fn import(
 ) -> Result<Vec<ImportOutcome>, StorageError> {
     let mut results = BTreeMap::new();
     let mut pending = Vec::new();
-    for (index, link) in links.iter().enumerate() {
-        match validate(service, index, link, caller).await {
+    // Concurrently, because the check for abuse may call another service.
+    let validating = links.iter().enumerate().map(|(index, link)| validate(service, index, link, caller));
+    for (index, validated) in join_all(validating).await.into_iter().enumerate() {
+        match validated {
             Ok(valid) => pending.push(valid),
             Err(LinkError::Store(error)) => return Err(error),
             Err(error) => drop(results.insert(index, Err(error))),
@@ -118,11 +128,23 @@ async fn validate(
         alias: Some(code.as_str()),
         domain: given.domain.as_deref(),
         key: None,
-        properties: given.properties.clone().unwrap_or_default(),
+        properties: given.properties.as_deref().cloned().unwrap_or_default(),
         caller: caller.clone(),
     };
     let mut link = service.new_link(code.clone(), &request).await?;
     link.created_at = given.created_at_ms.map_or(link.created_at, Wall);
+    link.visits = match (given.visits, link.settings.max_visits) {
+        (Some(_), None) => return Err(invalid("visits", "only a link with max_visits counts them")),
+        (visits, max) => visits.min(max).unwrap_or(0),
+    };
+    if let Some(Review { verdict, reason }) = &given.review {
+        let reason = text("review", reason, REASON_LEN_MAX)?.to_owned();
+        match verdict {
+            Verdict::Approved => return Err(invalid("review", "only held and blocked can be imported")),
+            _ if link.stored_state() == LinkState::Blocked => {}
+            _ => link.review = Some(Review { verdict: *verdict, reason }),
+        }
+    }
     Ok(Pending { index, link, probe })
 }
 

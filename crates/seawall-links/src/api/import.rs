@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use super::{Api, ItemError, problem, problems};
 use crate::caller::Caller;
 use crate::edit::{LinkUpdate, TIMES_MS};
+use crate::link::Review;
 
 /// Maximum links per request. Even with maximum-length URLs they fit in one store transaction.
 pub const LINKS_MAX: usize = 100;
@@ -45,7 +46,13 @@ pub struct ImportLink {
     pub domain: Option<String>,
     /// Its title, tags and settings. They are not applied to a link that exists.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub properties: Option<LinkUpdate>,
+    pub properties: Option<Box<LinkUpdate>>,
+    /// How many of `max_visits` are used up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub visits: Option<u32>,
+    /// Keeps a held or blocked link closed. An approval cannot be imported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub review: Option<Review>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

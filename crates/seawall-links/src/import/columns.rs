@@ -2,6 +2,8 @@
 
 use seawall_input::{Error, Header, normalize, quote};
 
+use super::properties::Property;
+
 const URL: &[&str] = &[
     "url",
     "uri",
@@ -44,6 +46,7 @@ const CODE_PAIRED_WITH_URL: [(&str, &str); 4] =
 const SHORT_LINK: &[&str] = &["shorturl", "shortlink", "short", "shortenedurl", "bitlink", "tinyurl"];
 /// Further short links to the same destination.
 const CUSTOM_LINKS: &[&str] = &["customlink", "customlinks", "custombitlink", "custombitlinks", "customurl"];
+const DOMAIN: &[&str] = &["domain", "shortdomain", "customdomain"];
 const CREATED: &[&str] = &[
     "createdat",
     "created",
@@ -93,7 +96,8 @@ pub(super) struct Columns {
     pub(super) code: [Option<usize>; 2],
     pub(super) custom_links: Vec<usize>,
     pub(super) date: Option<usize>,
-    pub(super) restrictions: Vec<(usize, Restriction)>,
+    pub(super) domain: Option<usize>,
+    pub(super) properties: Vec<(usize, Property)>,
 }
 
 impl Columns {
@@ -112,16 +116,42 @@ impl Columns {
             Some(name) => find_named(header, name)?,
             None => date(CREATED)?.map_or_else(|| date(DATE), |created| Ok(Some(created)))?,
         };
-        let restrictions = header.keys.iter().enumerate();
-        let restrictions =
-            restrictions.filter_map(|(index, key)| Some((index, Restriction::from_column_name(key)?)));
-        Ok(Columns { url, code, custom_links, date, restrictions: restrictions.collect() })
+        let domain = header.find_all(DOMAIN).first().copied();
+        let mut columns = Columns { url, code, custom_links, date, domain, properties: Vec::new() };
+        let others = header.keys.iter().enumerate().filter(|(column, _)| !columns.identifies(*column));
+        let mut properties: Vec<_> =
+            others.filter_map(|(column, key)| Some((column, Property::of_column(key)?))).collect();
+        if properties.iter().any(|(_, property)| *property == Property::Title) {
+            properties.retain(|(_, property)| *property != Property::Description);
+        }
+        columns.properties = properties;
+        Ok(columns)
     }
 
-    /// Whether a column's values are stored.
-    pub(super) fn imports(&self, column: usize) -> bool {
+    /// Whether a column holds the URL, a code or the creation date.
+    pub(super) fn identifies(&self, column: usize) -> bool {
         [self.url, self.code[0], self.code[1], self.date].contains(&Some(column))
             || self.custom_links.contains(&column)
+    }
+
+    /// What a column is imported as, if anything.
+    pub(super) fn meaning(&self, column: usize) -> Option<&'static str> {
+        let single = [
+            (self.url, "destination"),
+            (self.code[0], "code"),
+            (self.code[1], "short link"),
+            (self.date, "creation date"),
+            (self.domain, "domain"),
+        ];
+        let single = single.into_iter().find(|(found, _)| *found == Some(column)).map(|(_, meaning)| meaning);
+        let property = || self.properties.iter().find(|(found, _)| *found == column)?.1.meaning();
+        single.or(self.custom_links.contains(&column).then_some("further short links")).or_else(property)
+    }
+
+    /// The columns that hold dates or numbers.
+    pub(super) fn typed(&self) -> Vec<usize> {
+        let typed = self.properties.iter().filter(|(_, property)| property.is_typed());
+        self.date.into_iter().chain(typed.map(|(column, _)| *column)).collect()
     }
 }
 
@@ -160,103 +190,4 @@ fn find_named(header: &Header, name: &str) -> Result<Option<usize>, Error> {
     let missing =
         || format!("no column is named {}; the names are {}", quote(name), quote(&header.names.join(", ")));
     found.map(Some).ok_or_else(|| Error::fatal(header.line, missing()))
-}
-
-/// A column that can restrict access to a link, which Seawall cannot reproduce.
-#[derive(Clone, Copy)]
-pub(super) enum Restriction {
-    Password,
-    Expiry,
-    Visits,
-    Disabled,
-    Enabled,
-    Status,
-    /// A JSON object with such fields, as Shlink's `meta`.
-    Nested,
-}
-
-impl Restriction {
-    /// Matches substrings, because every shortener uses different names and a miss would make a link public.
-    fn from_column_name(key: &str) -> Option<Restriction> {
-        let has = |parts: &[&str]| parts.iter().any(|part| key.contains(part));
-        Some(match key {
-            "meta" => Restriction::Nested,
-            "active" | "isactive" | "enabled" | "isenabled" => Restriction::Enabled,
-            "status" | "state" => Restriction::Status,
-            // The destination of an expired link, not an expiry date.
-            _ if has(&["url", "redirect"]) => return None,
-            _ if has(&["password"]) => Restriction::Password,
-            _ if key == "ttl" || has(&["expir", "validuntil", "validsince", "validfrom"]) => {
-                Restriction::Expiry
-            }
-            _ if has(&["maxvisits", "maxclicks", "clickslimit", "clicklimit", "visitlimit"]) => {
-                Restriction::Visits
-            }
-            _ if has(&["banned", "disabled", "deleted", "paused"]) => Restriction::Disabled,
-            _ => return None,
-        })
-    }
-
-    /// Describes the restriction that a non-empty cell imposes, if any.
-    pub(super) fn describe(self, cell: &str) -> Option<&'static str> {
-        let is_any = |words: &[&str]| words.iter().any(|word| cell.eq_ignore_ascii_case(word));
-        // Spreadsheets translate their booleans.
-        let is_false = is_any(&[
-            "false", "no", "0", "f", "n", "off", "never", "none", "falsch", "faux", "falso", "onwaar",
-            "nein", "non",
-        ]);
-        let stopped = [
-            "deleted",
-            "disabled",
-            "inactive",
-            "blocked",
-            "banned",
-            "expired",
-            "paused",
-            "suspended",
-            "draft",
-        ];
-        match self {
-            Restriction::Password if !is_false => Some("has a password"),
-            Restriction::Expiry if !is_false => Some("has a start or expiry date"),
-            Restriction::Visits if !is_false => Some("has a limit on visits"),
-            Restriction::Disabled if !is_false => Some("is disabled"),
-            Restriction::Enabled if is_false => Some("is disabled"),
-            Restriction::Status if is_any(&stopped) => Some("is disabled"),
-            Restriction::Nested => {
-                let object: serde_json::Value = serde_json::from_str(cell).ok()?;
-                let mut filled =
-                    object.as_object()?.iter().filter(|(_, value)| !value.is_null() && *value != "");
-                filled.find_map(|(key, value)| {
-                    Restriction::from_column_name(&normalize(key))?
-                        .describe(value.to_string().trim_matches('"'))
-                })
-            }
-            _ => None,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn restriction_columns_of_each_shortener_are_recognised() {
-        let is_restricted = |name: &str, cell| {
-            Restriction::from_column_name(&normalize(name)).and_then(|kind| kind.describe(cell)).is_some()
-        };
-        for (name, restricted, public) in [
-            ("meta", r#"{"validUntil":"2023-01-01T00:00:00Z"}"#, r#"{"validUntil":null,"maxVisits":null}"#),
-            ("meta", r#"{"maxVisits":1}"#, "text"),
-            ("disabledAt", "2024-01-01", "false"),
-            ("Expires On", "2020-01-01", "Never"),
-            ("clicksLimit", "5", "0"),
-            ("Status", "Paused", "Active"),
-            ("Active", "FALSCH", "WAHR"),
-        ] {
-            assert!(is_restricted(name, restricted) && !is_restricted(name, public), "{name}");
-        }
-        assert!(!is_restricted("expiredUrl", "https://example.org/"));
-    }
 }

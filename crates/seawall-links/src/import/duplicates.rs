@@ -1,21 +1,44 @@
 //! Detects a code that maps to two different URLs in one file, using nearly constant memory.
 //!
-//! Hashes are partitioned by code and spilled to disk. Each partition is then sorted separately.
+//! Hashes are partitioned by link and spilled to disk. Each partition is then sorted separately.
 //! `hk` is the shard-key hash.
 
+use std::collections::HashSet;
 use std::io::{self, BufWriter, Read, Seek, Write};
 
 use seawall_policy::placement::hash::hk;
 use tempfile::SpooledTempFile;
 
+use crate::api::import::ImportLink;
+
 /// Few enough for any limit on open files.
 const PARTITIONS: u64 = 256;
-/// Bytes of a partition that stay in memory: up to about 170,000 links need no temporary file.
+/// Bytes of a partition that stay in memory: up to about 130,000 links need no temporary file.
 const PARTITION_MEMORY_MAX: usize = 16 * 1024;
 
+/// The hashes of a link's id and of its unavailable domain (or 0), its line, and the hash of its URL. They are
+/// big-endian, so that they sort as bytes.
+type Occurrence = [[u8; 8]; 4];
+
 pub(super) struct Duplicates {
-    /// Triples of the code's hash, the line and the URL's hash, big-endian so that they sort as bytes.
     partitions: Vec<BufWriter<SpooledTempFile>>,
+}
+
+#[derive(Default)]
+pub(super) struct Conflicts {
+    /// Two lines that give one code on one domain different URLs: of such pairs, the one that ends first.
+    pub(super) first: Option<(u64, u64)>,
+    /// The lines and [ids](id) of links whose domain is not available, and whose code another link takes on the default one.
+    pub(super) displaced: HashSet<(u64, u64)>,
+}
+
+/// The hash of a link's code and domain.
+pub(super) fn id(link: &ImportLink) -> u64 {
+    hash(link.code.as_deref()) ^ hash(link.domain.as_deref()).rotate_left(1)
+}
+
+fn hash(text: Option<&str>) -> u64 {
+    text.map_or(0, |text| hk(text.as_bytes()) as u64)
 }
 
 impl Duplicates {
@@ -24,31 +47,52 @@ impl Duplicates {
         Duplicates { partitions: (0..PARTITIONS).map(partition).collect() }
     }
 
-    pub(super) fn add(&mut self, code: &str, url: &str, line: u64) -> io::Result<()> {
-        let code = hk(code.as_bytes()) as u64;
-        let triple = [code, line, hk(url.as_bytes()) as u64].map(u64::to_be_bytes);
-        self.partitions[(code % PARTITIONS) as usize]
-            .write_all(triple.as_flattened())
+    pub(super) fn add(
+        &mut self,
+        link: &ImportLink,
+        unavailable_domain: Option<&str>,
+        line: u64,
+    ) -> io::Result<()> {
+        let id = id(link);
+        let occurrence: Occurrence =
+            [id, hash(unavailable_domain), line, hash(Some(&link.url))].map(u64::to_be_bytes);
+        self.partitions[(id % PARTITIONS) as usize]
+            .write_all(occurrence.as_flattened())
             .map_err(with_tmpdir_hint)
     }
 
-    /// Returns the two line numbers of the conflict whose second line comes first.
-    pub(super) fn first_conflict(self) -> io::Result<Option<(u64, u64)>> {
-        let mut conflicts = Vec::new();
+    pub(super) fn conflicts(self) -> io::Result<Conflicts> {
+        let mut conflicts = Conflicts::default();
         for partition in self.partitions {
             let mut bytes = Vec::new();
             let mut file = partition.into_inner().map_err(|e| with_tmpdir_hint(e.into_error()))?;
             file.rewind().and_then(|()| file.read_to_end(&mut bytes)).map_err(with_tmpdir_hint)?;
-            let triples = bytes.as_chunks_mut::<8>().0.as_chunks_mut::<3>().0;
-            triples.sort_unstable();
-            let conflict = |pair: &[[[u8; 8]; 3]]| {
-                let ([code, first, url], [next_code, second, next_url]) = (pair[0], pair[1]);
-                (code == next_code && url != next_url)
-                    .then(|| (u64::from_be_bytes(first), u64::from_be_bytes(second)))
-            };
-            conflicts.extend(triples.windows(2).filter_map(conflict).min_by_key(|(_, second)| *second));
+            let occurrences: &mut [Occurrence] = bytes.as_chunks_mut().0.as_chunks_mut().0;
+            occurrences.sort_unstable();
+            for same_id in occurrences.chunk_by(|a, b| a[0] == b[0]).filter(|same_id| same_id.len() > 1) {
+                conflicts.add(&same_id.iter().map(|bytes| bytes.map(u64::from_be_bytes)).collect::<Vec<_>>());
+            }
         }
-        Ok(conflicts.into_iter().min_by_key(|(_, second)| *second))
+        Ok(conflicts)
+    }
+}
+
+impl Conflicts {
+    /// Takes the occurrences of one id, in order.
+    fn add(&mut self, same_id: &[[u64; 4]]) {
+        for pair in same_id.windows(2) {
+            let ([_, domain, first, url], [_, next_domain, second, next_url]) = (pair[0], pair[1]);
+            if domain == next_domain && url != next_url && self.first.is_none_or(|(_, known)| second < known)
+            {
+                self.first = Some((first, second));
+            }
+        }
+        // A link that belongs on the default domain keeps its code there. Otherwise the first one gets it.
+        let Some([.., kept]) = same_id.iter().min_by_key(|[_, domain, line, _]| (*domain != 0, *line)) else {
+            return;
+        };
+        let others = same_id.iter().filter(|[.., url]| url != kept);
+        self.displaced.extend(others.map(|[id, _, line, _]| (*line, *id)));
     }
 }
 

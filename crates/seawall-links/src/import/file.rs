@@ -1,27 +1,32 @@
 //! Reads and validates the links in an import file.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
 use seawall_input::layout::{Layout, Records, Schema, TableLayout};
 use seawall_input::values::{Conventions, Values};
 use seawall_input::{Error, Header, PerHeader, Record, Source, quote};
 
+use super::changes::{Change, Changes};
 use super::columns::{ColumnChoice, Columns};
-use super::duplicates::Duplicates;
+use super::duplicates::{self, Duplicates};
 use super::list;
+use super::properties::Properties;
+use super::spreadsheet::cell_value;
 use crate::api::import::{CREATED_AT_MS, ImportLink};
+use crate::safety;
 
-/// Maximum links per file. At this size the duplicate check needs 10 MB of memory and 2.4 GB of disk.
+/// Maximum links per file. At this size the duplicate check needs 13 MB of memory and 3.2 GB of disk.
 const LINKS_MAX: u64 = 100_000_000;
-/// Values that database dumps and spreadsheets write for an empty cell.
-const PLACEHOLDERS: [&str; 5] = ["NULL", "\\N", "N/A", "-", "0000-00-00 00:00:00"];
 
 /// How to read a file.
 #[derive(Debug, Clone, Default)]
 pub struct ReadOptions {
     pub columns: ColumnChoice,
     pub conventions: Conventions,
+    /// Leaves out dates of validity, visit limits and disabled flags.
     pub ignore_restrictions: bool,
+    /// The domains that the caller can use, the default one first.
+    pub domains: Vec<String>,
 }
 
 /// One link of the file.
@@ -30,6 +35,18 @@ pub struct Entry {
     pub link: ImportLink,
     /// The reason why the link is not sent to the server, if any.
     pub rejection: Option<String>,
+    /// The link's domain in the file, if it has to do without it.
+    unavailable_domain: Option<String>,
+    changes: Vec<Change>,
+}
+
+/// What a first pass has learnt about a file.
+pub struct Survey {
+    pub links: u64,
+    /// The first record's columns, each with what it is imported as.
+    pub columns: Vec<(String, Option<&'static str>)>,
+    /// The ways in which links will differ from the file, each with a count.
+    pub changes: Vec<String>,
 }
 
 /// A file whose layout and conventions are known.
@@ -39,6 +56,8 @@ pub struct LinkFile<'a> {
     is_column: Box<dyn Fn(&str) -> bool + 'a>,
     layout: Layout,
     values: Values,
+    /// See [`duplicates::Conflicts`].
+    displaced: HashSet<(u64, u64)>,
 }
 
 impl<'a> LinkFile<'a> {
@@ -66,36 +85,59 @@ impl<'a> LinkFile<'a> {
                 return Err(Error::fatal(table.header.line, message));
             }
             // A title may begin with `#`. A URL, code or date cannot.
-            table.keeps_hash_rows = !columns.imports(0);
+            table.keeps_hash_rows = !columns.identifies(0);
         }
-        let dates = |header: &Header| Ok(Columns::find(header, &options.columns)?.date.into_iter().collect());
+        let typed = |header: &Header| Ok(Columns::find(header, &options.columns)?.typed());
         let values =
-            Values::infer(source, &layout, layout.records(source, &schema)?, &options.conventions, &dates)?;
-        Ok(LinkFile { source, options, is_column, layout, values })
+            Values::infer(source, &layout, layout.records(source, &schema)?, &options.conventions, &typed)?;
+        Ok(LinkFile { source, options, is_column, layout, values, displaced: HashSet::new() })
     }
 
-    /// Reads the whole file without sending anything. Returns the number of links.
-    pub fn check(&self) -> Result<u64, Error> {
-        let (mut entries, mut duplicates) = (self.entries()?, Duplicates::new());
+    /// Reads the whole file without sending anything, and leaves notes on the source. Call it before [`Self::entries`].
+    pub fn check(&mut self) -> Result<Survey, Error> {
+        let (mut entries, mut duplicates, mut changes) =
+            (self.entries()?, Duplicates::new(), Changes::default());
         let (mut count, mut has_url, mut first_line) = (0, false, None);
-        while let Some(Entry { line, link, rejection }) = entries.next()? {
+        while let Some(entry) = entries.next_entry()? {
             count += 1;
             if count > LINKS_MAX {
-                return Err(Error::fatal(line, format!("more than {LINKS_MAX} links; split the file")));
+                return Err(Error::fatal(entry.line, format!("more than {LINKS_MAX} links; split the file")));
             }
-            has_url |= !link.url.is_empty();
-            first_line.get_or_insert(line);
-            if let Some(code) = link.code.filter(|_| rejection.is_none()) {
-                duplicates.add(&code, &link.url, line)?;
+            has_url |= !entry.link.url.is_empty();
+            first_line.get_or_insert(entry.line);
+            if entry.rejection.is_none() {
+                if entry.link.code.is_some() {
+                    duplicates.add(&entry.link, entry.unavailable_domain.as_deref(), entry.line)?;
+                }
+                changes.add(entry.line, entry.changes);
             }
         }
+        drop(entries);
         if let Some(line) = first_line.filter(|_| !has_url) {
             let message = "no record has a URL; name its column or key with --url-column NAME";
             return Err(Error::fatal(line, message));
         }
-        let Some((first, second)) = duplicates.first_conflict()? else { return Ok(count) };
-        let fix = "remove one, or pass --code-column - for new codes";
-        Err(Error::fatal(second, format!("the same code leads to another URL on line {first}; {fix}")))
+        let conflicts = duplicates.conflicts()?;
+        if let Some((first, second)) = conflicts.first {
+            let fix = "remove one, or pass --code-column - for new codes";
+            return Err(Error::fatal(
+                second,
+                format!("the same code leads to another URL on line {first}; {fix}"),
+            ));
+        }
+        self.displaced = conflicts.displaced;
+        Ok(Survey { links: count, columns: self.first_columns()?, changes: changes.describe() })
+    }
+
+    fn first_columns(&self) -> Result<Vec<(String, Option<&'static str>)>, Error> {
+        let Some(Record { header, .. }) =
+            self.layout.records(self.source, &schema(&self.is_column))?.next()?
+        else {
+            return Ok(Vec::new());
+        };
+        let columns = Columns::find(&header, &self.options.columns)?;
+        let named = header.names.iter().enumerate().filter(|(_, name)| !name.is_empty());
+        Ok(named.map(|(column, name)| (name.clone(), columns.meaning(column))).collect())
     }
 
     /// Starts a pass over the links.
@@ -106,7 +148,7 @@ impl<'a> LinkFile<'a> {
 
     fn columns(&self, header: &Header) -> Result<Columns, Error> {
         let columns = Columns::find(header, &self.options.columns)?;
-        let unused = (0..header.names.len()).filter(|column| !columns.imports(*column));
+        let unused = (0..header.names.len()).filter(|column| columns.meaning(*column).is_none());
         let unused: Vec<_> =
             unused.map(|column| &header.names[column]).filter(|name| !name.is_empty()).collect();
         if !unused.is_empty() {
@@ -120,49 +162,82 @@ impl<'a> LinkFile<'a> {
     fn read(&self, record: &Record, columns: &Columns) -> Result<Vec<Entry>, Error> {
         // In JSON, "NULL" and "-" are codes like any other.
         let is_json = matches!(self.layout, Layout::Json(_));
-        let cell = |column| record.get(column).filter(|cell| is_json || !PLACEHOLDERS.contains(cell));
+        let cell =
+            |column| record.get(column).and_then(|cell| if is_json { Some(cell) } else { cell_value(cell) });
         let (line, url) = (record.line, record.get(columns.url).unwrap_or_default());
         let created_at_ms = cell(columns.date).map(|date| self.created_at_ms(line, date)).transpose()?;
+        let mut link = ImportLink { url: url.to_owned(), created_at_ms, ..ImportLink::default() };
 
+        let mut properties = Properties::new(&self.values, line, self.options.ignore_restrictions);
+        let mut filled = columns
+            .properties
+            .iter()
+            .filter_map(|(column, property)| Some((*property, cell(Some(*column))?)));
+        let read = filled.try_for_each(|(property, cell)| properties.add(property, cell));
+        let (changes, rejection) = match read.and_then(|()| properties.apply(&mut link)) {
+            _ if url.is_empty() => (Vec::new(), Some("the URL is missing".to_owned())),
+            // URL parsers drop these silently, which would join two values.
+            _ if url.contains(['\t', '\n', '\r']) => {
+                (Vec::new(), Some("the URL contains a tab or a line break".to_owned()))
+            }
+            Ok(changes) => (changes, None),
+            Err(reason) => (Vec::new(), Some(reason)),
+        };
+
+        let own = columns.code.map(|column| cell(column).map(split_short_link));
+        // An empty cell in a column of domains means the default one, whatever the short link says.
+        let host = match columns.domain {
+            Some(_) => {
+                cell(columns.domain).filter(|domain| !domain.eq_ignore_ascii_case("default")).map(host_of)
+            }
+            None => own.iter().flatten().find_map(|(host, _)| *host),
+        };
+        let own = own.into_iter().flatten().next().map(|(_, code)| (host, Some(code)));
         let custom = columns.custom_links.iter().filter_map(|column| cell(Some(*column)));
         // Multiple links are a JSON array, or joined by one of these separators.
         let custom = custom.flat_map(|links| links.split([' ', ',', ';', '|', '[', ']', '"', '\n']));
-        let mut codes: Vec<Option<&str>> = Vec::new();
-        for link in
-            columns.code.into_iter().find_map(cell).into_iter().chain(custom).filter(|link| !link.is_empty())
-        {
-            if !codes.contains(&Some(code_of(link))) {
-                codes.push(Some(code_of(link)));
+        let custom = custom.filter(|link| !link.is_empty()).map(split_short_link);
+        let mut names: Vec<_> =
+            own.into_iter().chain(custom.map(|(own_host, code)| (own_host.or(host), Some(code)))).collect();
+        if names.is_empty() {
+            names.push((host, None));
+        }
+        let mut entries: Vec<Entry> = Vec::new();
+        for (host, code) in names {
+            let (domain, unavailable_domain) = self.place(host);
+            let link = ImportLink { code: code.map(str::to_owned), domain, ..link.clone() };
+            if entries.iter().all(|entry| entry.link != link) {
+                let changes = changes
+                    .iter()
+                    .copied()
+                    .chain(unavailable_domain.as_ref().map(|_| Change::Domain))
+                    .collect();
+                let rejection = rejection
+                    .clone()
+                    .or_else(|| self.displacement(line, &link, unavailable_domain.as_deref()?));
+                entries.push(Entry { line, link, rejection, unavailable_domain, changes });
             }
         }
-        if codes.is_empty() {
-            codes.push(None);
-        }
+        Ok(entries)
+    }
 
-        let restriction =
-            columns.restrictions.iter().find_map(|(column, kind)| kind.describe(cell(Some(*column))?));
-        let rejection = match restriction.filter(|_| !self.options.ignore_restrictions) {
-            _ if url.is_empty() => Some("the URL is missing".to_owned()),
-            // URL parsers drop these silently, which would join two values.
-            _ if url.contains(['\t', '\n', '\r']) => {
-                Some("the URL contains a tab or a line break".to_owned())
-            }
-            Some(restriction_text) => Some(format!(
-                "the link {restriction_text}; --ignore-restrictions imports it as an ordinary link"
-            )),
-            None => None,
-        };
-        let entry = |code: Option<&str>| Entry {
-            line,
-            link: ImportLink {
-                url: url.to_owned(),
-                code: code.map(str::to_owned),
-                created_at_ms,
-                ..ImportLink::default()
-            },
-            rejection: rejection.clone(),
-        };
-        Ok(codes.into_iter().map(entry).collect())
+    /// The domain to create a link on, or else the one that is not available. Neither for the default domain.
+    fn place(&self, host: Option<&str>) -> (Option<String>, Option<String>) {
+        let host = host.map(|host| safety::canonical(host).unwrap_or_else(|| host.to_owned()));
+        match self.options.domains.iter().position(|domain| Some(domain) == host.as_ref()) {
+            Some(0) => (None, None),
+            Some(_) => (host, None),
+            None => (None, host),
+        }
+    }
+
+    fn displacement(&self, line: u64, link: &ImportLink, domain: &str) -> Option<String> {
+        self.displaced.contains(&(line, duplicates::id(link))).then(|| {
+            format!(
+                "another link in the file has this code on the default domain; add {} to links.domains",
+                quote(domain)
+            )
+        })
     }
 
     fn created_at_ms(&self, line: u64, date: &str) -> Result<i64, Error> {
@@ -178,15 +253,24 @@ fn schema<'a>(is_column: &'a dyn Fn(&str) -> bool) -> Schema<'a> {
     Schema { is_column, is_value: list::is_url, allows_spaces: false }
 }
 
-/// The code in `https://sho.rt/abc`, `sho.rt/abc`, `/abc` or `abc`. A longer path stays whole, and is then rejected.
-fn code_of(link: &str) -> &str {
+/// The host and the code in `https://sho.rt/abc`, `sho.rt/abc`, `/abc` or `abc`. A longer path stays whole, and is
+/// then no valid code.
+#[must_use]
+pub fn split_short_link(link: &str) -> (Option<&str>, &str) {
     let rest = link.split_once("://").map_or(link, |(_, rest)| rest);
     match rest.split_once('/') {
         Some((host, path)) if rest.len() < link.len() || host.is_empty() || host.contains('.') => {
-            path.strip_suffix('/').unwrap_or(path)
+            (Some(host_of(host)).filter(|host| !host.is_empty()), path.strip_suffix('/').unwrap_or(path))
         }
-        _ => link,
+        _ => (None, link),
     }
+}
+
+/// Removes the scheme, the port and the path.
+fn host_of(url: &str) -> &str {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let authority = rest.split('/').next().unwrap_or(rest);
+    authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |(host, _)| host)
 }
 
 /// One pass over the links of a file.
@@ -199,7 +283,7 @@ pub struct Entries<'a> {
 }
 
 impl Entries<'_> {
-    pub fn next(&mut self) -> Result<Option<Entry>, Error> {
+    pub fn next_entry(&mut self) -> Result<Option<Entry>, Error> {
         if self.ready.is_empty()
             && let Some(record) = self.records.next()?
         {

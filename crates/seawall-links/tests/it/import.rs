@@ -60,6 +60,25 @@ async fn import_keeps_codes_and_dates_and_is_idempotent() {
 }
 
 #[tokio::test]
+async fn import_carries_used_visits_and_takedowns_but_no_approval() {
+    let (_data, p) = start_fresh(config()).await;
+    let url = "https://example.org/";
+    let links = json!([
+        {"url": url, "code": "last", "properties": {"max_visits": 5}, "visits": 4},
+        {"url": url, "code": "blocked", "review": {"verdict": "blocked", "reason": "phishing"}},
+        {"url": url, "code": "approved", "review": {"verdict": "approved", "reason": ""}},
+        {"url": url, "code": "unlimited", "visits": 4},
+    ]);
+    assert_eq!(
+        import(p.addr, &json!({"links": links})).await.0,
+        ["created", "created", "bad_field", "bad_field"]
+    );
+    assert_eq!([get(p.addr, "/last").await.status, get(p.addr, "/last").await.status], [302, 410]);
+    assert_eq!(get(p.addr, "/api/v1/links/blocked").await.json()["state"], "blocked");
+    p.stop().await;
+}
+
+#[tokio::test]
 async fn taken_derived_code_falls_back_deterministically() {
     let (_data, p) = start_fresh(config()).await;
     let links = json!([{"url": "https://example.org/"}]);

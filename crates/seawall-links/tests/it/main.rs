@@ -10,6 +10,7 @@ mod editing;
 mod fast_path;
 mod geo;
 mod import;
+mod import_files;
 mod invalid_input;
 mod keys;
 mod limits;

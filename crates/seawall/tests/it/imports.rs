@@ -4,9 +4,9 @@ use std::fs;
 use std::process::Output;
 
 use seawall_testkit::servers::postgres::Cluster;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::harness::{Site, UpProcess, assert_exit, http_get, json_of, piped, stdout_of};
+use crate::harness::{Site, UpProcess, assert_exit, http_get, json_of, piped, request, stdout_of};
 
 /// One running system and a directory for files.
 struct System {
@@ -163,6 +163,52 @@ fn export_round_trips_into_empty_system() {
 }
 
 #[test]
+fn properties_survive_export_and_import() {
+    let start = || System::start_with("links", &["--set", "links.domains=[\"go.example\"]"]);
+    let from = start();
+    let properties = json!({
+        "title": "=1+1; \"Zoë\", 波", "tags": ["a|b"], "not_before": "2020-01-01T00:00:00.123Z", "max_visits": 3,
+        "expires_at": "2999-01-01T00:00:00Z", "redirect_status": 308, "forward_query": true,
+        "rules": [{"devices": ["ios"], "url": "https://a.org/ios?a=1,2"}],
+    });
+    let links = json!({"links": [
+        {"url": "https://a.org/1", "code": "-full", "properties": properties},
+        {"url": "https://a.org/2", "code": "-full", "domain": "go.example"},
+        {"url": "https://a.org/3", "code": "007", "properties": {"max_visits": 1, "title": "NULL"}},
+        {"url": "https://a.org/4", "code": "off", "properties": {"disabled": true}},
+        {"url": "https://a.org/5", "code": "past", "properties": {"expires_at": "2020-01-01T00:00:00Z"}},
+        {"url": "https://a.org/6", "code": "soon", "properties": {"not_before": "2999-01-01T00:00:00Z"}},
+        {"url": "https://a.org/7", "code": "held", "review": {"verdict": "held", "reason": "new domain"}},
+        {"url": "https://a.org/8", "code": "blocked", "review": {"verdict": "blocked", "reason": "phishing, twice"}},
+        {"url": "https://a.org/9", "code": "secret", "properties": {"password": "x"}},
+    ]});
+    request(from.site.links, "POST", "/api/v1/import", "localhost", &[], links.to_string().as_bytes());
+    assert!(from.follow("-full").is_some() && from.follow("007").is_some());
+    let comparable = |system: &System| {
+        let mut links: Vec<Value> =
+            system.export().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        links.iter_mut().for_each(|link| link["clicks"] = Value::Null);
+        links.sort_by_key(|link| link["url"].to_string());
+        links
+    };
+    let mut expected = comparable(&from);
+    assert_eq!((expected.len(), &expected[0]["visits_left"]), (9, &2.into()));
+    let closed =
+        json!({"has_password": false, "disabled": true, "state": "disabled", "tags": ["needs-password"]});
+    expected[8].as_object_mut().unwrap().extend(closed.as_object().unwrap().clone());
+
+    for format in [&[][..], &["--csv"]] {
+        let (to, export) = (start(), stdout_of(&from.site.run(&[&["links", "export"], format].concat())));
+        assert_exit(&to.import(&export, &[]), 0, &["passwords cannot be imported"]);
+        assert_eq!(comparable(&to), expected, "{export}");
+        assert_eq!(
+            ["007", "off", "past", "soon", "held", "blocked", "secret"].map(|code| to.follow(code)),
+            [const { None }; 7]
+        );
+    }
+}
+
+#[test]
 fn url_list_is_imported_in_any_encoding() {
     let links = System::start("links");
     let list = "https://a.org/first\r\n# a comment\r\nhttps://a.org/café\r\nhttps://a.org/?q=a,b\r\n\"https://a.org/x,y\"\r\n";
@@ -234,11 +280,11 @@ fn ambiguous_file_imports_nothing_and_explains_the_fix() {
 fn rejected_links_are_reported_and_others_imported() {
     let links = System::start("links");
     stdout_of(&links.import("url,code\nhttps://a.org/old,taken\n", &[]));
-    let file = "url,code,password,clicks\nhttps://a.org/new,taken,,1\nftp://a.org/,ftp,,1\nhttps://a.org/s,secret,true,1\n\
+    let file = "url,code,expires,clicks\nhttps://a.org/new,taken,,1\nftp://a.org/,ftp,,1\nhttps://a.org/s,secret,soon,1\n\
                 https://a.org/,admin,,1\n,empty,,1\nhttps://a.org/ok,ok,false,1\n";
     let output = links.import(file, &[]);
-    let lines = ["line 2: ", "alias_taken", "line 3: ", "line 4: ", "has a password", "line 5: ", "line 6: "];
-    assert_exit(&output, 1, &[&lines[..], &["not imported: \"password\", \"clicks\""]].concat());
+    let lines = ["line 2: ", "alias_taken", "line 3: ", "line 4: ", "not an expiry", "line 5: ", "line 6: "];
+    assert_exit(&output, 1, &[&lines[..], &["not imported: \"clicks\""]].concat());
     assert_eq!(output.stdout, b"imported 1, rejected 5\n");
     assert_eq!(links.urls(), ["https://a.org/ok", "https://a.org/old"]);
     links.import(file, &["--ignore-restrictions"]);

@@ -10,20 +10,21 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use http::Method;
 use indicatif::ProgressBar;
 use seawall_input::{LINE_MAX, quote};
+use seawall_links::api::DomainList;
 use seawall_links::api::import::{
     ImportLink, ImportRequest, ImportResponse, ImportResult, ImportStatus, LINKS_MAX,
 };
-use seawall_links::import::{ColumnChoice, Entry, LinkFile, ReadOptions};
+use seawall_links::import::{ColumnChoice, Entry, LinkFile, ReadOptions, Survey};
 use seawall_policy::placement::hash;
 
-use super::send_with_retry;
+use super::client::{Call, get};
+use super::name::LinkName;
 use crate::cmd::http::{ApiClient, decode};
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
@@ -47,10 +48,7 @@ pub(crate) struct ImportArgs {
     /// Write `code<TAB>url` for each link to this file
     #[arg(long, value_name = "FILE")]
     map: Option<PathBuf>,
-    /// Print the summary as JSON
-    #[arg(long)]
-    json: bool,
-    /// Also import links that are disabled, expire or have a password; they become public and permanent
+    /// Leave out dates of validity, visit limits and disabled flags; links that had a password stay disabled
     #[arg(long)]
     ignore_restrictions: bool,
     #[command(flatten)]
@@ -84,6 +82,10 @@ enum Role {
     Url,
     Code,
     Date,
+    Domain,
+    Title,
+    Tags,
+    ExpiresAt,
     #[value(name = "-")]
     Skip,
 }
@@ -94,6 +96,10 @@ impl ColumnArgs {
             Role::Url => "url",
             Role::Code => "code",
             Role::Date => "date",
+            Role::Domain => "domain",
+            Role::Title => "title",
+            Role::Tags => "tags",
+            Role::ExpiresAt => "expires_at",
             Role::Skip => "",
         };
         ColumnChoice {
@@ -112,11 +118,12 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
         columns: args.columns.choice(),
         conventions: args.values.conventions(),
         ignore_restrictions: args.ignore_restrictions,
+        domains: get::<DomainList>(links, "/api/v1/domains").await?.domains,
     };
-    let file = LinkFile::open(&source, &options).map_err(read_error)?;
-    let total = file.check().map_err(read_error)?;
+    let mut file = LinkFile::open(&source, &options).map_err(read_error)?;
+    let Survey { links: total, changes, .. } = file.check().map_err(read_error)?;
     source.progress().finish_and_clear();
-    source.print_notes();
+    let notes = source.print_notes();
 
     let mut report = Report {
         progress: progress_bar(Some(total), "{bar:40} {pos}/{len} {per_sec} {eta}"),
@@ -131,7 +138,7 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
             "{failure}\nstopped after {done} of {total} links; it is safe to run the command again"
         )));
     }
-    report.finish(args)
+    report.finish(links.json, args.dry_run, &notes, &changes)
 }
 
 async fn send_all(
@@ -147,7 +154,7 @@ async fn send_all(
         let (mut window, mut bytes) = (Vec::new(), 0);
         while window.len() < WINDOW_LINKS_MAX
             && bytes < WINDOW_BYTES_MAX
-            && let Some(entry) = entries.next().map_err(read_error)?
+            && let Some(entry) = entries.next_entry().map_err(read_error)?
         {
             bytes += size(&entry.link);
             window.push(entry);
@@ -160,8 +167,11 @@ async fn send_all(
     }
 }
 
+/// The bytes of a link's text.
 fn size(link: &ImportLink) -> usize {
-    link.url.len() + link.code.as_ref().map_or(0, String::len)
+    let properties = link.properties.as_ref().and_then(|properties| serde_json::to_vec(properties).ok());
+    let texts = [Some(&link.url), link.code.as_ref(), link.review.as_ref().map(|review| &review.reason)];
+    texts.into_iter().flatten().map(String::len).sum::<usize>() + properties.map_or(0, |json| json.len())
 }
 
 /// Sends the entries that passed client-side checks, and returns their results in file order.
@@ -191,7 +201,7 @@ async fn send_window(
             batch.push(entry.link.clone());
         }
         if !batch.is_empty() {
-            in_flight.push_back(send(links, ImportRequest { links: batch, dry_run }, unsent.len() as u64));
+            in_flight.push_back(send(links, ImportRequest { links: batch, dry_run }));
             if in_flight.len() < IN_FLIGHT_MAX {
                 continue;
             }
@@ -205,10 +215,9 @@ async fn send_window(
     Ok(results.into_iter().map(|(_, result)| result).collect())
 }
 
-/// Sends one batch; one result per link. `seed` spreads the retries of concurrent batches.
-async fn send(links: &ApiClient, request: ImportRequest, seed: u64) -> Result<Vec<ImportResult>, Failure> {
-    let body = Bytes::from(serde_json::to_vec(&request).map_err(Failure::internal)?);
-    let response = send_with_retry(links, Method::POST, "/api/v1/import", Some(body), seed).await?;
+/// Sends one batch; one result per link.
+async fn send(links: &ApiClient, request: ImportRequest) -> Result<Vec<ImportResult>, Failure> {
+    let response = Call::new(Method::POST, "/api/v1/import").json(&request)?.send(links).await?;
     let results = decode::<ImportResponse>(&response)?.results;
     if results.len() != request.links.len() {
         return Err(Failure::Failed("the response does not have one result per link".to_owned()));
@@ -254,7 +263,8 @@ impl Report {
             self.imported += 1;
             self.existing += u64::from(result.status == ImportStatus::Existing);
             if let Some(map) = &mut self.map {
-                writeln!(map, "{code}\t{}", entry.link.url).map_err(map_failure)?;
+                let name = LinkName { code, domain: entry.link.domain.clone() };
+                writeln!(map, "{name}\t{}", entry.link.url).map_err(map_failure)?;
             }
         }
         Ok(())
@@ -270,23 +280,30 @@ impl Report {
         }
     }
 
-    fn finish(mut self, args: &ImportArgs) -> Result<ExitCode, Failure> {
+    fn finish(
+        mut self,
+        json: bool,
+        dry_run: bool,
+        notes: &[String],
+        changes: &[String],
+    ) -> Result<ExitCode, Failure> {
         self.progress.finish_and_clear();
         self.map.as_mut().map_or(Ok(()), Write::flush).map_err(map_failure)?;
         let Report { imported, existing, rejected, .. } = self;
         if rejected > SHOWN_MAX {
             eprintln!("and {} more rejected", rejected - SHOWN_MAX);
         }
-        if existing > 0 && !args.json {
-            eprintln!("note: {existing} of the links already existed and are unchanged");
-        }
-        terminal::print_line(&match (args.json, args.dry_run) {
-            (true, dry_run) => {
-                serde_json::json!({"imported": imported, "rejected": rejected, "existing": existing, "dry_run": dry_run})
-                    .to_string()
+        if !json {
+            changes.iter().for_each(|change| eprintln!("note: {change}"));
+            if existing > 0 {
+                eprintln!("note: {existing} of the links already existed and are unchanged");
             }
-            (false, true) => format!("dry run: would import {imported}, reject {rejected}"),
-            (false, false) => format!("imported {imported}, rejected {rejected}"),
+        }
+        let notes = [notes, changes].concat();
+        let summary = serde_json::json!({"imported": imported, "rejected": rejected, "existing": existing, "dry_run": dry_run, "notes": notes});
+        terminal::print(json, &summary, || match dry_run {
+            true => format!("dry run: would import {imported}, reject {rejected}"),
+            false => format!("imported {imported}, rejected {rejected}"),
         })?;
         Ok(if rejected == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }

@@ -1,0 +1,55 @@
+//! Counts the ways in which imported links differ from their file, for the summary.
+
+use std::collections::BTreeMap;
+
+use crate::edit::{TAG_LEN_MAX, TAGS_MAX, TITLE_LEN_MAX};
+
+/// Tags the links that were disabled for want of their password, so that they can be found.
+pub(super) const NEEDS_PASSWORD: &str = "needs-password";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Change {
+    Password,
+    Domain,
+    Approval,
+    Title,
+    Tags,
+    Setting,
+}
+
+/// For each change, the number of links and the first one's line.
+#[derive(Default)]
+pub(super) struct Changes(BTreeMap<Change, (u64, u64)>);
+
+impl Changes {
+    /// Counts one link.
+    pub(super) fn add(&mut self, line: u64, mut changes: Vec<Change>) {
+        changes.sort_unstable();
+        changes.dedup();
+        for change in changes {
+            self.0.entry(change).or_insert((0, line)).0 += 1;
+        }
+    }
+
+    pub(super) fn describe(&self) -> Vec<String> {
+        let describe = |(change, (count, line)): (&Change, &(u64, u64))| {
+            let what = match change {
+                Change::Password => {
+                    format!("passwords cannot be imported: disabled and tagged {NEEDS_PASSWORD}")
+                }
+                Change::Domain => {
+                    "the domain is not available here (links.domains): imported on the default one".to_owned()
+                }
+                Change::Approval => "approvals are not imported: checked for abuse again".to_owned(),
+                Change::Title => format!("title cut to one line of {TITLE_LEN_MAX} characters"),
+                Change::Tags => format!("tags cut to {TAGS_MAX} of {TAG_LEN_MAX} characters, without commas"),
+                Change::Setting => "unknown redirect status, query forwarding or rules left out".to_owned(),
+            };
+            match count {
+                1 => format!("{what} (1 link, line {line})"),
+                _ => format!("{what} ({count} links, the first on line {line})"),
+            }
+        };
+        self.0.iter().map(describe).collect()
+    }
+}

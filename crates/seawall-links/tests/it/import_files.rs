@@ -1,0 +1,149 @@
+//! Reads links and their properties from the files that shorteners export.
+
+use proptest::prelude::*;
+use seawall_input::Source;
+use seawall_links::api::Link;
+use seawall_links::import::{CSV_HEADER, LinkFile, ReadOptions, csv_row};
+use serde_json::{Value, json};
+
+/// Each link's code, domain, visits, review and properties in one object, or its rejection; and the summary.
+fn read_with(file: &str, ignore_restrictions: bool) -> Result<(Vec<Value>, String), seawall_input::Error> {
+    let domains = ["sho.example", "go.example"].map(str::to_owned).into();
+    let (source, options) = (
+        Source::from_bytes(file.as_bytes()),
+        ReadOptions { domains, ignore_restrictions, ..ReadOptions::default() },
+    );
+    let mut file = LinkFile::open(&source, &options)?;
+    let changes = file.check()?.changes;
+    let (mut entries, mut links) = (file.entries()?, Vec::new());
+    while let Some(entry) = entries.next_entry()? {
+        let mut link = json!(entry.link).as_object().unwrap().clone();
+        link.retain(|key, value| !["url", "created_at_ms"].contains(&key.as_str()) && !value.is_null());
+        let properties = link.remove("properties").and_then(|properties| properties.as_object().cloned());
+        link.extend(properties.unwrap_or_default());
+        links.push(entry.rejection.map_or(link.into(), Value::from));
+    }
+    Ok((links, [source.take_notes(), changes].concat().join("\n")))
+}
+
+fn read(file: &str) -> (Vec<Value>, String) {
+    read_with(file, false).unwrap()
+}
+
+#[test]
+fn exports_of_other_shorteners_keep_their_properties() {
+    for (file, expected, summary) in [
+        // Shlink's web client, and its API.
+        (
+            "createdAt,domain,shortCode,shortUrl,longUrl,title,tags,visits\n\
+             2023-05-02T10:30:00+02:00,go.example,a,https://go.example/a,https://a.org/,\"A, b\",x|y z,4\n",
+            json!([{"code": "a", "domain": "go.example", "title": "A, b", "tags": ["x", "y z"]}]),
+            "not imported: \"visits\"",
+        ),
+        (
+            r#"{"shortUrls":{"data":[{"shortCode":"a","shortUrl":"https://go.example/a","longUrl":"https://a.org/","domain":null,
+               "tags":["x"],"meta":{"validSince":"2020-01-01T00:00:00+01:00","validUntil":"2030-01-01T00:00:00Z","maxVisits":10},
+               "visitsSummary":{"total":4,"nonBots":3,"bots":1},"title":null,"forwardQuery":true,"hasRedirectRules":true}]}}"#,
+            json!([{"code": "a", "tags": ["x"], "not_before": "2019-12-31T23:00:00.000Z", "expires_at": "2030-01-01T00:00:00.000Z",
+                    "max_visits": 10, "visits": 4, "forward_query": true}]),
+            "not imported: \"visitsSummary\", \"hasRedirectRules\"",
+        ),
+        // The table of YOURLS.
+        (
+            "keyword,url,title,timestamp,ip,clicks\ny,https://a.org/,\"Two\r\n\tlines\",2018-01-02 03:04:05,192.0.2.9,3\n",
+            json!([{"code": "y", "title": "Two lines"}]),
+            "title cut to one line of 512 characters (1 link, line 2)",
+        ),
+        // Kutt's API.
+        (
+            r#"{"data":[{"address":"k","target":"https://a.org/","description":"Notes","domain":"go.example","banned":false,
+               "password":true,"expire_in":"2030-01-01 00:00:00","visit_count":7,"link":"https://go.example/k"}]}"#,
+            json!([{"code": "k", "domain": "go.example", "title": "Notes", "disabled": true, "tags": ["needs-password"],
+                    "expires_at": "2030-01-01T00:00:00.000Z"}]),
+            "passwords cannot be imported",
+        ),
+        // Bitly.
+        (
+            "Link,Custom Link,Title,Destination URL,Tags,Status\nbit.example/b,https://GO.example/c,B,https://a.org/,\"x, y\",Active\n",
+            json!([{"code": "b", "title": "B", "tags": ["x", "y"]}, {"code": "c", "domain": "go.example", "title": "B", "tags": ["x", "y"]}]),
+            "the domain is not available here",
+        ),
+    ] {
+        let (links, notes) = read(file);
+        assert_eq!(Value::from(links), expected);
+        assert!(notes.contains(summary), "{notes}");
+    }
+}
+
+#[test]
+fn overlong_titles_and_tags_are_cut() {
+    let tags: Vec<String> = (0..25).map(|n| format!("{n},{}", "é".repeat(70))).collect();
+    let (links, notes) =
+        read(&json!({"url": "https://a.org/", "title": "é".repeat(600), "tags": tags}).to_string());
+    assert_eq!(links[0]["title"], "é".repeat(512));
+    assert_eq!(links[0]["tags"].as_array().unwrap().len(), 20);
+    assert_eq!(links[0]["tags"][0], format!("0 {}", "é".repeat(62)));
+    assert!(notes.contains("title cut") && notes.contains("tags cut"), "{notes}");
+}
+
+#[test]
+fn restricted_link_never_comes_back_open() {
+    let one = |column: &str, cell: &str, ignores| {
+        read_with(&format!("url,{column}\nhttps://a.org/,{cell}\n"), ignores).unwrap().0.remove(0)
+    };
+    for (column, restricted, public, is_optional) in [
+        ("disabledAt", "2024-01-01", "false", true),
+        ("Expires On", "2020-01-01", "Never", true),
+        ("expired", "yes", "no", true),
+        ("clicksLimit", "5", "0", true),
+        ("Status", "Paused", "Active", true),
+        ("state", "expired", "active", true),
+        ("Active", "FALSCH", "WAHR", true),
+        ("ttl", "3600", "0", true),
+        ("password", "$2a$12$hash", "NULL", false),
+        ("state", "held", "active", false),
+        ("review", "blocked", "approved", false),
+    ] {
+        assert_ne!(one(column, restricted, false), json!({}), "{column}");
+        assert_eq!(one(column, public, false), json!({}), "{column}");
+        assert_eq!(one(column, restricted, true) == json!({}), is_optional, "{column}");
+    }
+    assert!(one("expires", "01/02/2030", false).as_str().unwrap().contains("--date-order"));
+    assert_eq!(one("expiredUrl", "https://a.org/gone", false), json!({}));
+}
+
+#[test]
+fn same_code_on_two_domains_is_no_duplicate() {
+    let file = |domains: &[&str]| {
+        let rows = domains.iter().enumerate().map(|(n, domain)| format!("https://a.org/{n},x,{domain}\n"));
+        read_with(&format!("url,code,domain\n{}", rows.collect::<String>()), false).map(|(links, _)| links)
+    };
+    let links = file(&["old.example", "go.example", "sho.example"]).unwrap();
+    assert!(links[0].as_str().unwrap().contains("add \"old.example\" to links.domains"));
+    assert_eq!(links[1..], [json!({"code": "x", "domain": "go.example"}), json!({"code": "x"})]);
+    let links = file(&["old.example", "older.example"]).unwrap();
+    assert!(links[0].is_object() && links[1].is_string(), "{links:?}");
+    for same in [["", "sho.example"], ["old.example", "OLD.example"]] {
+        assert!(file(&same).unwrap_err().message.contains("the same code"));
+    }
+}
+
+proptest! {
+    #[test]
+    fn text_in_csv_is_no_formula_and_round_trips(
+        code in "[-0-9e]{1,3}|NULL",
+        title in "[-=+@'\"#0é]([-=+@'\",;| 0a]{0,6}[-'\"0a])?|NULL|'?N/A",
+        tag in "[-=@'\"\\[;|a]{1,3}|\\[\\]|\\[1\\]",
+    ) {
+        let (url, tags) = ("https://a.org/".to_owned(), vec![tag]);
+        let link = Link { code, url, title: Some(title), tags, redirect_status: 302, ..Link::default() };
+        let row = csv_row(&link);
+        // Even parts are outside quotes.
+        let unquoted = row.split('"').enumerate().map(|(n, part)| if n % 2 == 0 { part.to_owned() } else { part.replace(',', " ") });
+        let unquoted = unquoted.collect::<Vec<_>>().join("\"");
+        let is_formula = |cell: &str| cell.strip_prefix('"').unwrap_or(cell).starts_with(['=', '+', '-', '@']);
+        prop_assert!(!unquoted.split(',').any(is_formula), "{row}");
+        let expected = json!({"code": link.code, "title": link.title, "tags": link.tags});
+        prop_assert_eq!(read(&format!("{CSV_HEADER}\n{row}\n")).0, [expected]);
+    }
+}
