@@ -47,6 +47,7 @@ mod imports;
 mod leadership;
 mod lifecycle;
 mod links_analytics;
+mod links_cli;
 mod links_tiers;
 mod links_webhooks;
 mod load;
