@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use http::Method;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use seawall_links::analytics::{Count, Interval, Point, Stats};
 
 use super::client::{Call, with_query};
@@ -68,7 +68,7 @@ pub(super) async fn run(links: &ApiClient, args: &StatsArgs) -> Result<ExitCode,
     Ok(ExitCode::SUCCESS)
 }
 
-fn query(args: &StatsArgs, now: &Zoned) -> Result<String, Failure> {
+fn query(args: &StatsArgs, now: &ZonedDateTime) -> Result<String, Failure> {
     let time = |time: TimeArg| match time {
         TimeArg::Day(date) => Ok(date.to_string()),
         TimeArg::Period(period) => TimeArg::Period(-period.abs()).resolve(now),

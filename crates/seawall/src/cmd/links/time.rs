@@ -5,7 +5,7 @@ use std::str::FromStr;
 use clap::Args;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, Zoned};
+use jiff::{Span, Timestamp, ZonedDateTime};
 use seawall_input::values::parse_time_zone;
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
@@ -27,8 +27,10 @@ impl FromStr for TimeArg {
 
     fn from_str(text: &str) -> Result<TimeArg, &'static str> {
         // The parsers of local times would drop an offset or a zone, so they come later.
-        let exact =
-            text.parse().or_else(|_| text.parse().map(|zoned: Zoned| zoned.timestamp())).map(TimeArg::Exact);
+        let exact = text
+            .parse()
+            .or_else(|_| text.parse().map(|zoned: ZonedDateTime| zoned.timestamp()))
+            .map(TimeArg::Exact);
         let local = || match text.contains([' ', 'T', 't']) {
             _ if text.contains('[') => None,
             true => text.parse().ok().map(TimeArg::Local),
@@ -44,7 +46,7 @@ impl FromStr for TimeArg {
 
 impl TimeArg {
     /// The time in RFC 3339. A date means its start, and a period lies after `now`.
-    pub(super) fn resolve(self, now: &Zoned) -> Result<String, Failure> {
+    pub(super) fn resolve(self, now: &ZonedDateTime) -> Result<String, Failure> {
         let zone = now.time_zone();
         let at = match self {
             TimeArg::Exact(at) => Ok(at),
@@ -66,12 +68,11 @@ pub(super) struct ZoneArg {
 
 impl ZoneArg {
     /// The current time in the chosen zone.
-    pub(super) fn now(&self) -> Result<Zoned, Failure> {
+    pub(super) fn now(&self) -> Result<ZonedDateTime, Failure> {
         let unknown = || Failure::Usage("cannot tell the time zone from TZ; pass --time-zone".to_owned());
         let zone = self.time_zone.clone().or_else(local_zone).ok_or_else(unknown)?;
-        Ok(Timestamp::from_millisecond(SystemClock::new().wall().0)
-            .map_err(Failure::internal)?
-            .to_zoned(zone))
+        let now = Timestamp::from_millisecond(SystemClock::new().wall().0).map_err(Failure::internal)?;
+        Ok(ZonedDateTime::new(now, zone))
     }
 }
 
@@ -97,7 +98,7 @@ mod tests {
     #[test]
     fn times_are_exact_local_or_relative() {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2027-03-25T11:00:00Z".parse::<Timestamp>().unwrap().to_zoned(berlin);
+        let now = ZonedDateTime::new("2027-03-25T11:00:00Z".parse().unwrap(), berlin);
         for (text, expected) in [
             ("2027-04-01T09:00:00-04:00", "2027-04-01T13:00:00Z"),
             ("2027-04-01 09:00", "2027-04-01T07:00:00Z"),
