@@ -14,7 +14,7 @@ mod spreadsheet;
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use siphasher::sip::SipHasher24;
@@ -36,6 +36,8 @@ pub use spreadsheet::{CSV_HEADER, csv_row};
 
 /// Derived codes tried for one URL. With a billion links stored, one in 3,500 is taken.
 const PROBES_MAX: u8 = 8;
+/// Concurrent reads of a dry run. They share the store with redirects.
+const LOOKUPS_MAX: usize = 8;
 
 /// The code of a link and whether it is new, or why the link was rejected.
 pub(crate) type ImportOutcome = Result<(Name, ImportStatus), LinkError>;
@@ -177,8 +179,9 @@ async fn insert(
 /// What [`insert`] would return, without writing.
 async fn look_up(service: &Service, batch: &[Pending]) -> Result<Vec<Option<StoredLink>>, StorageError> {
     let mut existing = Vec::new();
-    for entry in batch {
-        existing.push(service.storage.find(&entry.link.id).await?);
+    for entries in batch.chunks(LOOKUPS_MAX) {
+        existing
+            .extend(try_join_all(entries.iter().map(|entry| service.storage.find(&entry.link.id))).await?);
     }
     Ok(existing)
 }

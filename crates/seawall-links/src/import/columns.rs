@@ -70,11 +70,18 @@ pub struct ColumnChoice {
     pub url: Option<String>,
     pub code: Option<String>,
     pub date: Option<String>,
-    /// Replaces the file's header, unless it is empty.
+    /// Replaces the file's header, unless it is empty. Consists of [`Self::HEADER_NAMES`].
     pub header: Vec<String>,
 }
 
 impl ColumnChoice {
+    /// `-` skips a column.
+    pub const HEADER_NAMES: [&str; 8] = ["url", "code", "date", "domain", "title", "tags", "expires-at", "-"];
+
+    pub(super) fn header(&self) -> Vec<String> {
+        self.header.iter().map(|name| if name == "-" { String::new() } else { name.clone() }).collect()
+    }
+
     /// Whether an option refers to a column by its name.
     pub(super) fn names_a_column(&self) -> bool {
         [&self.url, &self.code, &self.date].into_iter().flatten().any(|name| name != "-")

@@ -17,6 +17,8 @@ use crate::safety;
 
 /// Maximum links per file. At this size the duplicate check needs 13 MB of memory and 3.2 GB of disk.
 const LINKS_MAX: u64 = 100_000_000;
+/// Maximum short links in one record. Each is compared with the others.
+const CODES_MAX: usize = 200;
 
 /// How to read a file.
 #[derive(Debug, Clone, Default)]
@@ -27,6 +29,8 @@ pub struct ReadOptions {
     pub ignore_restrictions: bool,
     /// The domains that the caller can use, the default one first.
     pub domains: Vec<String>,
+    /// A lower limit on the links in the file.
+    pub links_max: Option<u64>,
 }
 
 /// One link of the file.
@@ -64,7 +68,7 @@ impl<'a> LinkFile<'a> {
     pub fn open(source: &'a Source, options: &'a ReadOptions) -> Result<LinkFile<'a>, Error> {
         let is_column = Box::new(|key: &str| options.columns.is_column(key));
         let schema = schema(&is_column);
-        let mut layout = match &options.columns.header[..] {
+        let mut layout = match &options.columns.header()[..] {
             [] => Layout::detect(source, &schema)?,
             names => Layout::named(source, &schema, names)?,
         };
@@ -97,11 +101,12 @@ impl<'a> LinkFile<'a> {
     pub fn check(&mut self) -> Result<Survey, Error> {
         let (mut entries, mut duplicates, mut changes) =
             (self.entries()?, Duplicates::new(), Changes::default());
+        let links_max = self.options.links_max.unwrap_or(LINKS_MAX);
         let (mut count, mut has_url, mut first_line) = (0, false, None);
         while let Some(entry) = entries.next_entry()? {
             count += 1;
-            if count > LINKS_MAX {
-                return Err(Error::fatal(entry.line, format!("more than {LINKS_MAX} links; split the file")));
+            if count > links_max {
+                return Err(Error::fatal(entry.line, format!("more than {links_max} links; split the file")));
             }
             has_url |= !entry.link.url.is_empty();
             first_line.get_or_insert(entry.line);
@@ -199,6 +204,9 @@ impl<'a> LinkFile<'a> {
         let custom = custom.filter(|link| !link.is_empty()).map(split_short_link);
         let mut names: Vec<_> =
             own.into_iter().chain(custom.map(|(own_host, code)| (own_host.or(host), Some(code)))).collect();
+        if names.len() > CODES_MAX {
+            return Err(Error::fatal(line, format!("more than {CODES_MAX} short links; split the row")));
+        }
         if names.is_empty() {
             names.push((host, None));
         }

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use http::Method;
@@ -74,39 +74,17 @@ struct ColumnArgs {
     /// Column order for a table without a usable header, such as url,code,-
     #[arg(long, value_name = "LIST", value_delimiter = ',', allow_hyphen_values = true)]
     #[arg(conflicts_with_all = ["url_column", "code_column", "date_column"])]
-    columns: Vec<Role>,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum Role {
-    Url,
-    Code,
-    Date,
-    Domain,
-    Title,
-    Tags,
-    ExpiresAt,
-    #[value(name = "-")]
-    Skip,
+    #[arg(value_parser = ColumnChoice::HEADER_NAMES)]
+    columns: Vec<String>,
 }
 
 impl ColumnArgs {
     fn choice(&self) -> ColumnChoice {
-        let name = |role: &Role| match role {
-            Role::Url => "url",
-            Role::Code => "code",
-            Role::Date => "date",
-            Role::Domain => "domain",
-            Role::Title => "title",
-            Role::Tags => "tags",
-            Role::ExpiresAt => "expires_at",
-            Role::Skip => "",
-        };
         ColumnChoice {
             url: self.url_column.clone(),
             code: self.code_column.clone(),
             date: self.date_column.clone(),
-            header: self.columns.iter().map(|role| name(role).to_owned()).collect(),
+            header: self.columns.clone(),
         }
     }
 }
@@ -119,6 +97,7 @@ pub(super) async fn run(links: &ApiClient, args: &ImportArgs) -> Result<ExitCode
         conventions: args.values.conventions(),
         ignore_restrictions: args.ignore_restrictions,
         domains: get::<DomainList>(links, "/api/v1/domains").await?.domains,
+        links_max: None,
     };
     let mut file = LinkFile::open(&source, &options).map_err(read_error)?;
     let Survey { links: total, changes, .. } = file.check().map_err(read_error)?;
