@@ -5,6 +5,7 @@
 //! accept the session cookie.
 
 mod context;
+mod import;
 mod keys;
 mod login;
 mod review;
@@ -44,6 +45,7 @@ pub(crate) fn serves(path: &str) -> bool {
 
 pub(crate) fn router(api: Arc<Api>, authenticator: Arc<Authenticator>, host: &Host) -> Router {
     Router::new()
+        .merge(import::routes(host))
         .merge(keys::routes())
         .merge(login::routes(host))
         .merge(review::routes())

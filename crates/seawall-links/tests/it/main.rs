@@ -11,6 +11,7 @@ mod fast_path;
 mod geo;
 mod import;
 mod import_files;
+mod import_page;
 mod invalid_input;
 mod keys;
 mod limits;
