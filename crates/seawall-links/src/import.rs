@@ -14,7 +14,7 @@ mod spreadsheet;
 
 use std::collections::BTreeMap;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use siphasher::sip::SipHasher24;
@@ -60,10 +60,8 @@ pub(crate) async fn import(
 ) -> Result<Vec<ImportOutcome>, StorageError> {
     let mut results = BTreeMap::new();
     let mut pending = Vec::new();
-    // Concurrently, because the check for abuse may call another service.
-    let validating = links.iter().enumerate().map(|(index, link)| validate(service, index, link, caller));
-    for (index, validated) in join_all(validating).await.into_iter().enumerate() {
-        match validated {
+    for (index, link) in links.iter().enumerate() {
+        match validate(service, index, link, caller).await {
             Ok(valid) => pending.push(valid),
             Err(LinkError::Store(error)) => return Err(error),
             Err(error) => drop(results.insert(index, Err(error))),

@@ -22,7 +22,8 @@ const ROWS_MAX: usize = 10;
 pub(super) struct StatsArgs {
     /// A code, CODE@DOMAIN or a short URL
     link: LinkName,
-    /// Start: 2027-03-01, '2027-03-01 09:00', RFC 3339, or a period before now such as 7d (default: 30 days ago)
+    /// Start: 2027-03-01, '2027-03-01 09:00', RFC 3339, or a period before now such as 7d (default: 30 days ago;
+    /// by hour, 48 hours)
     #[arg(long, alias = "since", value_name = "TIME")]
     from: Option<TimeArg>,
     /// End; a date is included (default: now)
