@@ -49,7 +49,7 @@ const OPTIONS: [(&str, &str, &str); 8] = [
     ("date-column", "Column of the creation date", "Its name, or - for today"),
     ("columns", "Columns of a file without a header", "Such as url,code,-,title"),
     ("date-order", "Order of a date such as 01/02/2024", "dmy, mdy or ymd"),
-    ("time-zone", "Time zone of times without an offset", "Such as Europe/Paris; UTC by default"),
+    ("time-zone", "Time zone", "Such as Europe/Paris; UTC by default"),
     ("decimal", "Decimal mark", "point or comma"),
     ("encoding", "Encoding", "Such as windows-1251"),
 ];

@@ -1,7 +1,9 @@
 //! `/admin/import`, driven as a browser would submit its forms.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use seawall_links::Config;
 use seawall_net::host::{Failpoints, Host};
 use seawall_testkit::http::{Response, request};
 use tempfile::tempdir;
@@ -53,6 +55,10 @@ impl Browser {
     async fn finish(&mut self, step: &str) -> [u32; 3] {
         let step = format!("continue-{step}");
         for _ in 0..STEPS_MAX {
+            // Reads that timed out may have opened the store's breaker for a moment.
+            if self.page.text().contains(r#"role="alert""#) {
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
             if self.page.text().contains(&step) {
                 self.submit(&step, &[]).await;
             }
@@ -133,7 +139,14 @@ async fn slow_store_makes_a_step_continue() {
     let data = tempdir().unwrap();
     let host = Host { plants: Failpoints::new(&["slow-store".to_owned()]).unwrap(), ..host() };
     let files = files(data.path(), &host.clock, 1);
-    let p = try_start(config(), host, files, data.path()).await.unwrap();
+    let p = try_start(
+        Config { store_breaker: Config::default().store_breaker, ..config() },
+        host,
+        files,
+        data.path(),
+    )
+    .await
+    .unwrap();
     let urls: String = (0..550).map(|n| format!("https://example.org/{n}\n")).collect();
     let mut browser = Browser::open(p.addr).await;
     assert!(browser.submit("preview", &[("file", urls.as_bytes())]).await.contains("Check the rest"));
