@@ -9,7 +9,7 @@ fn bash_completes_commands_and_flags() {
     let dir = tempfile::tempdir().unwrap();
     let script = dir.path().join("seawall.bash");
     std::fs::write(&script, seawall(&["completions", "bash"]).stdout).unwrap();
-    for (line, expected) in [("seawall links sho", "shorten"), ("seawall up --da", "--data")] {
+    for (line, expected) in [("seawall links shor", "shorten"), ("seawall up --da", "--data")] {
         let complete = r#"source "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1))
             _seawall seawall "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"; echo "${COMPREPLY[*]}""#;
         let output =
