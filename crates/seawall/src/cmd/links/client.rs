@@ -57,7 +57,7 @@ impl<'a> Call<'a> {
     }
 }
 
-fn backoff() -> Result<RetryBackoff, Failure> {
+pub(super) fn backoff() -> Result<RetryBackoff, Failure> {
     Ok(RetryBackoff::new(u64::from_ne_bytes(random::bytes().map_err(Failure::internal)?)))
 }
 

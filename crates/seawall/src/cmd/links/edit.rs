@@ -16,9 +16,6 @@ use crate::cmd::confirm::Confirm;
 use crate::cmd::http::ApiClient;
 use crate::exit::Failure;
 
-/// Attempts to change a list while others edit the same link. Each failure means that another edit succeeded.
-const ATTEMPTS_MAX: usize = 16;
-
 #[derive(Args)]
 pub(super) struct Selection {
     #[command(flatten)]
@@ -140,7 +137,10 @@ async fn apply(
     let mut failures = Failures::default();
     let rules = edit.added_rules.clone().or_else(|| edit.update.rules.clone());
     for mut pending in batches(names, client::batch_size(&LinkUpdate { rules, ..edit.update.clone() })) {
-        for attempt in 1..=ATTEMPTS_MAX {
+        // A link that someone else has changed since it was read is read again.
+        let mut backoff = client::backoff()?;
+        loop {
+            let delay = backoff.next_delay().filter(|_| edit.update.version.is_none());
             let (mut sent, mut operations) = (Vec::new(), Vec::new());
             for name in std::mem::take(&mut pending) {
                 let set = match edit.needs_link() {
@@ -159,11 +159,14 @@ async fn apply(
                 break;
             }
             for (name, result) in sent.into_iter().zip(client::bulk(links, operations).await?) {
-                if result.status == 409 && edit.update.version.is_none() && attempt < ATTEMPTS_MAX {
+                if result.status == 409 && delay.is_some() {
                     pending.push(name);
                 } else if let (true, Some(link)) = (failures.check(name, &result), &result.link) {
                     print_link(links, link, || text(link))?;
                 }
+            }
+            if let Some(delay) = delay.filter(|_| !pending.is_empty()) {
+                tokio::time::sleep(delay).await;
             }
         }
     }
