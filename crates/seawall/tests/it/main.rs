@@ -48,6 +48,7 @@ mod leadership;
 mod lifecycle;
 mod links_analytics;
 mod links_cli;
+mod links_keys;
 mod links_tiers;
 mod links_webhooks;
 mod load;

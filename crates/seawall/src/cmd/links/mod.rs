@@ -4,6 +4,7 @@ mod client;
 mod edit;
 mod import;
 mod webhooks;
+mod keys;
 mod list;
 mod name;
 mod password;
@@ -85,6 +86,9 @@ enum Verb {
     /// List, approve and block links that are suspected of abuse
     #[command(subcommand)]
     Review(review::Verb),
+    /// Create, list, rotate and revoke API keys
+    #[command(subcommand)]
+    Keys(keys::Verb),
     /// List the domains that links can be created on, the default one first
     Domains,
     /// List the links that one server process is asked for most
@@ -119,6 +123,7 @@ pub(crate) fn run(args: LinksArgs) -> Result<ExitCode, Failure> {
             Verb::Stats(args) => stats::run(&links, &args).await,
             Verb::Qr(args) => qr::run(&links, &args).await,
             Verb::Review(verb) => review::run(&links, &verb).await,
+            Verb::Keys(verb) => keys::run(&links, verb).await,
             Verb::Domains => list::domains(&links).await,
             Verb::Hot => list::hot(&links).await,
             Verb::Import(args) => import::run(&links, &args).await,

@@ -79,7 +79,7 @@ async fn served_routes(secured: &Secured, port: &str, addr: SocketAddr) -> BTree
         "chat" => {
             routes.extend(seawall_chat::api::routes().iter().map(|(m, path)| format!("{m} /api/v10{path}")))
         }
-        "graph" | "feed" => {
+        "links" | "graph" | "feed" => {
             let document = secured.call(addr, port, "GET /openapi.json", &[], "").await;
             let document: Value = serde_json::from_slice(document.body()).unwrap();
             for (path, operations) in document["paths"].as_object().unwrap() {
