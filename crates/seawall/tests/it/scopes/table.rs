@@ -89,6 +89,8 @@ async fn served_routes(secured: &Secured, port: &str, addr: SocketAddr) -> BTree
         }
         _ => {}
     }
+    // Redirects are the router's fallback.
+    routes.extend((port == "links").then(|| "GET /{code}".to_owned()));
     let ops = ["/-/healthy", "/-/ready", "/metrics"].into_iter().filter(|_| port != "ranker");
     for path in paths_in_source(port).into_iter().chain(ops.map(str::to_owned)) {
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
