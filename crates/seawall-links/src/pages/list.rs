@@ -1,0 +1,85 @@
+//! `/admin`: the form for a new link, and the list of links.
+
+use std::collections::BTreeSet;
+
+use askama::Template;
+use axum::response::Response;
+use seawall_net::access::Level;
+use seawall_net::page::{Form, Thousands};
+
+use super::shorten::ShortenForm;
+use super::view::{self, LinkView, STATES};
+use super::zone::Zone;
+use super::{HOME, Page, PageError};
+use crate::api::problems::bad_query;
+use crate::link::LinkId;
+use crate::safety;
+use crate::service::Filter;
+use crate::storage::Cursor;
+
+const PAGE_SIZE: usize = 25;
+const FILTERS: [&str; 4] = ["q", "tag", "domain", "state"];
+
+#[derive(Template)]
+#[template(path = "list.html")]
+struct ListPage<'a> {
+    /// The link that the form has just created.
+    created: Option<LinkView>,
+    /// `None` for a user who may only read.
+    shorten: Option<ShortenForm<'a>>,
+    query: &'a Form,
+    is_filtered: bool,
+    domains: Vec<&'a str>,
+    /// Each link with its clicks, if they are known.
+    rows: Vec<(LinkView, Option<Thousands>)>,
+    first: Option<String>,
+    next: Option<String>,
+}
+
+impl ListPage<'_> {
+    /// Suggestions for the filter. The store has no list of all tags.
+    fn tags(&self) -> BTreeSet<&String> {
+        self.rows.iter().flat_map(|(link, _)| &link.tags).collect()
+    }
+}
+
+pub(super) async fn show(page: Page, zone: Zone) -> Result<Response, PageError> {
+    let Page { service, caller, query, .. } = &page;
+    let after = query.filled("after").map(|text| Cursor::parse(text).ok_or_else(|| bad_query("no such page")));
+    let found = service.search(&filter(query)?, after.transpose()?, PAGE_SIZE, caller, page.deadline).await?;
+    let ids: Vec<LinkId> = found.links.iter().map(|link| link.id.clone()).collect();
+    let totals = service.analytics.totals(&ids, caller).await.into_iter().map(|total| total.map(Thousands));
+    let created = match query.filled("created").and_then(LinkId::parse) {
+        // It may have been deleted since.
+        Some(id) => service.get(&id, caller).await.ok(),
+        None => None,
+    };
+    let filters = FILTERS.map(|name| (name, query.text(name)));
+    let page_after = |after: &str| view::with_query(HOME, &[&filters[..], &[("after", after)]].concat());
+    let blank = Form::default();
+    let content = ListPage {
+        created: created.map(|link| LinkView::new(&link, service, &zone)),
+        shorten: (page.level >= Level::Write).then(|| ShortenForm::blank(&page, &blank, &zone)).transpose()?,
+        query,
+        is_filtered: filters.iter().any(|(_, value)| !value.is_empty()),
+        domains: view::domains(&page),
+        rows: found.links.iter().map(|link| LinkView::new(link, service, &zone)).zip(totals).collect(),
+        first: query.filled("after").map(|_| page_after("")),
+        next: found.next.map(|next| page_after(&next.to_string())),
+    };
+    Ok(page.render("Links", &content))
+}
+
+fn filter(query: &Form) -> Result<Filter, PageError> {
+    let domain = |text| safety::canonical(text).ok_or_else(|| bad_query("domain: not a host name"));
+    let state = |text| {
+        let found = STATES.iter().find(|(_, name, _)| *name == text);
+        found.map(|(state, ..)| *state).ok_or_else(|| bad_query("state: choose one from the list"))
+    };
+    Ok(Filter {
+        text: query.text("q").to_owned(),
+        tag: query.filled("tag").map(str::to_owned),
+        domain: query.filled("domain").map(domain).transpose()?,
+        state: query.filled("state").map(state).transpose()?,
+    })
+}
