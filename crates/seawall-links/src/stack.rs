@@ -59,7 +59,7 @@ pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host:
         .router()
         .route_layer(from_fn_with_state(authenticator.clone(), caller::identify))
         .with_state(api.clone())
-        .merge(pages::router(api, authenticator, host))
+        .merge(pages::router(api, authenticator, &creates, host))
         .route_service("/", root.with_state(redirects.clone()))
         .fallback_service(redirect::slow_path.with_state(redirects))
         .method_not_allowed_fallback(async || problems::method_not_allowed())

@@ -6,10 +6,19 @@
 
 mod context;
 mod import;
+mod edit;
+mod fields;
+mod form_error;
 mod keys;
+mod link;
+mod list;
 mod login;
 mod review;
+mod shorten;
+mod stats;
+mod view;
 pub(crate) mod visitor;
+mod zone;
 
 use std::sync::Arc;
 
@@ -18,6 +27,7 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::{any, get};
 use seawall_net::access::Level;
 use seawall_net::host::Host;
+use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::page::{self, Site};
 use seawall_net::problem::Problem;
 
@@ -43,9 +53,15 @@ pub(crate) fn serves(path: &str) -> bool {
     path == HOME || path.starts_with("/admin/") || path.starts_with("/static/")
 }
 
-pub(crate) fn router(api: Arc<Api>, authenticator: Arc<Authenticator>, host: &Host) -> Router {
+pub(crate) fn router(
+    api: Arc<Api>,
+    authenticator: Arc<Authenticator>,
+    creates: &RateLimitLayer,
+    host: &Host,
+) -> Router {
     Router::new()
         .merge(import::routes(host))
+        .merge(link::routes(creates))
         .merge(keys::routes())
         .merge(login::routes(host))
         .merge(review::routes())
