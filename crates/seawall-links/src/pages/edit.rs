@@ -70,7 +70,9 @@ pub(super) async fn save(
 ) -> Result<Response, PageError> {
     let (Ok(version), Ok(shown)) = (form.text("version").parse(), serde_json::from_str(form.text("shown")))
     else {
-        return Err(Problem::bad_request("the form is incomplete; open the link's page and edit it again").into());
+        return Err(
+            Problem::bad_request("the form is incomplete; open the link's page and edit it again").into()
+        );
     };
     let (service, fields) = (&page.service, Fields::read(&form));
     let saved = match fields.changes(&shown) {
@@ -87,7 +89,7 @@ pub(super) async fn save(
             let zone = Zone::named(&fields.time_zone).unwrap_or(zone);
             let current = EditPage::new(&page, &service.get(&id, &page.caller).await?, &zone);
             let message = "Not saved: this link was changed after you opened it. The form now shows its current \
-                           values with your changes. Check them and save again.";
+                           values with your changes on top. Check them and save again.";
             let error = FormError { field: "", message: message.to_owned(), status: StatusCode::CONFLICT };
             EditPage { fields: fields.rebased(&shown, &current.shown), error, ..current }
         }
@@ -106,13 +108,20 @@ pub(super) async fn save(
     Ok(content.respond())
 }
 
-pub(super) async fn confirm_delete(page: Page, zone: Zone, InPath(id): InPath) -> Result<Response, PageError> {
+pub(super) async fn confirm_delete(
+    page: Page,
+    zone: Zone,
+    InPath(id): InPath,
+) -> Result<Response, PageError> {
     page.require(Level::Write)?;
     let link = LinkView::new(&page.service.get(&id, &page.caller).await?, &page.service, &zone);
     Ok(page.render("Delete a link", &DeletePage { page: &page, link }))
 }
 
-pub(super) async fn delete(InPath(id): InPath, Submitted { page, .. }: Submitted) -> Result<Response, PageError> {
+pub(super) async fn delete(
+    InPath(id): InPath,
+    Submitted { page, .. }: Submitted,
+) -> Result<Response, PageError> {
     page.service.delete(&id, &page.caller, page.deadline).await?;
     Ok(page.redirect(HOME, &format!("{} is deleted.", page.service.domains.short_url(&id))))
 }

@@ -156,9 +156,12 @@ impl Fields {
                 (password, false) => Some(Some(password.to_owned())),
                 (_, true) => return Err(invalid("password", "either type a new one or remove it")),
             },
-            redirect_status: changed(&self.redirect_status, &shown.redirect_status).map(status).transpose()?,
+            redirect_status: changed(&self.redirect_status, &shown.redirect_status)
+                .map(status)
+                .transpose()?,
             forward_query: changed(self.forward_query, shown.forward_query),
-            rules: changed(&self.rules, &shown.rules).map(|rules| rules.iter().map(RuleFields::rule).collect()),
+            rules: changed(&self.rules, &shown.rules)
+                .map(|rules| rules.iter().map(RuleFields::rule).collect()),
             version: None,
         })
     }
@@ -214,7 +217,12 @@ impl RuleFields {
 
     fn rule(&self) -> Rule {
         Rule {
-            devices: DEVICES.iter().zip(self.devices).filter(|(_, on)| *on).map(|(known, _)| known.0).collect(),
+            devices: DEVICES
+                .iter()
+                .zip(self.devices)
+                .filter(|(_, on)| *on)
+                .map(|(known, _)| known.0)
+                .collect(),
             languages: split(&self.languages, &[',', ' ']),
             countries: split(&self.countries, &[',', ' ']),
             url: with_scheme(&self.url),

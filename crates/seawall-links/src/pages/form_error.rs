@@ -35,7 +35,8 @@ impl From<LinkError> for FormError {
         let message = match (label(field), problem.code) {
             (Some(label), _) => format!("{label}: {}.", reason.unwrap_or(problem.message)),
             (None, "outcome_unknown" | "deadline_exceeded") => {
-                "The change could not be confirmed. Submit the form again; it is applied only once.".to_owned()
+                "The change could not be confirmed. Submit the form again; it is applied only once."
+                    .to_owned()
             }
             (None, _) => format!("Not saved: {}.", problem.message),
         };

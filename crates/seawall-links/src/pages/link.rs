@@ -36,7 +36,10 @@ struct LinkPage {
 pub(super) fn routes(creates: &RateLimitLayer) -> Router<Arc<Api>> {
     Router::new()
         .route(HOME, get(list::show))
-        .route("/admin/links", get(async || page::redirect(HOME)).post(shorten::submit.layer(creates.clone())))
+        .route(
+            "/admin/links",
+            get(async || page::redirect(HOME)).post(shorten::submit.layer(creates.clone())),
+        )
         .route("/admin/links/{id}", get(show))
         .route("/admin/links/{id}/edit", get(edit::show).post(edit::save))
         .route("/admin/links/{id}/delete", get(edit::confirm_delete).post(edit::delete))

@@ -45,7 +45,8 @@ impl ListPage<'_> {
 
 pub(super) async fn show(page: Page, zone: Zone) -> Result<Response, PageError> {
     let Page { service, caller, query, .. } = &page;
-    let after = query.filled("after").map(|text| Cursor::parse(text).ok_or_else(|| bad_query("no such page")));
+    let after =
+        query.filled("after").map(|text| Cursor::parse(text).ok_or_else(|| bad_query("no such page")));
     let found = service.search(&filter(query)?, after.transpose()?, PAGE_SIZE, caller, page.deadline).await?;
     let ids: Vec<LinkId> = found.links.iter().map(|link| link.id.clone()).collect();
     let totals = service.analytics.totals(&ids, caller).await.into_iter().map(|total| total.map(Thousands));
@@ -59,7 +60,9 @@ pub(super) async fn show(page: Page, zone: Zone) -> Result<Response, PageError> 
     let blank = Form::default();
     let content = ListPage {
         created: created.map(|link| LinkView::new(&link, service, &zone)),
-        shorten: (page.level >= Level::Write).then(|| ShortenForm::blank(&page, &blank, &zone)).transpose()?,
+        shorten: (page.level >= Level::Write)
+            .then(|| ShortenForm::blank(&page, &blank, &zone))
+            .transpose()?,
         query,
         is_filtered: filters.iter().any(|(_, value)| !value.is_empty()),
         domains: view::domains(&page),

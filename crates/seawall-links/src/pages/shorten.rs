@@ -15,7 +15,8 @@ use crate::link::LinkId;
 use crate::service::{LinkError, ShortenRequest};
 
 /// The parameters by which a target's own analytics tell campaigns apart, and their labels.
-const CAMPAIGN: [(&str, &str); 3] = [("utm_source", "Source"), ("utm_medium", "Medium"), ("utm_campaign", "Name")];
+const CAMPAIGN: [(&str, &str); 3] =
+    [("utm_source", "Source"), ("utm_medium", "Medium"), ("utm_campaign", "Name")];
 
 #[derive(Template)]
 #[template(path = "shorten.html")]
@@ -45,7 +46,8 @@ pub(super) async fn submit(Submitted { page, form }: Submitted) -> Response {
         Ok(id) => page::redirect(&view::with_query(HOME, &[("created", &id.to_string())])),
         Err(error) => {
             let (form_id, error) = (form.text("form_id").to_owned(), FormError::from(error));
-            let content = ShortenForm { page: &page, form: &form, fields, form_id, error, has_password: false };
+            let content =
+                ShortenForm { page: &page, form: &form, fields, form_id, error, has_password: false };
             page.render_as(content.error.status, "Shorten a link", &content)
         }
     }

@@ -15,8 +15,13 @@ use crate::analytics::{Count, Interval, Point, Stats, StatsError, StatsQuery};
 use crate::link::LinkId;
 
 /// Each period's name in a query, its label, and its days up to and including today.
-const PERIODS: [(&str, &str, i32); 5] =
-    [("today", "Today", 1), ("7d", "7 days", 7), ("30d", "30 days", 30), ("90d", "90 days", 90), ("1y", "Year", 365)];
+const PERIODS: [(&str, &str, i32); 5] = [
+    ("today", "Today", 1),
+    ("7d", "7 days", 7),
+    ("30d", "30 days", 30),
+    ("90d", "90 days", 90),
+    ("1y", "Year", 365),
+];
 const PERIOD_DEFAULT: &str = "30d";
 /// Periods of up to this many days are shown by hour.
 const HOURLY_DAYS_MAX: i32 = 3;
@@ -66,8 +71,11 @@ pub(super) async fn download(page: Page, zone: Zone, InPath(id): InPath) -> Resu
     let stats = read(&page, &id, page.query.text("from"), page.query.text("to"), &zone).await;
     let csv = stats.map_err(Problem::from)?.to_csv();
     let attachment = format!("attachment; filename=\"{}-stats.csv\"", id.code);
-    let headers =
-        [(CONTENT_TYPE, "text/csv; charset=utf-8"), (CONTENT_DISPOSITION, &attachment), (CACHE_CONTROL, "no-store")];
+    let headers = [
+        (CONTENT_TYPE, "text/csv; charset=utf-8"),
+        (CONTENT_DISPOSITION, &attachment),
+        (CACHE_CONTROL, "no-store"),
+    ];
     Ok((headers, csv).into_response())
 }
 
@@ -130,7 +138,8 @@ fn rows(counts: &[Count]) -> Vec<(String, u64)> {
     };
     let named = counts.iter().filter(|count| count.name != "other").take(RANKS_MAX);
     let mut rows: Vec<_> = named.map(|count| (label(&count.name), count.clicks)).collect();
-    let rest = counts.iter().map(|count| count.clicks).sum::<u64>() - rows.iter().map(|row| row.1).sum::<u64>();
+    let rest =
+        counts.iter().map(|count| count.clicks).sum::<u64>() - rows.iter().map(|row| row.1).sum::<u64>();
     rows.extend((rest > 0).then(|| ("Other".to_owned(), rest)));
     rows
 }

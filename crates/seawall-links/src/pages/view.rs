@@ -73,7 +73,9 @@ impl LinkView {
         Some(match self.state {
             LinkState::Active | LinkState::Deleted => return None,
             LinkState::Scheduled => "This link does not redirect before its start time.",
-            LinkState::Expired => "This link has expired. It redirects again if its date or visit limit is extended.",
+            LinkState::Expired => {
+                "This link has expired. It redirects again if its date or visit limit is extended."
+            }
             LinkState::Disabled => "This link is disabled and does not redirect.",
             LinkState::Held => "This link does not redirect until an administrator has reviewed it.",
             LinkState::Blocked => "This link was blocked and does not redirect.",

@@ -69,7 +69,8 @@ impl<S: Sync> FromRequestParts<S> for Zone {
 
     async fn from_request_parts(request: &mut Parts, _: &S) -> Result<Zone, Infallible> {
         let lists = request.headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let name = lists.flat_map(|list| list.split(';')).find_map(|one| one.trim().strip_prefix(COOKIE_PREFIX));
+        let name =
+            lists.flat_map(|list| list.split(';')).find_map(|one| one.trim().strip_prefix(COOKIE_PREFIX));
         Ok(name.and_then(Zone::named).unwrap_or(Zone { name: "UTC".to_owned(), rules: TimeZone::UTC }))
     }
 }
