@@ -20,6 +20,7 @@ mod login;
 mod lost_commits;
 mod notifications;
 mod ownership;
+mod pages;
 mod restarts;
 mod search;
 mod site;
