@@ -1,0 +1,46 @@
+//! The pages under `/admin`, the visitors' pages and QR codes.
+
+mod browser;
+mod forms;
+mod layout;
+mod qr;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use seawall_links::Config;
+use serde_json::{Value, json};
+
+use crate::client::call;
+use crate::support;
+
+/// Runs if it is ever taken for markup, in an element or in an attribute.
+const SCRIPT: &str = r#"'"><img src=x onerror=alert(1)><script>alert(2)</script>"#;
+
+fn config() -> Config {
+    let mut config = support::config();
+    config.public_url = "https://go.example".to_owned();
+    config.domains = vec!["brand.example".to_owned()];
+    config.geo.header = "CF-IPCountry".to_owned();
+    // The browser competes with the server for the CPU.
+    config.listener.deadline = Duration::from_secs(30);
+    config
+}
+
+/// Calls the API as an operator, and expects success.
+async fn api(addr: SocketAddr, method: &str, path: &str, body: Value) -> Value {
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let response = call(addr, method, &format!("/api/v1/{path}"), "", &body).await;
+    assert!(response.status < 300, "{method} {path}: {response:?}");
+    response.json()
+}
+
+async fn read(addr: SocketAddr, path: &str) -> Value {
+    api(addr, "GET", path, Value::Null).await
+}
+
+/// Returns the secret of a new key.
+async fn new_key(addr: SocketAddr, name: &str, level: &str, all_links: bool) -> String {
+    let key = api(addr, "POST", "keys", json!({"name": name, "level": level, "all_links": all_links})).await;
+    key["secret"].as_str().unwrap().to_owned()
+}
