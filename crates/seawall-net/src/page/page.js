@@ -28,7 +28,8 @@ for (const button of document.querySelectorAll("button")) {
 }
 
 // Lets the server show times in the browser's time zone.
-document.cookie = `seawall_time_zone=${Intl.DateTimeFormat().resolvedOptions().timeZone}; Path=/; Max-Age=31536000; SameSite=Lax`;
+const home = document.querySelector(".brand")?.getAttribute("href");
+document.cookie = `seawall_time_zone=${Intl.DateTimeFormat().resolvedOptions().timeZone}; Path=${home}; Max-Age=31536000; SameSite=Lax`;
 document.querySelector("#time-zones")?.append(...["UTC", ...Intl.supportedValuesOf("timeZone")].map((name) => new Option(name)));
 
 for (const { firstChild: label } of document.querySelectorAll("[data-countries] th")) {
