@@ -15,16 +15,16 @@ use crate::client::{call, create_code, get, shorten};
 use crate::support::{config, files, host, open_service, start, start_fresh};
 
 const BODY: &str = r#"{"url":"https://example.org/"}"#;
-const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
+pub(crate) const NO_LINKS: Sql = Sql { name: "lose the links", text: "DROP TABLE links" };
 
 /// Opens the first shard as another process would.
-fn shard(data: &Path) -> Shard {
+pub(crate) fn shard(data: &Path) -> Shard {
     let set = files(data, &host().clock, 3).open(storage::SET, 1, storage::SCHEMA).unwrap();
     set.get(0).clone()
 }
 
 /// Injects a fault by running `sql` directly on the shard.
-async fn inject_fault(shard: &Shard, sql: &'static Sql) {
+pub(crate) async fn inject_fault(shard: &Shard, sql: &'static Sql) {
     let op = Op { sql, args: Vec::new(), expect: Expect::Any };
     let batch = Batch { hk: shard.hk_min(), key: None, owned: None, ops: vec![op], tell: Vec::new() };
     let written = shard.write(batch, host().clock.now() + Duration::from_secs(20)).await;
