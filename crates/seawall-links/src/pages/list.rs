@@ -86,3 +86,27 @@ fn filter(query: &Form) -> Result<Filter, PageError> {
         state: query.filled("state").map(state).transpose()?,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_that_stopped_early_can_be_continued() {
+        let page = ListPage {
+            created: None,
+            shorten: None,
+            query: &Form::parse(b"q=rare").unwrap(),
+            is_filtered: true,
+            domains: Vec::new(),
+            rows: Vec::new(),
+            first: None,
+            next: Some("/next".to_owned()),
+        };
+        let html = page.to_string();
+        assert!(
+            html.contains(r#"href="/next">Keep searching"#) && !html.contains("No link matches"),
+            "{html}"
+        );
+    }
+}

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::layout::check;
 use super::{SCRIPT, api, config, new_key, qr, read};
 use crate::client::call;
+use crate::store_failures::{NO_LINKS, inject_fault, shard};
 use crate::support::{open_service, start_fresh};
 
 const IPHONE: &str =
@@ -48,7 +49,7 @@ async fn every_page_works_in_a_browser() {
     tour.import().await;
     tour.review().await;
     tour.keys();
-    tour.visitors();
+    tour.visitors().await;
 }
 
 impl Tour<'_> {
@@ -411,7 +412,7 @@ impl Tour<'_> {
         check(window, "list-read-only");
     }
 
-    fn visitors(&self) {
+    async fn visitors(&self) {
         let window = &self.window;
         let expect_page = |name: &str, title: &str| {
             assert_eq!(window.texts("h1"), [title]);
@@ -438,5 +439,17 @@ impl Tour<'_> {
         window.type_text("[name=password]", &format!("open sesame{ENTER}"));
         let target = format!("http://shop.example:{}/-/healthy?from=a%26b", self.addr.port());
         assert_eq!(window.script("return location.href"), target);
+
+        self.open("/press");
+        seawall_testkit::wait::eventually("guesses are limited", async || {
+            while call(self.addr, "POST", "/press", "", "password=wrong").await.status == 403 {}
+            window.type_text("[name=password]", &format!("wrong{ENTER}"));
+            window.texts("form").is_empty()
+        })
+        .await;
+        expect_page("rate-limited", "Too many attempts");
+        inject_fault(&shard(self.data), &NO_LINKS).await;
+        self.open("/uncached");
+        expect_page("unavailable", "Temporarily unavailable");
     }
 }

@@ -9,6 +9,7 @@ use url::form_urlencoded::Serializer;
 
 use super::{api, config, new_key, read};
 use crate::client::{all_codes, call};
+use crate::store_failures::{NO_LINKS, inject_fault, shard};
 use crate::support::start_fresh;
 
 struct Session {
@@ -102,6 +103,20 @@ async fn error_names_the_field_keeps_the_input_and_creates_nothing() {
         assert_eq!(kept, [typed, "Kept", "mail"]);
     }
     assert_eq!(all_codes(addr, 10).await, ["taken"]);
+}
+
+#[tokio::test]
+async fn failure_of_the_store_keeps_the_input() {
+    let (data, process) = start_fresh(config()).await;
+    api(process.addr, "POST", "links", json!({"url": "https://example.org/", "alias": "menu"})).await;
+    let user = Session::sign_in(process.addr, &new_key(process.addr, "ada", "write", true).await).await;
+    let shown = value(&user.get("/admin/links/menu/edit").await, "shown");
+    inject_fault(&shard(data.path()), &NO_LINKS).await;
+    for (path, id) in [("/admin/links", ("form_id", "7")), ("/admin/links/menu/edit", ("version", "0"))] {
+        let page = user.post(path, &[("url", "https://example.org/kept"), ("shown", &shown), id]).await;
+        assert!(page.status >= 500 && page.text().contains("role=\"alert\""), "{page:?}");
+        assert_eq!([value(&page, "url"), value(&page, id.0)], ["https://example.org/kept", id.1]);
+    }
 }
 
 #[tokio::test]

@@ -42,6 +42,7 @@ pub(super) fn check(window: &Window<'_>, name: &str) {
     let own_status =
         format!("{} - Failed to load resource", window.script("return location.href").as_str().unwrap());
     let mut errors = window.take_console_errors();
-    errors.retain(|error| !error.starts_with(&own_status));
+    // A link's target is not one of the pages.
+    errors.retain(|error| !error.starts_with(&own_status) && !error.starts_with("http://shop.example"));
     assert_eq!(errors, [""; 0], "{name}");
 }
