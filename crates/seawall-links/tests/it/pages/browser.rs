@@ -392,7 +392,16 @@ impl Tour<'_> {
         check(&self.window, "import-done");
     }
 
-    async fn review(&self) {}
+    async fn review(&self) {
+        let review = json!({"verdict": "held", "reason": "Many links to one host"});
+        api(self.addr, "PUT", "links/menu/review", review).await;
+        self.open("/admin/review");
+        check(&self.window, "review");
+        self.window.click("form:has([value=menu]) [value=approved]");
+        assert_eq!(read(self.addr, "links/menu").await["state"], "active");
+        self.window.click("main h2 a");
+        self.expect("#details", "Reported by a visitor");
+    }
 
     /// Ends signed in with a key that may only read.
     fn keys(&self) {
