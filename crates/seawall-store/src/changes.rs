@@ -119,6 +119,10 @@ impl Watcher {
                     }
                     return Err(error.into());
                 };
+                if core.is_read_only {
+                    core.record_retired();
+                    return Ok(());
+                }
                 let watch = core.databases.get(&location.server, core.set).watch(core, &location.schema)?;
                 self.remote.insert(watch).poll_now();
             }

@@ -296,6 +296,23 @@ pub enum OpenError {
         /// The file, or the schema and its server.
         place: String,
     },
+    /// A read-only process found a shard that has yet to be created, migrated or activated.
+    #[error(
+        "{place} {problem}, and this process only reads; start one of the same version that writes, let the \
+         standby catch up, or correct store.url"
+    )]
+    NotPrepared {
+        /// The set, the file or the schema.
+        place: String,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// A read-only process's database role lacks privileges.
+    #[error("the database role may not read {place}; on the primary, GRANT pg_read_all_data to it")]
+    Unreadable {
+        /// The schema and its server.
+        place: String,
+    },
     /// Any other SQLite error.
     #[error("cannot open {}; {}", path.display(), sqlite::advice(source))]
     Engine {
@@ -322,9 +339,11 @@ impl OpenError {
     pub fn is_transient(&self) -> bool {
         match self {
             OpenError::Server(error) => error.is_transient(),
-            OpenError::NoRegistry { .. } | OpenError::MapUnavailable { .. } | OpenError::Retired { .. } => {
-                true
-            }
+            OpenError::NoRegistry { .. }
+            | OpenError::MapUnavailable { .. }
+            | OpenError::Retired { .. }
+            | OpenError::NotPrepared { .. }
+            | OpenError::Unreadable { .. } => true,
             _ => false,
         }
     }

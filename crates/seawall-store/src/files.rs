@@ -10,7 +10,7 @@ use std::io;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use rusqlite::ErrorCode;
@@ -26,9 +26,11 @@ use crate::metrics::Metrics;
 use crate::moving::forward;
 use crate::outdated::{Outdated, OutdatedFlag, Parent};
 use crate::queue::Queue;
+use crate::read_only;
 use crate::reader::{self, Reader, StandbyRoute};
 use crate::shard::{CommitWatcher, Core, RunningShard, Shard};
 use crate::shard_map::{Servers, ShardMapStore};
+use crate::sql::postgres::history::Witness;
 use crate::sql::postgres::{self, Databases, SchemaLocation, Server};
 use crate::sql::schema::{self, FileKind, Identity, PrepareError};
 use crate::sql::{fence, sqlite};
@@ -81,6 +83,9 @@ struct Inner {
     metrics: Metrics,
     /// A lock for each, so that a slow open delays no other set.
     sets: Mutex<HashMap<String, Arc<Mutex<Option<OpenSet>>>>>,
+    is_read_only: bool,
+    /// The result of [`Files::read_only`], kept so that its shards too belong to the process.
+    read_only: OnceLock<Files>,
 }
 
 type OpenSet = ((Spread, Layout), Vec<OpenShard>);
@@ -94,7 +99,7 @@ impl Files {
     /// Keeps shards in SQLite files in the data directory. Opens nothing yet.
     #[must_use]
     pub fn new(options: Options) -> Files {
-        Files::with(options, None)
+        Files::with(options, None, Metrics::new(), false)
     }
 
     /// Keeps shards in PostgreSQL databases and everything else in the data directory. Does not connect yet.
@@ -104,13 +109,37 @@ impl Files {
     #[must_use]
     pub fn on_servers(options: Options, databases: Vec<Server>, maps: Box<ShardMapStore>) -> Files {
         assert!(!databases.is_empty(), "shards need a database");
-        Files::with(options, Some(Servers { all: databases, maps }))
+        Files::with(options, Some(Servers { all: databases, maps }), Metrics::new(), false)
     }
 
-    fn with(options: Options, servers: Option<Servers>) -> Files {
-        let metrics = Metrics::new();
+    fn with(options: Options, servers: Option<Servers>, metrics: Metrics, is_read_only: bool) -> Files {
         let databases = Arc::new(Databases::new(&options.clock, &metrics));
-        Files { inner: Arc::new(Inner { options, servers, databases, metrics, sets: Mutex::default() }) }
+        let (sets, read_only) = Default::default();
+        Files {
+            inner: Arc::new(Inner { options, servers, databases, metrics, sets, is_read_only, read_only }),
+        }
+    }
+
+    /// The same files or databases, for sets that are only read. A database may then be a hot standby, and its role
+    /// needs only `SELECT`. Every call returns the same sets, which have a connection budget of their own.
+    ///
+    /// Nothing is created, migrated, registered or deleted: opening a set fails with a
+    /// [transient](OpenError::is_transient) error until another process has prepared it. Writes are rejected as
+    /// read-only. Reads of any [`Freshness`](crate::Freshness) use the server that the process is connected to, and
+    /// [`Shard::staleness`] says how far behind that may be.
+    #[must_use]
+    pub fn read_only(&self) -> Files {
+        let Inner { options, servers, databases, metrics, is_read_only, read_only, .. } = &*self.inner;
+        let create = || {
+            let options = Options { data: options.data.clone(), clock: options.clock.clone(), ..*options };
+            let servers = servers.as_ref().map(|servers| Servers {
+                all: servers.all.iter().map(Server::read_only).collect(),
+                maps: Box::new(|_, _, _| Ok(None)),
+            });
+            Files::with(options, servers, metrics.clone(), true)
+                .with_connections_max(databases.connections_max.load(Ordering::Relaxed))
+        };
+        if *is_read_only { self.clone() } else { read_only.get_or_init(create).clone() }
     }
 
     /// Limits the connections to each PostgreSQL database, for all sets together. The default is
@@ -252,6 +281,7 @@ impl Inner {
         match location {
             ShardLocation::File(path) => match retry_while_locked(path, *seed, || epoch_or_forward(path))? {
                 Ok(epoch) => Ok(epoch),
+                Err(_) if self.is_read_only => Err(OpenError::Retired { place: location.to_string() }),
                 Err(schema_location) if forward::finish_switchover(path, &schema_location, clock)? => {
                     epochs.get(&schema_location, clock)
                 }
@@ -273,6 +303,12 @@ impl Inner {
         let data = &self.options.data;
         create_dir_durably(data).map_err(|source| OpenError::Directory { path: data.clone(), source })?;
         let (layout, locations) = match &self.servers {
+            servers if self.is_read_only => {
+                let storage =
+                    servers.as_ref().map_or(Storage::Directory(data), |s| Storage::Databases(&s.all));
+                let identity = Identity { set, index: 0, shards, spread };
+                read_only::locate(&storage, &identity, schema, &self.options.clock)?
+            }
             None => self.open_files(set, spread, shards, schema)?,
             Some(servers) => {
                 let (layout, schema_locations) =
@@ -342,7 +378,12 @@ impl Inner {
                 Some((self.databases.get(server, set), schema))
             }
         };
-        let (history, witness) = crate::history::load(location, set, &self.databases)?;
+        let ((history, replica), witness) = if self.is_read_only {
+            (crate::history::load_read_only(location, &self.options.clock)?, Witness::default())
+        } else {
+            let (history, witness) = crate::history::load(location, set, &self.databases)?;
+            ((history, None), witness)
+        };
         let core = Arc::new(Core {
             location: location.to_string(),
             file: if let ShardLocation::File(path) = location { Some(path.clone()) } else { None },
@@ -359,7 +400,7 @@ impl Inner {
                 .and_then(|(database, schema)| Some(StandbyRoute::new(database.standbys.clone()?, schema))),
             databases: self.databases.clone(),
             tail: Tail::default(),
-            newest: watch::Sender::new(Position(0)),
+            newest: watch::Sender::new(replica.as_ref().map_or(Position(0), |replica| replica.position)),
             epoch: AtomicU64::new(0),
             backlog: AtomicUsize::new(0),
             fenced_by: AtomicU64::new(0),
@@ -369,6 +410,8 @@ impl Inner {
             history,
             witness,
             parent,
+            is_read_only: self.is_read_only,
+            replica,
         });
         let no_thread = |source| OpenError::Thread { place: core.location.clone(), source };
         let watch = database.map(|(database, schema)| database.watch(&core, schema));
@@ -401,6 +444,9 @@ impl Inner {
                 Ok(Box::new(|| reader.run()))
             })?;
             bodies.push((format!("read-{i}"), body));
+        }
+        if core.is_read_only {
+            return Ok(bodies);
         }
         let write = with_retry(&|| {
             let engine = sqlite::WriteConnection::open(core, path).map(writer::Engine::Sqlite)?;
@@ -435,6 +481,9 @@ fn postgres_threads(core: &Arc<Core>, primary: &SchemaLocation) -> Vec<(String, 
         let reader = Reader::new(core, engine);
         bodies.push((format!("read-{i}"), Box::new(|| reader.run())));
     }
+    if core.is_read_only {
+        return bodies;
+    }
     let engine = writer::Engine::Postgres(Box::new(postgres::WriteConnection::new(core, primary)));
     let writer = Writer::new(core, engine);
     bodies.push(("write".to_owned(), Box::new(|| writer.run())));
@@ -442,6 +491,7 @@ fn postgres_threads(core: &Arc<Core>, primary: &SchemaLocation) -> Vec<(String, 
 }
 
 /// Where a shard's tables are.
+#[derive(Clone)]
 pub(crate) enum ShardLocation {
     File(PathBuf),
     Schema(SchemaLocation),

@@ -14,6 +14,7 @@ use crate::moving::forward;
 use crate::outdated::Outdated;
 use crate::shard::Core;
 use crate::sql::postgres::history::Witness;
+use crate::sql::postgres::replica::Replica;
 use crate::sql::postgres::{self, Databases, SchemaLocation, Server};
 use crate::sql::sqlite;
 
@@ -30,6 +31,21 @@ pub(crate) fn in_file(connection: &Connection) -> rusqlite::Result<u64> {
     let mut statement = connection.prepare_cached("SELECT value FROM sw_meta WHERE name = $1")?;
     let entry: Option<String> = statement.query_row([KEY], |row| row.get(0)).optional()?;
     Ok(parse(entry.as_deref()))
+}
+
+/// Reads the history of a read-only shard that is being opened.
+pub(crate) fn load_read_only(
+    location: &ShardLocation,
+    clock: &Arc<dyn Clock>,
+) -> Result<(u64, Option<Replica>), OpenError> {
+    match location {
+        ShardLocation::Schema(schema) => {
+            Replica::open(schema, clock).map(|found| (found.history, Some(found)))
+        }
+        ShardLocation::File(path) => {
+            retry_while_locked(path, 0, || Ok((in_file(&sqlite::connect(path, false)?)?, None)))
+        }
+    }
 }
 
 /// Reads the history of a shard that is being opened. On PostgreSQL this may start a new one.

@@ -42,6 +42,7 @@ pub mod objects;
 pub mod outbox;
 mod outdated;
 mod queue;
+mod read_only;
 mod reader;
 mod shard;
 mod shard_map;

@@ -1,7 +1,7 @@
 //! Tells a process that its view of a shard set is no longer valid.
 //!
-//! Systems keep caches, cursors and leases for each shard. Two rare events invalidate all of them at once, and
-//! both get the same treatment: the set stops serving, and the supervisor restarts the system on a newly opened
+//! Systems keep caches, cursors and leases for each shard. A few rare events invalidate all of them at once, and
+//! all get the same treatment: the set stops serving, and the supervisor restarts the system on a newly opened
 //! set. Restarting is already tested by every crash, whereas repairing each kind of state in place would not be.
 
 use std::fmt;
@@ -18,6 +18,9 @@ pub enum Outdated {
     Resharded,
     /// A shard no longer has commits that it once had, for example because a lagging standby was promoted.
     Diverged,
+    /// The shard of a [read-only](crate::Files::read_only) set has a new primary, which may lack commits that this
+    /// process has read.
+    Promoted,
 }
 
 impl fmt::Display for Outdated {
@@ -25,6 +28,7 @@ impl fmt::Display for Outdated {
         f.write_str(match self {
             Outdated::Resharded => "the shards have changed",
             Outdated::Diverged => "the database has lost commits",
+            Outdated::Promoted => "the database has a new primary",
         })
     }
 }

@@ -23,6 +23,7 @@ use crate::outdated::{OutdatedFlag, Parent};
 use crate::queue::Queue;
 use crate::reader::{ReadError, ReadKind, ReadRequest, StandbyRoute};
 use crate::sql::postgres::history::Witness;
+use crate::sql::postgres::replica::Replica;
 use crate::sql::postgres::{Databases, Watch};
 use crate::sql::{fence, statements};
 use crate::tail::Tail;
@@ -70,6 +71,10 @@ pub(crate) struct Core {
     /// What this process has seen of the shard on PostgreSQL.
     pub(crate) witness: Witness,
     pub(crate) parent: Option<Parent>,
+    /// The shard has no writer thread, and is opened again instead of following a move.
+    pub(crate) is_read_only: bool,
+    /// Takes the place of the witness if the shard is read-only and on PostgreSQL.
+    pub(crate) replica: Option<Replica>,
 }
 
 impl Core {
@@ -82,6 +87,12 @@ impl Core {
             }
             is_newer
         });
+    }
+
+    /// Whether the process would be left without the shard if it moved back to a file. A read-only process never
+    /// keeps a writer from doing that.
+    pub(crate) fn is_direct_use(&self) -> bool {
+        self.file.is_none() && !self.is_read_only
     }
 
     /// Records a write failure, and logs the first of a series.
@@ -225,7 +236,9 @@ impl Shard {
         let (core, state, bytes) = (self.core(), JobState::new(), work.size());
         let (reply, receiver) = oneshot::channel();
         let job = Job { work, epoch: self.epoch, deadline, state: state.clone(), reply };
-        let outcome = if core.is_outdated() || core.writes.push(job, bytes).is_err() {
+        let outcome = if core.is_read_only {
+            WriteOutcome::Rejected(RejectReason::ReadOnly)
+        } else if core.is_outdated() || core.writes.push(job, bytes).is_err() {
             WriteOutcome::Rejected(RejectReason::Busy)
         } else {
             self.await_outcome(receiver, &state, [deadline.since(core.clock.now()), grace]).await
@@ -406,6 +419,23 @@ impl Shard {
     #[must_use]
     pub fn has_standbys(&self) -> bool {
         self.core().standbys.is_some()
+    }
+
+    /// Whether the shard was opened through [`Files::read_only`](crate::Files::read_only).
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.core().is_read_only
+    }
+
+    /// For a read-only shard on PostgreSQL, an upper bound on the age of the commits that its reads may lack; `None`
+    /// if there is none. Zero for any other shard.
+    ///
+    /// It grows while the server cannot be polled. On a standby it also grows between the primary's commits, of
+    /// which there is one every [`limits::REGISTRATION_EVERY`] while a process that writes uses the database.
+    #[must_use]
+    pub fn staleness(&self) -> Option<Duration> {
+        let core = self.core();
+        core.replica.as_ref().map_or(Some(Duration::ZERO), |replica| replica.staleness(core.clock.now()))
     }
 
     /// Whether the shard was opened from a SQLite file.

@@ -226,9 +226,10 @@ impl Core {
         }
     }
 
-    /// Whether the shard must be polled: for a subscriber's sake, or to notice a cutover while idle.
+    /// Whether the shard must be polled: for a subscriber's sake, to notice a cutover while idle, or to measure a
+    /// standby's staleness.
     pub(crate) fn is_watched(&self) -> bool {
-        self.newest.receiver_count() > 0 || self.outdated.is_awaited()
+        self.newest.receiver_count() > 0 || self.outdated.is_awaited() || self.replica.is_some()
     }
 }
 

@@ -113,7 +113,7 @@ impl Database {
     ) -> Result<(Lease, bool), CheckoutError> {
         let mut lease = self.pool.checkout((core.set, access), deadline)?;
         let is_new = lease.use_schema(&location.schema);
-        if is_new && core.file.is_none() {
+        if is_new && core.is_direct_use() {
             let locked =
                 lease.mark_direct_use([&*location.schema], core.clock.now() + limits::CONNECT_TIME_MAX);
             locked.map_err(|_| CheckoutError::Server(location.server.no_response()))?;

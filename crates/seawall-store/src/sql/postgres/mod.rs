@@ -19,6 +19,7 @@ mod move_source;
 mod move_target;
 mod pool;
 mod read;
+pub(crate) mod replica;
 mod schema;
 mod server;
 mod session;

@@ -29,7 +29,7 @@ use super::driver::TimedOut;
 use super::history::{self, Source, Stamp};
 use super::pool::Pool;
 use super::session::Session;
-use super::{Failure, is_lock_timeout};
+use super::{Failure, is_lock_timeout, replica};
 use crate::limits;
 use crate::shard::Core;
 use crate::types::Position;
@@ -261,7 +261,7 @@ impl Poller {
             none => none.insert(connect(&self.pool)?),
         };
         let deadline = || self.pool.clock.now() + limits::POLL_TIME_MAX;
-        let is_followed_here = |shard: &&Arc<Watched>| shard.core.file.is_none() && shard.core.is_watched();
+        let is_followed_here = |shard: &&Arc<Watched>| shard.core.is_direct_use() && shard.core.is_watched();
         let named = shards.iter().filter(is_followed_here).map(|shard| &*shard.schema);
         session.mark_direct_use(named, deadline()).map_err(no_response)?;
         let (isolated, healthy): (Vec<&Watched>, Vec<&Watched>) =
@@ -310,10 +310,10 @@ impl Poller {
     }
 }
 
-/// Connects, and listens unless the connection leads through a pooler.
+/// Connects, and listens unless the connection leads through a pooler or may lead to a standby, which has no LISTEN.
 fn connect(pool: &Pool) -> Result<Session, String> {
     let mut session = pool.connect().map_err(|error| chain(&error))?;
-    if session.is_direct() {
+    if session.is_direct() && !pool.server.is_read_only() {
         // If this fails or its notification does not come back, the monitor polls more often.
         let deadline = pool.clock.now() + limits::POLL_TIME_MAX;
         drop(session.execute_by(&format!("{LISTEN}; {NOTIFY}"), deadline).map_err(no_response)?);
@@ -329,11 +329,13 @@ fn no_response(_: TimedOut) -> String {
 
 /// A query for each shard's stamp, followed by its index in `shards` and the position of its last event.
 fn positions_sql(shards: &[&Watched]) -> String {
-    let select = |(index, Watched { schema, .. }): (usize, &Watched)| {
+    let select = |(index, Watched { core, schema, .. }): (usize, &Watched)| {
+        let stamp_sql =
+            if core.replica.is_some() { replica::poll_stamp_sql } else { history::poll_stamp_sql };
         format!(
             r#"SELECT {}, {index}, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l))
                FROM "{schema}".sw_shard"#,
-            history::poll_stamp_sql(schema)
+            stamp_sql(schema)
         )
     };
     shards.iter().copied().enumerate().map(select).collect::<Vec<_>>().join(" UNION ALL ")
@@ -353,16 +355,20 @@ fn record<'a>(
         Some((*shards.get(row.int(last).ok()? as usize)?, position(0)?, position(last + 1)?))
     };
     let mut has_new_events = false;
-    for ((shard, newest, last_event), stamp) in
-        rows.iter().filter_map(|row| parse(row).zip(Stamp::parse(row)))
-    {
+    for ((shard, newest, last_event), row) in rows.iter().filter_map(|row| Some((parse(row)?, row))) {
         shard.is_isolated.store(false, Ordering::Relaxed);
-        if !shard.core.witness.record_poll(&stamp) {
+        let is_usable = match (&shard.core.replica, Stamp::parse(row)) {
+            (Some(replica), _) => replica.record_poll(&shard.core, row, started),
+            (None, Some(stamp)) if shard.core.witness.record_poll(&stamp) => {
+                shard.core.check_history(stamp.history)
+            }
+            (None, stamp) => {
+                unadmitted.extend(stamp.map(|stamp| (shard, stamp.source)));
+                false
+            }
+        };
+        if !is_usable {
             shard.core.tail.record_failure();
-            unadmitted.push((shard, stamp.source));
-            continue;
-        }
-        if !shard.core.check_history(stamp.history) {
             continue;
         }
         has_new_events |= shard.core.tail.record_poll(started, last_event, newest);

@@ -11,7 +11,7 @@ use super::history::{self, READ_STAMP, STANDBY_STAMP, Stamp};
 use super::pool::{CheckoutError, Lease, Pool};
 use super::session::{Call, Session, StatementResult, call, call_no_args};
 use super::transaction::{BEGIN_READ, END_READ, first_int};
-use super::{Failure, SchemaLocation, Server, chain, is_inactive, with_advice};
+use super::{Failure, SchemaLocation, Server, chain, is_inactive, replica, with_advice};
 use crate::changes::ChangesError;
 use crate::limits;
 use crate::moving::forward;
@@ -47,7 +47,7 @@ impl ReadConnection {
         sql: &'static Sql,
         args: &[Value],
     ) -> Result<ReadResponse<Rows>, ReadError> {
-        response(self.snapshot(deadline, [call_no_args(&READ_STAMP), call(sql, args)])?)
+        response(self.snapshot(deadline, [self.stamp(), call(sql, args)])?)
     }
 
     pub(crate) fn changes(
@@ -57,11 +57,8 @@ impl ReadConnection {
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
         let args = vec![from.to_sql().into(), Value::Int(max.min(limits::ROWS_MAX) as i64)];
-        let queries = [
-            call_no_args(&READ_STAMP),
-            call_no_args(&statements::TRIMMED),
-            call(&statements::EVENTS_AFTER, args),
-        ];
+        let queries =
+            [self.stamp(), call_no_args(&statements::TRIMMED), call(&statements::EVENTS_AFTER, args)];
         let [_, trimmed, result] = self.snapshot(deadline, queries)?;
         let oldest = position(&trimmed)?;
         if from < oldest {
@@ -73,11 +70,15 @@ impl ReadConnection {
     }
 
     pub(crate) fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {
-        let [newest] = self.snapshot(deadline, [call_no_args(&READ_STAMP)])?;
+        let [newest] = self.snapshot(deadline, [self.stamp()])?;
         position(&newest)
     }
 
-    /// Runs all queries in one snapshot, on an admitted server. The first must be [`READ_STAMP`].
+    fn stamp(&self) -> Call<'static> {
+        call_no_args(if self.core.replica.is_some() { &replica::STAMP } else { &READ_STAMP })
+    }
+
+    /// Runs all queries in one snapshot, on an admitted server. The first must be [`ReadConnection::stamp`].
     fn snapshot<const N: usize>(
         &mut self,
         deadline: Mono,
@@ -86,8 +87,18 @@ impl ReadConnection {
         let calls = in_snapshot(queries);
         let mut may_retry = true;
         loop {
+            let polled = *self.core.newest.borrow();
             let results: [StatementResult; N] = self.run(deadline, &calls)?;
-            let stamp = results[0].rows.first().and_then(Stamp::parse).ok_or_else(missing_row)?;
+            let stamp = results[0].rows.first().ok_or_else(missing_row)?;
+            if let Some(replica) = &self.core.replica {
+                if replica.accepts(&self.core, stamp, polled) {
+                    return Ok(results);
+                }
+                // They may lead to a host that the monitor has left.
+                self.database.discard_connections();
+                return Err(ReadError::Engine("the server lacks commits that it had".to_owned()));
+            }
+            let stamp = Stamp::parse(stamp).ok_or_else(missing_row)?;
             if self.core.witness.record_read(&stamp) {
                 return Ok(results);
             }

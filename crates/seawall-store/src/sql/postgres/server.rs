@@ -16,7 +16,7 @@ mod tls;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -46,6 +46,8 @@ pub struct Server {
     /// Whether an unencrypted connection to another machine has been logged.
     has_warned: Arc<AtomicBool>,
     primary: Arc<Primary>,
+    /// Present if any host will do, because the process only reads: the index of the last one that accepted.
+    read_only_host: Option<Arc<AtomicUsize>>,
 }
 
 impl std::fmt::Debug for Server {
@@ -84,6 +86,7 @@ impl Server {
             target: TargetSessionAttrs::ReadWrite,
             has_warned: Arc::default(),
             primary: Arc::default(),
+            read_only_host: None,
         })
     }
 
@@ -115,8 +118,17 @@ impl Server {
     /// The same hosts, configured for standby reads; `None` if there is only one. All are tried concurrently,
     /// and the first to accept is taken as the nearest.
     pub(crate) fn standbys(&self) -> Option<Server> {
-        (self.settings.hosts.len() > 1)
+        (self.settings.hosts.len() > 1 && !self.is_read_only())
             .then(|| Server { target: TargetSessionAttrs::ReadOnly, ..self.clone() })
+    }
+
+    /// The same hosts, for a process that only reads and takes a standby or the primary.
+    pub(crate) fn read_only(&self) -> Server {
+        Server { target: TargetSessionAttrs::Any, read_only_host: Some(Arc::default()), ..self.clone() }
+    }
+
+    pub(super) fn is_read_only(&self) -> bool {
+        self.read_only_host.is_some()
     }
 
     /// Whether this connects only to standbys.
@@ -126,7 +138,7 @@ impl Server {
 
     /// What is known about the primary, if this connects to the primary among several hosts.
     pub(super) fn primary(&self) -> Option<&Arc<Primary>> {
-        (self.settings.hosts.len() > 1 && !self.is_standby()).then_some(&self.primary)
+        (self.settings.hosts.len() > 1 && !self.is_standby() && !self.is_read_only()).then_some(&self.primary)
     }
 
     /// Connects to the primary, or to the nearest standby. Each address gets the URL's `connect_timeout`, by default
@@ -134,6 +146,9 @@ impl Server {
     pub(super) fn connect<'a>(&'a self, clock: &'a dyn Clock) -> BoxFuture<'a, Result<Opened, ServerError>> {
         if let Some(primary) = self.primary() {
             return Box::pin(self.connect_primary(primary, clock));
+        }
+        if let Some(last) = &self.read_only_host {
+            return Box::pin(self.connect_in_turn(last));
         }
         let mut attempts: FuturesUnordered<_> =
             self.settings.hosts.iter().map(|host| self.connect_host(host)).collect();
@@ -147,5 +162,22 @@ impl Server {
             }
             Err(self.most_informative(errors))
         })
+    }
+
+    /// Tries the hosts in turn, from the last one that accepted. Standbys differ in what they have replayed, so
+    /// connections should stay on one.
+    async fn connect_in_turn(&self, last: &AtomicUsize) -> Result<Opened, ServerError> {
+        let (hosts, mut errors) = (&self.settings.hosts, Vec::new());
+        let first = last.load(Ordering::Relaxed);
+        for index in (first..hosts.len()).chain(0..first) {
+            match self.connect_host(&hosts[index]).await {
+                Ok((client, connection)) => {
+                    last.store(index, Ordering::Relaxed);
+                    return Ok((client, connection, 0));
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(self.most_informative(errors))
     }
 }

@@ -72,6 +72,10 @@ impl ReadConnection {
         // The previous deadline must not interrupt this query.
         self.stop_at.store(u64::MAX, Ordering::Relaxed);
         match forward::moved_to(&self.connection) {
+            Ok(Some(_)) if self.core.is_read_only => {
+                self.core.record_retired();
+                None
+            }
             Ok(moved_to) => moved_to.map(|location| postgres::ReadConnection::new(&self.core, &location)),
             Err(error) => {
                 tracing::error!(shard = self.core.name, %error, "cannot read a shard that has moved");
