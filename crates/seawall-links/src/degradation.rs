@@ -5,6 +5,7 @@
 //! | nothing | from the cache, else the store | served | ready |
 //! | Redis | from the in-process cache, else the store | served | degraded, with the cause |
 //! | a shard's change stream | from the store, else the cache | served | degraded |
+//! | a standby's replication | from the cache, else the standby, marked stale; 503 instead of 404 | not served in that mode | degraded |
 //! | writes to a shard | unaffected | 503 with Retry-After for that shard | degraded |
 //! | reads of a shard | from the cache, however stale; else 503 | 503 with Retry-After for that shard | degraded |
 //!
@@ -25,6 +26,8 @@ use tokio::sync::watch;
 /// A capability that a shard can lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capability {
+    /// In redirect-only mode, a standby that is known to keep up with its primary.
+    Replication,
     /// Cache invalidations from the change stream.
     ChangeStream,
     Writes,
@@ -36,6 +39,9 @@ pub enum Capability {
 impl Capability {
     fn impact(self) -> &'static str {
         match self {
+            Capability::Replication => {
+                "the standby is behind or cut off from its primary, redirects are stale and unknown codes fail"
+            }
             Capability::ChangeStream => "change stream unavailable, redirects read the store first",
             Capability::Writes => "the store rejects writes, creates and deletes fail",
             Capability::Reads => "store reads fail, redirects are served from the cache only",
@@ -55,6 +61,8 @@ struct Inner {
     redis_problem: Mutex<Option<String>>,
     /// Whether each shard's change stream is connected. Atomic because every request reads it.
     stream_connected: Box<[AtomicBool]>,
+    /// The same for [`Capability::Replication`].
+    replicating: Box<[AtomicBool]>,
     /// The shard set is outdated.
     is_retired: AtomicBool,
 }
@@ -68,6 +76,7 @@ impl Degradation {
             lost: Mutex::default(),
             redis_problem: Mutex::default(),
             stream_connected: (0..shards).map(|_| AtomicBool::new(true)).collect(),
+            replicating: (0..shards).map(|_| AtomicBool::new(true)).collect(),
             is_retired: AtomicBool::new(false),
         }))
     }
@@ -96,14 +105,14 @@ impl Degradation {
         if self.is_retired() {
             return;
         }
-        self.set_stream_connected(capability, shard, false);
+        self.set_flag(capability, shard, false);
         if self.update(|lost| lost.insert((capability, shard))) {
             tracing::warn!(shard, impact = capability.impact(), "degraded");
         }
     }
 
     pub fn mark_restored(&self, capability: Capability, shard: u32) {
-        self.set_stream_connected(capability, shard, true);
+        self.set_flag(capability, shard, true);
         if self.update(|lost| lost.remove(&(capability, shard))) {
             tracing::info!(shard, ?capability, "no longer degraded");
         }
@@ -127,16 +136,25 @@ impl Degradation {
         self.0.stream_connected[shard as usize].load(Ordering::Acquire) && !self.is_retired()
     }
 
+    /// Whether the shard's store may lack changes, so that nothing read from it is known to be current.
+    #[must_use]
+    pub fn is_behind(&self, shard: u32) -> bool {
+        !self.0.replicating[shard as usize].load(Ordering::Acquire)
+    }
+
     /// Whether no shard's change stream is connected.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.0.stream_connected.iter().all(|connected| !connected.load(Ordering::Acquire))
     }
 
-    fn set_stream_connected(&self, capability: Capability, shard: u32, connected: bool) {
-        if capability == Capability::ChangeStream {
-            self.0.stream_connected[shard as usize].store(connected, Ordering::Release);
-        }
+    fn set_flag(&self, capability: Capability, shard: u32, is_present: bool) {
+        let flags = match capability {
+            Capability::ChangeStream => &self.0.stream_connected,
+            Capability::Replication => &self.0.replicating,
+            _ => return,
+        };
+        flags[shard as usize].store(is_present, Ordering::Release);
     }
 
     fn update(&self, apply: impl FnOnce(&mut BTreeSet<(Capability, u32)>) -> bool) -> bool {
@@ -152,13 +170,9 @@ impl Degradation {
 
 fn readiness(lost: &BTreeSet<(Capability, u32)>, redis_problem: Option<&str>) -> State {
     let mut reasons = Vec::new();
-    for capability in [Capability::ChangeStream, Capability::Writes, Capability::Reads, Capability::Analytics]
-    {
-        let shards: Vec<_> =
-            lost.iter().filter(|(l, _)| *l == capability).map(|(_, s)| s.to_string()).collect();
-        if !shards.is_empty() {
-            reasons.push(format!("{} (shard {})", capability.impact(), shards.join(", ")));
-        }
+    for same in Vec::from_iter(lost).chunk_by(|a, b| a.0 == b.0) {
+        let shards: Vec<_> = same.iter().map(|(_, shard)| shard.to_string()).collect();
+        reasons.push(format!("{} (shard {})", same[0].0.impact(), shards.join(", ")));
     }
     reasons.extend(redis_problem.map(|problem| format!("cannot use Redis: {problem}")));
     if reasons.is_empty() { State::Ready } else { State::Degraded(reasons.join("; ").into()) }
