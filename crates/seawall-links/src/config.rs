@@ -70,6 +70,11 @@ pub struct Config {
     pub heartbeat_ttl: Duration,
     /// Circuit breaker for each shard. By default 5 consecutive failures open it for 250 ms.
     pub store_breaker: breaker::Policy,
+    /// Only read the store, which may be a standby, and serve only redirects.
+    pub redirect_only: bool,
+    /// In that mode, responses are stale once the standby has replayed no commit that is younger than this.
+    #[serde(with = "duration")]
+    pub standby_lag_max: Duration,
     /// Per-client rate limit on creates, against abuse. Requests from this machine are exempt.
     pub create_rate: rate::Policy,
     pub abuse: crate::abuse::Config,
@@ -101,6 +106,8 @@ impl Default for Config {
             store_in_flight_max: 256,
             heartbeat_ttl: Duration::from_secs(10),
             store_breaker: breaker::Policy::consecutive_failures().fast_probe(),
+            redirect_only: false,
+            standby_lag_max: Duration::from_secs(20),
             create_rate: rate::Policy::create_link(),
             abuse: Default::default(),
         }
@@ -114,6 +121,7 @@ impl Config {
         let mut errors = self.listener.check("links");
         errors.extend(notifications::check(self));
         errors.extend(self.abuse.check());
+        errors.extend(crate::edge::check(self));
         let mut require = |ok: bool, key: &str, message: &str| {
             if !ok {
                 errors.push(format!("links.{key}: {message}"));

@@ -27,6 +27,7 @@ pub mod codes;
 mod config;
 pub mod degradation;
 pub mod domains;
+pub mod edge;
 pub mod edit;
 pub mod guard;
 pub mod ids;
@@ -70,7 +71,6 @@ use crate::ids::IdSource;
 use crate::metrics::Metrics;
 use crate::password::Passwords;
 use crate::redirect::Redirects;
-use crate::resolution::NOT_FOUND_TTL;
 use crate::safety::UrlRules;
 use crate::service::Service;
 use crate::storage::{Storage, StorageError};
@@ -96,8 +96,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     service.degradation.mark_started();
     let addr = host.node().advertised(bound.addr);
     let discovery = Discovery::start(deps.discovery, &host);
-    let (discovery, state) =
-        discovery.for_store(NAME, addr, service.storage.shards(), service.degradation.state()).await?;
+    let (discovery, state) = discovery
+        .for_store(config.service(), addr, service.storage.shards(), service.degradation.state())
+        .await?;
 
     let panic_tasks = host.plants.has("panic").then(|| host.tasks.clone());
     let api = Api { service: service.clone(), body_max: config.body_max };
@@ -112,7 +113,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     };
     let server = Server {
         exchange: redirects.clone(),
-        general: stack::router(redirects, api, &config, &host),
+        general: edge::restrict(stack::router(redirects, api, &config, &host), &config),
         admission,
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(cut_off)),
@@ -131,8 +132,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     // Register last: clients must not be sent here before the socket accepts, and nothing above needs the
     // registry.
-    discovery.register(Registration::new(NAME, addr, config.heartbeat_ttl));
-    Ok(Running::new(vec![endpoint(host.node().scheme(), addr)], state, &host.tasks))
+    discovery.register(Registration::new(config.service(), addr, config.heartbeat_ttl));
+    Ok(Running::new(vec![endpoint(&config, host.node().scheme(), addr)], state, &host.tasks))
 }
 
 /// Builds the service that `start` serves, without a socket: opens the store, loads or creates the secret,
@@ -142,6 +143,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 /// Fails if the store cannot be opened, read or written; the error suggests a fix.
 pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Service>, Fault> {
     let (shards, spread, analytics_files) = (config.shards, config.spread, files.clone());
+    let files = config.link_files(&files);
     let opening =
         host.tasks.blocking(move || files.open_spread(storage::SET, spread, shards, storage::SCHEMA));
     let set = opening.await.map_err(|e| Fault::because("cannot open the links", e))?;
@@ -166,6 +168,7 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
         });
     }
 
+    edge::watch_lag(storage.shards(), &degradation, config, host);
     let shard_set = storage.shards().clone();
     let notifications = notifications::Notifications::start(config, &shard_set, host)?;
     let ids = IdSource::new(storage.clone(), config, host.clock.clone());
@@ -207,7 +210,7 @@ fn cache_settings(config: &Config, secret: &[u8; 16]) -> Settings {
     Settings {
         entries_max: config.cache_entries,
         ttl: config.cache_ttl,
-        absent_ttl: NOT_FOUND_TTL,
+        absent_ttl: config.not_found_ttl(),
         redis: config.redis.clone(),
         name: format!("{NAME}-{installation_id:016x}"),
     }
@@ -220,7 +223,10 @@ fn storage_fault(error: &StorageError) -> Fault {
     .and_transient()
 }
 
-fn endpoint(scheme: &str, addr: SocketAddr) -> Endpoint {
+fn endpoint(config: &Config, scheme: &str, addr: SocketAddr) -> Endpoint {
+    if config.redirect_only {
+        return Endpoint { what: "redirects only", addr, try_it: format!("curl {scheme}://{addr}/-/ready") };
+    }
     Endpoint {
         what: "API and redirects",
         addr,

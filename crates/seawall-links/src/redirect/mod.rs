@@ -100,6 +100,9 @@ impl Redirects {
     ) -> Result<Option<Target>, Problem> {
         let decision = decide(resolved.resolution, visit, &self.service);
         let target = match decision {
+            Err(problem) if problem.code == "link_not_found" && resolved.is_stale => {
+                return Err(crate::edge::may_exist());
+            }
             Err(problem) if problem.code == "link_not_found" && !is_get(&head.method) => {
                 return Err(problems::method_not_allowed());
             }
@@ -143,6 +146,10 @@ impl Redirects {
             write_problem(problem, visit.headers, out);
         }
         let service = &self.service;
+        // The standby may have the link in a moment.
+        if out.status == StatusCode::NOT_FOUND && service.storage.shards().get(0).is_read_only() {
+            out.header(CACHE_CONTROL, NO_STORE);
+        }
         let outcome = match out.status {
             _ if method == Method::HEAD => return,
             _ if written.is_ok() => found,

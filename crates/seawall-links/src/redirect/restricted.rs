@@ -44,6 +44,9 @@ async fn passes(
     service: &Service,
     deadline: Deadline,
 ) -> Result<bool, Problem> {
+    if target.max_visits.is_some() && service.storage.shards().get(0).is_read_only() {
+        return Err(crate::edge::cannot_count_visit());
+    }
     if target.has_password {
         let Some(password) = password else {
             let message = "this link needs a password: POST it as the form field `password`";

@@ -17,7 +17,7 @@ pub struct Resolved {
     pub resolution: Resolution,
     /// `None` for a code that no link can have.
     pub tier: Option<Tier>,
-    /// The store failed, and this is the last known result.
+    /// This is the last known result, because the store failed or is a standby that is behind.
     pub is_stale: bool,
 }
 
@@ -29,7 +29,7 @@ impl Service {
         let (value, age) = self.cache.get(name, now)?;
         let shards = self.storage.shards();
         let shard = shards.index_of(shards.hk(name.as_bytes()));
-        if !self.degradation.trusts_cache(shard) {
+        if !self.degradation.trusts_cache(shard) || self.degradation.is_behind(shard) {
             return None;
         }
         if age == Age::Ageing {
@@ -56,10 +56,18 @@ impl Service {
         };
         let shard = self.shard_of(&name);
         let cache_trusted = self.degradation.trusts_cache(shard);
+        let is_behind = self.degradation.is_behind(shard);
+        // The cache still agrees with the standby, which need not take every redirect while its primary is away.
+        if is_behind
+            && cache_trusted
+            && let Some((value, _)) = self.cache.get(text, self.clock.now())
+        {
+            return Ok(Resolved { resolution: value.into(), tier: Some(Tier::App), is_stale: true });
+        }
         let source = self.load(shard, name.clone(), cache_trusted);
         let Lookup { value, tier, is_stale } =
             self.cache.fetch(shard, name.key(), cache_trusted, source).await?;
-        Ok(Resolved { resolution: value.into(), tier: Some(tier), is_stale })
+        Ok(Resolved { resolution: value.into(), tier: Some(tier), is_stale: is_stale || is_behind })
     }
 
     /// Reads a code's links from the primary, and caches them.

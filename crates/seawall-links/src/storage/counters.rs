@@ -33,6 +33,10 @@ impl Storage {
     /// so a process that starts on a full disk can still redirect.
     pub async fn secret(&self, candidate: [u8; 16], deadline: Deadline) -> Result<[u8; 16], StorageError> {
         let shard = self.shards.get(0);
+        // Redirects need no secret, and a standby may not have it yet.
+        if shard.is_read_only() {
+            return Ok(candidate);
+        }
         if let Some(secret) = self.find_secret(shard).await? {
             return Ok(secret);
         }

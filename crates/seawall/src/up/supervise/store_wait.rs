@@ -71,16 +71,11 @@ impl SystemStore {
                 ((SET, SCHEMA), feed.shards, &feed.listener, ("feed.listen", Purpose::Proxy))
             }
         };
-        let spread = if system == System::Links { links.spread } else { Spread::Ranges };
-        Some(SystemStore {
-            system,
-            files: files.clone(),
-            set,
-            spread,
-            shards,
-            listener: listener.clone(),
-            port,
-        })
+        let (spread, files) = match system {
+            System::Links => (links.spread, links.link_files(files)),
+            _ => (Spread::Ranges, files.clone()),
+        };
+        Some(SystemStore { system, files, set, spread, shards, listener: listener.clone(), port })
     }
 
     /// Returns the shards once they are open. Calls `on_waiting` if the port is serving and an attempt has failed.
