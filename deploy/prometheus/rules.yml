@@ -194,6 +194,14 @@ groups:
           summary: "{{ $labels.instance }}: standby lag is {{ $value | humanizeDuration }}"
           action: Check the network between the database servers, and the standby's disk
 
+      - alert: SeawallReplicationLag
+        expr: seawall_links_shards_behind > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: serves stale redirects from a standby that is behind or cut off"
+          action: Check the standby's replication, and that a links process with the API runs on the primary
+
       # The second term catches a process that found the loss while it started, before its first scrape.
       - alert: SeawallLostCommits
         expr: |
