@@ -174,7 +174,6 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
     let ids = IdSource::new(storage.clone(), config, host.clock.clone());
     let domains = Domains::new(config);
     let geo = visitor::Geo::open(&config.geo, host).await?;
-    let notifications = notifications::Notifications::default();
     let parts = analytics::Parts {
         files: analytics_files,
         links: storage.shards().clone(),

@@ -42,7 +42,6 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
     match path.strip_prefix("/api/v1/") {
         Some(rest) if rest.starts_with("webhooks") => Requirement::Level(Level::Admin),
         Some(rest) if rest.starts_with("keys") => Requirement::Operator(Level::Admin),
-        Some(rest) if method == Method::PUT && rest.ends_with("/review") => Requirement::Level(Level::Admin),
         Some(rest) if rest.split('/').nth(2) == Some("review") => Requirement::Level(Level::Admin),
         Some(_) => Requirement::Level(if method.is_safe() { Level::Read } else { Level::Write }),
         None if method.is_safe() && !path.bytes().skip(1).any(|byte| byte == b'/') => Requirement::Public,

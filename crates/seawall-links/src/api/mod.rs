@@ -39,12 +39,6 @@ pub struct Api {
 
 impl Link {
     pub(crate) fn new(link: StoredLink, service: &Service) -> Link {
-        let link = service.abuse.with_blocklist(link);
-        Link::at(link, service.clock.wall(), &service.domains)
-    }
-
-    pub(crate) fn at(link: StoredLink, now: Wall, domains: &crate::domains::Domains) -> Link {
-        let (state, short_url) = (link.state(now), domains.short_url(&link.id));
         let settings = link.settings;
         Link {
             code: link.id.code.to_string(),

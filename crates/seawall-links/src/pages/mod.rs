@@ -5,10 +5,10 @@
 //! accept the session cookie.
 
 mod context;
-mod import;
 mod edit;
 mod fields;
 mod form_error;
+mod import;
 mod keys;
 mod link;
 mod list;

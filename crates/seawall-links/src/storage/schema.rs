@@ -43,14 +43,13 @@ pub const SCHEMA: &[Migration] = &[
         ALTER TABLE links ADD updated_at BIGINT;
         ALTER TABLE links ADD version BIGINT NOT NULL DEFAULT 0;
         ALTER TABLE links ADD visits BIGINT NOT NULL DEFAULT 0;
+        ALTER TABLE links ADD follow_up_at BIGINT;
+        ALTER TABLE links ADD follow_up BIGINT;
         CREATE INDEX links_by_time ON links (created_at, hk, code);
         CREATE INDEX links_by_owner ON links (owner, created_at, hk, code) WHERE owner IS NOT NULL;
-        CREATE INDEX links_by_review ON links (review, created_at, hk, code) WHERE review IS NOT NULL;",
-    },
-    Migration { version: 3, sql: seawall_store::outbox::SCHEMA },
-    Migration {
-        version: 3,
-        sql: "
+        CREATE INDEX links_by_review ON links (review, created_at, hk, code) WHERE review IS NOT NULL;
+        CREATE INDEX links_by_follow_up ON links (follow_up_at) WHERE follow_up_at IS NOT NULL;
+        CREATE INDEX links_deleted ON links (deleted_at, hk, code) WHERE deleted_at IS NOT NULL;
         CREATE TABLE links_keys (
             hk BIGINT NOT NULL,
             id TEXT NOT NULL,
@@ -66,15 +65,5 @@ pub const SCHEMA: &[Migration] = &[
         );
         CREATE INDEX links_keys_by_hash ON links_keys (hk, secret_hash);",
     },
-    Migration {
-        version: 5,
-        sql: "CREATE INDEX links_deleted ON links (deleted_at, hk, code) WHERE deleted_at IS NOT NULL;",
-    },
-    Migration {
-        version: 3,
-        sql: "
-        ALTER TABLE links ADD follow_up_at BIGINT;
-        ALTER TABLE links ADD follow_up BIGINT;
-        CREATE INDEX links_by_follow_up ON links (follow_up_at) WHERE follow_up_at IS NOT NULL;",
-    },
+    Migration { version: 3, sql: seawall_store::outbox::SCHEMA },
 ];

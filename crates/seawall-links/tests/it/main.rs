@@ -2,9 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod abuse;
 mod analytics;
 mod analytics_store;
-mod abuse;
 mod client;
 mod editing;
 mod fast_path;

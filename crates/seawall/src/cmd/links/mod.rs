@@ -3,7 +3,6 @@
 mod client;
 mod edit;
 mod import;
-mod webhooks;
 mod keys;
 mod list;
 mod name;
@@ -16,6 +15,7 @@ mod shorten;
 mod show;
 mod stats;
 mod time;
+mod webhooks;
 
 use std::process::ExitCode;
 use std::time::Duration;
