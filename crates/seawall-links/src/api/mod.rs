@@ -23,6 +23,7 @@ use seawall_policy::Wall;
 use serde::Deserialize;
 use utoipa::{IntoParams, PartialSchema};
 
+use crate::domains::Domains;
 use crate::edit::LinkUpdate;
 use crate::link::{LinkId, StoredLink};
 use crate::service::Service;
@@ -39,6 +40,11 @@ pub struct Api {
 
 impl Link {
     pub(crate) fn new(link: StoredLink, service: &Service) -> Link {
+        Link::at(service.abuse.with_blocklist(link), service.clock.wall(), &service.domains)
+    }
+
+    pub(crate) fn at(link: StoredLink, now: Wall, domains: &Domains) -> Link {
+        let (state, short_url) = (link.state(now), domains.short_url(&link.id));
         let settings = link.settings;
         Link {
             code: link.id.code.to_string(),
