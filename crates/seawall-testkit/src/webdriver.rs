@@ -22,7 +22,7 @@ const RESOLVER_RULES: &str =
 
 /// Notes in the page that it is about to be replaced. A form's navigation starts only after the `submit` event.
 const WATCH_NAVIGATION: &str = "window.isLeaving = false;
-    navigation.onnavigate = event => { window.isLeaving ||= !event.destination.sameDocument };
+    navigation.onnavigate = event => { window.isLeaving ||= !event.destination.sameDocument && event.downloadRequest === null };
     window.onsubmit = event => { window.isLeaving ||= !event.defaultPrevented && event.target.method !== 'dialog' }";
 
 /// A running chromedriver. Its windows must be closed before it is.
