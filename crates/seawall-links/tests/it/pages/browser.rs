@@ -196,7 +196,7 @@ impl Tour<'_> {
             "https://t.co/",
         ];
         let mut clicks = 0;
-        for day in (0..20).rev() {
+        for day in (0..20_usize).rev() {
             for n in 0..20 + day * 37 % 50 + 200 / (21 - day) {
                 let agent = if n % 15 == 14 {
                     "Slackbot-LinkExpanding 1.0"
@@ -231,9 +231,8 @@ impl Tour<'_> {
     async fn statistics(&self) {
         let window = &self.window;
         let clicks = self.add_clicks().await + 1;
-        let visit =
-            call(self.addr, "GET", "/spring", &format!("User-Agent: {WINDOWS}\r\nReferer: {SCRIPT}\r\n"), "");
-        assert_eq!(visit.await.status, 302);
+        let headers = format!("User-Agent: {WINDOWS}\r\nReferer: {SCRIPT}\r\n");
+        assert_eq!(call(self.addr, "GET", "/spring", &headers, "").await.status, 302);
         let number = |selector| window.texts(selector).concat().replace(',', "").parse().unwrap_or(0_usize);
         eventually("the list shows the clicks", || {
             self.open("/admin?tag=campaign");
@@ -344,7 +343,7 @@ impl Tour<'_> {
         assert_eq!(window.value("[name=tag]"), SCRIPT);
         check(window, "text-list");
         window.click(ROWS);
-        assert_eq!(window.texts("h1, #details dd a"), [&title, &url, SCRIPT, &alias]);
+        assert_eq!(window.texts("h1, #details dd a"), [&*title, &url, SCRIPT, &alias]);
         check(window, "text-link");
         window.click("[href$=edit]");
         assert_eq!(window.value("[name=title]"), title);
