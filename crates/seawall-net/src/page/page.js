@@ -38,6 +38,6 @@ for (const { firstChild: label } of document.querySelectorAll("[data-countries] 
 }
 
 document.addEventListener("submit", (event) => {
-  const question = event.submitter?.getAttribute("data-confirm") ?? event.target.getAttribute("data-confirm");
+  const question = event.submitter?.dataset.confirm ?? /** @type {HTMLElement} */ (event.target).dataset.confirm;
   if (question && !confirm(question)) event.preventDefault();
 });
