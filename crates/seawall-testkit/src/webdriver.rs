@@ -55,6 +55,7 @@ impl Driver {
             "--no-sandbox".to_owned(),
             // Containers often have a /dev/shm too small for a browser.
             "--disable-dev-shm-usage".to_owned(),
+            "--hide-scrollbars".to_owned(),
             "--no-proxy-server".to_owned(),
             format!("--host-resolver-rules={RESOLVER_RULES}"),
             format!("--window-size={width},{height}"),
