@@ -35,7 +35,7 @@ struct LinkPage {
 /// `{id}` is a [`LinkId`]. `creates` is the API's limit on new links, which the form shares.
 pub(super) fn routes(creates: &RateLimitLayer) -> Router<Arc<Api>> {
     Router::new()
-        .route(HOME, get(list::show))
+        .route("/admin", get(list::show))
         .route(
             "/admin/links",
             get(async || page::redirect(HOME)).post(shorten::submit.layer(creates.clone())),

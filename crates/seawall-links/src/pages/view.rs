@@ -68,6 +68,11 @@ impl LinkView {
         }
     }
 
+    /// Whether the target may be harmful, so that a page must not link to it.
+    pub(super) fn is_suspect(&self) -> bool {
+        matches!(self.state, LinkState::Held | LinkState::Blocked)
+    }
+
     /// Why the link does not redirect.
     pub(super) fn notice(&self) -> Option<&'static str> {
         Some(match self.state {

@@ -77,6 +77,9 @@ impl Tour<'_> {
         self.window.click(selector);
         let file = self.data.join(name);
         eventually(&format!("{name} is saved"), || file.metadata().is_ok_and(|file| file.len() > 0));
+        // The test has no TLS, which Chromium remarks on.
+        let errors = self.window.take_console_errors();
+        assert!(errors.iter().all(|error| error.contains("insecure connection")), "{errors:?}");
         std::fs::read(file).unwrap()
     }
 
@@ -400,6 +403,7 @@ impl Tour<'_> {
         assert_eq!(read(self.addr, "links/menu").await["state"], "active");
         self.window.click("main h2 a");
         self.expect("#details", "Reported by a visitor");
+        assert_eq!(self.window.texts("#details a"), [""; 0]);
     }
 
     /// Ends signed in with a key that may only read.
