@@ -17,6 +17,7 @@ use seawall_net::host::Host;
 use seawall_net::problem::Problem;
 use seawall_store::{Files, ShardSet, limits};
 
+use crate::analytics;
 use crate::config::Config;
 use crate::degradation::{Capability, Degradation};
 use crate::resolution::NOT_FOUND_TTL;
@@ -61,6 +62,20 @@ pub(crate) fn check(config: &Config) -> Vec<String> {
         errors.push(format!("links.redis.url: leave it empty with links.redirect_only; {reason}"));
     }
     errors
+}
+
+/// The analytics settings for a process whose links are in `links`. Clicks cannot be kept with links on a database
+/// that may be a standby, and waiting for that to change would leave the process degraded for good.
+pub(crate) fn analytics(config: &Config, links: &ShardSet) -> analytics::Config {
+    let mut analytics = config.analytics.clone();
+    if config.redirect_only && analytics.enabled && analytics.database.is_empty() && !links.get(0).is_local()
+    {
+        tracing::warn!(
+            "clicks are not counted; with links.redirect_only, set links.analytics.database to a writable database"
+        );
+        analytics.enabled = false;
+    }
+    analytics
 }
 
 /// In redirect-only mode, makes `router` refuse the API and the pages.
