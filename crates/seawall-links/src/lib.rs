@@ -119,7 +119,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(cut_off)),
     };
     let (relay, tasks) = (Relay::new(service.storage.shards(), &host).with_client_keys(), host.tasks.clone());
-    host.tasks.critical("links-abuse", abuse::sweep::run(service.clone(), host.tasks.clone()));
+    if !config.redirect_only {
+        host.tasks.critical("links-abuse", abuse::sweep::run(service.clone(), host.tasks.clone()));
+    }
     let served = service.clone();
     host.tasks.critical("links-http", async move {
         let drained = relay.serve(server, bound).await;
@@ -190,7 +192,8 @@ pub async fn open(config: &Config, host: &Host, files: Files) -> Result<Arc<Serv
         passwords: Passwords::new(host),
         geo,
         abuse: abuse::Abuse::open(&config.abuse, host).await?,
-        analytics: analytics::Analytics::start(&config.analytics, parts, host).await?,
+        analytics: analytics::Analytics::start(&edge::analytics(config, storage.shards()), parts, host)
+            .await?,
         notifications,
         storage,
         cache,

@@ -57,6 +57,7 @@ impl Notifications {
         let destinations = Arc::new(Destinations::new(config, host)?);
         let outbox = Outbox::start(Options::default(), destinations.clone(), host)?;
         match destinations.names().next() {
+            _ if config.redirect_only => {}
             Some(_) => outbox.deliver_from(set),
             None => outbox.clean_up(set),
         }
