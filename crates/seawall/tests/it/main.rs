@@ -49,6 +49,7 @@ mod lifecycle;
 mod links_analytics;
 mod links_cli;
 mod links_keys;
+mod links_edge;
 mod links_tiers;
 mod links_webhooks;
 mod load;
