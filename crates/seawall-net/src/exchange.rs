@@ -66,6 +66,12 @@ pub trait Exchange: Send + Sync + 'static {
         problem.into_response()
     }
 
+    /// Whether most requests are GETs that get a small response at once. The server then has a cheaper path for them,
+    /// and other requests cost a little more. It has no effect without [`half_close`](crate::server::Limits::half_close).
+    fn is_mostly_inline(&self) -> bool {
+        false
+    }
+
     /// Called when a request head has arrived and the request was admitted.
     fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut InlineResponse) -> Next<Self::Held>;
 
