@@ -11,7 +11,6 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
 use http_body::{Body as _, Frame, SizeHint};
-use hyper::body::Incoming;
 use seawall_policy::Clock;
 use tokio::time::{Sleep, sleep};
 
@@ -46,7 +45,7 @@ pub(super) fn with_permit(body: Body, admitted: Admitted) -> Body {
 }
 
 /// Wraps a request body that must arrive completely within `timeout`.
-pub(super) fn with_timeout(body: Incoming, timeout: Duration) -> Body {
+pub(super) fn with_timeout(body: Body, timeout: Duration) -> Body {
     if body.is_end_stream() {
         return Body::empty();
     }
@@ -54,7 +53,7 @@ pub(super) fn with_timeout(body: Incoming, timeout: Duration) -> Body {
 }
 
 struct TimeoutBody {
-    body: Incoming,
+    body: Body,
     timer: Pin<Box<Sleep>>,
 }
 
@@ -98,21 +97,21 @@ impl Progress {
 }
 
 pub(super) struct ProgressBody {
-    body: Incoming,
+    body: Body,
     progress: Arc<Progress>,
 }
 
 impl ProgressBody {
-    pub(super) fn body(body: Incoming, progress: Arc<Progress>) -> Body {
+    pub(super) fn body(body: Body, progress: Arc<Progress>) -> Body {
         Body::new(ProgressBody { body, progress })
     }
 }
 
 impl http_body::Body for ProgressBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = axum::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame<hyper::Error> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> PollFrame<axum::Error> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         let state = match &polled {
             Poll::Pending => Progress::WAITS_FOR_CLIENT,

@@ -16,7 +16,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
 use seawall_policy::Outcome;
 use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::retry::{self, Attempt};
@@ -55,7 +54,7 @@ struct OutgoingBody {
 impl<E: Exchange> Port<E> {
     pub(super) async fn forward(
         &self,
-        request: Request<Incoming>,
+        request: Request<Body>,
         peer: SocketAddr,
         deadline: Deadline,
         mut target: Target,
@@ -67,7 +66,7 @@ impl<E: Exchange> Port<E> {
         let (mut parts, body) = request.into_parts();
         rewrite(&mut parts, peer);
         // Continue the client's attempt count, so that backends see its retry as a retry.
-        let mut upstream_attempt = head::attempt(&parts.headers)?;
+        let mut upstream_attempt = head::Controls::of(&parts.headers).attempt()?;
         let mut body = prepare_body(body, target.keep_body, deadline.remaining(self.clock.now())).await?;
         for attempt in 1..=ATTEMPTS_MAX {
             let remaining = deadline.remaining(self.clock.now());
@@ -178,11 +177,7 @@ fn relay<E: Exchange>(response: Response<UpstreamBody>, mut held: ForwardGuard<E
 }
 
 /// Buffers the request body if `keep_body` is set and it is small enough. Otherwise streams it.
-async fn prepare_body(
-    body: Incoming,
-    keep_body: bool,
-    body_timeout: Duration,
-) -> Result<OutgoingBody, Problem> {
+async fn prepare_body(body: Body, keep_body: bool, body_timeout: Duration) -> Result<OutgoingBody, Problem> {
     let progress = Arc::new(Progress::default());
     if body.is_end_stream() {
         return Ok(OutgoingBody { payload: Payload::Kept(Bytes::new()), progress });

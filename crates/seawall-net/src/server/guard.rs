@@ -12,8 +12,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::body::Body;
 use http::{Request, StatusCode};
-use hyper::body::Incoming;
 
 use crate::access::{Denial, Grant, Level, Requirement, Resource, Token, TokenError, Tokens};
 use crate::auth::{self, Caller};
@@ -47,7 +47,7 @@ pub(super) enum Verdict {
 struct Check<'a, E> {
     guard: &'a Guard,
     exchange: &'a E,
-    request: &'a Request<Incoming>,
+    request: &'a Request<Body>,
     peer: SocketAddr,
     anonymous_reads: bool,
 }
@@ -75,7 +75,7 @@ impl Guard {
     pub(super) fn check(
         &self,
         requirement: Requirement,
-        request: &Request<Incoming>,
+        request: &Request<Body>,
         peer: SocketAddr,
         exchange: &impl Exchange,
     ) -> Result<Verdict, Box<Denial>> {

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use axum::body::Body;
 use http::header::HOST;
 use http::{HeaderMap, Method, Request, StatusCode};
-use hyper::body::Incoming;
 use seawall_policy::Mono;
 use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::priority::{self, Priority};
@@ -19,7 +19,7 @@ use crate::problem::Problem;
 const TARGET_MAX: usize = 16 * 1024;
 
 /// Rejects malformed, oversized and unsupported requests.
-pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(), Problem> {
+pub(super) fn check(request: &Request<Body>, headers_max: usize) -> Result<(), Problem> {
     let headers = request.headers();
     if headers.len() > headers_max {
         let message = format!("{} headers; at most {headers_max} are accepted", headers.len());
@@ -37,18 +37,19 @@ pub(super) fn check(request: &Request<Incoming>, headers_max: usize) -> Result<(
         let message = format!("the request target is longer than {TARGET_MAX} bytes");
         return Err(Problem::new(StatusCode::URI_TOO_LONG, "target_too_long", message));
     }
-    if headers.get_all(HOST).iter().count() > 1 {
-        return Err(bad_request("bad_host", "more than one Host header"));
+    match headers.get_all(HOST).iter().count() {
+        0 if request.version() == http::Version::HTTP_11 => {
+            Err(bad_request("bad_host", "HTTP/1.1 requires a Host header"))
+        }
+        0 | 1 => Ok(()),
+        _ => Err(bad_request("bad_host", "more than one Host header")),
     }
-    if request.version() == http::Version::HTTP_11 && !headers.contains_key(HOST) {
-        return Err(bad_request("bad_host", "HTTP/1.1 requires a Host header"));
-    }
-    Ok(())
 }
 
 pub(super) fn view(
-    request: &Request<Incoming>,
+    request: &Request<Body>,
     peer: SocketAddr,
+    attempt: Attempt,
     deadline: Mono,
 ) -> Result<Head<'_>, Problem> {
     let uri = request.uri();
@@ -68,7 +69,7 @@ pub(super) fn view(
         host,
         headers: request.headers(),
         peer,
-        attempt: attempt(request.headers())?,
+        attempt,
         deadline,
     })
 }
@@ -81,31 +82,52 @@ fn host_only(value: &str) -> &str {
     }
 }
 
-/// The client's deadline, capped by the port's limit.
-pub(super) fn deadline(request: &Request<Incoming>, now: Mono, limit: Duration) -> Result<Deadline, Problem> {
-    type Parse = fn(&str, Mono) -> Result<Deadline, deadline::ParseError>;
-    let mut strictest = Deadline::after(now, limit);
-    let headers: [(&str, Parse); 2] =
-        [(deadline::HEADER, Deadline::parse), (deadline::GRPC_HEADER, Deadline::parse_grpc)];
-    for (name, parse) in headers {
-        let Some(value) = request.headers().get(name) else { continue };
-        let requested = parse(value.to_str().unwrap_or_default(), now);
-        strictest = strictest.min(requested.map_err(|e| bad_request("bad_deadline", e.to_string()))?);
+/// The headers that control how a request is served, each with its first value. Most requests have none, and one pass
+/// over their names is cheaper than four lookups.
+#[derive(Default)]
+pub(super) struct Controls<'a> {
+    deadline: Option<&'a str>,
+    grpc_timeout: Option<&'a str>,
+    priority: Option<&'a str>,
+    attempt: Option<&'a str>,
+}
+
+impl<'a> Controls<'a> {
+    pub(super) fn of(headers: &'a HeaderMap) -> Controls<'a> {
+        let mut controls = Controls::default();
+        for (name, value) in headers {
+            let control = match name.as_str() {
+                deadline::HEADER => &mut controls.deadline,
+                deadline::GRPC_HEADER => &mut controls.grpc_timeout,
+                priority::HEADER => &mut controls.priority,
+                retry::HEADER => &mut controls.attempt,
+                _ => continue,
+            };
+            control.get_or_insert(value.to_str().unwrap_or_default());
+        }
+        controls
     }
-    Ok(strictest)
-}
 
-pub(super) fn attempt(headers: &HeaderMap) -> Result<Attempt, Problem> {
-    let Some(value) = headers.get(retry::HEADER) else { return Ok(Attempt::FIRST) };
-    Attempt::parse(value.to_str().unwrap_or_default()).map_err(|e| bad_request("bad_attempt", e.to_string()))
-}
+    /// The client's deadline, capped by the port's limit.
+    pub(super) fn deadline(&self, now: Mono, limit: Duration) -> Result<Deadline, Problem> {
+        let own = self.deadline.map(|text| Deadline::parse(text, now));
+        let grpc = self.grpc_timeout.map(|text| Deadline::parse_grpc(text, now));
+        let mut strictest = Deadline::after(now, limit);
+        for requested in own.into_iter().chain(grpc) {
+            strictest = strictest.min(requested.map_err(|e| bad_request("bad_deadline", e.to_string()))?);
+        }
+        Ok(strictest)
+    }
 
-/// The priority that the client requests.
-pub(super) fn priority(headers: &HeaderMap) -> Result<Option<Priority>, Problem> {
-    let Some(value) = headers.get(priority::HEADER) else { return Ok(None) };
-    let parsed = value.to_str().ok().and_then(|v| Priority::parse(v).ok());
-    let invalid = || bad_request("bad_priority", priority::ParseError.to_string());
-    parsed.map(Some).ok_or_else(invalid)
+    pub(super) fn attempt(&self) -> Result<Attempt, Problem> {
+        let attempt = self.attempt.map_or(Ok(Attempt::FIRST), Attempt::parse);
+        attempt.map_err(|e| bad_request("bad_attempt", e.to_string()))
+    }
+
+    /// The priority that the client requests.
+    pub(super) fn priority(&self) -> Result<Option<Priority>, Problem> {
+        self.priority.map(Priority::parse).transpose().map_err(|e| bad_request("bad_priority", e.to_string()))
+    }
 }
 
 #[cfg(test)]

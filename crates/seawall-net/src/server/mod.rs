@@ -1,5 +1,5 @@
 //! The HTTP server behind every port: reads request heads, calls an [`Exchange`], and moves the bytes. Built
-//! on hyper.
+//! on hyper, which `simple` bypasses for plain GETs on a port that mostly responds from memory.
 //!
 //! It applies only the checks that all ports share, in this order and for both the fast path and the router:
 //! limits, authorization, operational endpoints, admission control.
@@ -8,14 +8,18 @@ mod body;
 mod connected;
 mod forward;
 mod guard;
+mod handoff;
 mod handshake;
 mod head;
 mod metrics;
 mod pace;
 mod parse_errors;
+mod simple;
 mod upgrade;
 
+use std::cell::Cell;
 use std::convert::Infallible;
+use std::mem;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,6 +32,7 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, SERVER};
 use http::{HeaderValue, Request, Response, StatusCode};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -53,6 +58,7 @@ use crate::transport::Stream;
 pub use connected::Connected;
 use connected::Connections;
 use guard::{Guard, Verdict};
+use handoff::{HandoffStream, Socket};
 use handshake::Remote;
 pub use metrics::RequestMetrics;
 use metrics::Untimed;
@@ -130,7 +136,12 @@ struct Port<E> {
     metrics: RequestMetrics,
     /// True once connections should close after their current request.
     draining: watch::Sender<bool>,
+    /// The same value, for reading without a lock.
+    is_draining: AtomicBool,
 }
+
+/// Holds a connection's accepted upgrade until HTTP has finished.
+type UpgradeSlot = Mutex<Option<PendingUpgrade>>;
 
 impl<E: Exchange> Server<E> {
     /// Serves until the system is told to stop, then drains within the grace period.
@@ -146,6 +157,7 @@ impl<E: Exchange> Server<E> {
             handshakes: Pacer::new(host.workers),
             tasks: host.tasks.clone(),
             draining: watch::Sender::new(false),
+            is_draining: AtomicBool::new(false),
         });
         let accepting = accept(&port, &bound.listener);
         let grace = tokio::select! {
@@ -155,6 +167,7 @@ impl<E: Exchange> Server<E> {
         let lame_duck = LAME_DUCK_MAX.min(grace / 4);
         // `accept` never returns, so new and existing clients are served until the timeout.
         drop(tokio::time::timeout(lame_duck, accept(&port, &bound.listener)).await);
+        port.is_draining.store(true, Ordering::Release);
         port.draining.send_replace(true);
         let drained = async {
             while port.connections.open() > 0 {
@@ -206,8 +219,13 @@ async fn connection<E: Exchange>(
             }
         }
     };
+    let (socket, remote) = (Socket { stream, unread: Bytes::new() }, Remote { addr: peer, is_peer });
     let upgrade = Mutex::new(None);
-    if let Err(e) = serve_http(&port, stream, Remote { addr: peer, is_peer }, &upgrade).await {
+    let served = match port.has_simple_path() {
+        true => simple::serve(&port, socket, remote, &upgrade).await,
+        false => serve_http(&port, socket, None, remote, &upgrade).await.map(drop).map_err(Into::into),
+    };
+    if let Err(e) = served {
         tracing::debug!(%peer, error = %e, "connection ended early");
     }
     // An upgraded connection may outlive the port and must not keep it alive.
@@ -218,50 +236,77 @@ async fn connection<E: Exchange>(
     }
 }
 
-/// Serves requests until the connection closes or is upgraded.
+/// Serves requests with hyper until the connection closes, is upgraded, or is returned for [`simple`] to continue.
+/// `prepared` is the response to the first request, if that has been handled already.
 async fn serve_http<E: Exchange>(
-    port: &Arc<Port<E>>,
-    stream: Stream,
+    port: &Port<E>,
+    socket: Socket,
+    prepared: Option<Response<Body>>,
     remote: Remote,
-    upgrade: &Mutex<Option<PendingUpgrade>>,
-) -> hyper::Result<()> {
+    upgrade: &UpgradeSlot,
+) -> hyper::Result<Option<Socket>> {
     let limits = &port.server.limits;
-    let has_request = Arc::new(AtomicBool::new(false));
-    let service = service_fn(|request| {
+    let (has_request, is_last) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let stream = ParseErrorStream::new(HandoffStream::new(socket, is_last.clone()), has_request.clone());
+    let prepared = Cell::new(prepared);
+    let service = service_fn(move |request: Request<Incoming>| {
         has_request.store(true, Ordering::Release);
-        let port = port.clone();
-        async move { Ok::<_, Infallible>(port.handle(request, remote, upgrade).await) }
+        is_last.store(port.has_simple_path() && simple::is_simple(&request), Ordering::Release);
+        let mut request =
+            request.map(|body| if body.is_end_stream() { Body::empty() } else { Body::new(body) });
+        let prepared = prepared.take();
+        async move {
+            Ok::<_, Infallible>(match prepared {
+                Some(response) => response,
+                None => port.handle(&mut request, remote, upgrade).await,
+            })
+        }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(limits.head_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
-        .half_close(limits.half_close);
+        .half_close(limits.half_close)
+        .keep_alive(!port.is_draining());
     if limits.headers_max > INLINE_HEADERS_MAX {
         http.max_headers(limits.headers_max);
     }
-    let stream = TokioIo::new(ParseErrorStream::new(stream, has_request.clone()));
-    let serving = http.serve_connection(stream, service).with_upgrades();
-    let mut serving = std::pin::pin!(serving);
+    let mut serving = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut draining = port.draining.subscribe();
-    tokio::select! {
-        result = serving.as_mut() => result,
+    let result = tokio::select! {
+        // hyper closes at once if it is shut down before it has read anything.
+        biased;
+        result = &mut serving => result,
         () = async { drop(draining.wait_for(|draining| *draining).await) } => {
-            serving.as_mut().graceful_shutdown();
-            serving.await
+            std::pin::Pin::new(&mut serving).graceful_shutdown();
+            (&mut serving).await
         }
+    };
+    match serving.into_parts().map(|parts| (parts.io.into_inner().into_stream(), parts.read_buf)) {
+        Some((stream, buffered)) if stream.is_returned() => Ok(Some(stream.into_socket(&buffered))),
+        _ => result.map(|()| None),
     }
 }
 
 impl<E: Exchange> Port<E> {
+    /// Without `half_close`, the socket must be watched during a request, which only hyper does.
+    fn has_simple_path(&self) -> bool {
+        self.server.limits.half_close && self.server.exchange.is_mostly_inline()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
+    }
+
+    /// Leaves in `request` either the request, so that its memory can be reused, or the default one.
     async fn handle(
-        self: Arc<Self>,
-        request: Request<Incoming>,
+        &self,
+        request: &mut Request<Body>,
         remote: Remote,
-        upgrade: &Mutex<Option<PendingUpgrade>>,
+        upgrade: &UpgradeSlot,
     ) -> Response<Body> {
         let start = self.clock.now();
-        let mut response = match self.clone().dispatch(request, start, remote, upgrade).await {
+        let mut response = match self.dispatch(request, start, remote, upgrade).await {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
@@ -273,18 +318,18 @@ impl<E: Exchange> Port<E> {
     }
 
     async fn dispatch(
-        self: Arc<Self>,
-        mut request: Request<Incoming>,
+        &self,
+        request: &mut Request<Body>,
         now: Mono,
         remote: Remote,
-        upgrade: &Mutex<Option<PendingUpgrade>>,
+        upgrade: &UpgradeSlot,
     ) -> Result<Response<Body>, Problem> {
         let peer = remote.addr;
         // First reject requests that no legitimate client sends.
-        head::check(&request, self.server.limits.headers_max)?;
+        head::check(request, self.server.limits.headers_max)?;
         let exchange = &*self.server.exchange;
         // Before admission, so that unauthenticated clients cannot take permits from authorized ones.
-        let verdict = match self.guard.check(self.requirement(&request), &request, peer, exchange) {
+        let verdict = match self.guard.check(self.requirement(request), request, peer, exchange) {
             Ok(verdict) => verdict,
             Err(denial) => return Ok(exchange.denied(request.uri().path(), request.headers(), *denial)),
         };
@@ -299,30 +344,28 @@ impl<E: Exchange> Port<E> {
             response.extensions_mut().insert(Untimed);
             return Ok(redact(response));
         }
-        let deadline = head::deadline(&request, now, self.server.limits.deadline)?;
-        let requested = head::priority(request.headers())?;
-        let priority =
-            self.server.exchange.priority(&head::view(&request, peer, deadline.at)?).lowered_to(requested);
+        let controls = head::Controls::of(request.headers());
+        let deadline = controls.deadline(now, self.server.limits.deadline)?;
+        let requested = controls.priority()?;
+        let head = head::view(request, peer, controls.attempt()?, deadline.at)?;
+        let priority = exchange.priority(&head).lowered_to(requested);
         let admission = AdmissionRequest { deadline: Some(deadline), ..AdmissionRequest::new(priority) };
         let permit = match self.admit(admission, now).await {
             Ok(permit) => permit,
-            Err(problem) => {
-                let head = head::view(&request, peer, deadline.at)?;
-                return Ok(redact(exchange.refused(&head, problem)));
-            }
+            Err(problem) => return Ok(redact(exchange.refused(&head, problem))),
         };
         let mut out = InlineResponse::default();
         let hop = Hop { ip: peer.ip(), is_tls: self.node.tls.is_some(), is_peer: remote.is_peer };
         let client = ClientAddr::resolve(hop, request.headers(), &self.node.trusted_proxies);
         let next = match verdict {
             Verdict::Granted { is_partial: true, .. } => Next::General,
-            _ => exchange.on_request(&head::view(&request, peer, deadline.at)?, client, now, &mut out),
+            _ => exchange.on_request(&head, client, now, &mut out),
         };
         match next {
             Next::Replied => Ok(redact(out.into())),
             Next::Refuse(problem) => Err(problem),
             Next::Upgrade(on_upgrade) => {
-                let pending = PendingUpgrade::accept(&mut request, on_upgrade, permit)?;
+                let pending = PendingUpgrade::accept(request, on_upgrade, permit)?;
                 *upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some(pending);
                 Ok(InlineResponse { status: StatusCode::SWITCHING_PROTOCOLS, body: Bytes::new(), ..out }
                     .into())
@@ -331,7 +374,7 @@ impl<E: Exchange> Port<E> {
                 let admitted = Admitted::new(permit);
                 // A slowly sent body holds a permit, so bound it by the deadline.
                 let body_timeout = deadline.remaining(now);
-                let mut request = request.map(|b| body::with_timeout(b, body_timeout));
+                let mut request = mem::take(request).map(|b| body::with_timeout(b, body_timeout));
                 request.extensions_mut().insert(admitted.clone());
                 request.extensions_mut().insert(deadline);
                 describe_caller(&mut request, client, remote);
@@ -345,18 +388,19 @@ impl<E: Exchange> Port<E> {
                 Ok(redact(response).map(|b| body::with_permit(b, admitted)))
             }
             Next::Forward(target, held) => {
+                let mut request = mem::take(request);
                 // Propagate the priority, so that backends shed the request as early as this server does.
                 if priority > Priority::P0 {
                     let value = HeaderValue::from_static(priority.as_str());
                     request.headers_mut().insert(priority::HEADER, value);
                 }
                 describe_caller(&mut request, client, remote);
-                self.forward(request, peer, deadline, target, held, permit).await
+                Box::pin(self.forward(request, peer, deadline, target, held, permit)).await
             }
         }
     }
 
-    fn requirement(&self, request: &Request<Incoming>) -> Requirement {
+    fn requirement(&self, request: &Request<Body>) -> Requirement {
         let path = request.uri().path();
         match Requirement::of_ops(path) {
             Some(requirement) if self.server.ops.is_some() => requirement,

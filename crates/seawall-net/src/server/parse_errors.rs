@@ -3,7 +3,7 @@
 //! hyper rejects an unparsable request itself, with an empty response that no system sees. This adapter
 //! between hyper and the socket recognizes that response and replaces it with the usual JSON error.
 //!
-//! Only the first request of a connection is covered. Before a request has been parsed, any write must be
+//! Only hyper's first request is covered. Before a request has been parsed, any write must be
 //! such an error. Afterwards it could be content that merely looks like one, and corrupting that would be
 //! worse than an empty error.
 //!
@@ -22,15 +22,15 @@ use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use super::handoff::HandoffStream;
 use crate::problem::Problem;
-use crate::transport::Stream;
 
 /// How long, and how many bytes, a rejected client may keep sending before the connection is closed.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct ParseErrorStream {
-    stream: Stream,
+    stream: HandoffStream,
     /// Set by the service when the first request is parsed, before any response is written.
     has_request: Arc<AtomicBool>,
     /// The part of the replacement response that is not written yet.
@@ -46,11 +46,11 @@ struct Linger {
 }
 
 impl ParseErrorStream {
-    pub(super) fn new(stream: Stream, has_request: Arc<AtomicBool>) -> ParseErrorStream {
+    pub(super) fn new(stream: HandoffStream, has_request: Arc<AtomicBool>) -> ParseErrorStream {
         ParseErrorStream { stream, has_request, pending: Vec::new(), linger: None }
     }
 
-    pub(super) fn into_stream(self) -> Stream {
+    pub(super) fn into_stream(self) -> HandoffStream {
         self.stream
     }
 

@@ -2,15 +2,15 @@
 
 use std::net::SocketAddr;
 
-use bytes::Bytes;
+use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body::Body as _;
-use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_rustls::TlsStream;
 
 use super::Connected;
+use super::handoff::Socket;
 use super::parse_errors::ParseErrorStream;
 use crate::admission::AdmissionPermit;
 use crate::exchange::Upgraded;
@@ -26,7 +26,7 @@ pub(super) struct PendingUpgrade {
 
 impl PendingUpgrade {
     pub(super) fn accept(
-        request: &mut Request<Incoming>,
+        request: &mut Request<Body>,
         on_upgrade: Box<dyn FnOnce(Upgraded) + Send>,
         permit: AdmissionPermit,
     ) -> Result<PendingUpgrade, Problem> {
@@ -55,7 +55,9 @@ impl PendingUpgrade {
                 return;
             }
         };
-        let stream = match parts.io.into_inner().into_stream() {
+        let Socket { stream, unread } = parts.io.into_inner().into_stream().into_socket(&parts.read_buf);
+        drop(parts.read_buf);
+        let stream = match stream {
             Stream::Plain(tcp) => tcp,
             Stream::Tls(tls) => {
                 let TlsStream::Server(tls) = *tls else {
@@ -66,9 +68,6 @@ impl PendingUpgrade {
                 tcp
             }
         };
-        // Copy, because even an empty slice would keep hyper's whole read buffer alive.
-        let unread = Bytes::copy_from_slice(&parts.read_buf);
-        drop(parts.read_buf);
         (self.on_upgrade)(Upgraded { stream, unread, peer, connected });
     }
 }

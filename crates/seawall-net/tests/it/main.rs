@@ -12,6 +12,7 @@ mod node;
 mod probe;
 mod resp;
 mod server;
+mod simple;
 mod tls;
 mod upgrade;
 
@@ -48,6 +49,9 @@ impl Exchange for FastPath {
     type Held = std::convert::Infallible;
     fn priority(&self, head: &Head<'_>) -> Priority {
         if head.path == "/echo" { Priority::P3 } else { Priority::P0 }
+    }
+    fn is_mostly_inline(&self) -> bool {
+        true
     }
     fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Self::Held> {
         if head.path != "/fast" {

@@ -1,0 +1,107 @@
+//! Lends a connection to hyper, and takes it back between two requests.
+//!
+//! Only hyper knows where a request's body ends, and a second opinion could differ. So the connection returns only
+//! after a request that has no body. With `half_close`, hyper's next read is then for another head, and comes after it
+//! has buffered the whole response. That read stays pending, and the flush that follows ends hyper's work with an
+//! error. Whatever hyper has read of the next head is still in its buffer.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::transport::Stream;
+
+/// A connection, and the input that was read from it but not processed.
+pub(super) struct Socket {
+    pub(super) stream: Stream,
+    pub(super) unread: Bytes,
+}
+
+pub(super) struct HandoffStream {
+    socket: Socket,
+    /// Set by the service for each request: whether the connection returns after it.
+    is_last: Arc<AtomicBool>,
+    state: State,
+}
+
+#[derive(PartialEq, Eq)]
+enum State {
+    Lent,
+    Flushing,
+    Returned,
+}
+
+impl HandoffStream {
+    pub(super) fn new(socket: Socket, is_last: Arc<AtomicBool>) -> HandoffStream {
+        HandoffStream { socket, is_last, state: State::Lent }
+    }
+
+    pub(super) fn is_returned(&self) -> bool {
+        self.state == State::Returned
+    }
+
+    /// `buffered` is hyper's unprocessed input. It is copied, because even an empty slice would keep hyper's whole
+    /// read buffer alive.
+    pub(super) fn into_socket(self, buffered: &[u8]) -> Socket {
+        Socket { unread: [buffered, &self.socket.unread].concat().into(), ..self.socket }
+    }
+}
+
+impl AsyncRead for HandoffStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.is_last.load(Ordering::Acquire) {
+            if self.state == State::Lent {
+                self.state = State::Flushing;
+                cx.waker().wake_by_ref();
+            }
+            return Poll::Pending;
+        }
+        let Socket { stream, unread } = &mut self.socket;
+        if unread.is_empty() {
+            return Pin::new(stream).poll_read(cx, buf);
+        }
+        buf.put_slice(&unread.split_to(unread.len().min(buf.remaining())));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for HandoffStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.stream.is_write_vectored()
+    }
+
+    /// hyper calls this only once its own buffer is empty.
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.socket.stream).poll_flush(cx))?;
+        if self.state == State::Lent {
+            return Poll::Ready(Ok(()));
+        }
+        self.state = State::Returned;
+        Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket.stream).poll_shutdown(cx)
+    }
+}
