@@ -200,6 +200,10 @@ impl Exchange for Redirects {
         method == Method::POST && path == "/api/v1/links"
     }
 
+    fn is_mostly_inline(&self) -> bool {
+        true
+    }
+
     fn on_head(&self, head: &Head<'_>, now: Mono, out: &mut InlineResponse) -> Next<Infallible> {
         self.serve_cached(head, head.peer.ip(), now, out)
     }
