@@ -16,7 +16,14 @@
 //!
 //! quick_cache favours entries that were read more than once, so a scan of nonexistent keys evicts only other
 //! such keys.
+//!
+//! ## Layout
+//!
+//! A large cache does not fit the CPU's, so each pointer that a hit follows costs about 100 ns. Short keys are
+//! therefore stored in the entry, and short values are copied instead of shared through a reference count.
 
+use std::borrow::Borrow;
+use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -29,24 +36,79 @@ use seawall_policy::{Mono, Rng};
 
 use crate::types::Position;
 
+/// With its length and tag, such a key takes the same 24 bytes as a long one.
+const SHORT_KEY_MAX: usize = 22;
+const SHORT_VALUE_MAX: usize = 256;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Key {
+    Short { len: u8, bytes: [u8; SHORT_KEY_MAX] },
+    Long(Arc<str>),
+}
+
+impl Key {
+    fn new(key: &Arc<str>) -> Key {
+        let mut bytes = [0; SHORT_KEY_MAX];
+        let Some(used) = bytes.get_mut(..key.len()) else { return Key::Long(key.clone()) };
+        used.copy_from_slice(key.as_bytes());
+        Key::Short { len: key.len() as u8, bytes }
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    #[inline]
+    fn borrow(&self) -> &[u8] {
+        match self {
+            Key::Short { len, bytes } => &bytes[..usize::from(*len)],
+            Key::Long(key) => key.as_bytes(),
+        }
+    }
+}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        <[u8]>::hash(self.borrow(), state);
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Value {
+    Short(Box<[u8]>),
+    Long(Bytes),
+}
+
+impl Value {
+    fn new(value: Bytes) -> Value {
+        if value.len() <= SHORT_VALUE_MAX { Value::Short(value[..].into()) } else { Value::Long(value) }
+    }
+
+    #[inline]
+    fn into_bytes(self) -> Bytes {
+        match self {
+            Value::Short(value) => value.into(),
+            Value::Long(value) => value,
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 struct Entry {
-    value: Option<Bytes>,
+    value: Option<Value>,
     /// The value reflects every commit up to this position.
     at: Position,
     expiry: Expiry,
 }
 
-type Entries = Cache<Arc<str>, Entry, UnitWeighter, DefaultHashBuilder, Evictions>;
+type Entries = Cache<Key, Entry, UnitWeighter, DefaultHashBuilder, Evictions>;
 
 /// Counts the entries that an insertion evicts, including the one it replaces.
 #[derive(Clone, Copy)]
 struct Evictions;
 
-impl Lifecycle<Arc<str>, Entry> for Evictions {
+impl Lifecycle<Key, Entry> for Evictions {
     type RequestState = u64;
 
-    fn on_evict(&self, evicted: &mut u64, _: Arc<str>, _: Entry) {
+    fn on_evict(&self, evicted: &mut u64, _: Key, _: Entry) {
         *evicted += 1;
     }
 }
@@ -90,27 +152,28 @@ impl LocalCache {
     /// Returns the entry unless it has expired.
     #[inline]
     pub(super) fn get(&self, key: &str, now: Mono) -> Option<(Option<Bytes>, Age)> {
-        let entry = self.entries.get(key)?;
+        let entry = self.entries.get(key.as_bytes())?;
         match entry.expiry.age(now) {
             Age::Over => None,
-            age => Some((entry.value, age)),
+            age => Some((entry.value.map(Value::into_bytes), age)),
         }
     }
 
     /// Returns the last value, even if expired. Negative entries are excluded: they must not outlive their
     /// TTL.
     pub(super) fn get_stale(&self, key: &str) -> Option<Bytes> {
-        self.entries.get(key).and_then(|entry| entry.value)
+        self.entries.get(key.as_bytes()).and_then(|entry| entry.value).map(Value::into_bytes)
     }
 
     /// Claims the refresh of an entry that is close to expiry. Returns true for only one caller.
     pub(super) fn claim_refresh(&self, shard: u32, key: &Arc<str>, now: Mono) -> bool {
         let _floor = self.lock(shard);
-        let Some(mut entry) = self.entries.peek(&**key).filter(|e| e.expiry.age(now) == Age::Ageing) else {
+        let Some(mut entry) = self.entries.peek(key.as_bytes()).filter(|e| e.expiry.age(now) == Age::Ageing)
+        else {
             return false;
         };
         entry.expiry = entry.expiry.renewing(now);
-        self.entries.insert(key.clone(), entry);
+        self.entries.insert(Key::new(key), entry);
         true
     }
 
@@ -125,14 +188,15 @@ impl LocalCache {
         now: Mono,
     ) -> bool {
         let mut floor = self.lock(shard);
-        let cached_at = self.entries.peek(&**key).map(|entry| entry.at);
+        let cached_at = self.entries.peek(key.as_bytes()).map(|entry| entry.at);
         if at < floor.at || cached_at.is_some_and(|cached_at| at < cached_at) {
             return false;
         }
         let ttl = if value.is_some() { self.ttl } else { self.absent_ttl };
         let expiry = Expiry::new(now, ttl, &mut floor.rng);
         let mut evicted = 0;
-        self.entries.insert_with_lifecycle(key.clone(), Entry { value, at, expiry }, &mut evicted);
+        let entry = Entry { value: value.map(Value::new), at, expiry };
+        self.entries.insert_with_lifecycle(Key::new(key), entry, &mut evicted);
         self.evictions.inc_by(evicted.saturating_sub(u64::from(cached_at.is_some())));
         true
     }
@@ -141,8 +205,8 @@ impl LocalCache {
     pub(super) fn invalidate(&self, shard: u32, key: &str, at: Position) {
         let mut floor = self.lock(shard);
         floor.at = at.max(floor.at);
-        if self.entries.peek(key).is_some_and(|e| e.at < at) {
-            self.entries.remove(key);
+        if self.entries.peek(key.as_bytes()).is_some_and(|e| e.at < at) {
+            self.entries.remove(key.as_bytes());
         }
     }
 
@@ -199,6 +263,23 @@ mod tests {
         // A read that saw the deletion can be cached.
         assert!(n.insert(0, &"abc".into(), some("deleted"), Position(6), NOW));
         assert_eq!(value(&n, "abc", NOW), Some(some("deleted")));
+    }
+
+    #[test]
+    fn keys_and_values_of_any_length_are_kept_apart() {
+        let n = cache();
+        let sizes =
+            [(0, 0), (1, 1), (SHORT_KEY_MAX, SHORT_VALUE_MAX), (SHORT_KEY_MAX + 1, SHORT_VALUE_MAX + 1)];
+        // Zero bytes, like the padding of a short key.
+        let entries = sizes.map(|(key, value)| (Arc::from("\0".repeat(key)), Bytes::from(vec![7; value])));
+        for (key, stored) in &entries {
+            n.insert(0, key, Some(stored.clone()), Position(1), NOW);
+        }
+        for (key, stored) in entries {
+            assert_eq!(value(&n, &key, NOW), Some(Some(stored)));
+            n.invalidate(0, &key, Position(2));
+            assert_eq!(value(&n, &key, NOW), None);
+        }
     }
 
     #[test]
