@@ -4,15 +4,17 @@
 //! read. It goes to the same [`Port::handle`] as any other. Nothing is rejected here: every other request, valid or
 //! not, is left to hyper byte for byte, and so is every response that needs more than a `Content-Length`.
 
+use std::cell::Cell;
 use std::future::poll_fn;
+use std::io;
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::BoxError;
-use axum::body::Body;
-use bytes::{Buf, Bytes, BytesMut};
+use axum::body::{Body, to_bytes};
+use bytes::{Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, TRANSFER_ENCODING, UPGRADE};
 use http::response::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
@@ -29,7 +31,7 @@ use crate::exchange::Exchange;
 /// The size of one read. It holds a browser's head with a few cookies.
 const READ_BYTES: usize = 4096;
 const HEADERS_MAX: usize = 48;
-/// A response body is copied into the connection's buffer, which keeps its size.
+/// A response body is copied into a buffer, which keeps its size.
 const BODY_BYTES_MAX: usize = 4096;
 
 /// Whether the request is of the kind that this module reads.
@@ -55,39 +57,39 @@ pub(super) async fn serve<E: Exchange>(
     let mut draining = pin!(unconstrained(draining.changed()));
     poll_fn(|cx| Poll::Ready(draining.as_mut().poll(cx).is_ready())).await;
 
-    let (mut input, mut timer, mut encoder) = (BytesMut::new(), IdleTimer::default(), Encoder::default());
-    let mut request = Request::default();
+    let (mut timer, mut date) = (IdleTimer::default(), Date::default());
     loop {
-        if socket.unread.is_empty() {
-            // The last request's slices must be dropped before their memory can be reused.
-            request.headers_mut().clear();
-            (*request.uri_mut(), socket.unread) = Default::default();
-            input.reserve(READ_BYTES);
-            let deadline = port.clock.coarse() + port.server.limits.head_timeout;
-            let mut read = pin!(socket.stream.read_buf(&mut input));
-            let read = poll_fn(|cx| match read.as_mut().poll(cx) {
-                Poll::Pending if port.is_draining() || timer.has_expired(cx, deadline, &*port.clock) => {
-                    Poll::Ready(Ok(0))
-                }
-                polled => polled,
-            });
-            if read.await? == 0 {
-                return Ok(socket.stream.shutdown().await?);
+        let deadline = port.clock.coarse() + port.server.limits.head_timeout;
+        let input = poll_fn(|cx| match poll_input(&mut socket, cx) {
+            Poll::Pending if port.is_draining() || timer.has_expired(cx, deadline, &*port.clock) => {
+                Poll::Ready(Ok(Buffers::take()))
             }
-            socket.unread = input.split().freeze();
+            polled => polled,
+        });
+        let mut buffers = input.await?;
+        if socket.unread.is_empty() {
+            buffers.release();
+            return Ok(socket.stream.shutdown().await?);
         }
         let mut prepared = None;
-        if let Some(len) = parse(&socket.unread, &mut request) {
-            let response = port.handle(&mut request, remote, upgrade).await;
+        if let Some(len) = parse(&socket.unread, &mut buffers.request) {
+            let response = port.handle(&mut buffers.request, remote, upgrade).await;
             if can_encode(&response) && !port.is_draining() {
-                socket.unread.advance(len);
+                // An empty slice would keep the buffer from being reused.
+                socket.unread =
+                    if len < socket.unread.len() { socket.unread.slice(len..) } else { Bytes::new() };
                 let (head, body) = response.into_parts();
-                socket.stream.write_all(encoder.encode(&head, &collect(body).await?, &*port.clock)).await?;
+                let body =
+                    if body.is_end_stream() { Bytes::new() } else { to_bytes(body, BODY_BYTES_MAX).await? };
+                encode(&head, &body, date.now(&*port.clock), &mut buffers.output);
+                socket.stream.write_all(&buffers.output).await?;
+                buffers.release();
                 socket.stream.flush().await?;
                 continue;
             }
             prepared = Some(response);
         }
+        buffers.release();
         match Box::pin(serve_http(port, socket, prepared, remote, upgrade)).await? {
             Some(returned) => socket = returned,
             None => return Ok(()),
@@ -95,7 +97,45 @@ pub(super) async fn serve<E: Exchange>(
     }
 }
 
-/// If `input` starts with a simple request, stores it in `request` and returns its length. Uses hyper's parsers.
+/// The memory for one request. A thread's connections take turns with it, so it stays in the CPU's cache and an idle
+/// connection holds none. While a request waits, the next one allocates its own.
+#[derive(Default)]
+struct Buffers {
+    input: BytesMut,
+    request: Request<Body>,
+    output: Vec<u8>,
+}
+
+thread_local!(static SPARE: Cell<Option<Box<Buffers>>> = const { Cell::new(None) });
+
+impl Buffers {
+    fn take() -> Box<Buffers> {
+        SPARE.take().unwrap_or_default()
+    }
+
+    fn release(mut self: Box<Self>) {
+        self.request.headers_mut().clear();
+        *self.request.uri_mut() = Uri::default();
+        self.output.clear();
+        SPARE.set(Some(self));
+    }
+}
+
+/// Waits until `socket` has unread input, or has ended.
+fn poll_input(socket: &mut Socket, cx: &mut Context<'_>) -> Poll<io::Result<Box<Buffers>>> {
+    let mut buffers = Buffers::take();
+    if socket.unread.is_empty() {
+        buffers.input.reserve(READ_BYTES);
+        if pin!(socket.stream.read_buf(&mut buffers.input)).poll(cx)?.is_pending() {
+            SPARE.set(Some(buffers));
+            return Poll::Pending;
+        }
+        socket.unread = buffers.input.split().freeze();
+    }
+    Poll::Ready(Ok(buffers))
+}
+
+/// If `input` starts with a simple request, stores it in the empty `request` and returns its length. Uses hyper's parsers.
 fn parse(input: &Bytes, request: &mut Request<Body>) -> Option<usize> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut []);
@@ -107,7 +147,6 @@ fn parse(input: &Bytes, request: &mut Request<Body>) -> Option<usize> {
     }
     *request.uri_mut() = Uri::from_maybe_shared(input.slice_ref(head.path?.as_bytes())).ok()?;
     let headers = request.headers_mut();
-    headers.clear();
     for header in &*head.headers {
         let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
         headers.append(name, HeaderValue::from_maybe_shared(input.slice_ref(header.value)).ok()?);
@@ -122,45 +161,41 @@ fn can_encode(response: &Response<Body>) -> bool {
         && !response.headers().keys().any(|name| matches!(*name, CONNECTION | TRANSFER_ENCODING | DATE))
 }
 
-async fn collect(body: Body) -> Result<Bytes, axum::Error> {
-    if body.is_end_stream() {
-        return Ok(Bytes::new());
+fn encode(head: &Parts, body: &[u8], date: &[u8], output: &mut Vec<u8>) {
+    let (code, reason) = (head.status.as_str(), head.status.canonical_reason().unwrap_or_default());
+    extend(output, [b"HTTP/1.1 ", code.as_bytes(), b" ", reason.as_bytes()]);
+    for (name, value) in head.headers.iter().filter(|(name, _)| **name != CONTENT_LENGTH) {
+        extend(output, [b"\r\n", name.as_str().as_bytes(), b": ", value.as_bytes()]);
     }
-    axum::body::to_bytes(body, BODY_BYTES_MAX).await
+    extend(output, [b"\r\ncontent-length: ", itoa::Buffer::new().format(body.len()).as_bytes()]);
+    extend(output, [b"\r\ndate: ", date, b"\r\n\r\n", body]);
 }
 
-#[derive(Default)]
-struct Encoder {
-    output: Vec<u8>,
-    date: String,
-    date_until: Mono,
-}
-
-impl Encoder {
-    fn encode(&mut self, head: &Parts, body: &[u8], clock: &dyn Clock) -> &[u8] {
-        let now = clock.coarse();
-        if now >= self.date_until {
-            let wall = u64::try_from(clock.wall().0).unwrap_or(0);
-            self.date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(wall));
-            self.date_until = now + Duration::from_millis(1000 - wall % 1000);
-        }
-        let output = &mut self.output;
-        output.clear();
-        let (code, reason) = (head.status.as_str(), head.status.canonical_reason().unwrap_or_default());
-        extend(output, [b"HTTP/1.1 ", code.as_bytes(), b" ", reason.as_bytes()]);
-        for (name, value) in head.headers.iter().filter(|(name, _)| **name != CONTENT_LENGTH) {
-            extend(output, [b"\r\n", name.as_str().as_bytes(), b": ", value.as_bytes()]);
-        }
-        extend(output, [b"\r\ncontent-length: ", itoa::Buffer::new().format(body.len()).as_bytes()]);
-        extend(output, [b"\r\ndate: ", self.date.as_bytes(), b"\r\n\r\n", body]);
-        output
-    }
-}
-
-#[inline]
+/// Inlined, so that the constant pieces need no call of `memcpy`.
+#[inline(always)]
 fn extend<const N: usize>(output: &mut Vec<u8>, pieces: [&[u8]; N]) {
     for piece in pieces {
         output.extend_from_slice(piece);
+    }
+}
+
+/// The value of the `Date` header, formatted once a second.
+#[derive(Default)]
+struct Date {
+    text: [u8; "Thu, 01 Jan 1970 00:00:00 GMT".len()],
+    until: Mono,
+}
+
+impl Date {
+    fn now(&mut self, clock: &dyn Clock) -> &[u8] {
+        let now = clock.coarse();
+        if now >= self.until {
+            let wall = u64::try_from(clock.wall().0).unwrap_or(0);
+            let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(wall));
+            self.text.copy_from_slice(text.as_bytes());
+            self.until = now + Duration::from_millis(1000 - wall % 1000);
+        }
+        &self.text
     }
 }
 

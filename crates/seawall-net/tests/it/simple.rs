@@ -60,7 +60,7 @@ const CLOSING: &[&str] = &[
     "GET /fast HTTP/1.0\r\n\r\n",
 ];
 
-/// Responds to `/fast` with what it was given.
+/// Responds to `/fast` with what it was given, and echoes the bytes that came with an `/upgrade`.
 #[derive(Default)]
 struct Mirror {
     is_mostly_inline: bool,
@@ -74,6 +74,9 @@ impl Exchange for Mirror {
     }
     fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
+        if head.path == "/upgrade" {
+            return Next::Upgrade(Box::new(|new| assert!(new.stream.try_write(&new.unread).is_ok())));
+        }
         if head.path != "/fast" {
             return Next::General;
         }
@@ -193,6 +196,14 @@ async fn large_response_is_complete_before_the_next_one() {
     let (first, last) = (output.find('~').unwrap(), output.rfind('~').unwrap());
     assert_eq!(last + 1 - first, LARGE);
     assert!(output[last..].starts_with("~HTTP/1.1 302 Found\r\n"));
+}
+
+#[tokio::test]
+async fn upgrade_after_a_simple_request_keeps_the_bytes_behind_it() {
+    let (addr, _host) = start(true, Limits::default(), Router::new());
+    let input = format!("{FAST}GET /upgrade HTTP/1.1\r\nHost: a\r\nUpgrade: echo\r\n\r\nearly");
+    let output = String::from_utf8(exchange(addr, input.as_bytes(), false).await).unwrap();
+    assert!(output.contains("}.HTTP/1.1 101 ") && output.ends_with("\r\n\r\nearly"), "{output}");
 }
 
 #[tokio::test]
