@@ -19,8 +19,8 @@
 //!
 //! ## Layout
 //!
-//! A large cache does not fit the CPU's, so each pointer that a hit follows costs about 100 ns. Short keys are
-//! therefore stored in the entry, and short values are copied instead of shared through a reference count.
+//! A large cache does not fit the CPU's, so each pointer that a hit follows costs about 100 ns. Short keys and
+//! values are therefore stored in the entry.
 
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
@@ -38,20 +38,26 @@ use crate::types::Position;
 
 /// With its length and tag, such a key takes the same 24 bytes as a long one.
 const SHORT_KEY_MAX: usize = 22;
-const SHORT_VALUE_MAX: usize = 256;
+/// Holds most URLs.
+const SHORT_VALUE_MAX: usize = 118;
 
+/// Up to `N` bytes without a pointer, or more in an `L`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Key {
-    Short { len: u8, bytes: [u8; SHORT_KEY_MAX] },
-    Long(Arc<str>),
+enum Compact<const N: usize, L> {
+    Short { len: u8, bytes: [u8; N] },
+    Long(L),
 }
 
-impl Key {
-    fn new(key: &Arc<str>) -> Key {
-        let mut bytes = [0; SHORT_KEY_MAX];
-        let Some(used) = bytes.get_mut(..key.len()) else { return Key::Long(key.clone()) };
-        used.copy_from_slice(key.as_bytes());
-        Key::Short { len: key.len() as u8, bytes }
+type Key = Compact<SHORT_KEY_MAX, Arc<str>>;
+type Value = Compact<SHORT_VALUE_MAX, Bytes>;
+
+impl<const N: usize, L: Clone> Compact<N, L> {
+    /// `long` holds `content`.
+    fn new(content: &[u8], long: &L) -> Self {
+        let mut bytes = [0; N];
+        let Some(used) = bytes.get_mut(..content.len()) else { return Compact::Long(long.clone()) };
+        used.copy_from_slice(content);
+        Compact::Short { len: content.len() as u8, bytes }
     }
 }
 
@@ -71,21 +77,11 @@ impl Hash for Key {
     }
 }
 
-#[derive(Debug, Clone)]
-enum Value {
-    Short(Box<[u8]>),
-    Long(Bytes),
-}
-
 impl Value {
-    fn new(value: Bytes) -> Value {
-        if value.len() <= SHORT_VALUE_MAX { Value::Short(value[..].into()) } else { Value::Long(value) }
-    }
-
     #[inline]
     fn into_bytes(self) -> Bytes {
         match self {
-            Value::Short(value) => value.into(),
+            Value::Short { len, bytes } => Bytes::copy_from_slice(&bytes[..usize::from(len)]),
             Value::Long(value) => value,
         }
     }
@@ -173,7 +169,7 @@ impl LocalCache {
             return false;
         };
         entry.expiry = entry.expiry.renewing(now);
-        self.entries.insert(Key::new(key), entry);
+        self.entries.insert(Key::new(key.as_bytes(), key), entry);
         true
     }
 
@@ -195,8 +191,8 @@ impl LocalCache {
         let ttl = if value.is_some() { self.ttl } else { self.absent_ttl };
         let expiry = Expiry::new(now, ttl, &mut floor.rng);
         let mut evicted = 0;
-        let entry = Entry { value: value.map(Value::new), at, expiry };
-        self.entries.insert_with_lifecycle(Key::new(key), entry, &mut evicted);
+        let entry = Entry { value: value.map(|value| Value::new(&value, &value)), at, expiry };
+        self.entries.insert_with_lifecycle(Key::new(key.as_bytes(), key), entry, &mut evicted);
         self.evictions.inc_by(evicted.saturating_sub(u64::from(cached_at.is_some())));
         true
     }
