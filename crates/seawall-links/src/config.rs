@@ -40,7 +40,7 @@ pub struct Config {
     /// Ids per lease. A crash skips at most this many; by default one lease per second serves 10,000
     /// creates/s.
     pub block_size: u32,
-    /// Capacity of the in-process cache. At 150 bytes per link, 100,000 entries take about 25 MB.
+    /// Capacity of the in-process cache. An entry takes about 220 bytes, plus its URL if that is long.
     pub cache_entries: usize,
     /// TTL of the in-process cache. Only a backstop: invalidations arrive within milliseconds.
     #[serde(with = "duration")]
@@ -93,7 +93,7 @@ impl Default for Config {
             shards: 1,
             spread: Spread::Ranges,
             block_size: 10_000,
-            cache_entries: 100_000,
+            cache_entries: 200_000,
             cache_ttl: Duration::from_secs(300),
             cdn_ttl: Duration::ZERO,
             cdn_purge: Vec::new(),

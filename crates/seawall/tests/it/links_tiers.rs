@@ -70,7 +70,7 @@ fn each_redirect_is_counted_for_exactly_one_tier() {
         tiers.iter().all(|tier| served_by(&site, tier) > 0)
     });
     assert_eq!(tiers.map(|tier| served_by(&site, tier)).iter().sum::<u64>(), visits);
-    assert_eq!(metric(&site, "seawall_links_cache_entries_max "), 100_000);
+    assert_eq!(metric(&site, "seawall_links_cache_entries_max "), 200_000);
     eventually("the entry is counted", || metric(&site, "seawall_links_cache_entries ") == 1);
 }
 
