@@ -6,23 +6,19 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Request;
 use http_body_util::Full;
 use seawall_drill::Client;
-use seawall_drill::fault::process::{Process, free_ports};
+use seawall_drill::fault::process::free_ports;
 
 use super::memory::in_cgroup;
 use super::program::pinned;
-use super::{POLL_INTERVAL, READY_TIMEOUT, Server, spec, temp_dir, write};
+use super::{POLL_INTERVAL, READY_TIMEOUT, Server, temp_dir, write};
 use crate::ServerError;
-
-/// Only catches a hang: importing 20,000 links takes seconds.
-const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum System {
@@ -81,7 +77,7 @@ pub struct Setup {
 pub struct Seawall {
     server: Server,
     addresses: BTreeMap<System, SocketAddr>,
-    binary: PathBuf,
+    data: PathBuf,
 }
 
 impl Seawall {
@@ -107,7 +103,8 @@ impl Seawall {
         let mut args = vec!["up".into()];
         args.extend(setup.systems.iter().map(|system| system.name().into()));
         args.extend(["--config".into(), file.into()]);
-        args.extend(["--data".into(), dir.path().join("data").into()]);
+        let data = dir.path().join("data");
+        args.extend(["--data".into(), data.clone().into()]);
         for (key, value) in &setup.settings {
             args.extend(["--set".into(), format!("{key}={value}").into()]);
         }
@@ -115,7 +112,7 @@ impl Seawall {
         let command = in_cgroup(setup.group.as_deref(), pinned(&binary, args, setup.core));
         let server = Server::start("seawall", command, dir, ports.clients(first), &ready).await?;
         let addresses = setup.systems.iter().map(|system| (*system, ports.clients(*system))).collect();
-        Ok(Seawall { server, addresses, binary })
+        Ok(Seawall { server, addresses, data })
     }
 
     /// Starts `nodes` processes that form one registry cluster, and waits until each lists all peers.
@@ -170,44 +167,11 @@ impl Seawall {
         self.server
     }
 
-    /// Shortens `urls` with the binary's own `links import`; returns (code, URL) of each.
-    ///
-    /// # Errors
-    /// When one of them is rejected, or links was not started.
-    pub async fn import(&self, urls: &[String]) -> Result<Vec<(String, String)>, ServerError> {
-        let to = self.address(System::Links).ok_or(ServerError::Unreadable {
-            expected: "the address of links, which was not started",
-            found: String::new(),
-        })?;
-        let dir = temp_dir()?;
-        let (file, map) = (dir.path().join("urls"), dir.path().join("map"));
-        write(&file, &urls.join("\n"))?;
-        let mut args = vec!["links".into(), "--addr".into(), to.to_string().into()];
-        args.extend(["import".into(), file.into(), "--map".into(), map.clone().into()]);
-        let spec = spec("import", (self.binary.clone(), args), dir.path());
-        let status = Process::start(&spec)?.wait_exit(IMPORT_TIMEOUT).await?;
-        if !status.success() {
-            let output = read(&dir.path().join("import.stderr"))?;
-            return Err(ServerError::Failed { name: "seawall links import".to_owned(), status, output });
-        }
-        parse_map(&read(&map)?)
+    /// Its data directory.
+    #[must_use]
+    pub fn data(&self) -> PathBuf {
+        self.data.clone()
     }
-}
-
-fn read(path: &Path) -> Result<String, ServerError> {
-    fs::read_to_string(path).map_err(ServerError::io(format!("read {}", path.display())))
-}
-
-fn parse_map(text: &str) -> Result<Vec<(String, String)>, ServerError> {
-    let pair = |line: &str| line.split_once('\t').map(|(code, url)| (code.to_owned(), url.to_owned()));
-    text.lines()
-        .map(|line| {
-            pair(line).ok_or_else(|| ServerError::Unreadable {
-                expected: "a line `code<TAB>url` of the import's map",
-                found: line.to_owned(),
-            })
-        })
-        .collect()
 }
 
 /// One free address for everything the binary may listen on.
@@ -304,12 +268,5 @@ mod tests {
         let route = &table["balancer"]["route"][0];
         assert_eq!(route["host"].as_str(), Some("bench.test"));
         assert_eq!(route["backends"][1].as_str(), Some("127.0.0.1:2"));
-    }
-
-    #[test]
-    fn import_map_parses_and_rejects_malformed_lines() {
-        let links = parse_map("aB7x3K\thttps://example.org/a\nq\thttps://example.org/b\n").unwrap();
-        assert_eq!(links[1], ("q".to_owned(), "https://example.org/b".to_owned()));
-        assert!(parse_map("no tab here\n").is_err());
     }
 }
