@@ -54,6 +54,9 @@ pub enum LabError {
         /// The failures by kind.
         detail: String,
     },
+    /// A side has not done all of its work.
+    #[error("the run is void: {0}")]
+    Void(String),
 }
 
 impl LabError {

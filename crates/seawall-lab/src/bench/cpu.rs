@@ -99,8 +99,17 @@ pub fn thread_time(thread_id: u32) -> Result<CpuTime, LabError> {
 
 /// Resident set size of a process, in bytes.
 pub fn resident_bytes(pid: u32) -> Result<u64, LabError> {
+    status_bytes(pid, "VmRSS:")
+}
+
+/// The largest resident set size that a process has had, in bytes.
+pub fn peak_resident_bytes(pid: u32) -> Result<u64, LabError> {
+    status_bytes(pid, "VmHWM:")
+}
+
+fn status_bytes(pid: u32, field: &str) -> Result<u64, LabError> {
     let text = read(&pid.to_string(), "status")?;
-    parse_resident(&text).ok_or(LabError::Parse { subject: "/proc/PID/status", actual: text })
+    parse_resident(&text, field).ok_or(LabError::Parse { subject: "/proc/PID/status", actual: text })
 }
 
 /// Resident set size of all `servers`, in bytes.
@@ -135,8 +144,8 @@ fn parse_parent(text: &str) -> Option<u32> {
     rest.split_whitespace().nth(1)?.parse().ok()
 }
 
-fn parse_resident(text: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+fn parse_resident(text: &str, field: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
 
@@ -169,8 +178,8 @@ mod tests {
 
     #[test]
     fn parses_resident_memory_as_bytes() {
-        assert_eq!(parse_resident("VmHWM:\t  9000 kB\nVmRSS:\t    7040 kB\n"), Some(7040 * 1024));
-        assert_eq!(parse_resident("Name:\tkthread\n"), None);
+        assert_eq!(parse_resident("VmHWM:\t  9000 kB\nVmRSS:\t    7040 kB\n", "VmRSS:"), Some(7040 * 1024));
+        assert_eq!(parse_resident("Name:\tkthread\n", "VmRSS:"), None);
     }
 
     #[test]
@@ -181,6 +190,7 @@ mod tests {
         reaped_children_time().unwrap();
         thread_time(current_thread_id().unwrap()).unwrap();
         assert!(resident_bytes(pid).unwrap() > 100_000);
+        assert!(peak_resident_bytes(pid).unwrap() > 100_000);
         assert!(process_time(u32::MAX).is_err());
     }
 

@@ -1,14 +1,12 @@
 //! Runs a Seawall system ("ours") and a baseline under the same load, in alternating rounds.
 //!
 //! ```text
-//! links.rs                    starts both sides and defines the expected responses
-//! comparison.rs               verifies the responses, then runs the rounds
-//! wrk.rs, cpu.rs              measure a round: requests served and CPU time used
+//! links/                      starts both sides, verifies their responses, runs the rounds and reports
+//! comparison.rs               measures a round: requests served (wrk.rs) and CPU time used (cpu.rs)
 //! evaluation.rs, targets.rs   decide whether the result is conclusive and meets the target
-//! report.rs                   prints the results
 //! ```
 //!
-//! Seven benchmarks have their own rounds and reports, and share the targets and verdicts:
+//! The other benchmarks are built alike, and share the targets and verdicts:
 //! [`Bench::Balancer`] (several workloads against two baselines), [`Bench::Policy`]
 //! (function calls, no servers), [`Bench::Chat`] (fan-out of one message to 1,000 subscribers),
 //! [`Bench::Graph`] (single operations and mixed workloads against several baselines), [`Bench::Feed`] (home
@@ -58,7 +56,7 @@ const MISS_HINT: &str = "  see crates/seawall-lab/targets.toml for the targets' 
 /// The available benchmarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Bench {
-    /// Redirects of random codes, against an nginx `map`.
+    /// Redirects with click analytics, against an nginx `map`; memory; reading statistics.
     Links,
     /// Proxying of HTTP, TLS, WebSockets and TCP, against nginx and HAProxy.
     Balancer,
@@ -164,46 +162,27 @@ impl Options {
 pub async fn run(bench: Bench, options: &Options, print: Print<'_>) -> Result<Verdict, LabError> {
     let targets = Targets::read()?;
     let cores = Cores::separate();
-    let (mut comparison, target) = match bench {
-        Bench::Links => (links::prepare(options, cores).await?, &targets.links),
-        Bench::Balancer => {
-            return run_on_load_core(cores, print, async |print| {
-                balancer::run(&targets.balancer, options, cores, print).await
-            });
-        }
-        Bench::Policy => return policy::run(&targets.policy, options, cores, print),
-        Bench::Chat => return chat::run(&targets.chat, options, cores, print).await,
-        Bench::Graph => {
-            return run_on_load_core(cores, print, async |print| {
-                graph::run(&targets.graph, options, cores, print).await
-            });
-        }
-        Bench::Feed => {
-            return run_on_load_core(cores, print, async |print| {
-                feed::run(&targets.feed, options, cores, print).await
-            });
-        }
-        Bench::Registry => {
-            return run_on_load_core(cores, print, async |print| {
-                registry::run(&targets.registry, options, cores, print).await
-            });
-        }
+    match bench {
+        Bench::Links => run_on_load_core(cores, print, async |print| {
+            links::run(&targets.links, options, cores, print).await
+        }),
+        Bench::Balancer => run_on_load_core(cores, print, async |print| {
+            balancer::run(&targets.balancer, options, cores, print).await
+        }),
+        Bench::Policy => policy::run(&targets.policy, options, cores, print),
+        Bench::Chat => chat::run(&targets.chat, options, cores, print).await,
+        Bench::Graph => run_on_load_core(cores, print, async |print| {
+            graph::run(&targets.graph, options, cores, print).await
+        }),
+        Bench::Feed => run_on_load_core(cores, print, async |print| {
+            feed::run(&targets.feed, options, cores, print).await
+        }),
+        Bench::Registry => run_on_load_core(cores, print, async |print| {
+            registry::run(&targets.registry, options, cores, print).await
+        }),
         // The store drives connections that must not run inside a runtime.
-        Bench::Store => {
-            return run_on_thread(print, |print| store::run(&targets.store, options, cores, print));
-        }
-    };
-    if options.injects(InjectedFault::SlowServer) {
-        comparison.ours.add_proxy_hop(cores).await?;
+        Bench::Store => run_on_thread(print, |print| store::run(&targets.store, options, cores, print)),
     }
-    report::header(&comparison, options, cores, print);
-    comparison.verify_responses().await?;
-    let rounds = comparison.run_rounds(options).await?;
-    let pairs = evaluation::pair_up(rounds.iter().map(|(ours, baseline)| (ours.cost(), baseline.cost())));
-    let evaluation = evaluation::evaluate(target, &pairs, options.full);
-    report::sides(&comparison, &rounds, print)?;
-    report::verdict(&comparison, target, &evaluation, print);
-    Ok(evaluation.verdict)
 }
 
 /// Runs `workload` and all its clients on a dedicated thread pinned to the load core.

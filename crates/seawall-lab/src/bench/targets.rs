@@ -9,8 +9,7 @@ const FILE: &str = include_str!("../../targets.toml");
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Targets {
-    /// Redirects against an nginx `map`.
-    pub links: Target,
+    pub links: LinksTargets,
     /// Proxying against nginx and HAProxy.
     pub balancer: BalancerTargets,
     /// Cost of a policy decision.
@@ -23,6 +22,17 @@ pub struct Targets {
     /// Replicated key-value operations.
     pub registry: RegistryTargets,
     pub store: StoreTargets,
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LinksTargets {
+    /// Against an nginx `map`.
+    pub redirects: Target,
+    /// Resident bytes at the peak.
+    pub memory: CountTarget,
+    /// Reading a busy link's statistics.
+    pub stats: Target,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -288,6 +298,7 @@ mod tests {
         let RegistryTargets { puts, puts_256_clients, reads, stale_reads } = registry;
         let GraphTargets { get, range, range_data, multi_get, add, stale } = graph;
         for (target, measure, threshold) in [
+            (links.redirects.clone(), Measure::RelativePerCpuSecond, 0.85),
             (group_commit, Measure::PerSync, 16.0),
             (synced, Measure::OperationsPerSecond, 0.5),
             (archiving, Measure::OperationsPerSecond, 0.9),
@@ -310,7 +321,7 @@ mod tests {
         let ChatTargets { fan_out, idle_kib } = chat;
         assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.goal >= 1.3, "{fan_out:?}");
         assert!(idle_kib.goal <= 1.5, "{idle_kib:?}");
-        assert!(links.measure == Measure::RelativePerCpuSecond && links.limit >= 0.85, "{links:?}");
+        assert!(links.redirects.goal.is_some_and(|goal| goal >= 1.1) && links.memory.at_most <= 200_000_000);
         let BalancerTargets { http1, tls, large, http2, websocket, tcp, tcp_large, handshake, idle, routes } =
             balancer;
         assert!(http1.goal.is_some_and(|goal| goal <= 0.80), "{http1:?}");
@@ -330,6 +341,7 @@ mod tests {
             baselines,
         } = policy;
         for (target, measure, threshold) in [
+            (links.stats, Measure::Seconds, 0.1),
             (migration_pause, Measure::Seconds, 0.5),
             (breaker, Measure::RelativeToFetchAdd, 2.0),
             (breaker_second_thread, Measure::TwoThreadSlowdown, 1.1),

@@ -3,7 +3,7 @@
 //!
 //! wrk is independent of Seawall, which is why it is used. A Lua script prints its summary as one
 //! machine-readable line and, given several paths, picks one at random. The sequence is the same for every
-//! side and round.
+//! side.
 
 use std::collections::HashMap;
 use std::fs;
@@ -49,15 +49,29 @@ end
 function request() return requests[math.random(#requests)] end
 "#;
 
+/// Like [`RANDOM_PATH_SCRIPT`], but adds one entry of each of two lists of headers. Each run has its own sequence, so
+/// that short runs together reach every path.
+const RANDOM_HEADERS_SCRIPT: &str = r#"
+local lists = {}
+function init(args)
+  for list in io.open(args[1]):read("*a"):gmatch("[^\f]+") do
+    local entries = {}
+    for entry in list:gmatch("[^\v]+") do entries[#entries + 1] = entry end
+    lists[#lists + 1] = entries
+  end
+  math.randomseed(tonumber(args[2]))
+end
+local function pick(list) return list[math.random(#list)] end
+function request() return pick(lists[1]) .. pick(lists[2]) .. pick(lists[3]) end
+"#;
+
 /// wrk with its script, ready to run any number of times.
 #[derive(Debug)]
 pub struct Wrk {
     binary: PathBuf,
     host: String,
-    /// Used if there is only one path.
+    /// Used unless the script builds the requests.
     path: String,
-    /// Whether the script picks among several paths.
-    random_paths: bool,
     core: Option<u32>,
     dir: TempDir,
     runs: u32,
@@ -106,24 +120,44 @@ impl Wrk {
     /// # Errors
     /// If wrk is not installed or its script cannot be written.
     pub fn new(host: &str, paths: &[String], core: Option<u32>) -> Result<Wrk, LabError> {
+        match paths {
+            [path] => Ok(Wrk { path: path.clone(), ..Wrk::with_script(host, "", "", core)? }),
+            _ => Wrk::with_script(host, RANDOM_PATH_SCRIPT, &paths.join("\n"), core),
+        }
+    }
+
+    /// Like [`Wrk::new`], but each request also has a random entry of both lists of `headers`. An entry is one
+    /// or more lines, without the last line's end.
+    ///
+    /// # Errors
+    /// See [`Wrk::new`].
+    pub fn with_headers(
+        host: &str,
+        paths: &[String],
+        [first, second]: &[Vec<String>; 2],
+        core: Option<u32>,
+    ) -> Result<Wrk, LabError> {
+        let list = |entries: &[String], start: &str, end: &str| -> String {
+            entries.iter().map(|entry| format!("{start}{entry}{end}\x0b")).collect()
+        };
+        let version = format!(" HTTP/1.1\r\nHost: {host}\r\n");
+        let lists = [list(paths, "GET ", &version), list(first, "", "\r\n"), list(second, "", "\r\n\r\n")];
+        Wrk::with_script(host, RANDOM_HEADERS_SCRIPT, &lists.join("\x0c"), core)
+    }
+
+    /// `script` gets the name of a file with `data`, and the number of the run.
+    fn with_script(host: &str, script: &str, data: &str, core: Option<u32>) -> Result<Wrk, LabError> {
         let binary = WRK.find()?;
         let dir = tempfile::Builder::new()
             .prefix("seawall-wrk-")
             .tempdir()
             .map_err(LabError::io("create a temporary directory"))?;
-        let random_paths = paths.len() > 1;
-        let script = if random_paths {
-            format!("{RANDOM_PATH_SCRIPT}{SUMMARY_SCRIPT}")
-        } else {
-            SUMMARY_SCRIPT.to_owned()
-        };
-        let write = |name: &str, text: String| {
+        let write = |name: &str, text: &str| {
             fs::write(dir.path().join(name), text).map_err(LabError::io(format!("write wrk's {name}")))
         };
-        write("script.lua", script)?;
-        write("paths", paths.join("\n"))?;
-        let path = if let [path] = paths { path.clone() } else { "/".to_owned() };
-        Ok(Wrk { binary, host: host.to_owned(), path, random_paths, core, dir, runs: 0 })
+        write("script.lua", &format!("{script}{SUMMARY_SCRIPT}"))?;
+        write("data", data)?;
+        Ok(Wrk { binary, host: host.to_owned(), path: "/".to_owned(), core, dir, runs: 0 })
     }
 
     /// Sends load to `address` for `seconds`.
@@ -133,7 +167,7 @@ impl Wrk {
     pub async fn run(&mut self, address: SocketAddr, seconds: u32) -> Result<Summary, LabError> {
         let name = format!("run-{}", self.runs);
         self.runs += 1;
-        let mut args = vec![
+        let args = vec![
             "--threads=1".into(),
             format!("--connections={CONNECTIONS}").into(),
             format!("--duration={seconds}s").into(),
@@ -142,10 +176,10 @@ impl Wrk {
             "--script".into(),
             self.dir.path().join("script.lua").into(),
             format!("http://{address}{}", self.path).into(),
+            "--".into(),
+            self.dir.path().join("data").into(),
+            self.runs.to_string().into(),
         ];
-        if self.random_paths {
-            args.extend(["--".into(), self.dir.path().join("paths").into()]);
-        }
         let (binary, args) = pinned(&self.binary, args, self.core);
         let dir = self.dir.path().to_owned();
         let spec = Spec { name: name.clone(), binary, args, env: Vec::new(), dir };

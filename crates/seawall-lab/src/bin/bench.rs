@@ -39,8 +39,8 @@ struct Args {
     /// Rounds per side
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Duration of a round, in seconds
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=60))]
+    /// Duration of a round, in seconds; 10 for `links`, whose analytics work in long cycles
+    #[arg(long, value_name = "N", default_value_t = 2, default_value_if("name", "links", "10"), value_parser = clap::value_parser!(u32).range(1..=60))]
     seconds: u32,
     /// Run the writers of the `store` benchmark against this directory or database until standard input
     /// closes
