@@ -7,6 +7,7 @@ mod analytics;
 mod analytics_store;
 mod client;
 mod editing;
+mod edge;
 mod fast_path;
 mod geo;
 mod import;
