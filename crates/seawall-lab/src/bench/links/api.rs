@@ -25,6 +25,9 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
 /// Folds that are requested between two looks at the metrics.
 const SETTLE_FOLDS: usize = 32;
+/// These requests can saturate the server, which then sheds them for a second or so.
+const SHED_RETRIES: usize = 300;
+const SHED_PAUSE: Duration = Duration::from_millis(100);
 
 /// The address of links.
 #[derive(Debug, Clone, Copy)]
@@ -157,7 +160,15 @@ async fn call(
     let wrong = |actual| LabError::wrong_response(&address.to_string(), path, actual, expected.as_str());
     let request = Request::builder().method(method).uri(path).header(header::HOST, HOST);
     let request = request.body(Full::from(body)).map_err(|error| wrong(error.to_string()))?;
-    match client.send(request, RESPONSE_TIMEOUT).await {
+    let mut result = client.send(request.clone(), RESPONSE_TIMEOUT).await;
+    for _ in 0..SHED_RETRIES {
+        if !result.as_ref().is_ok_and(|response| response.status() == StatusCode::SERVICE_UNAVAILABLE) {
+            break;
+        }
+        sleep(SHED_PAUSE).await;
+        result = client.send(request.clone(), RESPONSE_TIMEOUT).await;
+    }
+    match result {
         Ok(response) if response.status() == expected => Ok(response),
         Ok(response) => {
             Err(wrong(format!("{} {}", response.status(), String::from_utf8_lossy(response.body()))))

@@ -101,13 +101,10 @@ pub(super) async fn run(
     let background = cpu_after - cpu_before - ours.rounds.iter().map(|round| round.cpu).sum();
     share_out(background, &mut ours.rounds);
 
-    let Some((api, data)) = &seawall else {
-        let redirects = report::redirects(&targets.redirects, &ours, &baseline, options, print)?;
-        return Ok(report::summary(&[redirects], print));
-    };
+    let redirects = report::redirects(&targets.redirects, &ours, &baseline, options, print)?;
+    let Some((api, data)) = &seawall else { return Ok(report::summary(&[redirects], print)) };
     let clicks = api.clicks(dataset.visited()).await?;
     check_clicks(clicks, after.served, ours.received, ours.in_flight_max)?;
-    let redirects = report::redirects(&targets.redirects, &ours, &baseline, options, print)?;
     report::analytics(clicks, background, after.cache_misses - before.cache_misses, print);
 
     let times = history::measure(*api, data, &dataset.unvisited()[0], size.history).await?;
