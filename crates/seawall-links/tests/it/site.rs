@@ -80,8 +80,11 @@ impl Site {
         response.json()
     }
 
+    /// The link as a write returns it, which is without its clicks.
     pub(crate) async fn show(&self, link: &str) -> Value {
-        self.api("GET", &format!("links/{link}"), Value::Null).await.json()
+        let mut link = self.api("GET", &format!("links/{link}"), Value::Null).await.json();
+        link["clicks"] = Value::Null;
+        link
     }
 
     /// What a visit of the first process gets.
