@@ -8,7 +8,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 
 FROM debian:trixie-slim
 # The data directory's parent is writable by any user, so that the container can run as the owner of its secrets.
-RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates tzdata && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 seawall && useradd --no-log-init --uid 10001 --gid seawall seawall \
     && install -d -m 1777 /var/lib/seawall
 COPY --from=build /seawall /usr/local/bin/seawall

@@ -328,3 +328,19 @@ tests:
           - {labels: '{alertname="SeawallMessagesDelayed", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallMessagesLost", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallMessagesLost", instance="c", severity="warning"}', value: 1}
+
+  - interval: 1m
+    input_series:
+      - {series: 'seawall_links_analytics_failing{instance="a"}', values: '0x29 1x11'}
+      - {series: 'seawall_links_analytics_failing{instance="b"}', values: '1x40'}
+      - {series: 'seawall_links_geo_reload_failing{instance="a"}', values: '0x20 1x20'}
+      - {series: 'seawall_links_geo_reload_failing{instance="b"}', values: '1x40'}
+      - {series: 'seawall_links_shards_behind{instance="a"}', values: '0x40'}
+      - {series: 'seawall_links_shards_behind{instance="b"}', values: '2x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallAnalyticsFailing", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallGeoDatabase", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallReplicationLag", instance="b"}', value: 1}

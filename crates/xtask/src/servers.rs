@@ -46,6 +46,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("varnishd", "varnish", TEST, "the cache that links purges in tests"),
     ("chromium", "chromium", TEST, "the browser for web page tests"),
     ("chromedriver", "chromium-driver", TEST, "drives the browser in tests"),
+    ("zoneinfo/Europe/Berlin", "tzdata", TEST, "time zones for statistics and pages"),
     ("zbarimg", "zbar-tools", TEST, "an independent reader of QR codes"),
     ("redis-server", "redis-server", BOTH, "the reference for the graph's RESP port, and its baseline"),
     ("redis-cli", "redis-tools", BOTH, "the standard Redis client for compatibility tests"),
@@ -67,9 +68,9 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("etcd", "etcd-server", BENCH, "the baseline for the registry cluster"),
 ];
 
-/// Debian's directories for programs outside the usual PATH, for nginx modules and for Python libraries.
+/// Debian's directories for programs outside the usual PATH, for nginx modules, Python libraries and data.
 const EXTRA_DIRS: &[&str] =
-    &["/usr/sbin", "/sbin", "/usr/lib/nginx/modules", "/usr/lib/python3/dist-packages"];
+    &["/usr/sbin", "/sbin", "/usr/lib/nginx/modules", "/usr/lib/python3/dist-packages", "/usr/share"];
 
 /// An installation in progress. [`Install::finish`] waits for it.
 pub(crate) struct Install(Option<JoinHandle<Result<(), String>>>);

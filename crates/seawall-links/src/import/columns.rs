@@ -112,7 +112,7 @@ impl Columns {
         let link = header.find_unique(&[LINK], "the link", "rename one")?;
         let url = match &choice.url {
             Some(name) => find_named(header, name)?,
-            None => header.find_unique(URL, "the destination", "choose with --url-column NAME")?.or(link),
+            None => header.find_unique(URL, "the target", "choose with --url-column NAME")?.or(link),
         };
         let (code, custom_links) = match &choice.code {
             Some(name) => ([find_named(header, name)?, None], Vec::new()),
@@ -144,7 +144,7 @@ impl Columns {
     /// What a column is imported as, if anything.
     pub(super) fn meaning(&self, column: usize) -> Option<&'static str> {
         let single = [
-            (self.url, "destination"),
+            (self.url, "target"),
             (self.code[0], "code"),
             (self.code[1], "short link"),
             (self.date, "creation date"),
@@ -178,7 +178,7 @@ fn code(
     let link = link.filter(|link| Some(*link) != url);
     if link.is_some() && url_key == "url" && code.is_none() && short.is_none() && !is_url_chosen {
         let fix = "choose with --url-column NAME; beside `url`, `link` is then read as the short link";
-        header.find_unique(&["url", LINK], "the destination", fix)?;
+        header.find_unique(&["url", LINK], "the target", fix)?;
     }
     Ok([code, short.or(link)].map(|column| column.filter(|column| Some(*column) != url)))
 }

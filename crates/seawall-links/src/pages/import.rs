@@ -44,7 +44,7 @@ const SHOWN_MAX: usize = 50;
 
 /// The names and labels of the options. They are named like the command's, because the reader's messages mention those.
 const OPTIONS: [(&str, &str, &str); 8] = [
-    ("url-column", "Column of the destination", "Its name"),
+    ("url-column", "Column of the target", "Its name"),
     ("code-column", "Column of the code", "Its name, or - for new codes"),
     ("date-column", "Column of the creation date", "Its name, or - for today"),
     ("columns", "Columns of a file without a header", "Such as url,code,-,title"),

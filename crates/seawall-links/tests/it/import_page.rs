@@ -81,7 +81,7 @@ async fn preview_creates_nothing_and_confirming_is_repeatable() {
     browser.submit("preview", &[("file", &windows_1252)]).await;
     assert_eq!(browser.finish("preview").await, [2, 1, 1]);
     let preview = browser.page.clone();
-    for part in ["Zoë", "not imported", "destination", r#"data-label="Line">4<"#, "Import 2 links"] {
+    for part in ["Zoë", "not imported", "target", r#"data-label="Line">4<"#, "Import 2 links"] {
         assert!(preview.text().contains(part), "{part}: {}", preview.text());
     }
     assert!(!["<script>", "<i>", "example.org/<b>"].iter().any(|markup| preview.text().contains(markup)));

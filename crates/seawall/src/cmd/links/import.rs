@@ -62,7 +62,7 @@ pub(crate) struct ImportArgs {
 /// Options that select columns.
 #[derive(Args)]
 struct ColumnArgs {
-    /// Column or key with the destination URL
+    /// Column or key with the target URL
     #[arg(long, value_name = "NAME")]
     url_column: Option<String>,
     /// Column or key with the code or short link; - generates new codes

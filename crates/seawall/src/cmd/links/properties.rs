@@ -33,7 +33,7 @@ pub(super) struct PropertyArgs {
     /// HTTP status of the redirect: 301, 302 (the default), 307 or 308
     #[arg(long, value_name = "STATUS")]
     redirect_status: Option<u16>,
-    /// Add a visit's query parameters to the destination
+    /// Add a visit's query parameters to the target
     #[arg(long)]
     forward_query: bool,
     /// Add a rule that sends some visitors elsewhere: 'device=ios,android language=de country=AT,CH URL'; the first
