@@ -29,7 +29,7 @@ pub(super) struct Selection {
 pub(super) struct EditArgs {
     #[command(flatten)]
     selection: Selection,
-    /// New destination
+    /// New target
     #[arg(long)]
     url: Option<String>,
     #[command(flatten)]

@@ -18,7 +18,7 @@ use crate::exit::Failure;
 
 #[derive(Args)]
 pub(super) struct ShortenArgs {
-    /// Destination URL; - reads one per line from standard input
+    /// Target URL; - reads one per line from standard input
     #[arg(required = true, value_name = "URL")]
     urls: Vec<String>,
     /// Custom code to use instead of a generated one
