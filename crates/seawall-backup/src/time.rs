@@ -5,12 +5,10 @@ use std::time::Duration;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::Offset;
 use jiff::{Span, SpanRelativeTo, Timestamp};
-use seawall_policy::{Wall, duration};
+use seawall_policy::Wall;
+pub use seawall_policy::duration::period::parse as parse_period;
+pub(crate) use seawall_policy::duration::period::{self, DAY, YEAR};
 use serde::{Deserialize, Deserializer, Serializer};
-
-pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The mean, so that seven years include their leap days.
-pub(crate) const YEAR: Duration = Duration::from_secs(24 * 3600 * 1461 / 4);
 
 /// Parses a time with a zone (`2026-11-20T14:03:07Z`), seconds since 1970 (`@1795183387`), or `10m ago`.
 ///
@@ -37,16 +35,6 @@ pub fn parse(text: &str, now: Wall) -> Result<Wall, String> {
     })
 }
 
-/// Parses a duration, or a whole number of days (`7d`), weeks (`2w`) or years (`1y`).
-pub fn parse_period(text: &str) -> Result<Duration, String> {
-    let in_units = |(suffix, unit): (char, Duration)| {
-        Some(unit * text.trim().strip_suffix(suffix)?.parse::<u16>().ok()?.into())
-    };
-    let long = [('d', DAY), ('w', 7 * DAY), ('y', YEAR)].into_iter().find_map(in_units);
-    long.or_else(|| duration::parse(text).ok())
-        .ok_or_else(|| format!("{text:?} is not a period; write \"90m\", \"24h\", \"7d\", \"2w\" or \"1y\""))
-}
-
 pub(crate) fn before(time: Wall, period: Duration) -> Wall {
     Wall(time.0.saturating_sub(period.as_millis() as i64))
 }
@@ -68,24 +56,6 @@ pub(crate) fn new_id(time: Wall) -> Result<String, crate::Error> {
 /// The time in a name from [`new_id`], to the second.
 pub(crate) fn of_id(id: &str) -> Option<Wall> {
     id.split_once('-')?.0.parse::<Timestamp>().ok().map(|time| Wall(time.as_millisecond()))
-}
-
-/// For `#[serde(with)]`: a period in the syntax of [`parse_period`].
-pub(crate) mod period {
-    use super::{DAY, Deserialize, Deserializer, Duration, Serializer, YEAR, duration, parse_period};
-
-    pub(crate) fn serialize<S: Serializer>(period: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-        let in_units = |(suffix, unit): (char, Duration)| {
-            let is_whole = *period >= unit && period.as_nanos().is_multiple_of(unit.as_nanos());
-            is_whole.then(|| format!("{}{suffix}", period.as_secs() / unit.as_secs()))
-        };
-        let long = [('y', YEAR), ('d', DAY)].into_iter().find_map(in_units);
-        serializer.serialize_str(&long.unwrap_or_else(|| duration::format(*period)))
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-        parse_period(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
-    }
 }
 
 /// For `#[serde(with)]`: a time in RFC 3339.

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use http::header::CACHE_CONTROL;
 use http::request::Parts;
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode, Version};
 use seawall_net::access::{ClientAddr, Level, Requirement, Resource, Token, Tokens};
 use seawall_net::host::Host;
 use seawall_net::page::{Credential, Login, origin};
@@ -112,7 +113,9 @@ impl Authenticator {
             return Ok(Caller::with_key(&key, request, &self.service));
         }
         let mut tokens = self.tokens.presented(&request.headers, &request.uri).flatten();
-        if tokens.any(|token| level_of(&token) >= Some(required)) || is_local_program(request) {
+        if tokens.any(|token| level_of(&token) >= Some(required))
+            || self.needs_no_credential(request, required)
+        {
             return Ok(Caller::operator(request));
         }
         let is_create = request.method == Method::POST && request.uri.path() == "/api/v1/links";
@@ -121,6 +124,17 @@ impl Authenticator {
             return Err(Problem::new(StatusCode::UNAUTHORIZED, "token_required", message));
         }
         Ok(Caller { is_anonymous: true, ..Caller::operator(request) })
+    }
+
+    /// A proxy on this machine that adds no header makes its clients look local, and nginx by default adds none. It
+    /// does show itself by HTTP/1.0. Local programs rely on creating, importing and deleting in any case.
+    fn needs_no_credential(&self, request: &Parts, required: Level) -> bool {
+        let path = request.uri.path();
+        let is_delete = request.method == Method::DELETE
+            && path.strip_prefix("/api/v1/links/").is_some_and(|code| !code.contains('/'));
+        let is_direct = request.version != Version::HTTP_10;
+        let needs_no_token = required <= Level::Read || path == "/api/v1/links" || self.tokens.is_empty();
+        is_local_program(request) && (is_delete || path == "/api/v1/import" || (is_direct && needs_no_token))
     }
 }
 
@@ -137,7 +151,10 @@ pub(crate) async fn identify(
         let caller = authenticator.caller(&head, level).await?;
         head.extensions.insert(caller);
     }
-    Ok(next.run(Request::from_parts(head, body)).await)
+    let mut response = next.run(Request::from_parts(head, body)).await;
+    // The CDN that caches the redirects sees these too, and would show one caller's response to the next.
+    response.headers_mut().entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    Ok(response)
 }
 
 /// A page that DNS rebinding has given this port's origin sends `Origin` with a write, which makes it remote. On a read

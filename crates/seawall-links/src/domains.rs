@@ -1,5 +1,7 @@
 //! The host names that links are published under.
 
+use http::HeaderMap;
+use http::header::HOST;
 use url::Url;
 
 use crate::config::Config;
@@ -65,6 +67,13 @@ impl Domains {
     #[must_use]
     pub fn host<'a>(&'a self, id: &'a LinkId) -> &'a str {
         id.domain.as_deref().unwrap_or(&self.default)
+    }
+
+    /// Whether a request's `Host` is exactly that of a short URL, with its port.
+    #[must_use]
+    pub fn is_authority(&self, headers: &HeaderMap) -> bool {
+        let host = headers.get(HOST).and_then(|host| host.to_str().ok()?.strip_suffix(&self.port));
+        self.all().any(|domain| Some(domain) == host)
     }
 
     /// Other domains have the scheme and port of `links.public_url`.

@@ -163,6 +163,7 @@ impl Ops {
 fn text_response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
     let mut response = (status, body).into_response();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(http::header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 

@@ -133,6 +133,42 @@ pub mod list {
     }
 }
 
+/// Long durations, such as retention periods. For `#[serde(with = "seawall_policy::duration::period")]`.
+pub mod period {
+    use super::{Deserialize, Deserializer, Duration, Serializer};
+
+    /// 24 hours.
+    pub const DAY: Duration = Duration::from_secs(24 * 3600);
+    /// The mean, so that seven years include their leap days.
+    pub const YEAR: Duration = Duration::from_secs(24 * 3600 * 1461 / 4);
+
+    /// Parses a duration, or a whole number of days (`7d`), weeks (`2w`) or years (`1y`).
+    pub fn parse(text: &str) -> Result<Duration, String> {
+        let in_units = |(suffix, unit): (char, Duration)| {
+            Some(unit * text.trim().strip_suffix(suffix)?.parse::<u16>().ok()?.into())
+        };
+        let long = [('d', DAY), ('w', 7 * DAY), ('y', YEAR)].into_iter().find_map(in_units);
+        long.or_else(|| super::parse(text).ok()).ok_or_else(|| {
+            format!("{text:?} is not a period; write \"90m\", \"24h\", \"7d\", \"2w\" or \"1y\"")
+        })
+    }
+
+    /// Writes whole years or days as such.
+    pub fn serialize<S: Serializer>(period: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        let in_units = |(suffix, unit): (char, Duration)| {
+            let is_whole = *period >= unit && period.as_nanos().is_multiple_of(unit.as_nanos());
+            is_whole.then(|| format!("{}{suffix}", period.as_secs() / unit.as_secs()))
+        };
+        let long = [('y', YEAR), ('d', DAY)].into_iter().find_map(in_units);
+        serializer.serialize_str(&long.unwrap_or_else(|| super::format(*period)))
+    }
+
+    /// Reads what [`parse`] accepts.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -191,6 +191,14 @@ impl Abuse {
     }
 }
 
+/// Reads the files that a start would read, and returns an error for each that cannot be used.
+#[must_use]
+pub fn check_files(config: &Config) -> Vec<String> {
+    Blocklist::check_files(&config.blocklist_files)
+        .chain(Reputation::check_files(&config.reputation))
+        .collect()
+}
+
 /// Holds a link, unless it has a review already.
 fn hold(link: &mut StoredLink, reason: String) {
     link.review.get_or_insert(Review { verdict: Verdict::Held, reason });

@@ -58,6 +58,17 @@ pub(super) struct Reputation {
 }
 
 impl Reputation {
+    /// Why the key or the CAs cannot be read.
+    pub(super) fn check_files(config: &ReputationConfig) -> Vec<String> {
+        let Some(endpoint) = config.endpoint() else { return Vec::new() };
+        let errors =
+            [("ca_file", connector(&endpoint, config).err()), ("key_file", key_header(config).err())];
+        errors
+            .into_iter()
+            .filter_map(|(key, error)| Some(format!("links.abuse.reputation.{key}: {}", error?)))
+            .collect()
+    }
+
     /// `None` if no service is configured. Reads the key and the CAs.
     pub(super) fn open(config: &ReputationConfig, host: &Host) -> Result<Option<Reputation>, Fault> {
         let Some(endpoint) = config.endpoint() else { return Ok(None) };

@@ -16,7 +16,7 @@ const RETENTION_MIN: Duration = Duration::from_secs(24 * 3600);
 pub struct Config {
     pub enabled: bool,
     /// How long statistics are kept; zero keeps them. Lifetime totals always stay.
-    #[serde(with = "duration")]
+    #[serde(with = "duration::period")]
     pub retention: Duration,
     /// The URL of a PostgreSQL database for analytics alone. If empty, they are stored with the links.
     pub database: String,
@@ -57,7 +57,7 @@ impl Config {
     pub fn check(&self) -> Vec<String> {
         let mut errors = Vec::from_iter(self.server().err().map(|error| format!("database: {error}")));
         if !self.retention.is_zero() && self.retention < RETENTION_MIN {
-            errors.push("retention: use \"24h\" or more, or \"0s\" to keep all statistics".to_owned());
+            errors.push("retention: use \"1d\" or more, or \"0s\" to keep all statistics".to_owned());
         }
         if self.database.is_empty() && !self.password_file.as_os_str().is_empty() {
             errors.push("password_file: set links.analytics.database too, or remove this key".to_owned());

@@ -65,7 +65,8 @@ pub(super) fn decide(
         return Err(blocked());
     }
     // A purge names only the exact short URL.
-    if (visit.query.is_some() || visit.host.ends_with('.')) && service.notifications.purges() {
+    let is_exact = || visit.query.is_none() && service.domains.is_authority(visit.headers);
+    if service.notifications.purges() && !is_exact() {
         target.valid_for = Duration::ZERO;
     }
     Ok(target)

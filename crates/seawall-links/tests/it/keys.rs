@@ -260,6 +260,32 @@ async fn without_tokens_only_programs_on_this_machine_manage_keys_and_edit_links
 }
 
 #[tokio::test]
+async fn proxy_that_adds_no_header_gives_its_clients_no_edits_and_no_secrets() {
+    let (_data, p) = start_fresh(config()).await;
+    let local = Client::new(p.addr, "");
+    let link = json!({"url": "https://example.org/", "alias": "vault", "password": "p"});
+    assert_eq!(local.send("POST", "/api/v1/links", link).await.header("cache-control"), Some("no-store"));
+    let (vault, edit) = ("/api/v1/links/vault", json!({"disabled": true}));
+    for (method, path, status) in
+        [("PATCH", vault, 401), ("GET", vault, 404), ("GET", KEYS, 401), ("GET", "/admin", 303)]
+    {
+        let request =
+            format!("{method} {path} HTTP/1.0\r\nHost: {}\r\nContent-Length: 2\r\n\r\n{{}}", p.addr);
+        let response = seawall_testkit::http::send(p.addr, request.as_bytes(), false).await;
+        assert_eq!(response.status, status, "{method} {path}");
+    }
+
+    set_tokens(&p.host, &["links:admin"]);
+    assert_refused(&local.send("PATCH", vault, edit.clone()).await, 401, "token_required");
+    let review = local.send("PUT", &format!("{vault}/review"), json!({"verdict": "approved"})).await;
+    assert_refused(&review, 401, "token_required");
+    assert_eq!(Client::bearer(p.addr, "links:admin").send("PATCH", vault, edit).await.status, 200);
+    assert_eq!(local.shorten("still").await.status, 201);
+    assert_eq!(local.send("DELETE", vault, Value::Null).await.status, 204);
+    p.stop().await;
+}
+
+#[tokio::test]
 async fn tokens_see_all_links_and_need_the_admin_level_for_keys() {
     let (_data, p) = start_fresh(config()).await;
     set_tokens(&p.host, &["links:read", "links:write", "links:admin", "graph:admin"]);

@@ -128,10 +128,11 @@ impl Login {
     }
 
     /// Whether the request needs no credential: the server has no tokens, its API would let this client write, and the
-    /// host name is not one that DNS rebinding could have pointed here.
+    /// host name is not one that DNS rebinding could have pointed here. HTTP/1.0 comes from a proxy, never a browser.
     #[must_use]
     pub fn is_open_to(&self, request: &Parts) -> bool {
         self.is_loopback_port
+            && request.version != http::Version::HTTP_10
             && self.listeners.node().tokens.is_empty()
             && origin::is_local_client(request)
             && origin::is_local_host(&request.headers)

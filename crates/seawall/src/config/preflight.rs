@@ -49,6 +49,7 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
             }
             System::Links => {
                 problems.extend(seawall_links::notifications::check_files(&config.links));
+                problems.extend(seawall_links::abuse::check_files(&config.links.abuse));
                 problems.extend(config.links.geo.check_file());
                 problems.extend(unreadable(
                     "links.analytics.password_file",

@@ -14,6 +14,8 @@ fn failed_event_is_shown_and_retried() {
     let setting = format!("links.webhooks=[{{ name = 'crm', url = '{url}', secret_file = {secret:?} }}]");
     let check = site.run(&["config", "check", "--set", &setting]);
     assert_exit(&check, 78, &["links.webhooks[0].secret_file: cannot read"]);
+    let check = site.run(&["config", "check", "--set", &format!("links.abuse.blocklist_files=[{secret:?}]")]);
+    assert_exit(&check, 78, &["links.abuse.blocklist_files: cannot use"]);
     std::fs::write(&secret, format!("whsec_{}\n", "A".repeat(32))).unwrap();
 
     receiver.respond("410 Gone", "");

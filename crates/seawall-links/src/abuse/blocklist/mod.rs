@@ -53,6 +53,16 @@ impl Blocklist {
         Ok(blocklist)
     }
 
+    /// Why each file that cannot be used cannot.
+    pub(super) fn check_files(paths: &[PathBuf]) -> impl Iterator<Item = String> {
+        paths.iter().filter_map(|path| {
+            let mut file = File::new(path);
+            file.tried = file.version();
+            let problem = file.replace_entries().err()?;
+            Some(format!("links.abuse.blocklist_files: cannot use {}: {problem}", path.display()))
+        })
+    }
+
     pub(super) fn is_configured(&self) -> bool {
         !self.0.is_empty()
     }

@@ -70,8 +70,9 @@ async fn only_urls_that_a_purge_names_are_cacheable() {
         let purges = !caches.is_empty();
         let (_data, process) = start_fresh(with_caches(caches)).await;
         let code = create_code(process.addr, URL).await;
+        let paths = ["", "?a=b", "?", ")."].map(|rest| (rest, "a.test"));
         for (rest, host) in
-            [("", "a.test"), ("?a=b", "a.test"), ("?", "a.test"), (").", "a.test"), ("", "a.test.")]
+            paths.into_iter().chain(["a.test.", "a.test:443", "A.test", "www.a.test"].map(|host| ("", host)))
         {
             let response =
                 call(process.addr, "GET", &format!("/{code}{rest}"), &format!("Host: {host}\r\n"), "").await;
