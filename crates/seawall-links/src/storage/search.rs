@@ -72,7 +72,7 @@ pub enum Index<'a> {
     Review(Verdict),
 }
 
-/// A position in the order from newest to oldest. Displayed as `MILLISECONDS.ID`.
+/// A position in the order from newest to oldest. Displayed as `MILLISECONDS~ID`, which is no link's id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
     pub created_at: Wall,
@@ -82,7 +82,7 @@ pub struct Cursor {
 impl Cursor {
     #[must_use]
     pub fn parse(text: &str) -> Option<Cursor> {
-        let (ms, id) = text.split_once('.')?;
+        let (ms, id) = text.split_once('~')?;
         Some(Cursor { created_at: Wall(ms.parse().ok()?), id: LinkId::parse(id)? })
     }
 }
@@ -95,7 +95,7 @@ impl From<&StoredLink> for Cursor {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.created_at.0, self.id)
+        write!(f, "{}~{}", self.created_at.0, self.id)
     }
 }
 

@@ -173,7 +173,7 @@ async fn bad_parameters_get_an_error_page() {
         ("?state=deleted", 400, "State: choose one"),
         ("?domain=a+b", 400, "Domain: not a host name"),
         ("?after=x", 400, "No such page"),
-        ("?after=0.menu", 200, "There are no more links"),
+        ("?after=0~menu", 200, "There are no more links"),
         ("/links/%ff", 404, "There is no such link"),
         ("/links/menu@other.example", 404, "There is no such link"),
         ("/links/menu?from=2026-02-01&to=2026-01-01", 200, "Choose two dates"),
