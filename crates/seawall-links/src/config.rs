@@ -9,6 +9,7 @@ use seawall_store::cache::Redis;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use crate::domains::Domains;
 use crate::notifications::{self, PurgeConfig, WebhookConfig};
 use crate::safety;
 
@@ -33,6 +34,10 @@ pub struct Config {
     pub public_url: String,
     /// Other domains that point to this service, besides that of `public_url`. Links to them are rejected.
     pub domains: Vec<String>,
+    /// Where `/` redirects. Empty: nowhere.
+    pub root_url: String,
+    /// Where a browser that asks for an unknown code is redirected. Empty: it gets a 404 page.
+    pub not_found_url: String,
     /// Number of shards that the store is created with. A split adds more.
     pub shards: u32,
     /// How codes are assigned to shards; fixed once the store is created.
@@ -90,6 +95,8 @@ impl Default for Config {
             listener: ListenerConfig::loopback(7010),
             public_url: "http://links.localhost:8080".to_owned(),
             domains: vec!["links.localhost".to_owned()],
+            root_url: String::new(),
+            not_found_url: String::new(),
             shards: 1,
             spread: Spread::Ranges,
             block_size: 10_000,
@@ -135,6 +142,11 @@ impl Config {
         for domain in &self.domains {
             let message = format!("{domain:?} is not a host name; write it like \"links.example.org\"");
             require(safety::canonical(domain).is_some(), "domains", &message);
+        }
+        for (key, url) in [("root_url", &self.root_url), ("not_found_url", &self.not_found_url)] {
+            let message =
+                "use a full http or https URL on another site, such as \"https://www.example.org/\", or \"\"";
+            require(url.is_empty() || self.is_other_site(url), key, message);
         }
         require(
             (1..=SHARDS_MAX).contains(&self.shards),
@@ -189,6 +201,13 @@ impl Config {
             errors.extend(problems.into_iter().map(|message| format!("links.{key}.{message}")));
         }
         errors
+    }
+
+    /// A redirect to one of this service's own domains could loop.
+    fn is_other_site(&self, url: &str) -> bool {
+        let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let host = url.and_then(|url| safety::canonical(url.host_str()?));
+        host.is_some_and(|host| Domains::new(self).all().all(|own| own != host))
     }
 
     /// The host of `public_url`; `None` unless that is a plain http or https origin.
@@ -249,6 +268,19 @@ mod tests {
         assert_eq!(host("https://s.example/").as_deref(), Some("s.example"));
         for invalid in ["https://s.example/x", "https://s.example/?a", "ftp://s.example", "s.example", ""] {
             assert_eq!(host(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn root_and_not_found_urls_must_be_on_another_site() {
+        for (url, errors) in [
+            ("https://example.org/a?b", 0),
+            ("/a", 2),
+            ("mailto:a@example.org", 2),
+            ("https://LINKS.localhost/a", 2),
+        ] {
+            let config = Config { root_url: url.into(), not_found_url: url.into(), ..Config::default() };
+            assert_eq!(config.check().len(), errors, "{url}");
         }
     }
 

@@ -89,7 +89,7 @@ pub(crate) async fn import(
                         None => Ok((link.id.code, ImportStatus::Existing)),
                     }
                 }
-                (Some(_), None) => Err(LinkError::AliasTaken),
+                (Some(row), None) => Err(LinkError::taken_by(&row)),
                 (Some(_), Some(probe)) => match derive_code(service, &link.url, probe + 1) {
                     Ok((name, probe)) => {
                         let link = StoredLink { id: LinkId { code: name, ..link.id }, ..link };
@@ -120,7 +120,7 @@ async fn validate(
 ) -> Result<Pending, LinkError> {
     let url = service.rules.check(&given.url).map_err(LinkError::Url)?;
     let (code, probe) = match &given.code {
-        Some(code) => (Name::imported(code).map_err(LinkError::Alias)?, None),
+        Some(code) => (Name::imported(code, caller.sees_all_links()).map_err(LinkError::Alias)?, None),
         None => derive_code(service, &url, 0).map(|(name, probe)| (name, Some(probe)))?,
     };
     let request = ShortenRequest {

@@ -13,14 +13,12 @@ pub const LEN_MIN: usize = 3;
 /// Maximum length of a name.
 pub const LEN_MAX: usize = 64;
 
-/// Names that this service uses or may use as paths, or that browsers and crawlers request. Compared
+/// Names that visitors would take for the service's own pages, so only an operator's import may use them. Compared
 /// case-insensitively, since `Admin` would be just as misleading.
 pub const RESERVED: &[&str] = &[
     "abuse",
     "about",
     "account",
-    "admin",
-    "api",
     "apple-touch-icon",
     "assets",
     "console",
@@ -32,7 +30,6 @@ pub const RESERVED: &[&str] = &[
     "help",
     "login",
     "logout",
-    "metrics",
     "openapi",
     "page",
     "ping",
@@ -44,8 +41,10 @@ pub const RESERVED: &[&str] = &[
     "report",
     "robots",
     "security",
+    "security.txt",
     "settings",
     "signup",
+    "sitemap.xml",
     "static",
     "stats",
     "status",
@@ -55,9 +54,8 @@ pub const RESERVED: &[&str] = &[
     "www",
 ];
 
-/// Files that browsers and crawlers request. The dot already makes them invalid aliases; listing them keeps
-/// them reserved, and free of store reads, even if the alphabet grows.
-pub const RESERVED_FILES: &[&str] = &["favicon.ico", "robots.txt", "sitemap.xml", "security.txt"];
+/// Paths that the port serves, and files that browsers and crawlers request unasked. No link has one of these names.
+const OWN_PATHS: &[&str] = &["admin", "api", "metrics", "openapi.json", "favicon.ico", "robots.txt"];
 
 /// A syntactically valid link name. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -66,14 +64,23 @@ pub struct Name(Arc<str>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AliasError {
     /// Too short, too long, or has invalid characters.
-    #[error("an alias has {LEN_MIN} to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _")]
+    #[error(
+        "an alias has {LEN_MIN} to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _, and may have dots inside"
+    )]
     Invalid,
     /// The same for an imported code.
-    #[error("a code has 1 to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _")]
+    #[error("a code has 1 to {LEN_MAX} characters of A-Z, a-z, 0-9, - and _, and may have dots inside")]
     InvalidImported,
+    /// Files such as `ads.txt` speak for the whole domain.
+    #[error("an alias with a dot needs an API key or a token")]
+    AnonymousDot,
     /// One of [`RESERVED`].
     #[error("this alias is reserved; choose another")]
     Reserved,
+    #[error("this code is reserved; import it with a token, or with a key for all links on all domains")]
+    ReservedImported,
+    #[error("no link can have this code, because the server needs the path; choose another")]
+    OwnPath,
 }
 
 impl Name {
@@ -97,9 +104,12 @@ impl Name {
     }
 
     /// Validates the code of an imported link.
-    pub fn imported(text: &str) -> Result<Name, AliasError> {
-        if is_reserved(text) {
-            return Err(AliasError::Reserved);
+    pub fn imported(text: &str, allows_reserved: bool) -> Result<Name, AliasError> {
+        if is_own_path(text) {
+            return Err(AliasError::OwnPath);
+        }
+        if !allows_reserved && is_reserved(text) {
+            return Err(AliasError::ReservedImported);
         }
         Name::parse(text).ok_or(AliasError::InvalidImported)
     }
@@ -128,20 +138,29 @@ impl fmt::Display for Name {
     }
 }
 
+/// A dot at the end would be taken for punctuation, and one at the start for a relative path or a hidden file.
 #[must_use]
 pub fn is_valid(text: &str) -> bool {
-    (1..=LEN_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
+    (1..=LEN_MAX).contains(&text.len())
+        && text.bytes().all(is_allowed)
+        && !matches!(text.as_bytes(), [b'.', ..] | [.., b'.'])
 }
 
 /// Whether a name can contain this character.
 #[inline]
 pub(crate) fn is_allowed(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')
 }
 
 #[must_use]
 pub fn is_reserved(text: &str) -> bool {
-    RESERVED.iter().chain(RESERVED_FILES).any(|r| r.eq_ignore_ascii_case(text))
+    is_own_path(text) || RESERVED.iter().chain(OWN_PATHS).any(|r| r.eq_ignore_ascii_case(text))
+}
+
+/// Whether no link can have this name, so that a request for it needs no store read.
+pub(crate) fn is_own_path(text: &str) -> bool {
+    // Safari asks for its icon in several sizes.
+    OWN_PATHS.contains(&text) || text.starts_with("apple-touch-icon") && text.ends_with(".png")
 }
 
 #[cfg(test)]
@@ -151,13 +170,25 @@ mod tests {
     #[test]
     fn alias_needs_three_to_sixty_four_url_safe_characters() {
         let longest = "x".repeat(64);
-        for good in ["abc", "Launch-2026", "a_b", "---", &longest] {
+        for good in ["abc", "Launch-2026", "a_b", "---", "a.b", &longest] {
             assert_eq!(Name::alias(good).unwrap().as_str(), good);
         }
         let too_long = "x".repeat(65);
-        for invalid in
-            ["", "ab", &too_long, "a b", "a/b", "ab%63", "a.b", "straße", "abc\n", "日本語", "a+b", "\0\0\0"]
-        {
+        for invalid in [
+            "",
+            "ab",
+            &too_long,
+            "a b",
+            "a/b",
+            "ab%63",
+            ".ab",
+            "ab.",
+            "straße",
+            "abc\n",
+            "日本語",
+            "a+b",
+            "\0\0\0",
+        ] {
             assert_eq!(Name::alias(invalid), Err(AliasError::Invalid), "{invalid:?}");
         }
     }
@@ -168,6 +199,14 @@ mod tests {
             assert_eq!(Name::alias(reserved), Err(AliasError::Reserved), "{reserved}");
         }
         assert!(Name::alias("apis").is_ok());
+    }
+
+    #[test]
+    fn manual_lists_every_reserved_name() {
+        let manual = include_str!("../../../docs/links.md");
+        for name in RESERVED.iter().chain(OWN_PATHS) {
+            assert!(manual.contains(&format!("`{name}`")), "{name}");
+        }
     }
 
     #[test]

@@ -53,13 +53,17 @@ pub(crate) fn requirement(method: &Method, path: &str) -> Requirement {
 pub(crate) fn router(redirects: Arc<Redirects>, api: Api, config: &Config, host: &Host) -> Router {
     let creates = RateLimitLayer::new("creates", &config.create_rate, host);
     let (authenticator, api) = (Authenticator::new(&api.service, config, host), Arc::new(api));
-    let root = redirect::slow_path.layer(from_fn_with_state(authenticator.clone(), pages::offer_home));
+    let mut home = Router::new();
+    if config.root_url.is_empty() {
+        let root = redirect::slow_path.layer(from_fn_with_state(authenticator.clone(), pages::offer_home));
+        home = home.route_service("/", root.with_state(redirects.clone()));
+    }
     api::routes(&creates)
         .router()
         .route_layer(from_fn_with_state(authenticator.clone(), caller::identify))
         .with_state(api.clone())
         .merge(pages::router(api, authenticator, &creates, host))
-        .route_service("/", root.with_state(redirects.clone()))
+        .merge(home)
         .fallback_service(redirect::slow_path.with_state(redirects))
         .method_not_allowed_fallback(async || problems::method_not_allowed())
         // Honour the client's deadline, so no work continues after it has given up.

@@ -30,10 +30,12 @@ pub(super) struct ListQuery {
     limit: Option<usize>,
     /// The `next` of the previous page.
     after: Option<String>,
-    /// Words that each occur in the code, the URL, the title or a tag.
+    /// Words that each occur in the code, the URL, the title or a tag; or one short URL.
     q: Option<String>,
     tag: Option<String>,
     domain: Option<String>,
+    /// The id of the API key that created the links.
+    owner: Option<String>,
     #[param(inline)]
     state: Option<LinkState>,
     /// Implied by a filter, and for a key that sees only its own links. Otherwise the order is stable but arbitrary.
@@ -53,7 +55,7 @@ pub(super) async fn list(
     caller: Caller,
     parsed: Result<Query<ListQuery>, QueryRejection>,
 ) -> Result<Json<ListPage>, Problem> {
-    let ListQuery { limit, after, q, tag, domain, state, sort } = query(parsed)?;
+    let ListQuery { limit, after, q, tag, domain, owner, state, sort } = query(parsed)?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(bad_query(format!("limit: use 1 to {LIMIT_MAX}, not {limit}")));
@@ -61,15 +63,23 @@ pub(super) async fn list(
     if state == Some(LinkState::Deleted) {
         return Err(bad_query("state: deleted links are not listed"));
     }
+    if owner.as_deref().is_some_and(|id| !crate::keys::is_id(id)) {
+        return Err(bad_query("owner: use the id of an API key"));
+    }
     let bad_cursor = || bad_query("after: use the `next` of an earlier page with the same parameters");
-    let has_filter = q.is_some() || tag.is_some() || domain.is_some() || state.is_some();
+    let has_filter = q.is_some() || tag.is_some() || domain.is_some() || owner.is_some() || state.is_some();
     let service = &api.service;
     let (links, next) = if has_filter || sort.is_some() || caller.own_links_only {
         let canonical = |text: String| {
             crate::safety::canonical(&text).ok_or_else(|| bad_query("domain: not a host name"))
         };
-        let filter =
-            Filter { text: q.unwrap_or_default(), tag, domain: domain.map(canonical).transpose()?, state };
+        let filter = Filter {
+            text: q.unwrap_or_default(),
+            tag,
+            domain: domain.map(canonical).transpose()?,
+            state,
+            owner,
+        };
         let after = after.map(|text| Cursor::parse(&text).ok_or_else(bad_cursor)).transpose()?;
         let page = service.search(&filter, after, limit, &caller, deadline).await.map_err(problem)?;
         (page.links, page.next.map(|next| next.to_string()))

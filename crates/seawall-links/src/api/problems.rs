@@ -40,6 +40,10 @@ pub(crate) fn problem(error: LinkError) -> Problem {
         LinkError::AliasTaken => {
             Problem::new(StatusCode::CONFLICT, "alias_taken", "this alias is taken; choose another")
         }
+        LinkError::AliasDeleted => {
+            let message = "this alias belonged to a deleted link and is never reused; choose another";
+            Problem::new(StatusCode::CONFLICT, "alias_taken", message)
+        }
         LinkError::KeyReused => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "idempotency_key_reused",

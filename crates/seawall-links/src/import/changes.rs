@@ -17,22 +17,22 @@ pub(super) enum Change {
     Setting,
 }
 
-/// For each change, the number of links and the first one's line.
+/// For each change, the number of links and the number of the first one's line or item.
 #[derive(Default)]
 pub(super) struct Changes(BTreeMap<Change, (u64, u64)>);
 
 impl Changes {
     /// Counts one link.
-    pub(super) fn add(&mut self, line: u64, mut changes: Vec<Change>) {
+    pub(super) fn add(&mut self, number: u64, mut changes: Vec<Change>) {
         changes.sort_unstable();
         changes.dedup();
         for change in changes {
-            self.0.entry(change).or_insert((0, line)).0 += 1;
+            self.0.entry(change).or_insert((0, number)).0 += 1;
         }
     }
 
-    pub(super) fn describe(&self) -> Vec<String> {
-        let describe = |(change, (count, line)): (&Change, &(u64, u64))| {
+    pub(super) fn describe(&self, unit: &str) -> Vec<String> {
+        let describe = |(change, (count, number)): (&Change, &(u64, u64))| {
             let what = match change {
                 Change::Password => {
                     format!("passwords cannot be imported: disabled and tagged {NEEDS_PASSWORD}")
@@ -46,8 +46,8 @@ impl Changes {
                 Change::Setting => "unknown redirect status, query forwarding or rules left out".to_owned(),
             };
             match count {
-                1 => format!("{what} (1 link, line {line})"),
-                _ => format!("{what} ({count} links, the first on line {line})"),
+                1 => format!("{what} (1 link, {unit} {number})"),
+                _ => format!("{what} ({count} links, from {unit} {number} on)"),
             }
         };
         self.0.iter().map(describe).collect()

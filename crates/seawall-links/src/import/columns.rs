@@ -64,6 +64,9 @@ const CREATED: &[&str] = &[
 /// Fallback when no name in `CREATED` matches.
 const DATE: &[&str] = &["timestamp", "date", "datetime"];
 
+/// Together, and in exactly this spelling, these identify an export of Shlink.
+const SHLINK: [&str; 3] = ["shortCode", "shortUrl", "longUrl"];
+
 /// The user's choice of columns, by name. `-` leaves the code or the date out.
 #[derive(Debug, Clone, Default)]
 pub struct ColumnChoice {
@@ -105,6 +108,8 @@ pub(super) struct Columns {
     pub(super) date: Option<usize>,
     pub(super) domain: Option<usize>,
     pub(super) properties: Vec<(usize, Property)>,
+    /// Whether the file is Shlink's and lacks this setting, which is on by default there.
+    pub(super) forwards_query: bool,
 }
 
 impl Columns {
@@ -124,13 +129,16 @@ impl Columns {
             None => date(CREATED)?.map_or_else(|| date(DATE), |created| Ok(Some(created)))?,
         };
         let domain = header.find_all(DOMAIN).first().copied();
-        let mut columns = Columns { url, code, custom_links, date, domain, properties: Vec::new() };
+        let mut columns =
+            Columns { url, code, custom_links, date, domain, properties: Vec::new(), forwards_query: false };
         let others = header.keys.iter().enumerate().filter(|(column, _)| !columns.identifies(*column));
         let mut properties: Vec<_> =
             others.filter_map(|(column, key)| Some((column, Property::of_column(key)?))).collect();
         if properties.iter().any(|(_, property)| *property == Property::Title) {
             properties.retain(|(_, property)| *property != Property::Description);
         }
+        columns.forwards_query = SHLINK.iter().all(|name| header.names.iter().any(|own| own == name))
+            && properties.iter().all(|(_, property)| *property != Property::ForwardQuery);
         columns.properties = properties;
         Ok(columns)
     }

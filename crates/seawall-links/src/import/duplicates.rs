@@ -1,7 +1,7 @@
 //! Detects a code that maps to two different URLs in one file, using nearly constant memory.
 //!
 //! Hashes are partitioned by link and spilled to disk. Each partition is then sorted separately.
-//! `hk` is the shard-key hash.
+//! In a JSON document, an item's number stands for its line. `hk` is the shard-key hash.
 
 use std::collections::HashSet;
 use std::io::{self, BufWriter, Read, Seek, Write};

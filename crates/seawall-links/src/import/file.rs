@@ -2,6 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
+use seawall_input::json::Framing;
 use seawall_input::layout::{Layout, Records, Schema, TableLayout};
 use seawall_input::values::{Conventions, Values};
 use seawall_input::{Error, Header, PerHeader, Record, Source, quote};
@@ -10,7 +11,7 @@ use super::changes::{Change, Changes};
 use super::columns::{ColumnChoice, Columns};
 use super::duplicates::{self, Duplicates};
 use super::list;
-use super::properties::Properties;
+use super::properties::{Properties, Property};
 use super::spreadsheet::cell_value;
 use crate::api::import::{CREATED_AT_MS, ImportLink};
 use crate::safety;
@@ -36,12 +37,22 @@ pub struct ReadOptions {
 /// One link of the file.
 pub struct Entry {
     pub line: u64,
+    /// Its record's number in a JSON document, which may be all on one line.
+    pub item: Option<u64>,
     pub link: ImportLink,
     /// The reason why the link is not sent to the server, if any.
     pub rejection: Option<String>,
     /// The link's domain in the file, if it has to do without it.
     unavailable_domain: Option<String>,
     changes: Vec<Change>,
+}
+
+impl Entry {
+    /// What follows the word "line" in a message.
+    #[must_use]
+    pub fn position(&self) -> String {
+        self.item.map_or_else(|| self.line.to_string(), |item| format!("{}, item {item}", self.line))
+    }
 }
 
 /// What a first pass has learnt about a file.
@@ -111,10 +122,11 @@ impl<'a> LinkFile<'a> {
             has_url |= !entry.link.url.is_empty();
             first_line.get_or_insert(entry.line);
             if entry.rejection.is_none() {
+                let number = entry.item.unwrap_or(entry.line);
                 if entry.link.code.is_some() {
-                    duplicates.add(&entry.link, entry.unavailable_domain.as_deref(), entry.line)?;
+                    duplicates.add(&entry.link, entry.unavailable_domain.as_deref(), number)?;
                 }
-                changes.add(entry.line, entry.changes);
+                changes.add(number, entry.changes);
             }
         }
         drop(entries);
@@ -123,15 +135,19 @@ impl<'a> LinkFile<'a> {
             return Err(Error::fatal(line, message));
         }
         let conflicts = duplicates.conflicts()?;
+        let unit = if self.has_items() { "item" } else { "line" };
         if let Some((first, second)) = conflicts.first {
             let fix = "remove one, or pass --code-column - for new codes";
-            return Err(Error::fatal(
-                second,
-                format!("the same code leads to another URL on line {first}; {fix}"),
-            ));
+            let message =
+                format!("{unit} {second}: {unit} {first} has the same code with another URL; {fix}");
+            return Err(Error { line: None, ..Error::fatal(second, message) });
         }
         self.displaced = conflicts.displaced;
-        Ok(Survey { links: count, columns: self.first_columns()?, changes: changes.describe() })
+        Ok(Survey { links: count, columns: self.first_columns()?, changes: changes.describe(unit) })
+    }
+
+    fn has_items(&self) -> bool {
+        matches!(self.layout, Layout::Json(Framing::Document))
     }
 
     fn first_columns(&self) -> Result<Vec<(String, Option<&'static str>)>, Error> {
@@ -148,7 +164,7 @@ impl<'a> LinkFile<'a> {
     /// Starts a pass over the links.
     pub fn entries(&self) -> Result<Entries<'_>, Error> {
         let records = self.layout.records(self.source, &schema(&self.is_column))?;
-        Ok(Entries { file: self, records, columns: PerHeader::new(), ready: VecDeque::new() })
+        Ok(Entries { file: self, records, count: 0, columns: PerHeader::new(), ready: VecDeque::new() })
     }
 
     fn columns(&self, header: &Header) -> Result<Columns, Error> {
@@ -160,11 +176,14 @@ impl<'a> LinkFile<'a> {
             let names: Vec<_> = unused.into_iter().map(|name| quote(name)).collect();
             self.source.note(&format!("not imported: {}", names.join(", ")));
         }
+        if columns.forwards_query {
+            self.source.note("query forwarding is turned on, as it is by default in Shlink; the file does not have the setting");
+        }
         Ok(columns)
     }
 
     /// Returns the links of one record: one per code, or a single link without a code.
-    fn read(&self, record: &Record, columns: &Columns) -> Result<Vec<Entry>, Error> {
+    fn read(&self, record: &Record, item: Option<u64>, columns: &Columns) -> Result<Vec<Entry>, Error> {
         // In JSON, "NULL" and "-" are codes like any other.
         let is_json = matches!(self.layout, Layout::Json(_));
         let cell =
@@ -177,7 +196,8 @@ impl<'a> LinkFile<'a> {
         let mut filled = columns
             .properties
             .iter()
-            .filter_map(|(column, property)| Some((*property, cell(Some(*column))?)));
+            .filter_map(|(column, property)| Some((*property, cell(Some(*column))?)))
+            .chain(columns.forwards_query.then_some((Property::ForwardQuery, "true")));
         let read = filled.try_for_each(|(property, cell)| properties.add(property, cell));
         let (changes, rejection) = match read.and_then(|()| properties.apply(&mut link)) {
             _ if url.is_empty() => (Vec::new(), Some("the URL is missing".to_owned())),
@@ -220,10 +240,10 @@ impl<'a> LinkFile<'a> {
                     .copied()
                     .chain(unavailable_domain.as_ref().map(|_| Change::Domain))
                     .collect();
-                let rejection = rejection
-                    .clone()
-                    .or_else(|| self.displacement(line, &link, unavailable_domain.as_deref()?));
-                entries.push(Entry { line, link, rejection, unavailable_domain, changes });
+                let rejection = rejection.clone().or_else(|| {
+                    self.displacement(item.unwrap_or(line), &link, unavailable_domain.as_deref()?)
+                });
+                entries.push(Entry { line, item, link, rejection, unavailable_domain, changes });
             }
         }
         Ok(entries)
@@ -239,8 +259,8 @@ impl<'a> LinkFile<'a> {
         }
     }
 
-    fn displacement(&self, line: u64, link: &ImportLink, domain: &str) -> Option<String> {
-        self.displaced.contains(&(line, duplicates::id(link))).then(|| {
+    fn displacement(&self, number: u64, link: &ImportLink, domain: &str) -> Option<String> {
+        self.displaced.contains(&(number, duplicates::id(link))).then(|| {
             format!(
                 "another link in the file has this code on the default domain; add {} to links.domains",
                 quote(domain)
@@ -285,6 +305,8 @@ fn host_of(url: &str) -> &str {
 pub struct Entries<'a> {
     file: &'a LinkFile<'a>,
     records: Records<'a>,
+    /// Records read so far.
+    count: u64,
     columns: PerHeader<Columns>,
     /// The remaining links of the last record.
     ready: VecDeque<Entry>,
@@ -296,7 +318,13 @@ impl Entries<'_> {
             && let Some(record) = self.records.next()?
         {
             let columns = self.columns.get(&record.header, |header| self.file.columns(header))?;
-            self.ready = self.file.read(&record, columns)?.into();
+            self.count += 1;
+            let item = self.file.has_items().then_some(self.count);
+            let name_item = |error: Error| match item {
+                Some(item) => Error { message: format!("item {item}: {}", error.message), ..error },
+                None => error,
+            };
+            self.ready = self.file.read(&record, item, columns).map_err(name_item)?.into();
         }
         Ok(self.ready.pop_front())
     }

@@ -99,9 +99,14 @@ pub(crate) async fn revoke(service: &Service, id: &str, deadline: Deadline) -> R
     Table::of(service).revoke(id, deadline).await.map_err(store_problem)?.ok_or_else(not_found)
 }
 
-async fn find(service: &Service, id: &str) -> Result<Key, Problem> {
-    // PostgreSQL would fail on a NUL.
-    if !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+/// Whether a key can have this id. Check it before a query: PostgreSQL would fail on a NUL.
+#[must_use]
+pub fn is_id(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+pub(crate) async fn find(service: &Service, id: &str) -> Result<Key, Problem> {
+    if !is_id(id) {
         return Err(not_found());
     }
     Table::of(service).find(id).await.map_err(store_problem)?.ok_or_else(not_found)

@@ -25,7 +25,7 @@ impl From<LinkError> for FormError {
     fn from(error: LinkError) -> FormError {
         let (field, reason) = match &error {
             LinkError::Url(_) => ("url", None),
-            LinkError::Alias(_) | LinkError::AliasTaken => ("alias", None),
+            LinkError::Alias(_) | LinkError::AliasTaken | LinkError::AliasDeleted => ("alias", None),
             LinkError::UnknownDomain(known) => ("domain", Some(format!("use one of {known}"))),
             LinkError::DomainNotAllowed(_) => ("domain", None),
             LinkError::Invalid { field, reason } => (*field, Some(reason.replace("not_before", "the start"))),

@@ -42,17 +42,30 @@ const LINKS_MAX: u64 = 5000;
 /// New links, existing links and columns that are listed. Every rejected link is.
 const SHOWN_MAX: usize = 50;
 
-/// The names and labels of the options. They are named like the command's, because the reader's messages mention those.
+/// The names, labels and hints of the options. They are named like the command's flags; see [`with_labels`].
 const OPTIONS: [(&str, &str, &str); 8] = [
     ("url-column", "Column of the target", "Its name"),
     ("code-column", "Column of the code", "Its name, or - for new codes"),
     ("date-column", "Column of the creation date", "Its name, or - for today"),
     ("columns", "Columns of a file without a header", "Such as url,code,-,title"),
-    ("date-order", "Order of a date such as 01/02/2024", "dmy, mdy or ymd"),
+    ("date-order", "Date order", "For a date such as 01/02/2024: dmy, mdy or ymd"),
     ("time-zone", "Time zone", "Such as Europe/Paris; UTC by default"),
     ("decimal", "Decimal mark", "point or comma"),
     ("encoding", "Encoding", "Such as windows-1251"),
 ];
+
+/// Makes a sentence of a reader's message, with this page's options in place of the command's flags.
+fn with_labels(message: &str) -> String {
+    let mut text = message.replace("pass --", "use --");
+    for (name, label, _) in OPTIONS {
+        let (flag, option) = (format!("--{name}"), format!("the option “{label}”"));
+        for value in ["url,code", "url", "-", "dmy", "mdy", "ymd", "point", "comma"] {
+            text = text.replace(&format!("{flag} {value}"), &format!("“{value}” in {option}"));
+        }
+        text = text.replace(&format!("{flag} NAME"), &option).replace(&flag, &option);
+    }
+    sentence(&text)
+}
 
 pub(super) fn routes(host: &Host) -> Router<Arc<Api>> {
     Router::new().route("/admin/import", get(show).post(submit)).layer(Extension(host.tasks.clone()))
@@ -103,7 +116,7 @@ impl Upload {
         self.filled(name)
             .map(parse)
             .transpose()
-            .map_err(|fix| Problem::bad_request(format!("option --{name}: {fix}")))
+            .map_err(|fix| Problem::bad_request(format!("--{name}: {fix}")))
     }
 
     /// What was uploaded or pasted, or else the file of the previous step.
@@ -137,7 +150,7 @@ impl Upload {
             .collect();
         if header.iter().any(|name| !ColumnChoice::HEADER_NAMES.contains(&name.as_str())) {
             return Err(Problem::bad_request(format!(
-                "option --columns: use {}",
+                "--columns: use {}",
                 ColumnChoice::HEADER_NAMES.join(", ")
             )));
         }
@@ -205,7 +218,7 @@ impl Group {
 }
 
 struct Row {
-    line: u64,
+    line: String,
     /// The short URL; for a rejected link, the code in the file.
     link: String,
     url: String,
@@ -221,7 +234,7 @@ async fn show(page: Page) -> Result<Response, PageError> {
 fn form(page: &Page, upload: &Upload, problem: Option<Problem>) -> Response {
     let kept = STANDARD.encode(upload.file().unwrap_or_default());
     let content =
-        FormPage { page, upload, kept, error: problem.as_ref().map(|problem| sentence(&problem.message)) };
+        FormPage { page, upload, kept, error: problem.as_ref().map(|problem| with_labels(&problem.message)) };
     page.render_as(problem.map_or(StatusCode::OK, |problem| problem.status), "Import", &content)
 }
 
@@ -313,7 +326,7 @@ impl ReportPage<'_> {
                 import::import(service, &links, self.is_preview, caller, *deadline),
             );
             let mut outcomes = importing.await.map_err(|_| StorageError::DeadlineExceeded)??.into_iter();
-            for Entry { line, link, rejection, .. } in batch {
+            for entry @ Entry { link, rejection, .. } in batch {
                 let outcome = match rejection {
                     Some(reason) => Err(reason.clone()),
                     None => {
@@ -340,13 +353,13 @@ impl ReportPage<'_> {
                         )
                     }
                     Err(reason) => {
-                        (&mut self.rejected, Err(link.code.clone().unwrap_or_default()), sentence(&reason))
+                        (&mut self.rejected, Err(link.code.clone().unwrap_or_default()), with_labels(&reason))
                     }
                 };
                 group.count += 1;
                 if shown.is_err() || group.rows.len() < SHOWN_MAX {
                     group.rows.push(Row {
-                        line: *line,
+                        line: entry.position(),
                         link: shown.unwrap_or_else(|code| code),
                         url: link.url.clone(),
                         detail,

@@ -13,7 +13,7 @@ use seawall_net::page::{self, Thousands};
 
 use super::fields::DEVICES;
 use super::stats::StatsSection;
-use super::view::{InPath, LinkView};
+use super::view::{self, InPath, LinkView};
 use super::zone::Zone;
 use super::{HOME, Page, PageError, edit, list, shorten, stats};
 use crate::api::Api;
@@ -28,6 +28,8 @@ const QR_SIZE: usize = 1024;
 struct LinkPage {
     link: LinkView,
     facts: Vec<(String, String)>,
+    /// The key's id and name.
+    owner: Option<(String, String)>,
     may_write: bool,
     stats: StatsSection,
 }
@@ -53,6 +55,7 @@ async fn show(page: Page, zone: Zone, InPath(id): InPath) -> Result<Response, Pa
     let content = LinkPage {
         link: LinkView::new(&link, &page.service, &zone),
         facts: facts(&link, &zone),
+        owner: link.owner.clone().zip(view::key_name(&page, link.owner.as_deref()).await),
         may_write: page.level >= Level::Write,
         stats: StatsSection::read(&page, &id, &zone).await,
     };

@@ -13,12 +13,12 @@ use super::zone::Zone;
 use super::{HOME, Page, PageError};
 use crate::api::problems::bad_query;
 use crate::link::LinkId;
-use crate::safety;
 use crate::service::Filter;
 use crate::storage::Cursor;
+use crate::{keys, safety};
 
 const PAGE_SIZE: usize = 25;
-const FILTERS: [&str; 4] = ["q", "tag", "domain", "state"];
+const FILTERS: [&str; 5] = ["q", "tag", "domain", "state", "owner"];
 
 #[derive(Template)]
 #[template(path = "list.html")]
@@ -29,6 +29,8 @@ struct ListPage<'a> {
     shorten: Option<ShortenForm<'a>>,
     query: &'a Form,
     is_filtered: bool,
+    /// The name of the key in the filter.
+    owner: Option<String>,
     domains: Vec<&'a str>,
     /// Each link with its clicks, if they are known.
     rows: Vec<(LinkView, Option<Thousands>)>,
@@ -65,6 +67,7 @@ pub(super) async fn show(page: Page, zone: Zone) -> Result<Response, PageError> 
             .transpose()?,
         query,
         is_filtered: filters.iter().any(|(_, value)| !value.is_empty()),
+        owner: view::key_name(&page, query.filled("owner")).await,
         domains: view::domains(&page),
         rows: found.links.iter().map(|link| LinkView::new(link, service, &zone)).zip(totals).collect(),
         first: query.filled("after").map(|_| page_after("")),
@@ -79,11 +82,14 @@ fn filter(query: &Form) -> Result<Filter, PageError> {
         let found = STATES.iter().find(|(_, name, _)| *name == text);
         found.map(|(state, ..)| *state).ok_or_else(|| bad_query("state: choose one from the list"))
     };
+    let owner =
+        |id: &str| keys::is_id(id).then(|| id.to_owned()).ok_or_else(|| bad_query("owner: no such key"));
     Ok(Filter {
         text: query.text("q").to_owned(),
         tag: query.filled("tag").map(str::to_owned),
         domain: query.filled("domain").map(domain).transpose()?,
         state: query.filled("state").map(state).transpose()?,
+        owner: query.filled("owner").map(owner).transpose()?,
     })
 }
 
@@ -98,6 +104,7 @@ mod tests {
             shorten: None,
             query: &Form::parse(b"q=rare").unwrap(),
             is_filtered: true,
+            owner: None,
             domains: Vec::new(),
             rows: Vec::new(),
             first: None,

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Path};
 use http::request::Parts;
+use seawall_net::access::Level;
 use url::form_urlencoded;
 
 use super::zone::Zone;
 use super::{HOME, Page, PageError};
 use crate::api::Api;
+use crate::keys;
 use crate::link::{LinkId, LinkState, StoredLink};
 use crate::service::{LinkError, Service};
 
@@ -96,6 +98,12 @@ pub(super) fn without_scheme(url: &str) -> &str {
 pub(super) fn domains(page: &Page) -> Vec<&str> {
     let is_allowed = |domain: &&str| page.caller.domain.as_ref().is_none_or(|only| only == domain);
     page.service.domains.all().filter(is_allowed).collect()
+}
+
+/// The name of the key with this id, for a user who may list keys.
+pub(super) async fn key_name(page: &Page, id: Option<&str>) -> Option<String> {
+    let id = id.filter(|_| page.level >= Level::Admin)?;
+    Some(keys::find(&page.service, id).await.map_or_else(|_| id.to_owned(), |key| key.name))
 }
 
 /// The link that a [`path`] names.

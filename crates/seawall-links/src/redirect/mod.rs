@@ -28,14 +28,15 @@ use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
 use seawall_store::cache::Tier;
-use url::form_urlencoded;
+use url::{Url, form_urlencoded};
 
-use self::response::{Caching, NO_STORE, write_problem, write_redirect};
+use self::response::{Caching, NO_STORE, write_fallback, write_problem, write_redirect};
 use self::target::{Target, decide};
 use crate::api::{self, problems};
+use crate::config::Config;
 use crate::metrics::{RedirectLabels, RedirectOutcome};
 use crate::service::{Resolved, Service};
-use crate::visitor::Visit;
+use crate::visitor::{self, Visit};
 use crate::{name, stack};
 
 pub(crate) use path::code_in;
@@ -49,6 +50,8 @@ const FORM_MAX: usize = 2048;
 pub struct Redirects {
     service: Arc<Service>,
     caching: Caching,
+    root_url: Option<HeaderValue>,
+    not_found_url: Option<HeaderValue>,
     /// The task set to panic in; `Some` only if the `panic` failpoint is enabled.
     panic_tasks: Option<Tasks>,
 }
@@ -58,7 +61,24 @@ impl Redirects {
     /// `panic-now` panics a critical task in that set.
     #[must_use]
     pub fn new(service: Arc<Service>, cdn_ttl: Duration, panic_tasks: Option<Tasks>) -> Redirects {
-        Redirects { service, caching: Caching::new(cdn_ttl), panic_tasks }
+        Redirects {
+            service,
+            caching: Caching::new(cdn_ttl),
+            root_url: None,
+            not_found_url: None,
+            panic_tasks,
+        }
+    }
+
+    /// Applies `links.root_url` and `links.not_found_url`.
+    #[must_use]
+    pub fn with_fallbacks(self, config: &Config) -> Redirects {
+        let location = |url: &str| HeaderValue::from_str(Url::parse(url).ok()?.as_str()).ok();
+        Redirects {
+            root_url: location(&config.root_url),
+            not_found_url: location(&config.not_found_url),
+            ..self
+        }
     }
 
     #[inline]
@@ -142,15 +162,19 @@ impl Redirects {
             let domain = target.domain.take();
             write_redirect(target, &self.caching, out).map(|()| domain)
         });
-        if let Err(problem) = &written {
-            write_problem(problem, visit.headers, out);
-        }
+        let status = match &written {
+            Ok(_) => out.status,
+            Err(problem) => {
+                self.write_error(problem, visit, out);
+                problem.status
+            }
+        };
         let service = &self.service;
         // The standby may have the link in a moment.
-        if out.status == StatusCode::NOT_FOUND && service.storage.shards().get(0).is_read_only() {
+        if status == StatusCode::NOT_FOUND && service.storage.shards().get(0).is_read_only() {
             out.header(CACHE_CONTROL, NO_STORE);
         }
-        let outcome = match out.status {
+        let outcome = match status {
             _ if method == Method::HEAD => return,
             _ if written.is_ok() => found,
             StatusCode::METHOD_NOT_ALLOWED => return,
@@ -167,6 +191,15 @@ impl Redirects {
             if tier == Some(Tier::App) && previous_count.is_multiple_of(HOT_SAMPLE_INTERVAL) {
                 service.cache.record_access(visit.code);
             }
+        }
+    }
+
+    fn write_error(&self, problem: &Problem, visit: &Visit<'_>, out: &mut InlineResponse) {
+        match &self.not_found_url {
+            Some(url) if problem.code == "link_not_found" && visitor::accepts_html(visit.headers) => {
+                write_fallback(url, out);
+            }
+            _ => write_problem(problem, visit.headers, out),
         }
     }
 }
@@ -241,7 +274,10 @@ pub(crate) async fn slow_path(
         Some(code) => code,
         None if path.len() > 1 && !path[1..].contains('/') => "".into(),
         None => {
-            write_problem(&problems::unknown_endpoint(), &head.headers, &mut out);
+            match &redirects.root_url {
+                Some(url) if path == "/" && is_get(&head.method) => write_fallback(url, &mut out),
+                _ => write_problem(&problems::unknown_endpoint(), &head.headers, &mut out),
+            }
             return out.into();
         }
     };

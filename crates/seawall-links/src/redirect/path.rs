@@ -15,7 +15,8 @@ pub(crate) fn code_in(path: &str) -> Option<Cow<'_, str>> {
     }
     let decoded = percent_decode_str(segment).decode_utf8().ok()?;
     let (code, rest) = decoded.split_at(decoded.bytes().take_while(|b| name::is_allowed(*b)).count());
-    let is_code = name::is_valid(code) && !name::is_reserved(code) && !rest.contains(char::is_alphanumeric);
+    let code = code.trim_end_matches('.');
+    let is_code = name::is_valid(code) && !name::is_own_path(code) && !rest.contains(char::is_alphanumeric);
     is_code.then(|| code.to_owned().into())
 }
 
@@ -30,9 +31,10 @@ mod tests {
         {
             assert_eq!(code_in(&format!("/a-b_{rest}")).as_deref(), Some("a-b_"), "{rest}");
         }
+        assert_eq!(code_in("/a.pdf...)").as_deref(), Some("a.pdf"));
         assert_eq!(code_in("/ab%63").as_deref(), Some("abc"));
         for path in
-            ["/", "//abc", "/abc/x", "/abc.png", "/abc%C3%A9", "/abc%FF", "/(abc)", "/api/", "/-/ready", "*"]
+            ["/", "//abc", "/abc/x", "/.abc", "/abc%C3%A9", "/abc%FF", "/(abc)", "/api/", "/-/ready", "*"]
         {
             assert_eq!(code_in(path), None, "{path}");
         }

@@ -69,6 +69,13 @@ pub(super) fn write_redirect(
     Ok(())
 }
 
+/// A redirect to `links.root_url` or `links.not_found_url`. No cache may keep it: the code may exist in a moment.
+pub(super) fn write_fallback(location: &HeaderValue, out: &mut InlineResponse) {
+    out.status = StatusCode::FOUND;
+    out.header(LOCATION, location.clone());
+    out.header(CACHE_CONTROL, NO_STORE);
+}
+
 /// A page for a browser, and JSON for any other client.
 pub(crate) fn write_problem(problem: &Problem, request: &HeaderMap, out: &mut InlineResponse) {
     out.status = problem.status;

@@ -10,7 +10,7 @@ use crate::caller::Caller;
 use crate::edit::{Edit, LinkUpdate, invalid};
 use crate::link::{LinkId, StoredLink, Verdict};
 use crate::metrics::CreateOutcome;
-use crate::name::Name;
+use crate::name::{AliasError, Name};
 use crate::resolution::Resolution;
 use crate::storage::{StorageError, Written};
 
@@ -88,10 +88,10 @@ impl Service {
             // Nor may its owner replace it after a takedown.
             let is_stopped =
                 |link: &StoredLink| link.review.as_ref().is_some_and(|r| r.verdict != Verdict::Approved);
-            if shadowed
-                .is_some_and(|link| caller.is_anonymous || link.owner != caller.key_id || is_stopped(&link))
+            if let Some(link) =
+                shadowed.filter(|link| caller.is_anonymous || link.owner != caller.key_id || is_stopped(link))
             {
-                return Err(LinkError::AliasTaken);
+                return Err(LinkError::taken_by(&link));
             }
         }
         let mut link =
@@ -103,6 +103,9 @@ impl Service {
 
     async fn create(&self, request: &ShortenRequest<'_>, deadline: Deadline) -> Result<Shortened, LinkError> {
         let alias = request.alias.map(Name::alias).transpose().map_err(LinkError::Alias)?;
+        if request.caller.is_anonymous && request.alias.is_some_and(|alias| alias.contains('.')) {
+            return Err(LinkError::Alias(AliasError::AnonymousDot));
+        }
         let mut link = self.new_link(alias.unwrap_or_else(Name::placeholder), request).await?;
         self.abuse.look_up(&mut link, deadline).await;
         let key = self.idempotency_key(request, &link);
@@ -133,7 +136,13 @@ impl Service {
         let mut also = self.notifications.on_change(self.storage.hk(code), None, link);
         // A CDN may hold "not found" for it, or the link that it shadows.
         also.extend(self.notifications.purge(self.storage.hk(code), code));
-        let written = self.storage.insert(link, key, true, also, deadline).await.map_err(create_error)?;
+        let written = self.storage.insert(link, key, true, also, deadline).await;
+        if matches!(written, Err(StorageError::Conflict))
+            && let Ok(Some(holder)) = self.storage.find(&link.id).await
+        {
+            return Err(LinkError::taken_by(&holder));
+        }
+        let written = written.map_err(create_error)?;
         // A concurrent lookup may be about to cache "not found" for this alias.
         self.cache.invalidate(self.shard_of(code), code.as_str(), written.position);
         Ok(written)

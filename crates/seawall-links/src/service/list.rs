@@ -1,11 +1,15 @@
 //! Lists and searches links.
 
+use percent_encoding::percent_decode_str;
 use seawall_policy::deadline::Deadline;
+use url::Url;
 
 use super::{LinkError, Service};
 use crate::caller::Caller;
 use crate::link::{LinkId, LinkState, StoredLink, Verdict};
+use crate::name::Name;
 use crate::storage::{Cursor, Index};
+use crate::{redirect, safety};
 
 /// Rows per shard and step once a first step has not filled the page: the store cannot apply the whole filter.
 const SCAN_ROWS: usize = 250;
@@ -13,12 +17,14 @@ const SCAN_ROWS: usize = 250;
 /// A link must meet every condition that is set. Text is compared without regard to case.
 #[derive(Debug, Clone, Default)]
 pub struct Filter {
-    /// Words that each occur in the code, the URL, the title or a tag.
+    /// Words that each occur in the code, the URL, the title or a tag; or one short URL.
     pub text: String,
     pub tag: Option<String>,
     /// A canonical host name.
     pub domain: Option<String>,
     pub state: Option<LinkState>,
+    /// The id of an API key.
+    pub owner: Option<String>,
 }
 
 /// A page may be short, or empty, although there is a next one.
@@ -54,8 +60,9 @@ impl Service {
         deadline: Deadline,
     ) -> Result<Page<Cursor>, LinkError> {
         let stop_at = self.clock.now() + deadline.remaining(self.clock.now()) / 2;
-        let index = match (&caller.key_id, filter.state) {
-            (Some(owner), _) if caller.own_links_only => Index::Owner(owner),
+        let owner = caller.key_id.as_ref().filter(|_| caller.own_links_only).or(filter.owner.as_ref());
+        let index = match (owner, filter.state) {
+            (Some(owner), _) if !caller.is_anonymous => Index::Owner(owner),
             (_, Some(LinkState::Held)) => Index::Review(Verdict::Held),
             (_, Some(LinkState::Blocked)) if !self.abuse.has_blocklist() => Index::Review(Verdict::Blocked),
             _ => Index::All,
@@ -72,8 +79,17 @@ impl Service {
                 && filter.state.is_none_or(|state| link.state(now) == state)
                 && filter.domain.as_ref().is_none_or(|domain| domain == self.domains.host(&link.id))
                 && tag.as_ref().is_none_or(|tag| link.tags.iter().any(|own| own.to_lowercase() == *tag))
-                && contains_words(link, &text)
+                && (filter.owner.is_none() || link.owner == filter.owner)
         };
+        if let Some((host, code)) = self.parse_short_url(&filter.text) {
+            let links = self.storage.find_all(&code, None).await?.0.into_iter();
+            let on_host = links.filter(|link| link.id.domain.as_ref().is_none_or(|own| *own == host));
+            let served = on_host.max_by_key(|link| link.id.domain.is_some());
+            let found =
+                served.filter(|link| link.deleted_at.is_none()).map(|link| self.abuse.with_blocklist(link));
+            return Ok(Page { links: found.into_iter().filter(matches).collect(), next: None });
+        }
+        let matches = |link: &StoredLink| matches(link) && contains_words(link, &text);
         let (mut links, mut rows) = (Vec::new(), limit + 1);
         loop {
             let scan = self.storage.scan(index, word, after.as_ref(), rows).await?;
@@ -88,10 +104,30 @@ impl Service {
             (after, rows) = (scan.next, rows.max(SCAN_ROWS));
         }
     }
+
+    /// The host and the code, if `text` is a URL on one of this service's domains. It needs no scheme.
+    fn parse_short_url(&self, text: &str) -> Option<(String, Name)> {
+        let text = text.trim();
+        let url = Url::parse(text).ok().filter(Url::has_host);
+        let url = url.or_else(|| Url::parse(&format!("http://{text}")).ok())?;
+        let host =
+            safety::canonical(url.host_str()?).filter(|host| self.domains.all().any(|own| own == host))?;
+        Some((host, Name::parse(&redirect::code_in(url.path())?)?))
+    }
 }
 
 fn contains_words(link: &StoredLink, words: &str) -> bool {
     let title = link.title.as_deref().unwrap_or_default();
-    let text = format!("{} {} {title} {}", link.id.code, link.url, link.tags.join(" ")).to_lowercase();
+    let text = [link.id.code.as_str(), &link.url, &decoded(&link.url), title, &link.tags.join(" ")];
+    let text = text.join(" ").to_lowercase();
     words.split_whitespace().all(|word| text.contains(word))
+}
+
+/// A URL as people write it. Both encodings keep runs of ASCII letters whole, so the store's filter still finds it.
+fn decoded(url: &str) -> String {
+    let text = percent_decode_str(url).decode_utf8_lossy();
+    match url.split(['/', ':']).nth(3).filter(|host| host.contains("xn--")) {
+        Some(host) => text.replacen(host, &url::quirks::domain_to_unicode(host), 1),
+        None => text.into_owned(),
+    }
 }

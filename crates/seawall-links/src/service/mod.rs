@@ -50,8 +50,9 @@ pub enum LinkError {
     UnknownDomain(String),
     /// The caller's key is limited to this domain.
     DomainNotAllowed(String),
-    /// The alias is in use or belonged to a deleted link.
     AliasTaken,
+    /// The alias belonged to a link that was deleted.
+    AliasDeleted,
     /// The idempotency key was used for another request.
     KeyReused,
     /// No link ever had this id, or the caller may not see it.
@@ -64,6 +65,13 @@ pub enum LinkError {
     /// All codes are used up.
     Exhausted,
     Store(StorageError),
+}
+
+impl LinkError {
+    /// Why a new link cannot have the code of this one.
+    pub(crate) fn taken_by(link: &StoredLink) -> LinkError {
+        if link.deleted_at.is_some() { LinkError::AliasDeleted } else { LinkError::AliasTaken }
+    }
 }
 
 impl From<StorageError> for LinkError {

@@ -51,7 +51,7 @@ impl Service {
     /// # Errors
     /// [`LinkError::Store`] if the store fails and nothing is cached.
     pub async fn resolve(&self, text: &str) -> Result<Resolved, LinkError> {
-        let Some(name) = Name::parse(text).filter(|n| !name::is_reserved(n.as_str())) else {
+        let Some(name) = Name::parse(text).filter(|n| !name::is_own_path(n.as_str())) else {
             return Ok(Resolved { resolution: Resolution::NotFound, tier: None, is_stale: false });
         };
         let shard = self.shard_of(&name);

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tempfile::tempdir;
 
 use crate::client::{all_codes, call, create_code, get};
+use crate::keys::{Client, LINKS, REMOTE, assert_refused};
 use crate::support::{config, open_service, start_fresh, start_with};
 
 /// Returns each link's status (or error code, if rejected) and each link's code.
@@ -126,5 +127,46 @@ async fn invalid_import_request_stores_nothing() {
         assert!(response.text().contains(cause), "{}", response.text());
     }
     assert!(all_codes(p.addr, 10).await.is_empty());
+    p.stop().await;
+}
+
+#[tokio::test]
+async fn reserved_and_dotted_codes_are_imported_and_work_like_any_other() {
+    let (_data, p) = start_fresh(config()).await;
+    let (operator, url) = (Client::new(p.addr, ""), "https://example.org/");
+    let links = |codes: &[&str]| json!({"links": codes.iter().map(|code| json!({"url": url, "code": code})).collect::<Vec<_>>()});
+    let key = Client::bearer(p.addr, &operator.issue(json!({"name": "ada"})).await.1);
+    let refused = key.send("POST", "/api/v1/import", links(&["docs"])).await.json();
+    assert_eq!(refused["results"][0]["error"]["code"], "bad_alias");
+    let impossible =
+        ["admin", "metrics", "openapi.json", "robots.txt", "apple-touch-icon-57x57.png", "a.", ".."];
+    assert_eq!(import(p.addr, &links(&impossible)).await.0, ["bad_alias"; 7]);
+
+    let codes = ["docs", "login", "static", "API", "preise.pdf"];
+    assert_eq!(import(p.addr, &links(&codes)).await.0, ["created"; 5]);
+    assert_eq!(all_codes(p.addr, 1).await.len(), 5);
+    for code in codes {
+        for rest in ["", "", "/", "."] {
+            assert_eq!(
+                get(p.addr, &format!("/{code}{rest}")).await.header("location"),
+                Some(url),
+                "{code}{rest}"
+            );
+        }
+        let page = call(p.addr, "GET", &format!("/admin/links/{code}"), "Host: localhost\r\n", "").await;
+        assert_eq!(page.status, 200, "{code}");
+        assert_eq!(operator.send("DELETE", &format!("{LINKS}/{code}"), Value::Null).await.status, 204);
+        assert_eq!(get(p.addr, &format!("/{code}")).await.status, 410);
+    }
+    assert_eq!(get(p.addr, "/openapi.json").await.status, 200);
+
+    assert_refused(&operator.shorten("help").await, 400, "bad_alias");
+    assert_refused(&operator.and(REMOTE).shorten("ads.txt").await, 400, "bad_alias");
+    assert_eq!(key.shorten("menu.pdf").await.status, 201);
+    let again = key.shorten("preise.pdf").await;
+    assert_refused(&again, 409, "alias_taken");
+    assert!(
+        again.text().contains("deleted link") && !key.shorten("menu.pdf").await.text().contains("deleted")
+    );
     p.stop().await;
 }

@@ -37,8 +37,8 @@ fn exports_of_other_shorteners_keep_their_properties() {
         (
             "createdAt,domain,shortCode,shortUrl,longUrl,title,tags,visits\n\
              2023-05-02T10:30:00+02:00,go.example,a,https://go.example/a,https://a.org/,\"A, b\",x|y z,4\n",
-            json!([{"code": "a", "domain": "go.example", "title": "A, b", "tags": ["x", "y z"]}]),
-            "not imported: \"visits\"",
+            json!([{"code": "a", "domain": "go.example", "title": "A, b", "tags": ["x", "y z"], "forward_query": true}]),
+            "not imported: \"visits\"\nquery forwarding is turned on",
         ),
         (
             r#"{"shortUrls":{"data":[{"shortCode":"a","shortUrl":"https://go.example/a","longUrl":"https://a.org/","domain":null,
@@ -47,6 +47,11 @@ fn exports_of_other_shorteners_keep_their_properties() {
             json!([{"code": "a", "tags": ["x"], "not_before": "2019-12-31T23:00:00.000Z", "expires_at": "2030-01-01T00:00:00.000Z",
                     "max_visits": 10, "visits": 4, "forward_query": true}]),
             "not imported: \"visitsSummary\", \"hasRedirectRules\"",
+        ),
+        (
+            r#"[{"shortCode":"a","shortUrl":"a","longUrl":"https://a.org/","forwardQuery":false,"title":"A\nB"}]"#,
+            json!([{"code": "a", "title": "A B"}]),
+            "(1 link, item 1)",
         ),
         // The table of YOURLS.
         (

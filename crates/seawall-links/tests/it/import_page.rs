@@ -103,7 +103,7 @@ async fn ambiguous_file_is_kept_while_an_option_is_chosen() {
     let mut browser = Browser::open(p.addr).await;
     let page =
         browser.submit("preview", &[("text", b"url,code,date\nhttps://example.org/,d,01/02/2024")]).await;
-    assert!(page.contains("line 2") && page.contains("--date-order dmy"), "{page}");
+    assert!(page.contains("line 2") && page.contains("“dmy” in the option “Date order”"), "{page}");
     browser.submit("preview", &[("date-order", b"dmy")]).await;
     browser.submit("import", &[]).await;
     browser.finish("import").await;
@@ -121,8 +121,8 @@ async fn bad_uploads_import_nothing() {
         ("file", &large, 413, "larger than 1 MiB"),
         ("file", "PK\x03\x04 a workbook", 400, "save it as CSV"),
         ("text", link, 400, "not both"),
-        ("encoding", "morse", 400, "--encoding"),
-        ("columns", "url,colour", 400, "--columns"),
+        ("encoding", "morse", 400, "The option “Encoding”: "),
+        ("columns", "url,colour", 400, "The option “Columns"),
         ("csrf", "forged", 403, "expired"),
     ] {
         let mut browser = Browser::open(p.addr).await;
@@ -154,4 +154,28 @@ async fn slow_store_makes_a_step_continue() {
     browser.submit("import", &[]).await;
     let [created, existing, _] = browser.finish("import").await;
     assert_eq!((created + existing, all_codes(p.addr, 1000).await.len()), (550, 550));
+}
+
+#[tokio::test]
+async fn messages_name_the_pages_options_and_the_items_of_one_line() {
+    let (_data, p) = start_fresh(config()).await;
+    for (file, message) in [
+        ("url,date\nhttps://a.org/,2024-03-01 09:30", "use the option “Time zone” to override"),
+        ("url,expires\nhttps://a.org/,01/02/2034", "“mdy” in the option “Date order”"),
+        ("a\thttps://a.org/", "with “url,code” in the option “Columns"),
+        ("url,code,alias\nhttps://a.org/,a,b", "choose with the option “Column of the code”."),
+        (r#"[{"url":"https://a.org/"},{"url":"mailto:a@a.org"}]"#, ">1, item 2<"),
+        (r#"[{"url":"https://a.org/"},{"url":"https://a.org/","date":"soon"}]"#, "item 2: "),
+        (
+            r#"[{"url":"https://a.org/","code":"a"},{"url":"https://b.org/","code":"a"}]"#,
+            "item 2: item 1 has",
+        ),
+    ] {
+        let mut browser = Browser::open(p.addr).await;
+        if browser.submit("preview", &[("file", file.as_bytes())]).await.contains("continue-preview") {
+            browser.finish("preview").await;
+        }
+        let page = browser.page.text();
+        assert!(page.contains(message) && !page.contains("--"), "{message}: {page}");
+    }
 }

@@ -206,3 +206,36 @@ async fn most_visited_link_is_listed_first() {
     assert!(hot_links["links"][0]["share"].as_f64().unwrap() > 0.5, "{hot_links}");
     p.stop().await;
 }
+
+#[tokio::test]
+async fn root_and_unknown_codes_redirect_to_the_configured_urls() {
+    let mut config = config();
+    (config.root_url, config.not_found_url) =
+        ("https://example.org/ü".into(), "https://example.org/404".into());
+    config.abuse.unknown_codes_max = 2;
+    let (_data, p) = start_fresh(config).await;
+    let (browser, lost) = ("Host: localhost\r\nAccept: text/html\r\n", "302 https://example.org/404");
+    shorten(p.addr, r#"{"url":"https://example.org/","alias":"off","disabled":true}"#).await;
+    for (method, path, headers, expected) in [
+        ("GET", "/", "", "302 https://example.org/%C3%BC"),
+        ("GET", "/?a=b", browser, "302 https://example.org/%C3%BC"),
+        ("GET", "/nothere", browser, lost),
+        ("GET", "/nothere", browser, lost),
+        ("GET", "/nothere", "", "404 link_not_found"),
+        ("POST", "/", "", "404 not_found"),
+        ("GET", "/api/v2/links", "", "404 not_found"),
+    ] {
+        assert_eq!(crate::site::outcome(&call(p.addr, method, path, headers, "").await), expected, "{path}");
+    }
+    assert_eq!(call(p.addr, "GET", "/off", browser, "").await.status, 410);
+    let count =
+        |tier| p.metric(&format!("seawall_links_redirects_total{{outcome=\"not_found\",tier=\"{tier}\"}}"));
+    assert_eq!(count("source") + count("app"), 3);
+
+    let (remote, mut statuses) = (format!("{browser}X-Forwarded-For: 203.0.113.9\r\n"), Vec::new());
+    for path in ["/one", "/two", "/three"] {
+        statuses.push(call(p.addr, "GET", path, &remote, "").await.status);
+    }
+    assert_eq!(statuses, [302, 302, 429]);
+    p.stop().await;
+}

@@ -167,3 +167,23 @@ async fn key_for_one_domain_sees_and_creates_links_only_there() {
     }
     process.stop().await;
 }
+
+#[tokio::test]
+async fn links_are_found_by_owner_and_name_their_key_to_admins() {
+    let Owners { operator, ada, bob, process, _data } = Owners::start().await;
+    let link = operator.get(&format!("{LINKS}/adas")).await.json();
+    let owner = format!("owner={}", link["owner"].as_str().unwrap());
+    for query in [owner.as_str(), "q=links.localhost/adas"] {
+        for (client, found) in
+            [(&operator, &["adas"][..]), (&ada, &["adas"]), (&bob, &[]), (&operator.and(REMOTE), &[])]
+        {
+            assert_eq!(codes(client, &format!("{LINKS}?{query}")).await, found, "{query}");
+        }
+    }
+    let (browser, href) = (operator.and("Host: localhost\r\n"), format!(r#"href="/admin?{owner}">"#));
+    assert!(browser.get("/admin/links/adas").await.text().contains(&format!("{href}ada<")));
+    assert!(browser.get("/admin/keys").await.text().contains(&href));
+    let list = browser.get(&format!("/admin?{owner}")).await;
+    assert_eq!(["“ada”", "/adas", "/bobs"].map(|part| list.text().contains(part)), [true, true, false]);
+    process.stop().await;
+}

@@ -32,7 +32,7 @@ async fn filters_find_links_newest_first(site: Site) {
     let links = [
         json!({"code": "Alpha", "url": "https://example.org/Spring-Sale", "properties": {"tags": ["News Letter"]}}),
         json!({"code": "beta", "url": URL, "properties": {"title": "MÜNCHEN 100% \"Sale\"", "tags": ["news"]}}),
-        json!({"code": "gamma", "url": URL, "domain": "go.example", "properties": {"title": "東京", "disabled": true}}),
+        json!({"code": "gamma", "url": "https://bäckerei.example/Frühstück", "domain": "go.example", "properties": {"title": "東京", "disabled": true}}),
         json!({"code": "delta", "url": URL, "properties": {"title": "sale"}}),
     ];
     let dated = (1..).zip(links).map(|(ms, mut link)| {
@@ -47,7 +47,17 @@ async fn filters_find_links_newest_first(site: Site) {
         ("q=sale+alph", "Alpha"),
         ("q=m%C3%BCnchen", "beta"),
         ("q=%E6%9D%B1", "gamma"),
-        ("q=%25", "beta"),
+        ("q=b%C3%A4ckerei", "gamma"),
+        ("q=FR%C3%9CHST%C3%9CCK", "gamma"),
+        ("q=https://b%C3%A4ckerei.example/fr%C3%BChst%C3%BCck", "gamma"),
+        ("q=https://sho.example/Alpha", "Alpha"),
+        ("q=go.example/Alpha/", "Alpha"),
+        ("q=GO.example:8080/gamma%3Fa=https://b", "gamma"),
+        ("q=sho.example/gamma", ""),
+        ("q=sho.example/delta", ""),
+        ("q=sho.example/Alpha&tag=news", ""),
+        ("owner=0123456789abcdef", ""),
+        ("q=0%25", "beta"),
         ("q=%22sale%22", "beta"),
         ("q=_", ""),
         ("q=%5C%00'", ""),
@@ -62,9 +72,15 @@ async fn filters_find_links_newest_first(site: Site) {
         assert_eq!(find(&site, query).await.join(" "), expected, "{query}");
     }
     assert_eq!(find(&site, "limit=1").await.len(), 3);
-    for query in
-        ["state=asleep", "state=deleted", "sort=oldest", "q=a&after=Alpha", "after=1.Alpha", "domain=a+b"]
-    {
+    for query in [
+        "state=asleep",
+        "state=deleted",
+        "sort=oldest",
+        "q=a&after=Alpha",
+        "after=1~Alpha",
+        "domain=a+b",
+        "owner=%00",
+    ] {
         assert_eq!(
             outcome(&site.api("GET", &format!("links?{query}"), Value::Null).await),
             "400 bad_query",
