@@ -104,7 +104,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let api = Api { service: service.clone(), body_max: config.body_max };
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
-    let redirects = Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks));
+    let redirects =
+        Arc::new(Redirects::new(service.clone(), config.cdn_ttl, panic_tasks).with_fallbacks(&config));
     // All processes that share a local file lose it together, so there would be no better one.
     let (degradation, is_remote) = (service.degradation.clone(), !service.storage.shards().get(0).is_local());
     let cut_off = move || {
