@@ -285,3 +285,17 @@ fn statistics_print_as_table_json_and_csv() {
     links.text("stats abc --erase --yes");
     assert_eq!(json_of(&links.run("stats abc --json"))["total_clicks"], 0);
 }
+
+#[test]
+fn owner_is_shown_and_listed_by_name() {
+    let links = Links::start();
+    fs::write(links.site.dir.join("ada.key"), links.text("keys create ada")).unwrap();
+    links.text(&format!("--token-file ada.key shorten {URL} --alias menu.pdf"));
+    links.text(&format!("shorten {URL} --alias other"));
+    let id = links.show("menu.pdf")["owner"].as_str().unwrap().to_owned();
+    assert!(links.text("show menu.pdf").contains(&format!(" ada ({id})\n")));
+    assert!(links.text("--token-file ada.key show menu.pdf").contains(&format!("  {id}\n")));
+    assert_eq!(links.names("ls --owner ada"), ["menu.pdf"]);
+    assert_eq!(links.names(&format!("--token-file ada.key ls --owner {id}")), ["menu.pdf"]);
+    assert_exit(&links.run("ls --owner bob"), 1, &["no key has this name"]);
+}

@@ -115,7 +115,13 @@ pub(super) async fn run(links: &ApiClient, args: &EditArgs) -> Result<ExitCode, 
     }
     edit.update.version = args.selection.if_version;
     let names = names.read()?;
-    apply(links, &names, &edit, if names.len() == 1 { show::details } else { show::with_state }).await
+    apply(
+        links,
+        &names,
+        &edit,
+        if names.len() == 1 { |link| show::details(link, None) } else { show::with_state },
+    )
+    .await
 }
 
 pub(super) async fn set_disabled(

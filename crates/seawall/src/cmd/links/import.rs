@@ -254,7 +254,7 @@ impl Report {
         if self.rejected <= SHOWN_MAX {
             let code =
                 entry.link.code.as_deref().map(|code| format!(" as {}", quote(code))).unwrap_or_default();
-            let (line, url) = (entry.line, escape(&entry.link.url));
+            let (line, url) = (entry.position(), escape(&entry.link.url));
             self.progress.suspend(|| eprintln!("line {line}: {url}{code}: {}", escape(reason)));
         }
     }

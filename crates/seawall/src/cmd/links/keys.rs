@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use seawall_links::keys::{CreateKey, IssuedKey, Key, KeyLevel, KeyList, KeyState, RotateKey};
+use seawall_links::keys::{self, CreateKey, IssuedKey, Key, KeyLevel, KeyList, KeyState, RotateKey};
 
 use super::client::{Call, get};
 use super::time::{TimeArg, ZoneArg};
@@ -98,6 +98,19 @@ pub(super) async fn run(links: &ApiClient, verb: Verb) -> Result<ExitCode, Failu
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The id of a key. Only an admin can look up a name, but anyone can give an id.
+pub(super) async fn id_of(links: &ApiClient, name_or_id: &str) -> Result<String, Failure> {
+    match find(links, name_or_id).await {
+        Err(_) if keys::is_id(name_or_id) => Ok(name_or_id.to_owned()),
+        found => found.map(|key| key.id),
+    }
+}
+
+/// The keys, or none if the caller may not list them.
+pub(super) async fn visible(links: &ApiClient) -> Vec<Key> {
+    get::<KeyList>(links, PATH).await.map(|list| list.keys).unwrap_or_default()
 }
 
 /// An id comes before a name, and a revoked key's name only counts if no other key has it.

@@ -9,7 +9,7 @@ use seawall_links::import::{CSV_HEADER, csv_row};
 
 use super::client::{get, with_query};
 use super::name::LinkName;
-use super::{REQUEST_TIMEOUT, show};
+use super::{REQUEST_TIMEOUT, keys, show};
 use crate::cmd::http::ApiClient;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
@@ -19,7 +19,7 @@ const PAGE_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Args, Default)]
 pub(super) struct Filter {
-    /// Only links with each of these words in the code, the URL, the title or a tag
+    /// Only links with each of these words in the code, the URL, the title or a tag; or the link with this short URL
     #[arg(value_name = "WORD")]
     words: Vec<String>,
     /// Only links with this tag
@@ -28,6 +28,9 @@ pub(super) struct Filter {
     /// Only links on this domain
     #[arg(long, value_name = "HOST")]
     domain: Option<String>,
+    /// Only links created with the API key that has this name or id
+    #[arg(long, value_name = "KEY")]
+    owner: Option<String>,
     /// Only links in this state
     #[arg(long, value_parser = ["active", "scheduled", "expired", "disabled", "held", "blocked"])]
     state: Option<String>,
@@ -41,16 +44,21 @@ impl Filter {
         Filter { state: Some(state.to_owned()), ..Filter::default() }
     }
 
-    fn path(&self) -> String {
+    async fn path(&self, links: &ApiClient) -> Result<String, Failure> {
+        let owner = match &self.owner {
+            Some(key) => Some(keys::id_of(links, key).await?),
+            None => None,
+        };
         let words = self.words.join(" ");
         let parameters = [
             ("q", Some(words.as_str()).filter(|words| !words.is_empty())),
             ("tag", self.tag.as_deref()),
             ("domain", self.domain.as_deref()),
+            ("owner", owner.as_deref()),
             ("state", self.state.as_deref()),
             ("sort", self.newest.then_some("newest")),
         ];
-        with_query("/api/v1/links", &parameters)
+        Ok(with_query("/api/v1/links", &parameters))
     }
 }
 
@@ -141,7 +149,7 @@ pub(super) async fn print_pages(
     limit: usize,
     format: Format<'_>,
 ) -> Result<ExitCode, Failure> {
-    let (links, path) = (links.with_limits(REQUEST_TIMEOUT, PAGE_BYTES_MAX), filter.path());
+    let (links, path) = (links.with_limits(REQUEST_TIMEOUT, PAGE_BYTES_MAX), filter.path(links).await?);
     let (mut after, mut remaining) = (None::<String>, limit);
     while remaining > 0 {
         let size = remaining.min(LIMIT_MAX).to_string();

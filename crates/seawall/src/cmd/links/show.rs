@@ -4,20 +4,25 @@ use std::process::ExitCode;
 
 use http::Method;
 use seawall_links::api::Link;
+use seawall_links::keys::Key;
 
 use super::client::{Call, Failures};
 use super::name::{LinkName, Names};
-use super::rule;
+use super::{keys, rule};
 use crate::cmd::http::ApiClient;
 use crate::cmd::terminal::{self, escape};
 use crate::exit::Failure;
 
 pub(super) async fn run(links: &ApiClient, names: &Names) -> Result<ExitCode, Failure> {
-    let (mut failures, mut separator) = (Failures::default(), "");
+    let (mut failures, mut separator, mut keys) = (Failures::default(), "", None);
     for name in names.read()? {
         if let Some(link) = fetch(links, &name, &mut failures).await? {
+            if keys.is_none() && link.owner.is_some() && !links.json {
+                keys = Some(keys::visible(links).await);
+            }
+            let owner = keys.iter().flatten().find(|key| Some(&key.id) == link.owner.as_ref());
             print_link(links, &link, || {
-                format!("{}{}", std::mem::replace(&mut separator, "\n"), details(&link))
+                format!("{}{}", std::mem::replace(&mut separator, "\n"), details(&link, owner))
             })?;
         }
     }
@@ -52,7 +57,7 @@ pub(super) fn with_state(link: &Link) -> String {
 }
 
 /// A line for each property that is set.
-pub(super) fn details(link: &Link) -> String {
+pub(super) fn details(link: &Link, owner: Option<&Key>) -> String {
     let visits = |max| format!("{max} ({} left)", link.visits_left.unwrap_or(max));
     let review = link.review.as_ref().map(|review| format!("{} {}", review.verdict.as_str(), review.reason));
     let mut fields = vec![
@@ -72,7 +77,7 @@ pub(super) fn details(link: &Link) -> String {
     fields.extend(link.rules.iter().map(|each| ("rule", Some(rule::format(each)))));
     fields.extend([
         ("clicks", link.clicks.map(|clicks| clicks.to_string())),
-        ("owner", link.owner.clone()),
+        ("owner", owner.map(|key| format!("{} ({})", key.name, key.id)).or_else(|| link.owner.clone())),
         ("created at", Some(link.created_at.clone())),
         ("updated at", link.updated_at.clone()),
         ("version", Some(link.version.to_string())),
