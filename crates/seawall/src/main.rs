@@ -1,41 +1,6 @@
-//! Entry point of the `seawall` binary.
-//!
-//! `seawall up` starts servers (see [`up`]); most other subcommands are HTTP clients of those servers (see
-//! [`cmd`]). [`config`] loads the shared configuration file; [`input`] reads the data files that users pass
-//! to commands.
+//! The `seawall` binary. Its code is in `seawall-cli`, which can be optimised for size: this package's level is also that
+//! of the link-time optimisation of everything else.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI prints to the terminal")]
-
-mod cli;
-mod cmd;
-mod config;
-mod exit;
-mod input;
-mod private;
-mod up;
-
-use std::process::ExitCode;
-
-use clap::Parser;
-use seawall_net::auth::redact;
-
-fn main() -> ExitCode {
-    let cli = match cli::Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => {
-            let (text, redacted) = (error.to_string(), redact(&error.to_string()));
-            if !error.use_stderr() || redacted == text {
-                error.exit();
-            }
-            eprint!("{redacted}");
-            return exit::Failure::Usage(redacted).code();
-        }
-    };
-    match cli.run() {
-        Ok(code) => code,
-        Err(failure) => {
-            eprintln!("seawall: {}", redact(&failure.to_string()));
-            failure.code()
-        }
-    }
+fn main() -> std::process::ExitCode {
+    seawall::run()
 }

@@ -25,7 +25,8 @@ const TESTKIT: &str = "seawall-testkit";
 const SYSTEMS_LAYER: u8 = 3;
 
 const LAYERS: &[(&str, Layer)] = &[
-    ("seawall", Layer::Product(4)),
+    ("seawall", Layer::Product(5)),
+    ("seawall-cli", Layer::Product(4)),
     ("seawall-registry", Layer::Product(3)),
     ("seawall-balancer", Layer::Product(3)),
     ("seawall-chat", Layer::Product(3)),

@@ -54,7 +54,7 @@ const BANNED_DIRECTLY: &[(&str, &str)] = &[
 const CLIENT_ONLY: &[&str] = &["tokio-tungstenite"];
 
 /// Crates that act as clients.
-const CLIENTS: &[&str] = &["seawall", "seawall-drill", LAB];
+const CLIENTS: &[&str] = &["seawall-cli", "seawall-drill", LAB];
 
 /// The crate that may depend on benchmark baselines.
 const LAB: &str = "seawall-lab";

@@ -5,7 +5,7 @@ use clap::{Arg, Command, CommandFactory};
 
 use super::Cli;
 
-const RELEASED: &str = include_str!("../../tests/compat/36d4178/cli.txt");
+const RELEASED: &str = include_str!("../../../seawall/tests/compat/36d4178/cli.txt");
 
 /// Everything a script can rely on, one fact per line, under the name and each alias of a command or flag.
 fn facts(command: &Command, path: &str) -> Vec<String> {

@@ -1,0 +1,43 @@
+//! The command line of the `seawall` binary.
+//!
+//! `seawall up` starts servers (see [`up`]); most other subcommands are HTTP clients of those servers (see
+//! [`cmd`]). [`config`] loads the shared configuration file; [`input`] reads the data files that users pass
+//! to commands.
+
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI prints to the terminal")]
+
+mod cli;
+mod cmd;
+mod config;
+mod exit;
+mod input;
+mod private;
+mod up;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use seawall_net::auth::redact;
+
+/// Runs the command that the process's arguments name.
+#[must_use]
+pub fn run() -> ExitCode {
+    let cli = match cli::Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => {
+            let (text, redacted) = (error.to_string(), redact(&error.to_string()));
+            if !error.use_stderr() || redacted == text {
+                error.exit();
+            }
+            eprint!("{redacted}");
+            return exit::Failure::Usage(redacted).code();
+        }
+    };
+    match cli.run() {
+        Ok(code) => code,
+        Err(failure) => {
+            eprintln!("seawall: {}", redact(&failure.to_string()));
+            failure.code()
+        }
+    }
+}
