@@ -16,7 +16,7 @@ use crate::pool::Settings;
 
 /// The registry services that are Seawall's own HTTP systems. `registry` is recognised by its metadata instead,
 /// because other software uses that name too.
-pub(crate) const NAMES: [&str; 5] = ["links", "chat", "graph", "feed", "feed-ranker"];
+pub(crate) const NAMES: [&str; 6] = ["links", "links-edge", "chat", "graph", "feed", "feed-ranker"];
 /// In the metadata of a registry server.
 const SERVER_ID_KEY: &str = "seawall-id";
 /// One probe interval, so that a backend which has recovered does not wait for its breaker.
