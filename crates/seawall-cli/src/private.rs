@@ -34,7 +34,8 @@ pub(crate) fn data_directory(data: &Path) -> io::Result<()> {
 
 fn is_ours(name: &str) -> bool {
     let (stem, suffix) = name.split_at(name.find(['-', '.']).unwrap_or(name.len()));
-    let is_system = System::ALL.iter().any(|system| system.name() == stem);
+    let is_system =
+        System::ALL.iter().any(|system| system.name() == stem) || stem == seawall_links::analytics::SET;
     matches!(name, "format" | "backup" | "discovery" | "seawall.pid")
         || (is_system && (suffix.is_empty() || suffix.contains(".db") || suffix.ends_with(".lock")))
 }

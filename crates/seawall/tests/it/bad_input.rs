@@ -98,11 +98,7 @@ fn newer_store_file_is_rejected_in_one_line() {
     assert_eq!(up.wait_exit(), Some(0));
     drop(up);
     // The file format's version is SQLite's user_version, at bytes 60 to 63 of the header (big endian).
-    let file = fs::read_dir(site.dir.join("data"))
-        .unwrap()
-        .map(|e| e.unwrap().path())
-        .find(|p| p.extension().is_some_and(|e| e == "db"))
-        .unwrap();
+    let file = site.dir.join("data/links-0.db");
     let mut bytes = fs::read(&file).unwrap();
     bytes[60..64].copy_from_slice(&99_u32.to_be_bytes());
     fs::write(&file, bytes).unwrap();
