@@ -1,7 +1,7 @@
 //! The command line of the `seawall` binary.
 //!
-//! `seawall up` starts servers (see [`up`]); most other subcommands are HTTP clients of those servers (see
-//! [`cmd`]). [`config`] loads the shared configuration file; [`input`] reads the data files that users pass
+//! `seawall up` starts servers (see `up`); most other subcommands are HTTP clients of those servers (see
+//! `cmd`). `config` loads the shared configuration file; `input` reads the data files that users pass
 //! to commands.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI prints to the terminal")]

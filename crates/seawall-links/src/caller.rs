@@ -1,6 +1,6 @@
 //! On whose authority a request runs, and which links that covers.
 //!
-//! The server checks tokens, and decides who gets in without one. It leaves [API keys](crate::keys) to [`identify`].
+//! The server checks tokens, and decides who gets in without one. It leaves [API keys](crate::keys) to `identify`.
 
 use std::net::IpAddr;
 use std::sync::Arc;

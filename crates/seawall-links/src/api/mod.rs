@@ -1,4 +1,4 @@
-//! The management API. Each handler parses the request, calls the service and encodes the response; [`routes`]
+//! The management API. Each handler parses the request, calls the service and encodes the response; `routes`
 //! lists them with their OpenAPI descriptions, and [`problems`] maps the errors.
 
 pub mod bulk;
