@@ -26,7 +26,7 @@ pub(super) enum Signal {
 
 /// Each signal's weight, and how a review names it.
 const WEIGHTS: [(Signal, u32, &str); 10] = [
-    // Nobody is accountable, but that is the normal use of a public shortener.
+    // The creator is unknown, but that is the normal use of a public shortener.
     (Signal::Anonymous, 10, "anonymous creator"),
     // Spam uses a new link per message; so does a newsletter.
     (Signal::CreatorBurst, 20, "many new links by this creator"),

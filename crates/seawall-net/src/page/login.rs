@@ -49,7 +49,7 @@ impl Credential {
         Credential(Token::new("", secret, Vec::new()).sha256)
     }
 
-    /// In lower-case hexadecimal. Whoever knows it and the system's secret can forge a session, so a system that stores
+    /// In lower-case hexadecimal. With it and the system's secret a session can be forged, so a system that stores
     /// both must store a hash of this instead.
     #[must_use]
     pub fn as_str(&self) -> &str {

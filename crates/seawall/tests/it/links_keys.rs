@@ -31,7 +31,7 @@ fn keys_are_created_used_rotated_and_revoked() {
     assert_contains(&stdout_of(&run("--token-file second.key ls")), &["sale"]);
 
     assert_exit(&run("keys revoke shop"), 2, &["--yes"]);
-    assert_exit(&run("keys revoke nobody --yes"), 1, &["no key has this name"]);
+    assert_exit(&run("keys revoke absent --yes"), 1, &["no key has this name"]);
     assert_exit(&run("keys revoke shop --yes"), 0, &["revoked"]);
     assert_exit(&run("--token-file second.key ls"), 1, &["has been revoked"]);
     assert_contains(&stdout_of(&run("keys ls")), &["STATE", "audit", "revoked"]);
