@@ -22,7 +22,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, Response, StatusCode};
 use seawall_net::client::Client;
-use seawall_net::host::chain;
+use seawall_net::host::{Host, chain};
 use seawall_net::node::Node;
 use seawall_net::resolve::Resolver;
 use seawall_policy::{Clock, Mono, Rng};
@@ -63,6 +63,15 @@ const CAUSES_MAX: usize = 16;
 pub struct Registries {
     list: Arc<RegistryList>,
     client: Client,
+    credential: Credential,
+}
+
+/// The token that requests carry.
+#[derive(Clone)]
+enum Credential {
+    /// The process's current token for its own registry.
+    Process,
+    Given(Option<Arc<str>>),
 }
 
 /// The state that outlives a runtime.
@@ -128,6 +137,16 @@ impl RegistryList {
             true => settings.config.registry.iter().map(SocketAddr::to_string).collect(),
             false => node.registries.clone(),
         };
+        RegistryList::at(addresses, settings.token.clone(), node, clock, seed)
+    }
+
+    fn at(
+        addresses: Vec<String>,
+        token: Option<String>,
+        node: &Node,
+        clock: Arc<dyn Clock>,
+        seed: u64,
+    ) -> Arc<RegistryList> {
         let registry = |address| Registry {
             address,
             turn: AtomicUsize::new(0),
@@ -139,7 +158,7 @@ impl RegistryList {
         Arc::new(RegistryList {
             registries: addresses.into_iter().map(registry).collect(),
             node: node.clone(),
-            token: settings.token.clone(),
+            token,
             resolver: Resolver::new(clock.clone()),
             clock,
             seed,
@@ -174,7 +193,50 @@ impl RegistryList {
 
 impl Registries {
     pub(crate) fn new(list: Arc<RegistryList>, client: Client) -> Registries {
-        Registries { list, client }
+        Registries { list, client, credential: Credential::Process }
+    }
+
+    /// A client for the registries at `addresses` (`host:port`), instead of those in `[discovery]`.
+    #[must_use]
+    pub fn at(addresses: Vec<String>, host: &Host) -> Registries {
+        let list = RegistryList::at(addresses, None, host.node(), host.clock.clone(), host.seed);
+        Registries::new(list, Client::for_peers(host))
+    }
+
+    /// The same registries and connections, with this token or none in place of the process's.
+    #[must_use]
+    pub fn with_token(&self, token: Option<&str>) -> Registries {
+        Registries { credential: Credential::Given(token.map(Arc::from)), ..self.clone() }
+    }
+
+    /// Passes on another client's request, and returns the response whatever its status. The request goes to the next
+    /// registry if it has not reached the previous one; a `GET` also if that one fails or falls silent meanwhile.
+    ///
+    /// # Errors
+    /// No registry responded. A write may or may not have been applied.
+    pub async fn forward(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, String> {
+        let (mut cursor, is_read) = (Cursor::default(), method == Method::GET);
+        loop {
+            self.choose(&mut cursor);
+            let result = tokio::select! {
+                sent = self.exchange(cursor.position, method.clone(), path, body.clone(), timeout) => sent,
+                failure = self.lost(cursor.position), if is_read => Err(failure),
+            };
+            self.advance(&mut cursor);
+            let may_retry = match &result {
+                Ok(response) => is_read && is_leaderless(response),
+                Err(failure) => is_read || !failure.reached,
+            };
+            if !may_retry || self.has_tried_all(&cursor) {
+                return result.map_err(|failure| failure.reason);
+            }
+        }
     }
 
     /// Follows a resource by blocking queries, until the future is dropped. `path` may have a query string.
@@ -344,7 +406,22 @@ impl Registries {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, Failure> {
-        let result = self.exchange(position, method, path, body, timeout).await;
+        let result = self.exchange(position, method, path, body, timeout).await.and_then(|response| {
+            let status = response.status();
+            if matches!(status, StatusCode::OK | StatusCode::NOT_FOUND) {
+                return Ok(response);
+            }
+            let body = String::from_utf8_lossy(response.body());
+            let excerpt: String = body.chars().filter(|c| !c.is_control()).take(EXCERPT_MAX).collect();
+            let registry = &self.list.registries[position];
+            let reason = format!("registry {} returned {status}: {excerpt}", registry.address);
+            if status != StatusCode::INTERNAL_SERVER_ERROR {
+                return Err(Failure::refused(reason));
+            }
+            // Discovery's own requests are valid, so this status always means that the registry is at fault.
+            registry.has_failed.store(true, Ordering::Relaxed);
+            Err(Failure::outage(reason))
+        });
         self.list.log_reachability(result.as_ref().map(drop));
         result
     }
@@ -362,7 +439,11 @@ impl Registries {
         let registry = registry.ok_or_else(|| unsent("no registry is configured".to_owned()))?;
         let address = &registry.address;
         let mut request = Request::builder().method(method).uri(path).header(HOST, address);
-        if let Some(token) = self.list.token() {
+        let token = match &self.credential {
+            Credential::Process => self.list.token(),
+            Credential::Given(token) => token.as_deref().map(str::to_owned),
+        };
+        if let Some(token) = token {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         if !body.is_empty() {
@@ -384,22 +465,14 @@ impl Registries {
             }
             Err(reason) => Err(unsent(reason)),
         };
-        // A registry without a leader returns 500. Other statuses concern the request.
-        let has_failed = !result.as_ref().is_ok_and(|ok| ok.status() != StatusCode::INTERNAL_SERVER_ERROR);
+        let has_failed = !result.as_ref().is_ok_and(|response| !is_leaderless(response));
         registry.has_failed.store(has_failed, Ordering::Relaxed);
         if has_failed {
             registry.turn.fetch_max(turn + 1, Ordering::Relaxed);
         } else {
             registry.responded_at.store(self.list.clock.now().0, Ordering::Relaxed);
         }
-        let response = result?;
-        if matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND) {
-            return Ok(response);
-        }
-        let (status, body) = (response.status(), String::from_utf8_lossy(response.body()));
-        let excerpt: String = body.chars().filter(|c| !c.is_control()).take(EXCERPT_MAX).collect();
-        let reason = format!("registry {address} returned {status}: {excerpt}");
-        Err(if has_failed { Failure::outage(reason) } else { Failure::refused(reason) })
+        result
     }
 }
 
@@ -410,6 +483,11 @@ impl Cursor {
         }
         self.failures = 0;
     }
+}
+
+/// Consul also gives status 500 to some invalid requests, so only the text shows that the registry has no leader.
+fn is_leaderless(response: &Response<Bytes>) -> bool {
+    response.status() == StatusCode::INTERNAL_SERVER_ERROR && response.body().ends_with(b"No cluster leader")
 }
 
 /// rustls reports a refused certificate, on either side, as invalid data.
