@@ -1,65 +1,24 @@
-//! Differential test against Consul: the requests of `tests/consul/requests.txt`, and Consul's recorded responses.
+//! Differential test against Consul: each `tests/consul/NAME.txt` has requests, and `NAME.jsonl` Consul's responses.
 //!
 //! `cargo xtask verify consul` sets `SEAWALL_CONSUL` to a Consul binary, and the recording is then checked against
 //! that too. With `SEAWALL_RECORD=1` it is rewritten first.
 
 mod compare;
+pub(crate) mod peer;
 mod script;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
-use seawall_testkit::wait::eventually;
-use seawall_testkit::{free_ports, http};
 use serde_json::{Value, json};
 
 use crate::harness::registry;
 use compare::differences;
+use peer::Consul;
 use script::{Expected, Step};
 
 fn file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
-}
-
-struct Consul {
-    process: Child,
-    address: SocketAddr,
-    _data: tempfile::TempDir,
-}
-
-impl Consul {
-    /// One server on loopback, named like the registry's default node.
-    async fn start(binary: &std::ffi::OsStr) -> Consul {
-        let (data, ports) = (tempfile::tempdir().unwrap(), free_ports(3).unwrap());
-        let config = format!(
-            "disable_update_check=true ports{{http={} serf_lan={} server={} dns=-1 serf_wan=-1}} \
-             performance{{raft_multiplier=1}}",
-            ports[0], ports[1], ports[2]
-        );
-        let mut command = Command::new(binary);
-        command.args(["agent", "-server", "-bootstrap", "-node=registry-1", "-bind=127.0.0.1"]);
-        command.arg("-hcl").arg(config);
-        let process = command.arg("-data-dir").arg(data.path()).stdout(Stdio::null()).spawn().unwrap();
-        let address = SocketAddr::from(([127, 0, 0, 1], ports[0]));
-        let consul = Consul { process, address, _data: data };
-        eventually("Consul has listed itself with its tagged addresses", async || {
-            std::net::TcpStream::connect(address).is_ok()
-                && http::request(address, "GET", "/v1/health/service/consul", "", b"")
-                    .await
-                    .text()
-                    .contains("lan_ipv4")
-        })
-        .await;
-        consul
-    }
-}
-
-impl Drop for Consul {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
 }
 
 /// Compares our response with Consul's, allowing the differences that the script declares.
@@ -89,11 +48,17 @@ fn problems(step: &Step, theirs: &Value, ours: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn responses_equal_consuls_except_where_documented() {
-    let steps = script::parse(&std::fs::read_to_string(file("tests/consul/requests.txt")).unwrap());
-    let recording = file("tests/consul/responses.jsonl");
+    let registry = registry().await;
+    assert_like_consul("core", "", registry.addr).await;
+}
+
+/// Runs the script `name` against `ours`. `settings` configures Consul, in HCL.
+async fn assert_like_consul(name: &str, settings: &str, ours: SocketAddr) {
+    let steps = script::parse(&std::fs::read_to_string(file(&format!("tests/consul/{name}.txt"))).unwrap());
+    let recording = file(&format!("tests/consul/{name}.jsonl"));
     let mut live = None;
-    if let Some(binary) = std::env::var_os("SEAWALL_CONSUL") {
-        let consul = Consul::start(&binary).await;
+    if let Some(binary) = peer::binary() {
+        let consul = Consul::start(&binary, settings).await;
         let responses = live.insert(script::run(&steps, consul.address).await);
         if std::env::var_os("SEAWALL_RECORD").is_some() {
             let lines = steps
@@ -110,22 +75,23 @@ async fn responses_equal_consuls_except_where_documented() {
         steps.iter().map(|step| &step.request).eq(&requests),
         "the requests have changed: record them again"
     );
-    assert!(steps.len() >= 300);
+    assert!(!steps.is_empty());
     for ((step, recorded), live) in steps.iter().zip(&theirs).zip(live.iter().flatten()) {
         assert_eq!(recorded, live, "line {}: the recording is not what this Consul sends", step.line);
     }
 
-    let registry = registry().await;
-    let ours = script::run(&steps, registry.addr).await;
+    let ours = script::run(&steps, ours).await;
     let all = steps.iter().zip(theirs.iter().zip(&ours));
     let problems: Vec<String> = all.flat_map(|(step, (theirs, ours))| problems(step, theirs, ours)).collect();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 
-    let manual = std::fs::read_to_string(file("../../docs/registry.md")).unwrap();
+    let pages = std::fs::read_dir(file("../../docs")).unwrap().map(|entry| entry.unwrap().path());
+    let pages = pages.filter(|page| page.file_name().unwrap().to_string_lossy().starts_with("registry"));
+    let manual: String = pages.map(|page| std::fs::read_to_string(page).unwrap()).collect();
     for (name, _) in steps.iter().flat_map(|step| &step.differs) {
         assert!(
             manual.contains(&format!("| {} |", name.replace('-', " "))),
-            "docs/registry.md does not list `{name}`"
+            "no docs/registry*.md lists `{name}`"
         );
     }
 }

@@ -4,21 +4,27 @@
 //! belong to the request above them:
 //!
 //! - `save NAME POINTER` keeps a value of the response body.
-//! - `differs NAME STATUS`: we respond with this other status, on purpose. NAME is a row in docs/registry.md.
+//! - `header NAME VALUE` adds a request header.
+//! - `until TEXT` repeats the request until the response body contains TEXT.
+//! - `differs NAME STATUS`: we respond with this other status, on purpose. NAME is a row in docs/registry*.md.
 //! - `differs NAME POINTER…`: only these parts of the response differ; `*` is any one key.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use seawall_testkit::http;
+use seawall_testkit::wait::eventually;
 use serde_json::Value;
 
 use super::compare::normalize;
 
+#[derive(Default)]
 pub(super) struct Step {
     pub(super) line: usize,
     pub(super) request: String,
     saves: Vec<(String, String)>,
+    headers: String,
+    until: String,
     pub(super) differs: Vec<(String, Expected)>,
 }
 
@@ -33,14 +39,19 @@ pub(super) fn parse(script: &str) -> Vec<Step> {
         (1..).zip(script.lines()).filter(|(_, text)| !text.is_empty() && !text.starts_with('#'))
     {
         if !text.starts_with(' ') {
-            steps.push(Step { line, request: text.to_owned(), saves: Vec::new(), differs: Vec::new() });
+            steps.push(Step { line, request: text.to_owned(), ..Step::default() });
             continue;
         }
         let (step, words) =
             (steps.last_mut().unwrap(), text.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+        if let Some(expected) = text.trim().strip_prefix("until ") {
+            expected.clone_into(&mut step.until);
+            continue;
+        }
         let name = words[1].clone();
         match (words[0].as_str(), words[2].parse()) {
             ("save", _) => step.saves.push((name, words[2].clone())),
+            ("header", _) => step.headers += &format!("{name}: {}\r\n", words[2..].join(" ")),
             ("differs", Ok(status)) => step.differs.push((name, Expected::Status(status))),
             ("differs", Err(_)) => step.differs.push((name, Expected::At(words[2..].to_vec()))),
             (other, _) => panic!("line {line}: unknown directive {other}"),
@@ -71,9 +82,15 @@ pub(super) async fn run(steps: &[Step], server: SocketAddr) -> Vec<Value> {
             (parts.next().unwrap(), parts.next().unwrap(), parts.next().unwrap_or_default());
         // HTTP/1.0, so that no response is chunked.
         let bytes = format!(
-            "{method} {path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+            "{method} {path} HTTP/1.0\r\nHost: localhost\r\n{}Content-Length: {}\r\n\r\n{body}",
+            expand(&step.headers, &saved),
             body.len()
         );
+        if !step.until.is_empty() {
+            let has_text =
+                async || http::send(server, bytes.as_bytes(), false).await.text().contains(&step.until);
+            eventually(&format!("line {}: {}", step.line, step.until), has_text).await;
+        }
         let response = http::send(server, bytes.as_bytes(), false).await;
         for (name, pointer) in &step.saves {
             let value = response.json().pointer(pointer).unwrap().to_string();
