@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::ForwardedRequest;
 use crate::machine::{CheckSpec, Command, Machine, NodeSpec, Registration, ServiceSpec, Status, Weights};
-use crate::service::{OWN_CHECK, OWN_SERVICE, Registry, Result};
+use crate::service::{OWN_CHECK, OWN_SERVICE, Registry, RegistryError, Result};
 use crate::uuid;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,11 +25,15 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// server failed.
 const MISSED_MAX: u32 = 5;
 
+/// The commands and fields that this build applies. 1 adds active checks, prepared queries and events.
+pub(crate) const FEATURE_LEVEL: u32 = 1;
+
 /// Keys in the `Meta` of the service `consul`.
 pub(crate) const ID: &str = "seawall-id";
 const NODE_NAME: &str = "seawall-node-name";
 const MEMBER_NAME: &str = "seawall-member-name";
 const PEER_ADDRESS: &str = "seawall-peer-address";
+const FEATURES: &str = "seawall-features";
 /// A key in the node's `Meta`.
 const VERSION: &str = "seawall-version";
 
@@ -49,6 +53,9 @@ pub struct ServerInfo {
     /// `registry.datacenter`.
     pub datacenter: String,
     pub version: String,
+    /// Its build's `FEATURE_LEVEL`.
+    #[serde(default)]
+    pub features: u32,
 }
 
 /// A server's entry in the catalog.
@@ -80,6 +87,7 @@ pub(crate) fn server_records(machine: &Machine) -> Vec<ServerRecord> {
             port: service.port,
             datacenter: node.datacenter.clone(),
             version: node.meta.get(VERSION)?.clone(),
+            features: meta(FEATURES).and_then(|level| level.parse().ok()).unwrap_or(0),
         };
         let is_alive = machine.check(name, OWN_CHECK).is_some_and(|check| check.status == Status::Passing);
         Some(ServerRecord { node: name.to_owned(), server, is_alive })
@@ -117,6 +125,7 @@ impl ServerInfo {
             (NODE_NAME, &self.node_name),
             (MEMBER_NAME, &self.member_name),
             (PEER_ADDRESS, &self.peer_address),
+            (FEATURES, &self.features.to_string()),
         ];
         ServiceSpec {
             id: OWN_SERVICE.into(),
@@ -167,14 +176,8 @@ fn register(node: NodeSpec, service: Option<ServiceSpec>, is_alive: bool) -> Com
         id: OWN_CHECK.into(),
         name: "Serf Health Status".into(),
         status,
-        notes: String::new(),
         output: output.into(),
-        service_id: String::new(),
-        kind: String::new(),
-        ttl_ms: None,
-        deregister_after_ms: None,
-        definition: serde_json::json!({}),
-        keep_status: false,
+        ..CheckSpec::default()
     };
     let skip_node_update = service.is_none();
     let checks = vec![check];
@@ -243,6 +246,29 @@ impl Registry {
     /// Sends the leader one heartbeat; returns once this server is in the catalog.
     pub(crate) async fn send_heartbeat(&self) -> Result<()> {
         self.run_on_leader(ForwardedRequest::Heartbeat(self.me.clone())).await
+    }
+
+    /// Refuses `feature` while a server runs a build without it. Such a server would stop at a command that it cannot
+    /// decode, or drop a field and diverge.
+    pub async fn require_feature(&self, feature: &str) -> Result<()> {
+        let outdated = || {
+            let (records, voters) = (self.server_records(), self.cluster().members);
+            let is_listed = |id: String| records.iter().any(|record| record.server.id == id);
+            let unlisted = voters.0.iter().find(|voter| !is_listed(voter.id.to_string()));
+            let is_member = |record: &&ServerRecord| record.is_alive || self.is_voter(&record.server.id);
+            let older =
+                records.iter().filter(is_member).find(|record| record.server.features < FEATURE_LEVEL);
+            unlisted.map(|voter| voter.name.clone()).or(older.map(|record| record.server.member_name.clone()))
+        };
+        if !self.is_server || outdated().is_none() {
+            return Ok(());
+        }
+        self.catch_up().await?;
+        outdated().map_or(Ok(()), |name| {
+            Err(RegistryError::Invalid(format!(
+                "{feature} need a newer build on every registry server; upgrade or remove {name}"
+            )))
+        })
     }
 
     /// Sends heartbeats and, on the leader, detects failed servers. Runs until shutdown.
@@ -334,6 +360,7 @@ mod tests {
             port: 8500,
             datacenter: "dc1".into(),
             version: "1".into(),
+            features: FEATURE_LEVEL,
         }
     }
 

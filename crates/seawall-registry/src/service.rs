@@ -76,9 +76,24 @@ impl From<RaftError> for RegistryError {
     }
 }
 
+/// What a [`Registry`] is to its process.
+pub enum Role {
+    /// A member of a Raft cluster, with the whole catalog.
+    Server,
+    /// The sole voter of a private log, with only the services and checks that were registered at this process.
+    /// An agent copies them to the servers, and a gossip node to its peers.
+    Local {
+        /// The state that catalog reads use, if that is not the log's.
+        catalog: Option<Arc<State>>,
+    },
+}
+
 /// The registry service: validates operations and proposes them to the Raft log.
 pub struct Registry {
     pub(crate) state: Arc<State>,
+    /// What catalog reads see: `state`, except on a gossip node.
+    pub(crate) catalog: Arc<State>,
+    pub(crate) is_server: bool,
     pub(crate) log: RaftLog,
     limits: CapacityLimits,
     clock: Arc<dyn Clock>,
@@ -102,6 +117,7 @@ impl Registry {
     #[must_use]
     pub fn new(
         (state, log): (Arc<State>, RaftLog),
+        role: Role,
         me: ServerInfo,
         limits: CapacityLimits,
         host: &Host,
@@ -111,7 +127,13 @@ impl Registry {
         // Seeds session ids, which must differ across restarts and nodes.
         let seed = host.seed ^ clock.wall().0 as u64 ^ xxhash_rust::xxh3::xxh3_64(me.id.as_bytes());
         let rng = Mutex::new(Rng::new(seed));
+        let (is_server, catalog) = match role {
+            Role::Server => (true, None),
+            Role::Local { catalog } => (false, catalog),
+        };
         Arc::new(Registry {
+            catalog: catalog.unwrap_or_else(|| state.clone()),
+            is_server,
             state,
             log,
             limits,
@@ -191,19 +213,19 @@ impl Registry {
     /// The index of `topic`, and the latest index overall.
     #[must_use]
     pub fn index_of(&self, topic: &Topic) -> (u64, u64) {
-        let machine = self.state.machine();
+        let machine = self.catalog.machine();
         (machine.index_of(topic), machine.index())
     }
 
     #[must_use]
     pub fn index(&self) -> u64 {
-        self.state.machine().index()
+        self.catalog.machine().index()
     }
 
     /// Evaluates a query; the index and the result come from the same state.
     #[must_use]
     pub fn evaluate(&self, read: &ReadQuery) -> (u64, ReadResult) {
-        let machine = self.state.machine();
+        let machine = self.catalog.machine();
         (machine.index_of(&read.topic()), evaluate(&machine, read))
     }
 
@@ -220,7 +242,7 @@ impl Registry {
         is_unchanged: impl Fn() -> bool,
     ) -> Result<(), Full> {
         let count_rejection = |_: &Full| _ = self.metrics.watchers_rejected.inc();
-        let mut watcher = self.state.hub.subscribe(topic).inspect_err(count_rejection)?;
+        let mut watcher = self.catalog.hub.subscribe(topic).inspect_err(count_rejection)?;
         let mut timer = std::pin::pin!(self.tasks.sleep(timeout));
         let mut leader_lost = self.leader_lost.subscribe();
         while is_unchanged() {
@@ -275,7 +297,7 @@ impl Registry {
                 !is_leader && self.log.node.last_contact().is_none_or(|elapsed| elapsed > leader_timeout);
             self.leader_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
             self.report_quorum(is_leader);
-            self.metrics.watchers.set(self.state.hub.watcher_count() as i64);
+            self.metrics.watchers.set(self.catalog.hub.watcher_count() as i64);
             self.metrics.learners.set(self.log.node.learner_count() as i64);
             let total = self.log.node.snapshots();
             self.metrics.snapshots.inc_by(total - std::mem::replace(&mut snapshots, total));
@@ -377,7 +399,7 @@ impl Registry {
         }
     }
 
-    async fn propose(&self, command: Command) -> Result<Reply> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<Reply> {
         let start = self.clock.now();
         let reply = self.log.propose(&command).await?;
         self.metrics.propose_seconds.observe(self.clock.now().since(start).as_secs_f64());

@@ -1,9 +1,10 @@
 //! The state that the Raft log updates: the state machine, its leases and its watchers.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use seawall_policy::Clock;
 
+use crate::changes::ChangeFeed;
 use crate::leases::Leases;
 use crate::machine::{Command, Effects, Machine, Reply};
 use crate::watch::WatchHub;
@@ -13,6 +14,7 @@ pub struct State {
     machine: RwLock<Machine>,
     leases: Mutex<Leases>,
     pub hub: Arc<WatchHub>,
+    feeds: Mutex<Vec<Weak<ChangeFeed>>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -21,7 +23,7 @@ impl State {
     #[must_use]
     pub fn new(machine: Machine, hub: Arc<WatchHub>, clock: Arc<dyn Clock>) -> Arc<State> {
         let leases = Mutex::new(Leases::new(&machine, clock.now()));
-        Arc::new(State { machine: RwLock::new(machine), leases, hub, clock })
+        Arc::new(State { machine: RwLock::new(machine), leases, hub, feeds: Mutex::default(), clock })
     }
 
     /// Applies committed commands in order, each with its log index.
@@ -39,6 +41,7 @@ impl State {
             }
             machine.index()
         };
+        self.publish(&merged);
         if merged.restored {
             drop(leases);
             self.reset_leases();
@@ -58,7 +61,20 @@ impl State {
         let index = machine.index();
         *self.machine.write().unwrap_or_else(PoisonError::into_inner) = machine;
         self.reset_leases();
+        self.publish(&Effects { restored: true, ..Effects::default() });
         self.hub.wake_all(index);
+    }
+
+    /// Follows the changes to services and checks until the feed is dropped.
+    pub fn follow(&self) -> Arc<ChangeFeed> {
+        let feed = Arc::new(ChangeFeed::new());
+        self.feeds.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&feed));
+        feed
+    }
+
+    fn publish(&self, effects: &Effects) {
+        let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
+        feeds.retain(|feed| feed.upgrade().inspect(|feed| feed.record(effects)).is_some());
     }
 
     fn reset_leases(&self) {

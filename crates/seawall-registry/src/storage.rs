@@ -15,9 +15,9 @@ use seawall_consensus::node::{IncomingCall, Pending};
 use seawall_consensus::recovery::is_empty;
 use seawall_consensus::{Node, NodeConfig, ReplicaError, RequestError, Secret, SnapshotWriter, StateMachine};
 use seawall_net::host::Host;
-use seawall_net::listeners::Bound;
 use seawall_store::Files;
 use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
 
 use crate::legacy::{self, LegacyError};
 use crate::machine::{Command, Machine, Reply};
@@ -129,17 +129,28 @@ impl RaftLog {
     }
 }
 
+/// Where a Raft node keeps its log, and how it meets its peers.
+pub struct RaftSetup {
+    /// A subdirectory of the data directory.
+    pub dir: &'static str,
+    pub config: NodeConfig,
+    pub listener: Option<TcpListener>,
+    pub secret: Option<Secret>,
+}
+
 /// Starts the Raft node from the data directory. Requests forwarded by other nodes arrive on the returned
 /// channel; dropping it stops the node.
 pub async fn open(
     state: &Arc<State>,
     files: &Files,
-    peers: (NodeConfig, Bound, Option<Secret>),
+    RaftSetup { dir, config: mut raft_config, listener, secret }: RaftSetup,
     host: &Host,
     metrics: &Metrics,
 ) -> Result<(RaftLog, tokio::sync::mpsc::Receiver<IncomingCall>), OpenError> {
-    let (dir, (mut raft_config, bound, secret)) = (files.data_dir().join(RAFT_DIR), peers);
-    if raft_config.wants_vote
+    let is_server = dir == RAFT_DIR;
+    let dir = files.data_dir().join(dir);
+    if is_server
+        && raft_config.wants_vote
         && is_empty(&dir)
         && let Some(machine) = legacy::load(files, &host.tasks).await?
     {
@@ -148,7 +159,7 @@ pub async fn open(
     }
     let machine = RaftStateMachine { state: state.clone(), metrics: metrics.clone() };
     let (node, incoming_calls) =
-        seawall_consensus::node::start(&dir, machine, raft_config, bound.listener, secret, host).await?;
+        seawall_consensus::node::start(&dir, machine, raft_config, listener, secret, host).await?;
     let withheld = host.plants.has("ack-before-commit").then(Arc::default);
     Ok((RaftLog { node, withheld }, incoming_calls))
 }

@@ -140,12 +140,12 @@ pub enum RequestError {
     OutcomeUnknown,
 }
 
-/// Starts a node with its data in `dir`, accepting peers on `listener`.
+/// Starts a node with its data in `dir`, accepting peers on `listener`. Without one it can only be a sole voter.
 pub async fn start<M: StateMachine>(
     dir: &Path,
     machine: M,
     config: NodeConfig,
-    listener: TcpListener,
+    listener: Option<TcpListener>,
     secret: Option<Secret>,
     host: &Host,
 ) -> Result<(Node<M::Reply>, tokio::sync::mpsc::Receiver<IncomingCall>), ReplicaError> {
@@ -184,7 +184,9 @@ pub async fn start<M: StateMachine>(
         host.tasks.clone(),
         Resolver::new(host.clock.clone()),
     );
-    host.tasks.critical("registry peers", peers.clone().accept(listener));
+    if let Some(listener) = listener {
+        host.tasks.critical("registry peers", peers.clone().accept(listener));
+    }
     let (calls, incoming_calls) = tokio::sync::mpsc::channel(QUEUED_INPUTS_MAX);
     let reply_inbox = inbox.clone();
     let reply_to = Arc::new(move |caller, body| {
@@ -447,7 +449,8 @@ mod tests {
         };
         let ((held, is_held), (release, released)) = (oneshot::channel(), oneshot::channel());
         let machine = BatchSizes { hold: Some((held, released)) };
-        let (mut node, _calls) = start(dir.path(), machine, config, listener, None, &host).await.unwrap();
+        let (mut node, _calls) =
+            start(dir.path(), machine, config, Some(listener), None, &host).await.unwrap();
         node.status.wait_for(|status| status.is_active_leader).await.unwrap();
 
         let propose = || node.submit(Bytes::from_static(b"command")).unwrap();

@@ -8,13 +8,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::response::IntoResponse;
-use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use http::header::ALLOW;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use seawall_net::access::{Denial, Grant, Level, Requirement};
 use seawall_net::admission::Admitted;
 use seawall_net::body::{BodyError, read_limited};
@@ -23,13 +24,16 @@ use seawall_policy::Mono;
 use seawall_policy::inflight::Limit;
 
 mod access;
+mod agent;
 pub mod bodies;
+mod check_bodies;
 mod cluster;
 pub mod encode;
 pub mod error;
 pub mod fields;
 pub mod parse;
 pub mod query;
+pub(crate) mod response;
 pub mod response_cache;
 pub mod route;
 pub mod session;
@@ -38,6 +42,10 @@ pub mod transaction;
 use access::{Access, Limited};
 use error::ApiError;
 use parse::{Call, ParseOptions, Request, parse, too_large};
+use response::{
+    CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, error_response, json, json_of, raw_value,
+    with_content_type,
+};
 use response_cache::ResponseCache;
 
 use crate::machine::Topic;
@@ -45,16 +53,6 @@ use crate::machine::transaction::Operation;
 use crate::result::ReadQuery;
 use crate::service::{Registry, RegistryError};
 
-const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
-const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
-const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
-const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
-const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
-const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
-const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
-const CSP: HeaderName = HeaderName::from_static("content-security-policy");
-const JSON: &str = "application/json";
-const TEXT: &str = "text/plain; charset=utf-8";
 /// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for receiving a backup: enough for the largest at 2 MB/s.
@@ -62,10 +60,23 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Concurrent snapshot downloads and restores. Each is held in memory and may be 1 GiB.
 const BACKUPS_MAX: usize = 1;
 
+/// Handles the requests that this process's own registry does not: an agent's for the servers, and a server's for
+/// another datacenter.
+#[async_trait]
+pub trait Delegate: Send + Sync {
+    /// Whether the request is for [`Delegate::handle`]. Called for every request, so it must be cheap.
+    fn takes(&self, method: &Method, path: &str, query: &str) -> bool;
+
+    /// The level of the caller's token has been checked, but not its prefixes. A request that waits must release the
+    /// [`Admitted`] in the extensions of `head`.
+    async fn handle(&self, head: &Parts, body: Vec<u8>, grant: &Grant) -> Result<InlineResponse, ApiError>;
+}
+
 /// The HTTP handler and the state shared by all requests.
 pub struct Api {
     registry: Arc<Registry>,
     options: ParseOptions,
+    delegate: Option<Arc<dyn Delegate>>,
     responses: ResponseCache,
     /// Limits concurrent snapshot downloads and restores.
     backups: Limit,
@@ -97,7 +108,7 @@ impl Exchange for Api {
         // A cheap check before parsing, so requests bound for the router are not parsed twice.
         let may_wait =
             query.contains("index=") || !(query.contains("stale") || self.registry.is_sole_voter());
-        if head.method != Method::GET || may_wait {
+        if head.method != Method::GET || may_wait || self.delegate(head.method, head.path, query).is_some() {
             return Next::General;
         }
         match parse("GET", head.path, query, Vec::new(), &self.options) {
@@ -159,9 +170,12 @@ async fn handle(
         Err(error) => return error_response(&route::route(method, path).err().unwrap_or(error)).into(),
     };
     let access = Access { grant: &grant, registry: &api.registry };
-    let result = match parse(method, path, query, body, &api.options) {
-        Ok(request) => api.execute(request, &access, parts.extensions.get::<Admitted>()).await,
-        Err(error) => Err(error),
+    let result = match api.delegate(&parts.method, path, query) {
+        Some(delegate) => delegate.handle(&parts, body, &grant).await,
+        None => match parse(method, path, query, body, &api.options) {
+            Ok(request) => api.execute(request, &access, parts.extensions.get::<Admitted>()).await,
+            Err(error) => Err(error),
+        },
     };
     // A blocking query can outlast its token. A write that has happened is reported as it is.
     let result = if parts.method == Method::GET { access.refresh().and(result) } else { result };
@@ -169,10 +183,15 @@ async fn handle(
 }
 
 impl Api {
-    pub fn new(registry: Arc<Registry>, options: ParseOptions) -> Arc<Api> {
+    pub fn new(
+        registry: Arc<Registry>,
+        options: ParseOptions,
+        delegate: Option<Arc<dyn Delegate>>,
+    ) -> Arc<Api> {
         Arc::new(Api {
             registry,
             options,
+            delegate,
             responses: ResponseCache::default(),
             backups: Limit::new(BACKUPS_MAX),
         })
@@ -183,6 +202,10 @@ impl Api {
         // A single fallback: Consul's prefix routes (everything after `/v1/kv/` is the key) are not path
         // patterns.
         Router::new().fallback(handle).with_state(self)
+    }
+
+    fn delegate(&self, method: &Method, path: &str, query: &str) -> Option<&dyn Delegate> {
+        self.delegate.as_deref().filter(|delegate| delegate.takes(method, path, query))
     }
 
     async fn execute(
@@ -405,135 +428,6 @@ impl Api {
         headers.insert(CONSISTENCY, HeaderValue::from_static(consistency));
         response
     }
-
-    async fn agent_service(
-        &self,
-        id: &str,
-        known_hash: Option<&str>,
-        wait: Duration,
-        pretty: bool,
-        permit: Option<&Admitted>,
-        filter: Option<Limited<'_>>,
-    ) -> Result<InlineResponse, ApiError> {
-        let registry = &self.registry;
-        let deadline = registry.now() + registry.jittered(wait);
-        let mut watched = None;
-        let (hash, body) = loop {
-            // Read the index before the service, so no change is missed. The index also grows when the
-            // service's checks change, hence the loop.
-            let index = watched.as_ref().map(|watched| registry.index_of(watched).0);
-            let unknown = || ApiError::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}"));
-            let service = registry.agent_service(id).ok_or_else(unknown)?.service;
-            filter.map_or(Ok(()), |filter| filter.read_instance(&service.name))?;
-            let (hash, body) = encode::agent_service_hashed(&service, &registry.me, pretty);
-            let remaining = deadline.since(registry.now());
-            if known_hash != Some(hash.as_str()) || remaining.is_zero() || registry.is_stopping() {
-                break (hash, body);
-            }
-            let topic = Topic::Service(service.name.clone());
-            match index {
-                Some(index) if watched.as_ref() == Some(&topic) => {
-                    self.wait(&topic, index, remaining, true, permit).await?
-                }
-                _ => watched = Some(topic),
-            }
-        };
-        let mut response = json(body);
-        if let Ok(hash) = HeaderValue::from_str(&hash) {
-            response.headers.insert(CONTENT_HASH, hash);
-        }
-        Ok(response)
-    }
-
-    fn health_by_name(&self, name: &str, as_text: bool, pretty: bool) -> InlineResponse {
-        let me = &self.registry.me;
-        let services = self.registry.agent_services();
-        let instances =
-            services.iter().filter(|s| s.name == name).filter_map(|s| self.registry.agent_service(&s.id));
-        let results: Vec<_> = instances.map(|instance| encode::agent_health(&instance, me)).collect();
-        let not_found = (StatusCode::NOT_FOUND, format!("ServiceName {name} Not Found"));
-        let worst = results.iter().max_by_key(|(status, ..)| severity(*status));
-        let (status, status_text) =
-            worst.map_or(not_found, |(status, status_text, _)| (*status, (*status_text).to_owned()));
-        let bodies: Vec<_> = results.into_iter().map(|(.., body)| body).collect();
-        health_response(status, status_text, as_text, encode::json(&bodies, pretty))
-    }
-
-    fn health_by_id(
-        &self,
-        id: &str,
-        as_text: bool,
-        pretty: bool,
-        filter: Option<Limited<'_>>,
-    ) -> Result<InlineResponse, ApiError> {
-        let (status, status_text, body) = match self.registry.agent_service(id) {
-            Some(instance) => {
-                filter.map_or(Ok(()), |filter| filter.read_instance(&instance.service.name))?;
-                let (status, status_text, body) = encode::agent_health(&instance, &self.registry.me);
-                (status, status_text.to_owned(), body)
-            }
-            None => {
-                let empty =
-                    serde_json::json!({"AggregatedStatus": "critical", "Service": null, "Checks": []});
-                (StatusCode::NOT_FOUND, format!("ServiceId {id} not found"), empty)
-            }
-        };
-        Ok(health_response(status, status_text, as_text, encode::json(&body, pretty)))
-    }
-}
-
-/// Orders status codes by health: 200, then 429, then the rest.
-fn severity(status: StatusCode) -> u8 {
-    match status {
-        StatusCode::OK => 0,
-        StatusCode::TOO_MANY_REQUESTS => 1,
-        _ => 2,
-    }
-}
-
-fn health_response(status: StatusCode, status_text: String, as_text: bool, body: Bytes) -> InlineResponse {
-    let reason = HeaderValue::from_str(&status_text);
-    let mut response = if as_text { with_content_type(TEXT, status_text.into()) } else { json(body) };
-    response.status = status;
-    if let Ok(reason) = reason {
-        response.headers.insert(REASON, reason);
-    }
-    response
-}
-
-fn with_content_type(content_type: &'static str, body: Bytes) -> InlineResponse {
-    let mut response = InlineResponse { body, ..InlineResponse::default() };
-    response.header(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-/// A JSON response; an empty body gets no content type.
-fn json(body: Bytes) -> InlineResponse {
-    if body.is_empty() { InlineResponse::default() } else { with_content_type(JSON, body) }
-}
-
-fn json_of(value: &impl serde::Serialize, pretty: bool) -> InlineResponse {
-    json(encode::json(value, pretty))
-}
-
-/// A raw KV value. It may be untrusted HTML, so browsers must not sniff or execute it.
-fn raw_value(value: Option<Bytes>) -> InlineResponse {
-    let Some(value) = value else {
-        return InlineResponse { status: StatusCode::NOT_FOUND, ..InlineResponse::default() };
-    };
-    let mut response = with_content_type("text/plain", value);
-    response.headers.insert(NOSNIFF, HeaderValue::from_static("nosniff"));
-    response.headers.insert(CSP, HeaderValue::from_static("sandbox"));
-    response
-}
-
-fn error_response(error: &ApiError) -> InlineResponse {
-    let mut response =
-        InlineResponse { status: error.status, ..with_content_type(TEXT, error.message.clone().into()) };
-    if let Some(allow) = error.allow.and_then(|methods| format!("OPTIONS,{methods}").try_into().ok()) {
-        response.headers.insert(ALLOW, allow);
-    }
-    response
 }
 
 /// Reads the whole body, up to `max` bytes and within `timeout`.

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::bodies::{catalog_check, catalog_service, limit_len, node};
+use super::bodies::{catalog_service, limit_len, node};
+use super::check_bodies::catalog_check;
 use super::encode::{self, CheckJson, EntryJson, NodeJson, ServiceJson, json};
 use super::error::ApiError;
 use super::fields::{Fields, Result};

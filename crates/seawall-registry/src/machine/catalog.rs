@@ -192,6 +192,7 @@ impl Machine {
         }
         if let Some(instance) = self.nodes.get_mut(node).and_then(|entry| entry.services.remove(id)) {
             self.instances -= 1;
+            effects.services.insert((node.to_owned(), id.to_owned()));
             self.detach(index, node, &instance.service, effects);
             self.touch_node(index, node, effects);
             self.touch_instances(index, effects);
@@ -297,6 +298,7 @@ impl Machine {
         let checks = entry.services.remove(&spec.id).map(|old| old.checks).unwrap_or_default();
         let instance = Instance { service: service.clone(), checks: checks.clone() };
         entry.services.insert(spec.id.clone(), instance);
+        effects.services.insert((node.to_owned(), spec.id.clone()));
         match &old {
             None => {
                 self.instances += 1;
@@ -336,6 +338,7 @@ impl Machine {
             ttl_ms: spec.ttl_ms,
             deregister_after_ms: spec.deregister_after_ms,
             definition: spec.definition.clone(),
+            probe: spec.probe.clone(),
             created: 0,
             modified: 0,
         };

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::model::{Address, Behavior, Status, Weights, plain_bytes};
+use super::model::{Address, Behavior, Check, Service, Shared, Status, Weights, plain_bytes};
+use super::probe::Probe;
 use super::transaction::{Operation, TransactionResult};
 
 /// One change to the state.
@@ -147,6 +148,38 @@ pub struct ServiceSpec {
     pub kind: String,
 }
 
+impl From<&Service> for ServiceSpec {
+    fn from(service: &Service) -> ServiceSpec {
+        let Service {
+            id,
+            name,
+            tags,
+            address,
+            port,
+            socket_path,
+            meta,
+            tagged,
+            weights,
+            enable_tag_override,
+            kind,
+            ..
+        } = service.clone();
+        ServiceSpec {
+            id,
+            name,
+            tags,
+            address,
+            port,
+            socket_path,
+            meta,
+            tagged,
+            weights,
+            enable_tag_override,
+            kind,
+        }
+    }
+}
+
 /// A check registration; most fields are those of [`Check`](super::Check).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckSpec {
@@ -160,9 +193,64 @@ pub struct CheckSpec {
     pub ttl_ms: Option<u64>,
     pub deregister_after_ms: Option<u64>,
     pub definition: serde_json::Value,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<Shared<Probe>>,
     /// Keep an existing check's status and output: re-registering a service says nothing about its health.
     #[serde(rename = "keep")]
     pub keep_status: bool,
+}
+
+impl Default for CheckSpec {
+    fn default() -> CheckSpec {
+        CheckSpec {
+            id: String::new(),
+            name: String::new(),
+            status: Status::Critical,
+            notes: String::new(),
+            output: String::new(),
+            service_id: String::new(),
+            kind: String::new(),
+            ttl_ms: None,
+            deregister_after_ms: None,
+            definition: serde_json::json!({}),
+            probe: None,
+            keep_status: false,
+        }
+    }
+}
+
+impl From<&Check> for CheckSpec {
+    fn from(check: &Check) -> CheckSpec {
+        let Check {
+            id,
+            name,
+            status,
+            notes,
+            output,
+            service_id,
+            kind,
+            ttl_ms,
+            deregister_after_ms,
+            definition,
+            probe,
+            ..
+        } = check.clone();
+        let keep_status = false;
+        CheckSpec {
+            id,
+            name,
+            status,
+            notes,
+            output,
+            service_id,
+            kind,
+            ttl_ms,
+            deregister_after_ms,
+            definition,
+            probe,
+            keep_status,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -27,6 +27,7 @@ pub mod command;
 mod kv;
 mod map;
 pub mod model;
+pub mod probe;
 mod restore;
 pub mod session;
 pub mod tombstones;
@@ -107,6 +108,8 @@ pub struct Effects {
     pub changed: BTreeSet<Topic>,
     /// Checks registered, updated or removed, by node and id.
     pub checks: BTreeSet<(String, String)>,
+    /// Services registered, updated or removed, by node and id.
+    pub services: BTreeSet<(String, String)>,
     /// Sessions created or destroyed.
     pub sessions: BTreeSet<String>,
     /// Keys whose locks were lost with their session, and their lock delay in nanoseconds.
@@ -129,6 +132,7 @@ impl Effects {
     pub fn merge(&mut self, later: Effects) {
         self.changed.extend(later.changed);
         self.checks.extend(later.checks);
+        self.services.extend(later.services);
         self.sessions.extend(later.sessions);
         self.lock_delays.extend(later.lock_delays);
         self.restored |= later.restored;

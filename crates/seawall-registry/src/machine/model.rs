@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::command::SessionSpec;
+use super::probe::Probe;
 
 /// An immutable record that readers may keep while the state changes.
 #[derive(Debug, PartialEq, Eq)]
@@ -159,6 +160,9 @@ pub struct Check {
     pub deregister_after_ms: Option<u64>,
     /// An external check's definition, stored verbatim.
     pub definition: serde_json::Value,
+    /// Set for an active check that this registry runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<Shared<Probe>>,
     pub created: u64,
     pub modified: u64,
 }

@@ -2,7 +2,6 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::transaction::{Operation, ReadOp, Record, WriteOp};
 use super::*;
@@ -39,15 +38,10 @@ pub(crate) fn check(id: &str, service: &str) -> CheckSpec {
     CheckSpec {
         id: id.into(),
         name: id.into(),
-        status: Status::Critical,
-        notes: String::new(),
-        output: String::new(),
         service_id: service.into(),
         kind: "ttl".into(),
-        ttl_ms: None,
-        deregister_after_ms: None,
-        definition: json!({}),
         keep_status: true,
+        ..CheckSpec::default()
     }
 }
 

@@ -88,7 +88,7 @@ impl Registry {
     /// Like [`Registry::own_node`], but first ensures that this server is in the catalog. A 0.1.0 leader does
     /// not register servers.
     async fn registered_node(&self) -> Result<String> {
-        if servers::node_of(&self.state.machine(), &self.me.id).is_none() {
+        if self.is_server && servers::node_of(&self.state.machine(), &self.me.id).is_none() {
             self.catch_up().await?;
             if self.send_heartbeat().await.is_ok() {
                 self.catch_up().await?;
@@ -217,13 +217,9 @@ impl Registry {
             name: "Service Maintenance Mode".into(),
             status: Status::Critical,
             notes: if reason.is_empty() { MAINTENANCE_REASON.into() } else { reason.into() },
-            output: String::new(),
             service_id: service.to_owned(),
             kind: "maintenance".into(),
-            ttl_ms: None,
-            deregister_after_ms: None,
-            definition: serde_json::json!({}),
-            keep_status: false,
+            ..CheckSpec::default()
         };
         self.register(self.registration(&node, None, vec![check])).await
     }

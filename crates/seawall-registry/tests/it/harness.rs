@@ -64,15 +64,21 @@ pub(crate) async fn registry_with_clock(
     let listen = if config.cluster.address.is_empty() { any_port } else { config.cluster.listen };
     let cluster = ClusterConfig { listen, ..config.cluster };
     let config = Config { listen: any_port, cluster, ..config };
-    let host = Host { clock, workers: 2, seed: 7, ..seawall_testkit::host("registry") };
-    let (data, clock) = (dir.to_owned(), Arc::new(SystemClock::new()));
-    let options = Options { data, clock, seed: 7, plants: Default::default() };
-    let metrics = host.metrics.clone();
-    let discovery = Settings { config: Default::default(), token: None, cache_dir: dir.to_owned() };
-    let (_, config_rx) = watch::channel(Arc::new(config.clone()));
-    let deps = Deps { host, files: Files::new(options), discovery, config: config_rx };
+    let mut deps = deps(dir, config.clone());
+    deps.host.clock = clock;
+    let metrics = deps.host.metrics.clone();
     let running = start(config, deps).await?;
     Ok(TestRegistry { addr: running.endpoints[0].addr, running, metrics, _dir: None })
+}
+
+/// The dependencies of a system with its data in `dir`.
+pub(crate) fn deps<C>(dir: &Path, config: C) -> Deps<C> {
+    let clock = Arc::new(SystemClock::new());
+    let host = Host { clock: clock.clone(), workers: 2, seed: 7, ..seawall_testkit::host("registry") };
+    let options = Options { data: dir.to_owned(), clock, seed: 7, plants: Default::default() };
+    let discovery = Settings { config: Default::default(), token: None, cache_dir: dir.to_owned() };
+    let (_, config) = watch::channel(Arc::new(config));
+    Deps { host, files: Files::new(options), discovery, config }
 }
 
 /// Advances `clock` at about normal speed until `future` completes. A jump would count as a process pause, which

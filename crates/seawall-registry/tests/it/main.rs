@@ -13,6 +13,7 @@ mod fuzz;
 mod harness;
 mod kv;
 mod learners;
+mod local;
 mod locks;
 mod response_format;
 mod servers;

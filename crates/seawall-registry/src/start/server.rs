@@ -1,0 +1,100 @@
+//! Starts a member of a Raft cluster.
+
+use std::path::Path;
+use std::time::Duration;
+
+use seawall_cluster::{Deps, Discovery, Registration};
+use seawall_consensus::{NodeConfig, Secret, Timing};
+use seawall_net::host::{Host, Running, State};
+use seawall_net::listeners::Purpose;
+
+use super::Opened;
+use crate::service::Role;
+use crate::storage::{RAFT_DIR, RaftSetup};
+use crate::{Config, StartError, dns, servers};
+
+/// The service under which the HTTP API is registered, for routes of the balancer.
+const NAME: &str = "registry";
+/// The TTL of that registration, as for the other systems.
+const HEARTBEAT_TTL: Duration = Duration::from_secs(10);
+
+/// Minimum length of the cluster secret.
+const KEY_BYTES_MIN: usize = 16;
+
+pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
+    let Deps { host, files, discovery, .. } = deps;
+    // Bind first: a second process must fail on the port before it touches the data directory.
+    let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;
+    let addr = host.node().advertised(bound.addr);
+    let raft = prepare_raft(&config, &host).await?;
+    let opened = Opened::open(&config, Role::Server, raft, addr, &files, &host).await?;
+    let registry = opened.registry.clone();
+    host.tasks.critical("registry heartbeats", registry.clone().run_heartbeats());
+    if !config.backup.dir.as_os_str().is_empty() {
+        host.tasks.critical("registry backups", registry.clone().run_backups(config.backup.clone()));
+    }
+    let is_single_node = config.cluster.join.is_empty() && registry.cluster().members.0.len() <= 1;
+    if is_single_node {
+        // A single node needs no peers, so it catches up and registers itself before serving.
+        registry.catch_up().await.map_err(StartError::CatchUp)?;
+        registry.send_heartbeat().await.map_err(StartError::CatchUp)?;
+    }
+    let (ready, readiness) = tokio::sync::watch::channel(State::Starting("reading the log"));
+    host.tasks.critical(
+        "registry cluster",
+        registry.clone().track_readiness(ready, is_single_node, config.cluster.votes),
+    );
+
+    // Otherwise the catalog starts as Consul's does, and `consul` is the only name for the API.
+    if host.node().advertise.is_some() || host.node().tls.is_some() {
+        let mut registration = Registration::new(NAME, addr, HEARTBEAT_TTL);
+        registration.meta.insert(servers::ID.to_owned(), registry.me.id.clone());
+        Discovery::start(discovery, &host).register(registration);
+    }
+
+    let dns = dns::start(dns::REGISTRY_KEY, &config, registry, &host)?;
+    let http = opened.serve(&config, bound, None, readiness.clone(), &host);
+    Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))
+}
+
+/// Builds this node's Raft configuration, binds the peer port and loads the cluster secret.
+async fn prepare_raft(config: &Config, host: &Host) -> Result<RaftSetup, StartError> {
+    let cluster = &config.cluster;
+    let secret = match cluster.key_file.as_os_str().is_empty() {
+        true => None,
+        false => Some(read_secret(&cluster.key_file, host).await.map_err(StartError::Key)?),
+    };
+    // `[tls]` admits other ports without `exposure.insecure`, but does not protect this one.
+    let is_exposed = !cluster.listen.ip().is_loopback() && !host.listeners.exposure().insecure;
+    if secret.is_none() && is_exposed && host.node().tls.is_some() {
+        let advice =
+            "set it, because other machines can reach registry.cluster.listen and [tls] does not cover Raft";
+        return Err(StartError::Key(advice.to_owned()));
+    }
+    let purpose = if secret.is_some() { Purpose::Sealed } else { Purpose::Proxy };
+    let bound = host.listeners.tcp("registry.cluster.listen", cluster.listen, purpose)?;
+    let (name, address) = config.member_identity(host.node().advertised(bound.addr));
+    let raft_config = NodeConfig {
+        name,
+        address,
+        seeds: cluster.join.clone(),
+        wants_vote: cluster.votes,
+        force_bootstrap: false,
+        timing: Timing { heartbeat: cluster.heartbeat, election: cluster.election },
+        log_bytes_max: cluster.log_max,
+    };
+    Ok(RaftSetup { dir: RAFT_DIR, config: raft_config, listener: Some(bound.listener), secret })
+}
+
+async fn read_secret(path: &Path, host: &Host) -> Result<Secret, String> {
+    let (file, display_path) = (path.to_owned(), path.display().to_string());
+    let result =
+        host.tasks.blocking(move || std::fs::read_to_string(file)).await.map_err(|e| e.to_string())?;
+    let text = result.map_err(|error| format!("cannot read {display_path}: {error}"))?;
+    match text.trim().len() {
+        0..KEY_BYTES_MIN => {
+            Err(format!("{display_path} has fewer than {KEY_BYTES_MIN} bytes; use a longer secret"))
+        }
+        _ => Ok(Secret::new(&text)),
+    }
+}
