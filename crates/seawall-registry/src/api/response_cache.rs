@@ -5,17 +5,20 @@
 //! then all share the bytes. A response is valid while its topic's index is unchanged, so no invalidation is
 //! needed.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
 use super::encode::{self, Encoded};
 use crate::result::ReadQuery;
 use crate::service::Registry;
 
-/// Maximum cached responses. Exceeding it clears the cache; hot queries refill it.
-pub const RESPONSES_MAX: usize = 1024;
-/// Maximum total size of cached responses, handled the same way.
-pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Maximum total size of cached responses: one health response for each service of 100,000 instances.
+const BYTES_MAX: u64 = 256 << 20;
+/// What an entry counts for besides its response. The query is usually far smaller, so this also bounds the entries.
+const ENTRY_BYTES: u64 = 4096;
 
 /// Values up to this size are cheaper to encode than to look up in the cache.
 const UNCACHED_VALUE_MAX: usize = 4096;
@@ -25,15 +28,31 @@ type CacheKey = (ReadQuery, bool);
 /// A response and the index at which it was evaluated.
 type Slot = Arc<Mutex<Option<(u64, Encoded)>>>;
 
-#[derive(Default)]
-pub struct ResponseCache {
-    entries: Mutex<Entries>,
+/// Each slot is stored with the size of its response.
+pub struct ResponseCache(Cache<CacheKey, (Slot, usize), ByBytes>);
+
+#[derive(Clone)]
+struct ByBytes;
+
+impl Weighter<CacheKey, (Slot, usize)> for ByBytes {
+    fn weight(&self, _: &CacheKey, (_, bytes): &(Slot, usize)) -> u64 {
+        ENTRY_BYTES + *bytes as u64
+    }
 }
 
-#[derive(Default)]
-struct Entries {
-    slots: HashMap<CacheKey, Slot>,
-    bytes: usize,
+impl Default for ResponseCache {
+    fn default() -> ResponseCache {
+        // One shard, because a response must fit into its shard.
+        let options =
+            OptionsBuilder::new().shards(1).estimated_items_capacity(1024).weight_capacity(BYTES_MAX).build();
+        let options = options.expect("the capacities are set");
+        ResponseCache(Cache::with_options(
+            options,
+            ByBytes,
+            DefaultHashBuilder::default(),
+            DefaultLifecycle::default(),
+        ))
+    }
 }
 
 impl ResponseCache {
@@ -46,7 +65,9 @@ impl ResponseCache {
                 return (index, encode::read_result(&result, pretty));
             }
         }
-        let slot = self.slot((read.clone(), pretty));
+        let key = (read.clone(), pretty);
+        let Ok((slot, _)) =
+            self.0.get_or_insert_with(&key, || Ok::<_, std::convert::Infallible>(Default::default()));
         let mut cached = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let (current, _) = registry.index_of(&read.topic());
         if let Some((index, response)) = &*cached
@@ -56,27 +77,12 @@ impl ResponseCache {
             return (*index, response.clone());
         }
         let (index, result) = registry.evaluate(read);
-        let response = encode::read_result(&result, pretty);
+        let mut response = encode::read_result(&result, pretty);
+        // Drops the encoder's spare capacity.
+        response.body = Bytes::copy_from_slice(&response.body);
         registry.metrics.responses_encoded.inc();
-        let old_len = cached.replace((index, response.clone())).map_or(0, |(_, old)| old.body.len());
-        drop(cached);
-        self.account(old_len, response.body.len());
+        *cached = Some((index, response.clone()));
+        self.0.insert(key, (slot.clone(), response.body.len()));
         (index, response)
-    }
-
-    fn slot(&self, key: CacheKey) -> Slot {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        if entries.slots.len() >= RESPONSES_MAX && !entries.slots.contains_key(&key) {
-            *entries = Entries::default();
-        }
-        entries.slots.entry(key).or_default().clone()
-    }
-
-    fn account(&self, old_len: usize, new_len: usize) {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.bytes = (entries.bytes + new_len).saturating_sub(old_len);
-        if entries.bytes > RESPONSE_BYTES_MAX {
-            *entries = Entries::default();
-        }
     }
 }
