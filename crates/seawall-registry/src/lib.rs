@@ -28,6 +28,7 @@ mod legacy;
 pub mod lookup;
 pub mod machine;
 pub mod metrics;
+mod prefix_indexes;
 pub mod recovery;
 pub mod result;
 pub mod servers;

@@ -139,7 +139,7 @@ pub fn evaluate(machine: &Machine, read: &ReadQuery) -> ReadResult {
             machine.keys(prefix).map(|(key, entry)| (key.clone(), entry.clone())).collect(),
         ),
         ReadQuery::Keys(prefix, separator) => {
-            ReadResult::Keys(prefix.clone(), key_names(machine, prefix, separator))
+            ReadResult::Keys(prefix.clone(), machine.key_names(prefix, separator))
         }
         ReadQuery::Sessions => ReadResult::Sessions(machine.sessions().cloned().collect()),
         ReadQuery::SessionsOn(node) => {
@@ -174,19 +174,6 @@ fn service_names(machine: &Machine, meta: &NodeMeta) -> BTreeMap<String, BTreeSe
     for node in machine.nodes().filter(|node| matches_meta(node, meta)) {
         for service in machine.services_on(&node.name) {
             names.entry(service.name.clone()).or_default().extend(service.tags.iter().cloned());
-        }
-    }
-    names
-}
-
-fn key_names(machine: &Machine, prefix: &str, separator: &str) -> Vec<String> {
-    let mut names: Vec<String> = Vec::new();
-    for (key, _) in machine.keys(prefix) {
-        let separator_at = (!separator.is_empty()).then(|| key[prefix.len()..].find(separator)).flatten();
-        let name = separator_at.map_or(key.as_str(), |at| &key[..prefix.len() + at + separator.len()]);
-        // Keys are sorted, so duplicates are adjacent.
-        if names.last().is_none_or(|last| last != name) {
-            names.push(name.to_owned());
         }
     }
     names

@@ -214,7 +214,7 @@ impl Registry {
     #[must_use]
     pub fn index_of(&self, topic: &Topic) -> (u64, u64) {
         let machine = self.catalog.machine();
-        (machine.index_of(topic), machine.index())
+        (self.catalog.index_of(&machine, topic), machine.index())
     }
 
     #[must_use]
@@ -226,7 +226,7 @@ impl Registry {
     #[must_use]
     pub fn evaluate(&self, read: &ReadQuery) -> (u64, ReadResult) {
         let machine = self.catalog.machine();
-        (machine.index_of(&read.topic()), evaluate(&machine, read))
+        (self.catalog.index_of(&machine, &read.topic()), evaluate(&machine, read))
     }
 
     /// Waits while `is_unchanged` holds, until `timeout` or shutdown. With `needs_leader` the wait also ends

@@ -6,12 +6,15 @@ use seawall_policy::Clock;
 
 use crate::changes::ChangeFeed;
 use crate::leases::Leases;
-use crate::machine::{Command, Effects, Machine, Reply};
+use crate::machine::{Command, Effects, Machine, Reply, Topic};
+use crate::prefix_indexes::PrefixIndexes;
 use crate::watch::WatchHub;
 
 /// The registry's in-memory state. One writer (the Raft apply loop), many readers.
 pub struct State {
     machine: RwLock<Machine>,
+    /// Locked only while `machine` is, so the two always agree.
+    prefixes: Mutex<PrefixIndexes>,
     leases: Mutex<Leases>,
     pub hub: Arc<WatchHub>,
     feeds: Mutex<Vec<Weak<ChangeFeed>>>,
@@ -23,7 +26,14 @@ impl State {
     #[must_use]
     pub fn new(machine: Machine, hub: Arc<WatchHub>, clock: Arc<dyn Clock>) -> Arc<State> {
         let leases = Mutex::new(Leases::new(&machine, clock.now()));
-        Arc::new(State { machine: RwLock::new(machine), leases, hub, feeds: Mutex::default(), clock })
+        Arc::new(State {
+            machine: RwLock::new(machine),
+            prefixes: Mutex::default(),
+            leases,
+            hub,
+            feeds: Mutex::default(),
+            clock,
+        })
     }
 
     /// Applies committed commands in order, each with its log index.
@@ -34,8 +44,17 @@ impl State {
         let mut leases = self.leases();
         let last = {
             let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+            let mut prefixes = self.prefixes();
             for (index, command) in commands {
                 let (reply, effects) = machine.apply(*index, command);
+                if effects.restored {
+                    *prefixes = PrefixIndexes::default();
+                }
+                for topic in &effects.changed {
+                    if let Topic::Key(key) = topic {
+                        prefixes.touch(key, machine.index());
+                    }
+                }
                 replies.push(reply);
                 merged.merge(effects);
             }
@@ -59,10 +78,29 @@ impl State {
     /// Replaces the state with a snapshot and wakes all watchers.
     pub fn replace(&self, machine: Machine) {
         let index = machine.index();
-        *self.machine.write().unwrap_or_else(PoisonError::into_inner) = machine;
+        {
+            let mut current = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+            (*current, *self.prefixes()) = (machine, PrefixIndexes::default());
+        }
         self.reset_leases();
         self.publish(&Effects { restored: true, ..Effects::default() });
         self.hub.wake_all(index);
+    }
+
+    /// [`Machine::index_of`] without a scan for a prefix that was queried before. `machine` is the guard from
+    /// [`State::machine`].
+    pub fn index_of(&self, machine: &RwLockReadGuard<'_, Machine>, topic: &Topic) -> u64 {
+        let Topic::Prefix(prefix) = topic else { return machine.index_of(topic) };
+        let known = self.prefixes().get(prefix);
+        known.map(|index| index.max(machine.prefix_floor())).unwrap_or_else(|| {
+            let index = machine.index_of(topic);
+            self.prefixes().insert(prefix, index);
+            index
+        })
+    }
+
+    fn prefixes(&self) -> MutexGuard<'_, PrefixIndexes> {
+        self.prefixes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Follows the changes to services and checks until the feed is dropped.
@@ -90,5 +128,40 @@ impl State {
     /// Locks the leases. Lock order: leases, then the machine.
     pub fn leases(&self) -> MutexGuard<'_, Leases> {
         self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use seawall_net::clock::SystemClock;
+
+    use super::*;
+
+    fn write() -> impl Strategy<Value = Command> {
+        let key = || "[aé/]{0,4}";
+        prop_oneof![
+            4 => (key(), 0..2_u8).prop_map(|(key, byte)| Command::Put { key, value: vec![byte], flags: 0, cas: None }),
+            2 => key().prop_map(|key| Command::Delete { key, cas: None }),
+            1 => key().prop_map(|prefix| Command::DeleteTree { prefix }),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn remembered_prefix_index_equals_a_scan(
+            steps in prop::collection::vec((write(), "[aé/]{0,3}"), 1..60),
+        ) {
+            let state = State::new(Machine::new(), WatchHub::new(1, false), Arc::new(SystemClock::new()));
+            let mut queried = Vec::new();
+            for (index, (command, prefix)) in (2..).zip(steps) {
+                state.apply(&[(index, command)]);
+                queried.push(Topic::Prefix(prefix));
+                let machine = state.machine();
+                for topic in &queried {
+                    prop_assert_eq!(state.index_of(&machine, topic), machine.index_of(topic), "{:?}", topic);
+                }
+            }
+        }
     }
 }

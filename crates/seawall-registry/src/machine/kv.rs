@@ -19,7 +19,7 @@ use super::command::Reply;
 use super::map::{Map, Set};
 use super::model::{Behavior, Entry, Shared};
 use super::tombstones::Tombstones;
-use super::{Effects, Topic};
+use super::{Effects, Machine, Topic};
 
 /// A key, its new value and its flags.
 pub(super) type KeyWrite<'a> = (&'a str, &'a [u8], u64);
@@ -34,6 +34,34 @@ pub(super) struct Kv {
     /// The locked keys of each session.
     #[serde(default)]
     held: Map<Set<String>>,
+}
+
+impl Machine {
+    /// The lowest index that any prefix has.
+    #[must_use]
+    pub fn prefix_floor(&self) -> u64 {
+        self.kv.tombstones.floor().max(self.floor)
+    }
+
+    /// The names of the keys with a prefix, each cut after the first separator that follows it. The keys that share
+    /// a name are skipped and not read.
+    #[must_use]
+    pub fn key_names(&self, prefix: &str, separator: &str) -> Vec<String> {
+        let (mut names, mut keys) = (Vec::<String>::new(), self.kv.entries.starting_at(prefix.to_owned()));
+        while let Some(key) = keys.next().filter(|key| key.starts_with(prefix)) {
+            let Some(at) = key[prefix.len()..].find(separator).filter(|_| !separator.is_empty()) else {
+                names.push(key.clone());
+                continue;
+            };
+            let name = &key[..prefix.len() + at + separator.len()];
+            // Only a key that continues with the last character sorts after the bound.
+            if names.last().is_none_or(|last| last != name) {
+                names.push(name.to_owned());
+                keys = self.kv.entries.starting_at(format!("{name}{}", char::MAX));
+            }
+        }
+        names
+    }
 }
 
 impl Kv {
@@ -209,5 +237,34 @@ impl Kv {
         }
         let held = self.held.iter().map(|(session, keys)| (session.clone(), keys.iter().cloned().collect()));
         [held.collect(), by_keys]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::machine::Command;
+
+    proptest! {
+        #[test]
+        fn key_names_equal_those_of_a_scan(
+            keys in prop::collection::btree_set("[ab/\u{10FFFF}]{1,5}", 0..40),
+            prefix in "[ab/]{0,2}",
+            separator in "[a/]{0,2}",
+        ) {
+            let mut machine = Machine::new();
+            for key in &keys {
+                let put = Command::Put { key: key.clone(), value: Vec::new(), flags: 0, cas: None };
+                machine.apply(machine.index() + 1, &put);
+            }
+            let cut = |rest: &str| match separator.is_empty() {
+                true => format!("{prefix}{rest}"),
+                false => format!("{prefix}{}", rest.split_inclusive(&separator).next().unwrap_or_default()),
+            };
+            let names: BTreeSet<_> = keys.iter().filter_map(|key| key.strip_prefix(&prefix)).map(cut).collect();
+            prop_assert_eq!(machine.key_names(&prefix, &separator), Vec::from_iter(names));
+        }
     }
 }

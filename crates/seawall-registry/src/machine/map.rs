@@ -77,6 +77,11 @@ impl<V: Clone> Map<V> {
         })
     }
 
+    /// The keys from `start` on.
+    pub(super) fn starting_at(&self, start: String) -> impl Iterator<Item = &String> {
+        self.0.range((Bound::Included(start), Bound::Unbounded)).map(|(key, _)| key)
+    }
+
     /// All entries whose keys start with `prefix`.
     pub(super) fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a V)> {
         let from = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));

@@ -58,6 +58,10 @@ impl Tombstones {
         self.by_name.ignoring_case(name).copied().fold(live.max().unwrap_or(self.floor), u64::max)
     }
 
+    pub(super) fn floor(&self) -> u64 {
+        self.floor
+    }
+
     /// The highest tombstone index under a prefix, at least the floor.
     pub(super) fn index_under(&self, prefix: &str) -> u64 {
         self.by_name.under(prefix).map(|(_, index)| *index).max().unwrap_or(0).max(self.floor)
