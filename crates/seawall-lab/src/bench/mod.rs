@@ -68,7 +68,7 @@ pub enum Bench {
     Graph,
     /// Home feeds and fan-out, against PostgreSQL.
     Feed,
-    /// Key-value operations on a three-node cluster, against etcd.
+    /// Key-value operations on a three-node cluster, against etcd; look-ups, against Consul; memory.
     Registry,
     /// Durable writes, against pgbench; shard migration under write load.
     Store,

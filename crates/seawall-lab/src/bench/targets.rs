@@ -79,6 +79,14 @@ pub struct RegistryTargets {
     pub reads: Target,
     /// Reads served from any node's local state.
     pub stale_reads: Target,
+    /// Against Consul, like the next.
+    pub health: Target,
+    pub dns: Target,
+    /// A large catalog or prefix against a small one.
+    pub flat: Target,
+    /// Resident bytes at the peak, like the next.
+    pub watchers: CountTarget,
+    pub instances: CountTarget,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -295,7 +303,18 @@ mod tests {
         let Targets { links, balancer, policy, chat, graph, feed, registry, store } =
             Targets::read().unwrap();
         let StoreTargets { group_commit, synced, archiving, postgres, migration_pause } = store;
-        let RegistryTargets { puts, puts_256_clients, reads, stale_reads } = registry;
+        let RegistryTargets {
+            puts,
+            puts_256_clients,
+            reads,
+            stale_reads,
+            health,
+            dns,
+            flat,
+            watchers,
+            instances,
+        } = registry;
+        assert!(watchers.at_most <= 200_000_000 && instances.at_most <= 1 << 30);
         let GraphTargets { get, range, range_data, multi_get, add, stale } = graph;
         for (target, measure, threshold) in [
             (links.redirects.clone(), Measure::RelativePerCpuSecond, 0.85),
@@ -307,6 +326,8 @@ mod tests {
             (puts_256_clients, Measure::RelativePerCpuSecond, 2.0),
             (reads, Measure::RelativePerCpuSecond, 1.0),
             (stale_reads, Measure::RelativePerCpuSecond, 5.0),
+            (health, Measure::RelativePerCpuSecond, 3.0),
+            (dns, Measure::RelativePerCpuSecond, 3.0),
             (get, Measure::RelativePerCpuSecond, 1.0),
             (range, Measure::RelativePerCpuSecond, 1.0),
             (range_data, Measure::RelativePerCpuSecond, 3.0),
@@ -342,6 +363,7 @@ mod tests {
         } = policy;
         for (target, measure, threshold) in [
             (links.stats, Measure::Seconds, 0.1),
+            (flat, Measure::CpuPerOperation, 1.25),
             (migration_pause, Measure::Seconds, 0.5),
             (breaker, Measure::RelativeToFetchAdd, 2.0),
             (breaker_second_thread, Measure::TwoThreadSlowdown, 1.1),

@@ -1,4 +1,5 @@
-//! Registry benchmark: key-value operations on a three-node cluster, against a three-node etcd.
+//! Registry benchmark: key-value operations on a three-node cluster, against a three-node etcd; then [`lookups`]
+//! against Consul, and [`watchers`].
 //!
 //! ```text
 //! seawall.rs   HTTP/1.1, one connection per client
@@ -13,9 +14,12 @@
 //! [`InjectedFault::Itself`] replaces our side with a second etcd. [`InjectedFault::SlowServer`] counts only
 //! every other response of ours.
 
+mod clients;
 mod etcd;
+mod lookups;
 mod report;
 mod seawall;
+mod watchers;
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -30,6 +34,7 @@ use super::outcome::{Outcome, UsageSnapshot};
 use super::targets::{RegistryTargets, Target};
 use super::{InjectedFault, Options, Print};
 use crate::LabError;
+use report::Finding;
 use seawall_testkit::servers::program::Cores;
 use seawall_testkit::servers::seawall::{Seawall, System};
 use seawall_testkit::servers::{self, Server};
@@ -148,6 +153,21 @@ pub(super) async fn run(
     cores: Cores,
     print: Print<'_>,
 ) -> Result<Verdict, LabError> {
+    let mut findings = against_etcd(targets, options, cores, print).await?;
+    // These have no baseline that could stand in for our side.
+    if !options.injects(InjectedFault::Itself) {
+        findings.extend(lookups::run(targets, options, cores, print).await?);
+        findings.extend(watchers::run(targets, options, cores, print).await?);
+    }
+    Ok(report::summary(&findings, print))
+}
+
+async fn against_etcd(
+    targets: &RegistryTargets,
+    options: &Options,
+    cores: Cores,
+    print: Print<'_>,
+) -> Result<Vec<Finding>, LabError> {
     let (size, clock) = (RunSize::from_options(options), SystemClock::new());
     report::header(options, size, cores, print);
     let mut baseline = Side::etcd("etcd", cores).await?;
@@ -180,8 +200,7 @@ pub(super) async fn run(
             }
         }
     }
-    let evaluations = report::cases(targets, &results, options, print);
-    Ok(report::summary(&evaluations, print))
+    Ok(report::cases(targets, &results, options, print))
 }
 
 impl Side {

@@ -1,9 +1,9 @@
 //! Prints the registry report: memory, each case against its target, and a one-line summary.
 
-use super::{CLIENTS_MAX, Case, ETCD_CONNECTIONS, NODES, Results, RunSize, SETTINGS, Side, VALUE};
+use super::{CLIENTS_MAX, ETCD_CONNECTIONS, NODES, Results, RunSize, SETTINGS, Side, VALUE};
 use crate::bench::evaluation::{self, Evaluation, Verdict};
 use crate::bench::outcome::{Outcome, header_row, median_of, pairs, result_row, verdict_label};
-use crate::bench::targets::{RegistryTargets, Target};
+use crate::bench::targets::{CountTarget, RegistryTargets, Target};
 use crate::bench::{MISS_HINT, Options, Print};
 use seawall_testkit::servers::program::Cores;
 
@@ -32,27 +32,64 @@ pub(super) fn memory(sides: [&Side; 2], print: Print<'_>) {
     print(&format!("  memory per key on each node: {}", cells.join(", ")));
 }
 
-/// Prints every case and returns their evaluations.
+/// One target's result.
+pub(super) struct Finding {
+    verdict: Verdict,
+    /// Its part of the summary line.
+    summary: String,
+}
+
+/// Prints every case and returns their findings.
 pub(super) fn cases(
     targets: &RegistryTargets,
     results: &[Results],
     options: &Options,
     print: Print<'_>,
-) -> Vec<(Case, Evaluation)> {
+) -> Vec<Finding> {
     print(&header_row(""));
-    let mut evaluations = Vec::new();
-    for Results { case, ours, baseline } in results {
-        let (target, name) =
-            ((case.target)(targets), format!("{}, {} clients", case.operation.name(), case.clients));
-        let evaluation = evaluation::evaluate(target, &pairs(ours, baseline), options.full);
-        print(&result_row(&name, ours));
-        print(&result_row("  etcd", baseline));
-        let per_second =
-            ours.iter().zip(baseline).map(|(ours, baseline)| per_second(ours) / per_second(baseline));
-        print(&format!("    {}", comparison_line(target, &evaluation, median_of(per_second))));
-        evaluations.push((*case, evaluation));
+    let mut finding = |Results { case, ours, baseline }: &Results| {
+        let name = format!("{}, {} clients", case.operation.name(), case.clients);
+        comparison((case.target)(targets), [(&name, ours), ("etcd", baseline)], options, print)
+    };
+    results.iter().map(&mut finding).collect()
+}
+
+/// Prints the named rounds of our side and of its baseline, and how they compare.
+pub(super) fn comparison(
+    target: &Target,
+    [(name, ours), (baseline_name, baseline)]: [(&str, &[Outcome]); 2],
+    options: &Options,
+    print: Print<'_>,
+) -> Finding {
+    let evaluation = evaluation::evaluate(target, &pairs(ours, baseline), options.full);
+    print(&result_row(name, ours));
+    print(&result_row(&format!("  {baseline_name}"), baseline));
+    let per_second =
+        ours.iter().zip(baseline).map(|(ours, baseline)| per_second(ours) / per_second(baseline));
+    print(&format!("    {}", comparison_line(target, &evaluation, median_of(per_second))));
+    Finding {
+        verdict: evaluation.verdict,
+        summary: format!("{name} {:.2} × {baseline_name}", evaluation.ratio),
     }
-    evaluations
+}
+
+/// Prints the peak of resident memory against its limit.
+pub(super) fn peak(
+    name: &str,
+    bytes: u64,
+    target: &CountTarget,
+    options: &Options,
+    print: Print<'_>,
+) -> Finding {
+    let verdict = match bytes <= target.at_most {
+        _ if !options.full => Verdict::NotEvaluated,
+        true => Verdict::Met,
+        false => Verdict::Missed,
+    };
+    let summary = format!("{name} {} MB", bytes / 1_000_000);
+    let limit = target.at_most / 1_000_000;
+    print(&format!("  {}: {summary} at the peak, target ≤ {limit} MB", verdict_label(verdict)));
+    Finding { verdict, summary }
 }
 
 fn per_second(outcome: &Outcome) -> f64 {
@@ -61,10 +98,11 @@ fn per_second(outcome: &Outcome) -> f64 {
 
 fn comparison_line(target: &Target, evaluation: &Evaluation, per_second: f64) -> String {
     format!(
-        "{}: {:.2} × in {}, target ≥ {:.2}{}, spread {:.1} %; by round: {}; {per_second:.2} × per second",
+        "{}: {:.2} × in {}, target {} {:.2}{}, spread {:.1} %; by round: {}; {per_second:.2} × per second",
         verdict_label(evaluation.verdict),
         evaluation.ratio,
         target.measure.label(),
+        target.measure.comparison_sign(),
         target.limit,
         target.goal.map(|goal| format!(", goal {goal:.2}")).unwrap_or_default(),
         evaluation.spread * 100.0,
@@ -73,8 +111,8 @@ fn comparison_line(target: &Target, evaluation: &Evaluation, per_second: f64) ->
 }
 
 /// Prints the summary line and returns the overall verdict.
-pub(super) fn summary(evaluations: &[(Case, Evaluation)], print: Print<'_>) -> Verdict {
-    let verdicts: Vec<_> = evaluations.iter().map(|(_, evaluation)| evaluation.verdict).collect();
+pub(super) fn summary(findings: &[Finding], print: Print<'_>) -> Verdict {
+    let verdicts: Vec<_> = findings.iter().map(|finding| finding.verdict).collect();
     let verdict = Verdict::overall(&verdicts);
     if verdict == Verdict::Missed {
         print(MISS_HINT);
@@ -83,18 +121,9 @@ pub(super) fn summary(evaluations: &[(Case, Evaluation)], print: Print<'_>) -> V
         Verdict::Inconclusive(_) => "INCONCLUSIVE",
         other => verdict_label(other),
     };
-    let cells: Vec<String> = evaluations
-        .iter()
-        .map(|(case, evaluation)| {
-            format!("{} at {} {:.2}", case.operation.name(), case.clients, evaluation.ratio)
-        })
-        .collect();
+    let cells: Vec<_> = findings.iter().map(|finding| finding.summary.as_str()).collect();
     let met = verdicts.iter().filter(|verdict| **verdict == Verdict::Met).count();
-    print(&format!(
-        "registry: {label}: {met} of {} targets met; × etcd: {}",
-        evaluations.len(),
-        cells.join(", ")
-    ));
+    print(&format!("registry: {label}: {met} of {} targets met; {}", findings.len(), cells.join("; ")));
     verdict
 }
 
@@ -126,8 +155,8 @@ mod tests {
         assert_eq!(verdict, Verdict::Missed);
         assert_eq!(
             line,
-            "registry: MISSED: 3 of 4 targets met; × etcd: put at 64 2.00, put at 256 2.00, \
-                 linearizable read at 64 2.00, stale read at 64 5.00"
+            "registry: MISSED: 3 of 4 targets met; put, 64 clients 2.00 × etcd; put, 256 clients 2.00 × etcd; \
+             linearizable read, 64 clients 2.00 × etcd; stale read, 64 clients 5.00 × etcd"
         );
         assert_eq!(render([2_000, 3_000, 4_000]).0, Verdict::Inconclusive(InconclusiveReason::Spread));
     }
