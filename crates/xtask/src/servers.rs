@@ -13,6 +13,8 @@ use crate::run::{self, Failure};
 
 /// Timeout, so that a hanging mirror does not use up the time of later stages.
 const INSTALL_SECONDS_MAX: &str = "600";
+/// The version that the responses of the differential tests were recorded from.
+pub(crate) const CONSUL_PACKAGE: &str = "consul=1.7.3";
 
 /// The command that needs a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +155,15 @@ pub(crate) fn seaweedfs() -> Result<Option<PathBuf>, Failure> {
         Some(binary) => Ok(Some(binary.into())),
         None if is_installed("weed") || !is_installed("micromamba") => Ok(None),
         None => from_conda("weed", "seaweedfs=4.18").map(Some),
+    }
+}
+
+/// Consul, for its command-line client. `None` without micromamba, as for [`seaweedfs`].
+pub(crate) fn consul_cli() -> Result<Option<PathBuf>, Failure> {
+    match std::env::var_os("SEAWALL_CONSUL_CLI") {
+        Some(binary) => Ok(Some(binary.into())),
+        None if is_installed("micromamba") => from_conda("consul", CONSUL_PACKAGE).map(Some),
+        None => Ok(None),
     }
 }
 

@@ -71,6 +71,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     files::write(&skips, "")?;
     let mut runner = runner();
     runner.envs(crate::servers::seaweedfs()?.map(|binary| ("SEAWALL_WEED", binary)));
+    runner.envs(crate::servers::consul_cli()?.map(|binary| ("SEAWALL_CONSUL_CLI", binary)));
     run::checked(runner.args(selection.packages()).args(selection.filter).env("SEAWALL_SKIPS", &skips))?;
     if selection == Selection::default() {
         run::checked(&mut run::cargo(["test", "--quiet", "--workspace", "--doc"]))?;

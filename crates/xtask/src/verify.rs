@@ -5,15 +5,12 @@ mod deploy;
 use std::time::Duration;
 
 use crate::run::{self, Failure};
-use crate::servers::{self, Install};
+use crate::servers::{self, CONSUL_PACKAGE, Install};
 use crate::stages::{self, Stage};
 use crate::{bench, docs, fuzz, install, lint};
 
 /// Several times the duration of a clean run of all checks on two cores.
 const TIME_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
-
-/// The version that the recorded responses come from.
-const CONSUL_PACKAGE: &str = "consul=1.7.3";
 
 struct Check {
     stage: Stage,

@@ -3,6 +3,7 @@
 //! Starting fails if the program is not installed or does not become ready. The error includes its output.
 
 pub mod consul;
+pub mod consul_cli;
 pub mod etcd;
 pub mod memory;
 pub mod nats;
