@@ -1,5 +1,9 @@
 //! Active checks.
 
+mod connect;
+mod outcome;
+pub(crate) mod reachability;
+
 use std::sync::Arc;
 
 use seawall_net::host::Host;
