@@ -39,6 +39,8 @@ pub struct Config {
     /// Maximum total size of keys and values, plus 128 bytes per key. All are held in memory.
     #[serde(with = "size")]
     pub kv_total_max: u64,
+    /// The DNS interface.
+    pub dns: crate::dns::DnsConfig,
     /// Raft cluster settings.
     pub cluster: ClusterConfig,
     /// Scheduled backups, written by the leader.
@@ -125,6 +127,7 @@ impl Default for Config {
             instances_max: 100_000,
             kv_value_max: KV_VALUE_MAX,
             kv_total_max: 256 << 20,
+            dns: Default::default(),
             cluster: ClusterConfig::default(),
             backup: BackupConfig::default(),
         }
@@ -230,7 +233,12 @@ impl Config {
                 "registry.backup.every: use 1s or more; \"1h\" loses at most an hour's changes",
             ),
         ];
-        rules.into_iter().filter(|(ok, _)| !ok).map(|(_, message)| message.to_owned()).collect()
+        rules
+            .into_iter()
+            .filter(|(ok, _)| !ok)
+            .map(|(_, message)| message.to_owned())
+            .chain(self.dns.check())
+            .collect()
     }
 }
 
@@ -255,6 +263,7 @@ mod tests {
             instances_max: 0,
             kv_value_max: 1 << 20,
             kv_total_max: 1,
+            dns: Default::default(),
             cluster: ClusterConfig {
                 votes: false,
                 address: "no-port".into(),

@@ -54,6 +54,8 @@ pub enum StartError {
     Bind(#[from] BindError),
     #[error(transparent)]
     Storage(#[from] storage::OpenError),
+    #[error(transparent)]
+    Dns(dns::ListenError),
     /// The cluster key file is missing, unreadable or too short.
     #[error("registry.cluster.key_file: {0}")]
     Key(String),

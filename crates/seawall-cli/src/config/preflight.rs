@@ -84,7 +84,9 @@ fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpos
         System::Registry => {
             let raft = if is_set(&registry.cluster.key_file) { Purpose::Sealed } else { Purpose::Proxy };
             let raft = ("registry.cluster.listen".to_owned(), registry.cluster.listen, raft);
-            vec![api("registry.listen", registry.listen), raft]
+            let dns =
+                registry.dns.listen.address(registry.listen).map(|addr| proxy("registry.dns.listen", addr));
+            [api("registry.listen", registry.listen), raft].into_iter().chain(dns).collect()
         }
         System::Balancer => {
             let traffic = balancer.listeners().into_iter().map(|(key, l)| (key, l.listen, l.purpose()));
