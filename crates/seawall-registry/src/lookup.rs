@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 
 use crate::machine::catalog::InstanceView;
-use crate::machine::{Node, Shared};
+use crate::machine::{Node, Shared, Status, Topic};
 use crate::service::Registry;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,6 +44,12 @@ pub trait Lookup: Send + Sync {
     /// Executes a prepared query by id or name. `None` if there is no such query.
     async fn execute(&self, datacenter: &str, query: &str) -> Result<Option<Execution>, LookupError>;
 
+    /// A number that changes whenever the result of [`Lookup::instances`] does. While it stays the same, DNS reuses
+    /// its records and does not call `instances`. `None` if that cannot be known at once.
+    fn service_index(&self, _datacenter: &str, _service: &str) -> Option<u64> {
+        None
+    }
+
     /// The other datacenters, nearest first.
     fn other_datacenters(&self) -> Vec<String> {
         Vec::new()
@@ -57,9 +63,32 @@ pub enum Owner {
     Service(String),
 }
 
+impl InstanceView {
+    /// The service's address, or else its node's.
+    pub(crate) fn address(&self) -> &str {
+        if self.service.address.is_empty() { &self.node.address } else { &self.service.address }
+    }
+}
+
+/// Keeps the instances that clients should be sent to.
+pub(crate) fn retain_usable(
+    instances: &mut Vec<InstanceView>,
+    only_passing: bool,
+    ignored_checks: &[String],
+) {
+    let worst = if only_passing { Status::Passing } else { Status::Warning };
+    instances.retain(|instance| {
+        instance.checks.iter().all(|check| check.status <= worst || ignored_checks.contains(&check.id))
+    });
+}
+
 impl Registry {
+    fn is_local(&self, datacenter: &str) -> bool {
+        datacenter.is_empty() || datacenter.eq_ignore_ascii_case(&self.me.datacenter)
+    }
+
     async fn prepare_lookup(&self, datacenter: &str) -> Result<(), LookupError> {
-        if !datacenter.is_empty() && !datacenter.eq_ignore_ascii_case(&self.me.datacenter) {
+        if !self.is_local(datacenter) {
             return Err(LookupError::UnknownDatacenter);
         }
         if self.can_serve_stale() {
@@ -79,6 +108,11 @@ impl Lookup for Registry {
     async fn node(&self, datacenter: &str, name: &str) -> Result<Option<Shared<Node>>, LookupError> {
         self.prepare_lookup(datacenter).await?;
         Ok(self.catalog.machine().node_ignoring_case(name).cloned())
+    }
+
+    fn service_index(&self, datacenter: &str, service: &str) -> Option<u64> {
+        let index = || self.catalog.machine().index_of(&Topic::Service(service.to_owned()));
+        (self.is_local(datacenter) && self.can_serve_stale()).then(index)
     }
 
     async fn owner(&self, _address: IpAddr) -> Result<Option<Owner>, LookupError> {

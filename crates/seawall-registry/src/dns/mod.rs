@@ -1,21 +1,83 @@
-//! The DNS interface.
+//! The DNS interface: Consul's names for services, nodes and prepared queries, over UDP and TCP.
+//!
+//! ## Path of a query
+//!
+//! `udp` or `tcp` receives it; `message` decodes it; `zone` parses the `name`, reads the catalog through a
+//! [`Lookup`] and has `records` turn the result into records; `message` encodes as many as fit.
+//!
+//! The server is authoritative only. It forwards nothing, so it cannot be used as an open resolver.
 
+mod config;
+mod message;
+mod metrics;
+mod name;
+mod records;
+mod tcp;
+mod udp;
+mod zone;
+
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use seawall_net::host::{Endpoint, Host};
+use seawall_net::host::{Endpoint, Host, chain};
+use seawall_net::listeners::{GroupError, Purpose};
 
 use crate::lookup::Lookup;
 use crate::{Config, StartError};
+pub use config::{DnsConfig, Listen};
+use zone::Zone;
 
 /// The configuration key of a server's or a gossip node's DNS port.
 pub const REGISTRY_KEY: &str = "registry.dns.listen";
+/// With port 0 the kernel picks a port that is free for TCP, which it may not be for UDP.
+const ANY_PORT_ATTEMPTS_MAX: u32 = 5;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    #[error(transparent)]
+    Bind(#[from] GroupError),
+    #[error("cannot serve DNS")]
+    Io(#[from] std::io::Error),
+}
 
 /// Serves DNS from `lookup` until `host` stops. `key` names the port in errors. Returns `None` if DNS is off.
 pub fn start(
-    _key: &'static str,
-    _config: &Config,
-    _lookup: Arc<dyn Lookup>,
-    _host: &Host,
+    key: &'static str,
+    config: &Config,
+    lookup: Arc<dyn Lookup>,
+    host: &Host,
 ) -> Result<Option<Endpoint>, StartError> {
-    Ok(None)
+    let Some(addr) = config.dns.listen.address(config.listen) else { return Ok(None) };
+    let zone = Arc::new(Zone::new(config, lookup, host));
+    let mut result = listen(key, addr, &zone, host);
+    for _ in 1..ANY_PORT_ATTEMPTS_MAX {
+        if result.is_err() && addr.port() == 0 {
+            result = listen(key, addr, &zone, host);
+        }
+    }
+    let addr = match result {
+        Ok(bound) => host.node().advertised(bound),
+        Err(error) if config.dns.listen == Listen::Auto => {
+            tracing::warn!(error = chain(&error), "not serving DNS");
+            return Ok(None);
+        }
+        Err(error) => return Err(StartError::Dns(error)),
+    };
+    let ip = if addr.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { addr.ip() };
+    let try_it = format!("dig @{ip} -p {} consul.service.{}", addr.port(), config.dns.domain());
+    Ok(Some(Endpoint { what: "DNS", addr, try_it }))
+}
+
+/// Serves both protocols or neither, and returns the bound address.
+fn listen(
+    key: &'static str,
+    addr: SocketAddr,
+    zone: &Arc<Zone>,
+    host: &Host,
+) -> Result<SocketAddr, ListenError> {
+    // DNS has no tokens and `[tls]` does not cover it, so other machines may reach it only with `exposure.insecure`.
+    let group = host.listeners.tcp_group(key, addr, Purpose::Proxy, 1)?;
+    udp::start(key, group.addr, zone, host).inspect_err(|_| host.listeners.release_tcp(group.addr))?;
+    tcp::start(group.sockets, zone, &host.tasks)?;
+    Ok(group.addr)
 }
