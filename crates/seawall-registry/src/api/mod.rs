@@ -70,6 +70,11 @@ pub trait Delegate: Send + Sync {
     /// The level of the caller's token has been checked, but not its prefixes. A request that waits must release the
     /// [`Admitted`] in the extensions of `head`.
     async fn handle(&self, head: &Parts, body: Vec<u8>, grant: &Grant) -> Result<InlineResponse, ApiError>;
+
+    /// What prepared queries are executed through, if that is not the registry. DNS must use the same.
+    fn lookup(&self) -> Option<&dyn crate::lookup::Lookup> {
+        None
+    }
 }
 
 /// The HTTP handler and the state shared by all requests.
