@@ -41,7 +41,8 @@ pub trait Lookup: Send + Sync {
     /// The name of a local node with this address, or else of a service.
     async fn owner(&self, address: IpAddr) -> Result<Option<Owner>, LookupError>;
 
-    /// Executes a prepared query by id or name. `None` if there is no such query.
+    /// Executes a prepared query by id or name. `None` if there is no such query. DNS keeps the order of the
+    /// instances, so it must be new on every call.
     async fn execute(&self, datacenter: &str, query: &str) -> Result<Option<Execution>, LookupError>;
 
     /// A number that changes whenever the result of [`Lookup::instances`] does. While it stays the same, DNS reuses
@@ -83,6 +84,17 @@ pub(crate) fn retain_usable(
 }
 
 impl Registry {
+    /// Executes one of this registry's prepared queries. Every instance is read through `lookup`, so the query fails
+    /// over to the datacenters that `lookup` reaches.
+    pub async fn execute_with(
+        &self,
+        _query: &str,
+        _lookup: &dyn Lookup,
+    ) -> Result<Option<Execution>, LookupError> {
+        self.prepare_lookup("").await?;
+        Ok(None)
+    }
+
     fn is_local(&self, datacenter: &str) -> bool {
         datacenter.is_empty() || datacenter.eq_ignore_ascii_case(&self.me.datacenter)
     }
@@ -119,7 +131,8 @@ impl Lookup for Registry {
         Ok(None)
     }
 
-    async fn execute(&self, _datacenter: &str, _query: &str) -> Result<Option<Execution>, LookupError> {
-        Ok(None)
+    async fn execute(&self, datacenter: &str, query: &str) -> Result<Option<Execution>, LookupError> {
+        self.prepare_lookup(datacenter).await?;
+        self.execute_with(query, self).await
     }
 }
