@@ -45,6 +45,8 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// Scheduled backups, written by the leader.
     pub backup: BackupConfig,
+    /// What happens when many heartbeats stop together.
+    pub self_preservation: crate::preservation::Config,
 }
 
 /// Schedule and location of backups.
@@ -130,6 +132,7 @@ impl Default for Config {
             dns: Default::default(),
             cluster: ClusterConfig::default(),
             backup: BackupConfig::default(),
+            self_preservation: crate::preservation::Config::default(),
         }
     }
 }
@@ -233,6 +236,7 @@ impl Config {
                 "registry.backup.every: use 1s or more; \"1h\" loses at most an hour's changes",
             ),
         ];
+        let rules = rules.into_iter().chain(self.self_preservation.rules());
         rules
             .into_iter()
             .filter(|(ok, _)| !ok)
@@ -272,6 +276,7 @@ mod tests {
                 ..ClusterConfig::default()
             },
             backup: BackupConfig { every: Duration::ZERO, ..BackupConfig::default() },
+            self_preservation: crate::preservation::Config::default(),
         };
         let problems = bad.check();
         assert_eq!(problems.len(), 13, "{problems:#?}");

@@ -29,6 +29,7 @@ pub mod lookup;
 pub mod machine;
 pub mod metrics;
 mod prefix_indexes;
+pub mod preservation;
 pub mod recovery;
 pub mod result;
 pub mod servers;
