@@ -67,6 +67,12 @@ impl Grant {
         !self.tokens.is_empty()
     }
 
+    /// The tokens that the server accepts.
+    #[must_use]
+    pub fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+
     /// Checks the token again, for a request that has waited.
     ///
     /// # Errors
