@@ -59,5 +59,7 @@ fn parse(keys: &BTreeMap<String, Vec<u8>>) -> Vec<Token> {
             .inspect_err(|_| tracing::warn!(key, "ignoring a key that holds no token"))
             .ok()
     };
-    keys.iter().filter_map(token).collect()
+    // The registry keeps its ACL policies in a directory below the prefix.
+    let is_record = |key: &str| !key.strip_prefix(PREFIX).is_some_and(|rest| rest.starts_with("acl/"));
+    keys.iter().filter(|(key, _)| is_record(key)).filter_map(token).collect()
 }
