@@ -15,6 +15,7 @@
 //! Per-agent state (every server has the whole catalog), persisted heartbeats, and Raft itself (see
 //! `seawall-consensus`).
 
+mod addresses;
 pub mod api;
 mod backup;
 pub mod changes;
@@ -30,6 +31,7 @@ pub mod machine;
 pub mod metrics;
 mod prefix_indexes;
 pub mod preservation;
+mod queries;
 pub mod recovery;
 pub mod result;
 pub mod servers;

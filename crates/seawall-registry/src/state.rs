@@ -18,6 +18,7 @@ pub struct State {
     leases: Mutex<Leases>,
     pub hub: Arc<WatchHub>,
     feeds: Mutex<Vec<Weak<ChangeFeed>>>,
+    pub(crate) addresses: crate::addresses::Addresses,
     clock: Arc<dyn Clock>,
 }
 
@@ -26,14 +27,8 @@ impl State {
     #[must_use]
     pub fn new(machine: Machine, hub: Arc<WatchHub>, clock: Arc<dyn Clock>) -> Arc<State> {
         let leases = Mutex::new(Leases::new(&machine, clock.now()));
-        Arc::new(State {
-            machine: RwLock::new(machine),
-            prefixes: Mutex::default(),
-            leases,
-            hub,
-            feeds: Mutex::default(),
-            clock,
-        })
+        let (prefixes, feeds, addresses) = Default::default();
+        Arc::new(State { machine: RwLock::new(machine), prefixes, leases, hub, feeds, addresses, clock })
     }
 
     /// Applies committed commands in order, each with its log index.
@@ -111,6 +106,7 @@ impl State {
     }
 
     fn publish(&self, effects: &Effects) {
+        self.addresses.record(self, effects);
         let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
         feeds.retain(|feed| feed.upgrade().inspect(|feed| feed.record(effects)).is_some());
     }

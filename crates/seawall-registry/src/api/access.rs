@@ -141,6 +141,7 @@ fn refuse_lock(key: &str) -> Result<()> {
 fn is_read(call: &Call) -> bool {
     match call {
         Call::Transact { operations, .. } => operations.iter().all(|op| matches!(op, Operation::Read(_))),
+        Call::Query(call) => matches!(call, super::prepared::QueryCall::Read { .. }),
         Call::Read { .. }
         | Call::AgentServices
         | Call::AgentService { .. }
@@ -187,6 +188,10 @@ impl Limited<'_> {
             Call::Transact { operations, .. } => {
                 operations.iter().try_for_each(|op| self.operation(op, machine))
             }
+            // Its handler checks the query's service.
+            Call::Query(_) if is_read(call) => Ok(()),
+            // A query can give any name to any service.
+            Call::Query(_) => self.need(Level::Write, Resource::Whole),
             Call::CreateSession(_) => self.need_some_key(Level::Write),
             Call::DestroySession(id) | Call::RenewSession(id) => {
                 self.need_some_key(Level::Write)?;
@@ -367,6 +372,10 @@ impl Limited<'_> {
     /// Refuses an instance that was found by its id, without revealing its service's name.
     pub(super) fn read_instance(self, service: &str) -> Result<()> {
         self.read_service(service).or_else(|_| self.need(Level::Read, Resource::Whole))
+    }
+
+    pub(super) fn read_all(self) -> Result<()> {
+        self.need(Level::Read, Resource::Whole)
     }
 
     fn need_some_key(self, level: Level) -> Result<()> {

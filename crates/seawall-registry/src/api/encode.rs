@@ -251,13 +251,13 @@ struct CatalogNode<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct HealthServiceJson<'a> {
+pub(super) struct HealthServiceJson<'a> {
     node: NodeJson<'a>,
     service: ServiceJson<'a>,
     checks: Vec<CheckJson<'a>>,
 }
 
-fn health_service(i: &InstanceView) -> HealthServiceJson<'_> {
+pub(super) fn health_service(i: &InstanceView) -> HealthServiceJson<'_> {
     HealthServiceJson {
         node: node(&i.node),
         service: service(&i.service),

@@ -32,6 +32,7 @@ pub mod encode;
 pub mod error;
 pub mod fields;
 pub mod parse;
+pub mod prepared;
 pub mod query;
 pub(crate) mod response;
 pub mod response_cache;
@@ -253,6 +254,7 @@ impl Api {
             Call::DeleteTree(prefix) => {
                 return bool_response(registry.delete_tree(prefix).await.map(|()| true)?);
             }
+            Call::Query(call) => return self.prepared_query(call, pretty, permit, filter).await,
             Call::CreateSession(spec) => {
                 return Ok(json(session::created(&registry.create_session(spec).await?, pretty)));
             }

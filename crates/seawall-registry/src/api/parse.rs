@@ -120,6 +120,7 @@ pub enum Call {
         flags: u64,
         session: String,
     },
+    Query(super::prepared::QueryCall),
     CreateSession(SessionSpec),
     DestroySession(String),
     RenewSession(String),
@@ -174,6 +175,8 @@ pub fn parse(
     }
     let call = match endpoint {
         Endpoint::Kv => parse_kv(method, rest, &query, body, options)?,
+        Endpoint::Queries => Call::Query(super::prepared::parse(method, None, &query, &body)?),
+        Endpoint::Query => Call::Query(super::prepared::parse(method, Some(rest), &query, &body)?),
         Endpoint::Snapshot if method == "PUT" => Call::Restore(body),
         Endpoint::Snapshot => Call::Snapshot { consistency: consistency(&query)? },
         _ if matches!(method, "PUT" | "POST") => parse_write(endpoint, rest, &query, &body, options)?,
@@ -394,7 +397,7 @@ fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call> {
     Ok(Call::Read { read, watch: query.blocking()?, consistency, raw })
 }
 
-fn consistency(query: &Query) -> Result<&'static str> {
+pub(super) fn consistency(query: &Query) -> Result<&'static str> {
     let (stale, consistent) = (query.flag("stale"), query.flag("consistent"));
     if stale && consistent {
         return Err(ApiError::bad_request("Cannot specify ?stale with ?consistent, conflicting semantics."));

@@ -65,6 +65,8 @@ pub enum Command {
         /// The prefix; empty means all keys.
         prefix: String,
     },
+    /// Changes a prepared query.
+    Query(Box<super::queries::QueryCommand>),
     CreateSession(Box<SessionSpec>),
     /// Destroys a session, on request or because its TTL expired.
     DestroySession {

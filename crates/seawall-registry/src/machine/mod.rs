@@ -28,6 +28,7 @@ mod kv;
 mod map;
 pub mod model;
 pub mod probe;
+pub mod queries;
 mod restore;
 pub mod session;
 pub mod tombstones;
@@ -66,6 +67,8 @@ pub struct Machine {
     kv: Kv,
     #[serde(default)]
     sessions: Sessions,
+    #[serde(default, skip_serializing_if = "queries::Queries::is_unused")]
+    queries: queries::Queries,
     #[serde(rename = "nodes_gone")]
     node_tombstones: Tombstones,
     #[serde(rename = "names_gone")]
@@ -96,6 +99,8 @@ pub enum Topic {
     Checks,
     Key(String),
     Prefix(String),
+    /// Every prepared query.
+    Queries,
     Sessions,
     SessionsOn(String),
     Session(String),
@@ -157,6 +162,7 @@ impl Machine {
             services_by_name: Map::default(),
             kv: Kv::new(),
             sessions: Sessions::default(),
+            queries: queries::Queries::default(),
             node_tombstones: Tombstones::new(),
             service_tombstones: Tombstones::new(),
             nodes_index: INDEX_EMPTY,
@@ -206,6 +212,7 @@ impl Machine {
             }
             Command::Delete { key, cas } => self.kv.delete(index, key, *cas, effects),
             Command::DeleteTree { prefix } => self.kv.delete_tree(index, prefix, effects),
+            Command::Query(command) => self.change_query(index, command, effects),
             Command::CreateSession(spec) => self.create_session(index, spec, effects),
             Command::DestroySession { id } => {
                 self.invalidate_session(index, id, effects);
@@ -248,6 +255,7 @@ impl Machine {
             Topic::Checks => self.checks_index,
             Topic::Key(key) => self.kv.index(key),
             Topic::Prefix(prefix) => self.kv.index_under(prefix),
+            Topic::Queries => self.queries.index(),
             Topic::Sessions => self.sessions.index,
             Topic::SessionsOn(node) => self.sessions.index_on(node),
             Topic::Session(id) => self.sessions.index_of(id),

@@ -160,6 +160,7 @@ impl Machine {
         for key in self.kv.invalidate_locks(index, id, spec.behavior, effects) {
             effects.lock_delays.insert(key, spec.lock_delay_ns);
         }
+        self.queries.remove_for_session(index, id, effects);
         touch(id, &spec.node, effects);
     }
 
