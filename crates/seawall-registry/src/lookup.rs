@@ -84,22 +84,11 @@ pub(crate) fn retain_usable(
 }
 
 impl Registry {
-    /// Executes one of this registry's prepared queries. Every instance is read through `lookup`, so the query fails
-    /// over to the datacenters that `lookup` reaches.
-    pub async fn execute_with(
-        &self,
-        _query: &str,
-        _lookup: &dyn Lookup,
-    ) -> Result<Option<Execution>, LookupError> {
-        self.prepare_lookup("").await?;
-        Ok(None)
-    }
-
     fn is_local(&self, datacenter: &str) -> bool {
         datacenter.is_empty() || datacenter.eq_ignore_ascii_case(&self.me.datacenter)
     }
 
-    async fn prepare_lookup(&self, datacenter: &str) -> Result<(), LookupError> {
+    pub(crate) async fn prepare_lookup(&self, datacenter: &str) -> Result<(), LookupError> {
         if !self.is_local(datacenter) {
             return Err(LookupError::UnknownDatacenter);
         }
@@ -127,8 +116,9 @@ impl Lookup for Registry {
         (self.is_local(datacenter) && self.can_serve_stale()).then(index)
     }
 
-    async fn owner(&self, _address: IpAddr) -> Result<Option<Owner>, LookupError> {
-        Ok(None)
+    async fn owner(&self, address: IpAddr) -> Result<Option<Owner>, LookupError> {
+        self.prepare_lookup("").await?;
+        Ok(self.catalog.addresses.owner(&self.catalog, address))
     }
 
     async fn execute(&self, datacenter: &str, query: &str) -> Result<Option<Execution>, LookupError> {
