@@ -24,6 +24,7 @@ mod cluster;
 pub mod config;
 pub mod decode;
 pub mod dns;
+pub mod filter;
 pub mod leases;
 mod legacy;
 pub mod lookup;

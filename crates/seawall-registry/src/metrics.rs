@@ -5,6 +5,8 @@ use seawall_net::telemetry::{Counter, Gauge, Histogram, Scope};
 /// Metric handles. The help texts in [`Metrics::new`] describe them.
 #[derive(Clone)]
 pub struct Metrics {
+    /// All metrics of the process's registry, for `/v1/agent/metrics`.
+    pub scope: Scope,
     pub commands: Counter,
     /// Batches applied; commands per batch shows the gain from group commit.
     pub batches: Counter,
@@ -34,6 +36,7 @@ impl Metrics {
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
         Metrics {
+            scope: scope.clone(),
             commands: scope.counter("commands", "Commands committed and applied"),
             batches: scope.counter("batches", "Batches of commands applied"),
             snapshots: scope.counter("snapshots", "Snapshots of the whole state written"),

@@ -24,6 +24,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Missed intervals before a server is marked failed. Counted rather than timed, so a paused leader marks no
 /// server failed.
 const MISSED_MAX: u32 = 5;
+pub(crate) const FAILED_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_MAX);
 
 /// The commands and fields that this build applies. 1 adds active checks, prepared queries and events.
 pub(crate) const FEATURE_LEVEL: u32 = 1;

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::leases::{REAP_INTERVAL, TICK};
 use crate::machine::{Command, Machine, Registration, Reply, ServiceSpec, Status, Topic};
 use crate::metrics::Metrics;
-use crate::result::{ReadQuery, ReadResult, evaluate};
+use crate::result::{ReadQuery, ReadResult, collect};
 use crate::servers::{Liveness, ServerInfo};
 use crate::state::State;
 use crate::storage::{RaftError, RaftLog};
@@ -225,8 +225,12 @@ impl Registry {
     /// Evaluates a query; the index and the result come from the same state.
     #[must_use]
     pub fn evaluate(&self, read: &ReadQuery) -> (u64, ReadResult) {
-        let machine = self.catalog.machine();
-        (self.catalog.index_of(&machine, &read.topic()), evaluate(&machine, read))
+        let (index, records) = {
+            let machine = self.catalog.machine();
+            (self.catalog.index_of(&machine, &read.topic()), collect(&machine, read))
+        };
+        // A filter can take long, and must not hold up writes.
+        (index, read.refine(records, &|| self.own_node()))
     }
 
     /// Waits while `is_unchanged` holds, until `timeout` or shutdown. With `needs_leader` the wait also ends

@@ -67,6 +67,7 @@ pub enum Command {
     },
     /// Changes a prepared query.
     Query(Box<super::queries::QueryCommand>),
+    FireEvent(Box<super::events::Event>),
     CreateSession(Box<SessionSpec>),
     /// Destroys a session, on request or because its TTL expired.
     DestroySession {

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod catalog;
 pub mod command;
+pub mod events;
 mod kv;
 mod map;
 pub mod model;
@@ -64,6 +65,8 @@ pub struct Machine {
     nodes: Map<NodeEntry>,
     #[serde(rename = "names")]
     services_by_name: Map<ServiceEntry>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    events: Vec<Shared<events::Event>>,
     kv: Kv,
     #[serde(default)]
     sessions: Sessions,
@@ -97,6 +100,7 @@ pub enum Topic {
     /// The instances of one service, their nodes and checks.
     Service(String),
     Checks,
+    Events,
     Key(String),
     Prefix(String),
     /// Every prepared query.
@@ -160,6 +164,7 @@ impl Machine {
             pending_restore: None,
             nodes: Map::default(),
             services_by_name: Map::default(),
+            events: Vec::new(),
             kv: Kv::new(),
             sessions: Sessions::default(),
             queries: queries::Queries::default(),
@@ -213,6 +218,7 @@ impl Machine {
             Command::Delete { key, cas } => self.kv.delete(index, key, *cas, effects),
             Command::DeleteTree { prefix } => self.kv.delete_tree(index, prefix, effects),
             Command::Query(command) => self.change_query(index, command, effects),
+            Command::FireEvent(event) => self.fire_event(index, event, effects),
             Command::CreateSession(spec) => self.create_session(index, spec, effects),
             Command::DestroySession { id } => {
                 self.invalidate_session(index, id, effects);
@@ -253,6 +259,7 @@ impl Machine {
                 self.services_by_name.ignoring_case(name).map(|entry| entry.index),
             ),
             Topic::Checks => self.checks_index,
+            Topic::Events => self.events_index(),
             Topic::Key(key) => self.kv.index(key),
             Topic::Prefix(prefix) => self.kv.index_under(prefix),
             Topic::Queries => self.queries.index(),

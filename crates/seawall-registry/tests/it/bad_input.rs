@@ -24,7 +24,7 @@ async fn invalid_parameters_get_descriptive_errors() {
             "GET",
             "/v1/catalog/services?filter=a",
             400,
-            "?filter is not supported yet; omit it and filter the response in the client",
+            "Failed to create boolean expression evaluator: Syntax error at byte 1: expected an operator",
         ),
         ("GET", "/v1/health/service/", 400, "Missing service name"),
         ("GET", "/v1/catalog/node/", 400, "Missing node name"),

@@ -3,6 +3,7 @@
 //! `cargo xtask verify consul` sets `SEAWALL_CONSUL` to a Consul binary, and the recording is then checked against
 //! that too. With `SEAWALL_RECORD=1` it is rewritten first.
 
+mod api;
 mod compare;
 pub(crate) mod peer;
 mod script;
