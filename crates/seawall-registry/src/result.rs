@@ -1,10 +1,11 @@
 //! Read queries on the catalog, KV store and sessions, and their evaluation.
 //!
-//! A [`ReadQuery`] is a comparable value, so identical queries can share one cached response. [`evaluate`]
-//! collects references under the caller's lock and copies no records.
+//! A [`ReadQuery`] is a comparable value, so identical queries can share one cached response. [`collect`]
+//! gathers references under the caller's lock and copies no records. [`ReadQuery::refine`] needs no lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::filter::{Filter, Kind, Record};
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Check, Entry, Machine, Node, Service, Session, Shared, Status, Topic};
 
@@ -19,6 +20,12 @@ pub enum ReadQuery {
     /// A service's instances as flat records.
     CatalogService(InstanceFilter),
     CatalogNode(String),
+    /// Like `CatalogNode`, with the services as a list.
+    NodeServices(String),
+    /// A query with `?filter` or `?near`.
+    Refined(Box<Refinement>),
+    /// A list that is always empty.
+    Empty,
     /// A service's instances with nodes and checks.
     HealthService(InstanceFilter),
     /// The checks of a service's instances.
@@ -40,6 +47,24 @@ pub enum ReadQuery {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Refinement {
+    pub read: ReadQuery,
+    /// For the [`ReadQuery::filter_kind`] of `read`.
+    pub filter: Option<Filter>,
+    /// The node whose records come first. Without network coordinates, no other distance is known.
+    pub near: Option<String>,
+}
+
+impl Refinement {
+    /// In `near`, the node of the process that evaluates the query.
+    pub const OWN_NODE: &str = "_agent";
+
+    fn has_filtered_names(&self) -> bool {
+        self.filter.is_some() && matches!(self.read, ReadQuery::Services(_))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct InstanceFilter {
     pub name: String,
     /// Required tags; all must be present.
@@ -56,6 +81,7 @@ pub enum ReadResult {
     Names(BTreeMap<String, BTreeSet<String>>),
     CatalogService(Vec<InstanceView>),
     CatalogNode(Option<(Shared<Node>, Vec<Shared<Service>>)>),
+    NodeServices(Option<(Shared<Node>, Vec<Shared<Service>>)>),
     HealthService(Vec<InstanceView>),
     Checks(Vec<Shared<Check>>),
     Entries(Vec<(String, Shared<Entry>)>),
@@ -72,6 +98,33 @@ impl ReadResult {
             _ => 0,
         }
     }
+
+    fn retain(&mut self, filter: &Filter) {
+        match self {
+            Self::Nodes(nodes) => filter.retain(nodes, Record::node),
+            Self::CatalogService(all) | Self::HealthService(all) => filter.retain(all, Record::instance),
+            Self::CatalogNode(Some((_, all))) | Self::NodeServices(Some((_, all))) => {
+                filter.retain(all, Record::service);
+            }
+            Self::Checks(checks) => filter.retain(checks, Record::check),
+            _ => {}
+        }
+    }
+
+    fn put_first(&mut self, node: &str) {
+        fn partition<T>(items: &mut Vec<T>, is_first: &dyn Fn(&T) -> bool) {
+            let (first, rest): (Vec<T>, Vec<T>) = items.drain(..).partition(is_first);
+            items.extend(first.into_iter().chain(rest));
+        }
+        match self {
+            Self::Nodes(nodes) => partition(nodes, &|own| own.name.eq_ignore_ascii_case(node)),
+            Self::CatalogService(all) | Self::HealthService(all) => {
+                partition(all, &|instance| instance.node.name.eq_ignore_ascii_case(node));
+            }
+            Self::Checks(checks) => partition(checks, &|check| check.node.eq_ignore_ascii_case(node)),
+            _ => {}
+        }
+    }
 }
 
 impl ReadQuery {
@@ -85,6 +138,11 @@ impl ReadQuery {
             Self::CatalogService(i) | Self::HealthService(i) => Topic::Service(i.name.clone()),
             Self::ServiceChecks(name, _) => Topic::Service(name.clone()),
             Self::CatalogNode(name) | Self::NodeChecks(name) => Topic::Node(name.clone()),
+            Self::NodeServices(name) => Topic::Node(name.clone()),
+            Self::Refined(refined) if refined.has_filtered_names() => Topic::Instances,
+            Self::Refined(refined) => refined.read.topic(),
+            // No key is empty, so this topic never changes.
+            Self::Empty => Topic::Key(String::new()),
             Self::ChecksIn(..) | Self::NoChecks => Topic::Checks,
             Self::Key(key) => Topic::Key(key.clone()),
             Self::Tree(prefix) | Self::Keys(prefix, _) => Topic::Prefix(prefix.clone()),
@@ -93,24 +151,68 @@ impl ReadQuery {
             Self::Session(id) => Topic::Session(id.clone()),
         }
     }
+
+    /// The records that a filter selects from, if the query takes one.
+    #[must_use]
+    pub fn filter_kind(&self) -> Option<Kind> {
+        match self {
+            Self::Nodes(_) => Some(Kind::Node),
+            Self::Services(_) | Self::CatalogService(_) => Some(Kind::CatalogService),
+            Self::CatalogNode(_) | Self::NodeServices(_) => Some(Kind::Service),
+            Self::HealthService(_) => Some(Kind::HealthService),
+            Self::ServiceChecks(..) | Self::NodeChecks(_) | Self::ChecksIn(..) | Self::NoChecks => {
+                Some(Kind::Check)
+            }
+            _ => None,
+        }
+    }
+
+    /// Turns what [`collect`] returned into the result.
+    #[must_use]
+    pub fn refine(&self, mut result: ReadResult, own_node: &dyn Fn() -> String) -> ReadResult {
+        let Self::Refined(refined) = self else { return result };
+        if let Some(filter) = &refined.filter {
+            result.retain(filter);
+        }
+        match refined.near.as_deref() {
+            Some(Refinement::OWN_NODE) => result.put_first(&own_node()),
+            Some(node) => result.put_first(node),
+            None => {}
+        }
+        match result {
+            ReadResult::CatalogService(instances) if refined.has_filtered_names() => {
+                ReadResult::Names(service_names(&instances))
+            }
+            result => result,
+        }
+    }
+}
+
+/// [`collect`] and [`ReadQuery::refine`] in one, for a caller that has no node.
+#[must_use]
+pub fn evaluate(machine: &Machine, read: &ReadQuery) -> ReadResult {
+    read.refine(collect(machine, read), &String::new)
 }
 
 #[must_use]
-pub fn evaluate(machine: &Machine, read: &ReadQuery) -> ReadResult {
+pub fn collect(machine: &Machine, read: &ReadQuery) -> ReadResult {
     match read {
+        ReadQuery::Refined(refined) => match &refined.read {
+            ReadQuery::Services(meta) if refined.has_filtered_names() => {
+                ReadResult::CatalogService(instances_on(machine, meta))
+            }
+            read => collect(machine, read),
+        },
         ReadQuery::Nodes(meta) => {
             ReadResult::Nodes(machine.nodes().filter(|node| matches_meta(node, meta)).cloned().collect())
         }
         ReadQuery::Services(meta) if meta.is_empty() => ReadResult::Names(
             machine.names().map(|(name, tags)| (name.clone(), tags.cloned().collect())).collect(),
         ),
-        ReadQuery::Services(meta) => ReadResult::Names(service_names(machine, meta)),
+        ReadQuery::Services(meta) => ReadResult::Names(service_names(&instances_on(machine, meta))),
         ReadQuery::CatalogService(instances) => ReadResult::CatalogService(select(machine, instances)),
-        ReadQuery::CatalogNode(name) => ReadResult::CatalogNode(
-            machine
-                .node_ignoring_case(name)
-                .map(|node| (node.clone(), machine.services_on(&node.name).cloned().collect())),
-        ),
+        ReadQuery::CatalogNode(name) => ReadResult::CatalogNode(node_with_services(machine, name)),
+        ReadQuery::NodeServices(name) => ReadResult::NodeServices(node_with_services(machine, name)),
         ReadQuery::HealthService(instances) => ReadResult::HealthService(select(machine, instances)),
         ReadQuery::ServiceChecks(name, meta) => {
             let instances = machine.instances_of(name).filter(|i| matches_meta(&i.node, meta));
@@ -131,7 +233,7 @@ pub fn evaluate(machine: &Machine, read: &ReadQuery) -> ReadResult {
             };
             ReadResult::Checks(machine.checks().filter(is_match).cloned().collect())
         }
-        ReadQuery::NoChecks => ReadResult::Checks(Vec::new()),
+        ReadQuery::NoChecks | ReadQuery::Empty => ReadResult::Checks(Vec::new()),
         ReadQuery::Key(key) => {
             ReadResult::Entries(machine.key(key).map(|entry| (key.clone(), entry)).into_iter().collect())
         }
@@ -169,12 +271,26 @@ fn select(machine: &Machine, filter: &InstanceFilter) -> Vec<InstanceView> {
     machine.instances_of(&filter.name).filter(is_match).collect()
 }
 
-fn service_names(machine: &Machine, meta: &NodeMeta) -> BTreeMap<String, BTreeSet<String>> {
-    let mut names = BTreeMap::<String, BTreeSet<String>>::new();
+fn node_with_services(machine: &Machine, name: &str) -> Option<(Shared<Node>, Vec<Shared<Service>>)> {
+    let node = machine.node_ignoring_case(name)?;
+    Some((node.clone(), machine.services_on(&node.name).cloned().collect()))
+}
+
+/// The instances on all nodes that match, without their checks.
+fn instances_on(machine: &Machine, meta: &NodeMeta) -> Vec<InstanceView> {
+    let mut instances = Vec::new();
     for node in machine.nodes().filter(|node| matches_meta(node, meta)) {
         for service in machine.services_on(&node.name) {
-            names.entry(service.name.clone()).or_default().extend(service.tags.iter().cloned());
+            instances.push(InstanceView { node: node.clone(), service: service.clone(), checks: Vec::new() });
         }
+    }
+    instances
+}
+
+fn service_names(instances: &[InstanceView]) -> BTreeMap<String, BTreeSet<String>> {
+    let mut names = BTreeMap::<String, BTreeSet<String>>::new();
+    for InstanceView { service, .. } in instances {
+        names.entry(service.name.clone()).or_default().extend(service.tags.iter().cloned());
     }
     names
 }

@@ -11,6 +11,7 @@ use seawall_net::access::{Denial, Grant, Level, Resource, Scope, Token, TokenErr
 use super::error::ApiError;
 use super::fields::Result;
 use super::parse::Call;
+use super::tools::ToolCall;
 use crate::machine::transaction::{Operation, Outcome, ReadOp, Record, WriteOp};
 use crate::machine::{Check, CheckSpec, Command, Machine, Registration, ServiceSpec};
 use crate::result::{ReadQuery, ReadResult};
@@ -142,10 +143,11 @@ fn is_read(call: &Call) -> bool {
     match call {
         Call::Transact { operations, .. } => operations.iter().all(|op| matches!(op, Operation::Read(_))),
         Call::Query(call) => matches!(call, super::prepared::QueryCall::Read { .. }),
+        Call::Tool(call) => call.is_read(),
         Call::Read { .. }
-        | Call::AgentServices
+        | Call::AgentServices(_)
         | Call::AgentService { .. }
-        | Call::AgentChecks
+        | Call::AgentChecks(_)
         | Call::AgentSelf
         | Call::AgentMembers
         | Call::AgentHealthByName { .. }
@@ -227,9 +229,13 @@ impl Limited<'_> {
             }
             Call::CatalogRegister(_) | Call::CatalogDeregister(_) => self.need(Level::Write, Resource::Whole),
             Call::AgentHealthByName { name, .. } => self.read_service(name),
+            Call::Tool(ToolCall::Version) => Ok(()),
+            Call::Tool(call) => {
+                self.need(if call.is_read() { Level::Read } else { Level::Write }, Resource::Whole)
+            }
             // Their handlers filter what they find.
-            Call::AgentServices
-            | Call::AgentChecks
+            Call::AgentServices(_)
+            | Call::AgentChecks(_)
             | Call::AgentService { .. }
             | Call::AgentHealthById { .. } => Ok(()),
             // Clients ask for these before anything else.
@@ -253,7 +259,10 @@ impl Limited<'_> {
                 self.read_service(&filter.name)
             }
             ReadQuery::ServiceChecks(name, _) => self.read_service(name),
+            ReadQuery::Refined(refined) => self.read(&refined.read),
             ReadQuery::Services(_)
+            | ReadQuery::Empty
+            | ReadQuery::NodeServices(_)
             | ReadQuery::CatalogNode(_)
             | ReadQuery::NodeChecks(_)
             | ReadQuery::ChecksIn(..)
@@ -311,6 +320,7 @@ impl Limited<'_> {
                 self.sees_key(prefix) && !TOKENS.starts_with(prefix)
             }
             ReadQuery::Key(key) => self.sees_key(key),
+            ReadQuery::Refined(refined) => self.covers(&refined.read),
             ReadQuery::CatalogService(filter) | ReadQuery::HealthService(filter) => {
                 self.sees_service(&filter.name)
             }
@@ -328,7 +338,7 @@ impl Limited<'_> {
             ReadResult::CatalogService(instances) | ReadResult::HealthService(instances) => {
                 instances.retain(|instance| self.sees_service(&instance.service.name));
             }
-            ReadResult::CatalogNode(found) => {
+            ReadResult::CatalogNode(found) | ReadResult::NodeServices(found) => {
                 found.take_if(|(_, services)| {
                     services.retain(|service| self.sees_service(&service.name));
                     services.is_empty()

@@ -10,7 +10,7 @@ use crate::service::Registry;
 
 /// Serf's member status codes.
 const ALIVE: u8 = 1;
-const FAILED: u8 = 4;
+pub(super) const FAILED: u8 = 4;
 
 /// `/v1/status/leader`: the leader's address, or empty.
 pub(super) fn leader(cluster: &Status) -> &str {
@@ -46,8 +46,7 @@ pub(super) fn members(registry: &Registry) -> Vec<Value> {
         (registry.cluster(), registry.server_records(), &registry.me.datacenter);
     let voters = cluster.members.0.iter().map(|member| {
         let record = find_record(&records, member);
-        let is_alive = member.id == cluster.me
-            || (!cluster.unreachable.contains(&member.id) && record.is_none_or(|record| record.is_alive));
+        let is_alive = is_voter_alive(&cluster, member, record);
         let name = display_name(&member.name, &member.address, record);
         member_json(&member.id.to_string(), name, &member.address, datacenter, is_alive)
     });
@@ -60,6 +59,22 @@ pub(super) fn members(registry: &Registry) -> Vec<Value> {
     voters.chain(learners).collect()
 }
 
+/// `/v1/agent/members?wan`: this datacenter's servers, named as in Consul's WAN pool.
+pub(super) fn wan_members(registry: &Registry) -> Vec<Value> {
+    let mut servers = members(registry);
+    servers.retain(|member| member["Tags"]["role"] == "consul");
+    for server in &mut servers {
+        let name = server["Name"].as_str().unwrap_or_default();
+        server["Name"] = format!("{name}.{}", registry.me.datacenter).into();
+    }
+    servers
+}
+
+pub(super) fn is_voter_alive(cluster: &Status, member: &Member, record: Option<&ServerRecord>) -> bool {
+    member.id == cluster.me
+        || (!cluster.unreachable.contains(&member.id) && record.is_none_or(|record| record.is_alive))
+}
+
 pub(super) fn member(registry: &Registry) -> Value {
     let (me, records) = (&registry.me, registry.server_records());
     let record = records.iter().find(|record| record.server.id == me.id);
@@ -67,13 +82,17 @@ pub(super) fn member(registry: &Registry) -> Value {
     member_json(&me.id, name, &me.peer_address, &me.datacenter, true)
 }
 
-fn find_record<'a>(records: &'a [ServerRecord], member: &Member) -> Option<&'a ServerRecord> {
+pub(super) fn find_record<'a>(records: &'a [ServerRecord], member: &Member) -> Option<&'a ServerRecord> {
     let id = member.id.to_string();
     records.iter().find(|record| record.server.id == id)
 }
 
 /// `registry.cluster.name` if it is set, and otherwise the name of the server's node.
-fn display_name<'a>(member_name: &'a str, address: &str, record: Option<&'a ServerRecord>) -> &'a str {
+pub(super) fn display_name<'a>(
+    member_name: &'a str,
+    address: &str,
+    record: Option<&'a ServerRecord>,
+) -> &'a str {
     record.filter(|_| member_name == address).map_or(member_name, |record| &record.node)
 }
 

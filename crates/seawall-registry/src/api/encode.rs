@@ -48,6 +48,10 @@ pub fn read_result(result: &ReadResult, pretty: bool) -> Encoded {
             let services = services.iter().map(|s| (s.id.as_str(), service(s))).collect();
             found(json(&CatalogNode { node: node(n), services }, pretty))
         }
+        ReadResult::NodeServices(entry) => {
+            let services = entry.iter().flat_map(|(_, services)| services).map(|s| service(s)).collect();
+            found(json(&NodeServices { node: entry.as_ref().map(|(n, _)| node(n)), services }, pretty))
+        }
         ReadResult::HealthService(instances) => found(json(&list(instances, health_service), pretty)),
         ReadResult::Checks(checks) => found(json(&list(checks, |c| check(c)), pretty)),
         ReadResult::Entries(entries) if entries.is_empty() => missing(),
@@ -94,7 +98,10 @@ pub fn agent_checks(checks: &[Shared<Check>], pretty: bool) -> Bytes {
 /// The HTTP status, status text and body of one instance's health.
 #[must_use]
 pub fn agent_health(instance: &InstanceView, me: &ServerInfo) -> (StatusCode, &'static str, Value) {
-    let in_maintenance = instance.checks.iter().any(|c| c.id.starts_with("_service_maintenance:"));
+    let in_maintenance = instance
+        .checks
+        .iter()
+        .any(|c| c.id.starts_with("_service_maintenance:") || c.id == "_node_maintenance");
     let (status, status_text) = match worst_status(&instance.checks) {
         _ if in_maintenance => (StatusCode::SERVICE_UNAVAILABLE, "maintenance"),
         Status::Passing => (StatusCode::OK, "passing"),
@@ -125,6 +132,8 @@ pub fn agent_self(me: &ServerInfo, node: &str, member: Value) -> Value {
             "SessionTTLMin": session::TTL_MIN.as_nanos() as u64,
         },
         "Member": member,
+        // Nomad reads this to decide whether it may run mesh workloads.
+        "DebugConfig": { "ConnectEnabled": false },
         "Meta": { "seawall-version": env!("CARGO_PKG_VERSION") },
     })
 }
@@ -247,6 +256,13 @@ pub(super) fn service(s: &Service) -> ServiceJson<'_> {
 struct CatalogNode<'a> {
     node: NodeJson<'a>,
     services: BTreeMap<&'a str, ServiceJson<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeServices<'a> {
+    node: Option<NodeJson<'a>>,
+    services: Vec<ServiceJson<'a>>,
 }
 
 #[derive(Serialize)]

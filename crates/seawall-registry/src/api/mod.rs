@@ -25,11 +25,13 @@ use seawall_policy::inflight::Limit;
 
 mod access;
 mod agent;
+mod autopilot;
 pub mod bodies;
 mod check_bodies;
 mod cluster;
 pub mod encode;
 pub mod error;
+mod events;
 pub mod fields;
 pub mod parse;
 pub mod prepared;
@@ -38,6 +40,8 @@ pub(crate) mod response;
 pub mod response_cache;
 pub mod route;
 pub mod session;
+mod stats;
+pub mod tools;
 pub mod transaction;
 
 use access::{Access, Limited};
@@ -49,6 +53,7 @@ use response::{
 };
 use response_cache::ResponseCache;
 
+use crate::filter::Record;
 use crate::machine::Topic;
 use crate::machine::transaction::Operation;
 use crate::result::ReadQuery;
@@ -86,6 +91,7 @@ pub struct Api {
     responses: ResponseCache,
     /// Limits concurrent snapshot downloads and restores.
     backups: Limit,
+    deliveries: events::Deliveries,
 }
 
 impl Exchange for Api {
@@ -200,6 +206,7 @@ impl Api {
             delegate,
             responses: ResponseCache::default(),
             backups: Limit::new(BACKUPS_MAX),
+            deliveries: events::Deliveries::default(),
         })
     }
 
@@ -285,20 +292,26 @@ impl Api {
                 return Ok(self.read_headers(backup, index, consistency));
             }
             Call::Restore(backup) => registry.restore(backup).await?,
-            Call::AgentServices => {
+            Call::Tool(call) => return self.execute_tool(call, pretty, permit).await,
+            Call::AgentServices(expression) => {
                 registry.catch_up().await?;
                 let mut services = registry.agent_services();
                 services.retain(|service| filter.is_none_or(|filter| filter.sees_service(&service.name)));
+                expression.inspect(|expression| expression.retain(&mut services, Record::service));
                 return Ok(json(encode::agent_services(&services, me, pretty)));
             }
-            Call::AgentChecks => {
+            Call::AgentChecks(expression) => {
                 registry.catch_up().await?;
                 let mut checks = registry.agent_checks();
                 checks.retain(|check| filter.is_none_or(|filter| filter.sees_check(check)));
+                expression.inspect(|expression| expression.retain(&mut checks, Record::check));
                 return Ok(json(encode::agent_checks(&checks, pretty)));
             }
             Call::AgentSelf => {
-                let agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
+                let mut agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
+                if filter.is_none() {
+                    agent["Stats"] = stats::stats(registry);
+                }
                 return Ok(json_of(&agent, pretty));
             }
             Call::AgentMembers => return Ok(json_of(&cluster::members(registry), pretty)),

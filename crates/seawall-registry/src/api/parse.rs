@@ -10,7 +10,9 @@ use super::error::ApiError;
 use super::fields::Result;
 use super::query::{Query, parse_bool};
 use super::route::{Endpoint, SNAPSHOT, route};
+use super::tools::{self, ToolCall};
 use super::{session, transaction};
+use crate::filter::{Filter, Kind};
 use crate::machine::transaction::Operation;
 use crate::machine::{CheckSpec, Command, Registration, ServiceSpec, SessionSpec, Status};
 use crate::result::{InstanceFilter, ReadQuery};
@@ -69,13 +71,13 @@ pub enum Call {
         status: Status,
         output: String,
     },
-    AgentServices,
+    AgentServices(Option<Filter>),
     AgentService {
         id: String,
         hash: Option<String>,
         wait: Duration,
     },
-    AgentChecks,
+    AgentChecks(Option<Filter>),
     AgentSelf,
     AgentMembers,
     AgentHealthByName {
@@ -86,6 +88,7 @@ pub enum Call {
         id: String,
         as_text: bool,
     },
+    Tool(ToolCall),
     Datacenters,
     Leader,
     Peers,
@@ -165,11 +168,6 @@ pub fn parse(
             return Err(ApiError::bad_request(format!("Invalid query parameter: {name:?} is not supported")));
         }
     }
-    if query.non_empty("filter").is_some() {
-        return Err(ApiError::bad_request(
-            "?filter is not supported yet; omit it and filter the response in the client",
-        ));
-    }
     if !matches!(endpoint, Endpoint::Kv | Endpoint::Snapshot) && body.len() > BODY_MAX {
         return Err(too_large(BODY_MAX));
     }
@@ -179,6 +177,7 @@ pub fn parse(
         Endpoint::Query => Call::Query(super::prepared::parse(method, Some(rest), &query, &body)?),
         Endpoint::Snapshot if method == "PUT" => Call::Restore(body),
         Endpoint::Snapshot => Call::Snapshot { consistency: consistency(&query)? },
+        Endpoint::Tool(endpoint) => tools::parse(endpoint, rest, &query, body)?,
         _ if matches!(method, "PUT" | "POST") => parse_write(endpoint, rest, &query, &body, options)?,
         _ => parse_read(endpoint, rest, &query)?,
     };
@@ -210,11 +209,7 @@ fn parse_write(
             if rest.is_empty() {
                 return Err(ApiError::bad_request("Missing service ID"));
             }
-            let enable =
-                query.get("enable").ok_or_else(|| ApiError::bad_request("Missing value for enable"))?;
-            let invalid = || ApiError::bad_request(format!("Invalid value for enable: {enable:?}"));
-            let enable = parse_bool(enable).ok_or_else(invalid)?;
-            let reason = bodies::truncate_output(query.non_empty("reason").unwrap_or_default().to_owned());
+            let (enable, reason) = maintenance(query)?;
             Call::SetMaintenance { id: rest, enable, reason }
         }
         Endpoint::CheckRegister => Call::RegisterCheck(bodies::check_register(body)?),
@@ -249,6 +244,14 @@ fn parse_write(
     })
 }
 
+/// `?enable` and `?reason`.
+pub(super) fn maintenance(query: &Query) -> Result<(bool, String)> {
+    let enable = query.get("enable").ok_or_else(|| ApiError::bad_request("Missing value for enable"))?;
+    let invalid = || ApiError::bad_request(format!("Invalid value for enable: {enable:?}"));
+    let reason = bodies::truncate_output(query.non_empty("reason").unwrap_or_default().to_owned());
+    Ok((parse_bool(enable).ok_or_else(invalid)?, reason))
+}
+
 fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
     let as_text = query.get("format") == Some("text");
     let instances = |name: String, passing| InstanceFilter {
@@ -258,9 +261,10 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
         node_meta: query.node_meta(),
     };
     let read = match endpoint {
-        Endpoint::AgentServices => return Ok(Call::AgentServices),
-        Endpoint::AgentChecks => return Ok(Call::AgentChecks),
+        Endpoint::AgentServices => return tools::filter(Kind::Service, query).map(Call::AgentServices),
+        Endpoint::AgentChecks => return tools::filter(Kind::Check, query).map(Call::AgentChecks),
         Endpoint::AgentSelf => return Ok(Call::AgentSelf),
+        Endpoint::AgentMembers if query.flag("wan") => return Ok(Call::Tool(ToolCall::WanMembers)),
         Endpoint::AgentMembers => return Ok(Call::AgentMembers),
         Endpoint::Datacenters => return Ok(Call::Datacenters),
         Endpoint::Leader => return Ok(Call::Leader),
@@ -304,7 +308,7 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
         Endpoint::HealthState if rest == "unknown" => ReadQuery::NoChecks,
         _ => ReadQuery::ChecksIn(check_state(&required("check state", rest)?)?, query.node_meta()),
     };
-    read_call(read, query, false)
+    read_call(tools::refine(read, query)?, query, false)
 }
 
 /// Appends the default peer port if the address has none.
@@ -322,7 +326,7 @@ pub(super) fn check_key_len(key: &str) -> Result<()> {
     Ok(())
 }
 
-fn required(field: &str, name: String) -> Result<String> {
+pub(super) fn required(field: &str, name: String) -> Result<String> {
     if name.is_empty() { Err(ApiError::bad_request(format!("Missing {field}"))) } else { Ok(name) }
 }
 
@@ -392,7 +396,7 @@ fn parse_kv(
     }
 }
 
-fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call> {
+pub(super) fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call> {
     let consistency = consistency(query)?;
     Ok(Call::Read { read, watch: query.blocking()?, consistency, raw })
 }

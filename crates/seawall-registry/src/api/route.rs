@@ -2,6 +2,8 @@
 
 use super::error::ApiError;
 use super::query::decode;
+use super::tools::ToolEndpoint;
+use crate::filter::Kind;
 use http::StatusCode;
 use seawall_net::access::Level;
 
@@ -24,6 +26,7 @@ pub enum Endpoint {
     CheckWarn,
     CheckFail,
     CheckUpdate,
+    Tool(ToolEndpoint),
     Datacenters,
     Nodes,
     Services,
@@ -79,6 +82,22 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     ("/v1/agent/check/warn/", "PUT", CheckWarn),
     ("/v1/agent/check/fail/", "PUT", CheckFail),
     ("/v1/agent/check/update/", "PUT", CheckUpdate),
+    ("/v1/agent/maintenance", "PUT", Tool(ToolEndpoint::Maintenance)),
+    ("/v1/agent/version", "GET", Tool(ToolEndpoint::Version)),
+    ("/v1/agent/metrics", "GET", Tool(ToolEndpoint::Metrics)),
+    ("/v1/agent/reload", "PUT", Tool(ToolEndpoint::Reload)),
+    ("/v1/event/fire/", "PUT", Tool(ToolEndpoint::EventFire)),
+    ("/v1/event/list", "GET", Tool(ToolEndpoint::EventList)),
+    ("/v1/operator/autopilot/health", "GET", Tool(ToolEndpoint::AutopilotHealth)),
+    ("/v1/operator/autopilot/state", "GET", Tool(ToolEndpoint::AutopilotState)),
+    ("/v1/operator/autopilot/configuration", "GET", Tool(ToolEndpoint::AutopilotConfiguration)),
+    ("/v1/coordinate/datacenters", "GET", Tool(ToolEndpoint::Coordinates)),
+    ("/v1/coordinate/nodes", "GET", Tool(ToolEndpoint::Coordinates)),
+    ("/v1/coordinate/node/", "GET", Tool(ToolEndpoint::NodeCoordinates)),
+    ("/v1/config/", "GET", Tool(ToolEndpoint::ConfigEntries)),
+    ("/v1/health/connect/", "GET", Tool(ToolEndpoint::Connect(Kind::HealthService))),
+    ("/v1/catalog/connect/", "GET", Tool(ToolEndpoint::Connect(Kind::CatalogService))),
+    ("/v1/catalog/node-services/", "GET", Tool(ToolEndpoint::NodeServices)),
     ("/v1/catalog/datacenters", "GET", Datacenters),
     ("/v1/catalog/nodes", "GET", Nodes),
     ("/v1/catalog/services", "GET", Services),
@@ -178,7 +197,7 @@ mod tests {
 
     #[test]
     fn unimplemented_paths_return_404() {
-        for path in ["/", "/v1/kv", "/v1/session", "/v1/operator/autopilot/state", "/v2/kv/a"] {
+        for path in ["/", "/v1/kv", "/v1/session", "/v1/operator/keyring", "/v2/kv/a"] {
             assert_eq!(route("PUT", path).unwrap_err().status.as_u16(), 404, "{path}");
         }
     }

@@ -19,6 +19,9 @@ use crate::servers::{self, ServerRecord};
 /// Consul's default maintenance reason.
 const MAINTENANCE_REASON: &str =
     "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.";
+const NODE_MAINTENANCE_REASON: &str =
+    "Maintenance mode is enabled for this node, but no reason was provided. This is a default message.";
+const NODE_MAINTENANCE: &str = "_node_maintenance";
 
 /// The nodes that one server's agent API covers. Both are the same unless the name is shared.
 #[derive(Clone, Copy)]
@@ -218,6 +221,35 @@ impl Registry {
             status: Status::Critical,
             notes: if reason.is_empty() { MAINTENANCE_REASON.into() } else { reason.into() },
             service_id: service.to_owned(),
+            kind: "maintenance".into(),
+            ..CheckSpec::default()
+        };
+        self.register(self.registration(&node, None, vec![check])).await
+    }
+
+    /// Enables or disables the maintenance mode of this server's node. Unlike other node checks it is not copied to
+    /// the shared node, where it would fail the services of all servers.
+    pub async fn set_node_maintenance(&self, enable: bool, reason: &str) -> Result<()> {
+        self.catch_up().await?;
+        let node = self.registered_node().await?;
+        let is_enabled = |node: &str| self.state.machine().check(node, NODE_MAINTENANCE).is_some();
+        if !enable {
+            // The shared node has the check if its name was not yet shared when the mode was enabled.
+            for node in [node, self.me.node_name.clone()] {
+                if is_enabled(&node) {
+                    self.propose(Command::DeregisterCheck { node, id: NODE_MAINTENANCE.into() }).await?;
+                }
+            }
+            return Ok(());
+        }
+        if is_enabled(&node) {
+            return Ok(());
+        }
+        let check = CheckSpec {
+            id: NODE_MAINTENANCE.into(),
+            name: "Node Maintenance Mode".into(),
+            status: Status::Critical,
+            notes: if reason.is_empty() { NODE_MAINTENANCE_REASON.into() } else { reason.into() },
             kind: "maintenance".into(),
             ..CheckSpec::default()
         };
