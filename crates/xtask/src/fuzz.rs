@@ -40,6 +40,7 @@ const TARGETS: &[Target] = &[
     Target { name: "chat-journal", package: "seawall-chat", filter: "tests::fuzz_" },
     Target { name: "chat-gateway", package: "seawall-chat", filter: "gateway_fuzz::" },
     Target { name: "registry-api", package: "seawall-registry", filter: "fuzz" },
+    Target { name: "registry-filter", package: "seawall-registry", filter: "filter::tests" },
     Target { name: "discovery-answer", package: "seawall-cluster", filter: "fuzz" },
     Target { name: "proxy", package: libfuzzer::PACKAGE, filter: "corpus_satisfies" },
 ];
