@@ -1,4 +1,4 @@
-//! Limits and fuzzing. The differential script `filter.txt` covers the language.
+//! Limits, and the properties of `cargo xtask fuzz registry-filter`. The differential script `filter.txt` covers the language.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -91,24 +91,24 @@ const TOKENS: &str = r#"( ) not and or in is empty contains matches == != . [ ] 
 
 proptest! {
     #[test]
-    fn fuzz_tokens_parse_or_fail(tokens in vec((select(TOKENS.split_whitespace().collect::<Vec<_>>()), " ?"), 0..12)) {
+    fn tokens_parse_or_fail(tokens in vec((select(TOKENS.split_whitespace().collect::<Vec<_>>()), " ?"), 0..12)) {
         let text: String = tokens.into_iter().map(|(token, space)| format!("{token}{space}")).collect();
         drop(selects("w", &text));
     }
 
     #[test]
-    fn fuzz_damaged_expressions_parse_or_fail((text, ..) in expression(), at: prop::sample::Index, noise in ".{0,3}") {
+    fn damaged_expressions_parse_or_fail((text, ..) in expression(), at: prop::sample::Index, noise in ".{0,3}") {
         let (before, after) = text.split_at(at.index(text.len()));
         drop(selects("w", &format!("{before}{noise}{}", &after[1..])));
     }
 
     #[test]
-    fn fuzz_expressions_follow_boolean_logic((text, value, _) in expression()) {
+    fn expressions_follow_boolean_logic((text, value, _) in expression()) {
         prop_assert_eq!(selects("w", &text), Ok(value), "{}", text);
     }
 
     #[test]
-    fn fuzz_escaped_strings_equal_their_text(id in ".{1,12}") {
+    fn escaped_strings_equal_their_text(id in ".{1,12}") {
         let bytes: String = id.bytes().map(|byte| format!("\\x{byte:02x}")).collect();
         let chars: String = id.chars().map(|c| format!("\\U{:08x}", u32::from(c))).collect();
         let plain = id.replace('\\', "\\\\").replace('"', "\\\"");
@@ -118,7 +118,7 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_patterns_compile_or_fail(pattern in r"[\\\[\](){}|*+?^$.,0-9adwsbé<-]{0,16}") {
+    fn patterns_compile_or_fail(pattern in r"[\\\[\](){}|*+?^$.,0-9adwsbé<-]{0,16}") {
         drop(selects("w", &format!("Service.ID matches `{pattern}`")));
     }
 }
