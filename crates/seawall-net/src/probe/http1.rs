@@ -58,7 +58,7 @@ async fn final_status(mut response: impl AsyncBufRead + Unpin) -> std::io::Resul
 }
 
 /// Parses the status code from a line such as `HTTP/1.1 200 OK`.
-fn parse_status(line: &[u8]) -> Option<u16> {
+pub(super) fn parse_status(line: &[u8]) -> Option<u16> {
     let rest = line.strip_prefix(b"HTTP/1.1 ").or_else(|| line.strip_prefix(b"HTTP/1.0 "))?;
     let (digits, after) = rest.split_at_checked(3)?;
     let ends = after.first().is_some_and(|b| matches!(b, b' ' | b'\r' | b'\n'));

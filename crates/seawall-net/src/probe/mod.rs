@@ -2,6 +2,7 @@
 //!
 //! The caller sets the timeout. Nothing is spawned, so dropping the future closes the connection.
 
+mod fetch;
 mod grpc;
 mod http1;
 mod http2;
@@ -12,6 +13,8 @@ use std::time::Duration;
 use seawall_policy::probe::CheckResult;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
+
+pub use fetch::{Fetched, fetch};
 
 const USER_AGENT: &str = "seawall-health-check";
 /// The most bytes of a response that are read.
