@@ -7,18 +7,17 @@ use serde_json::json;
 use super::bodies::{limit_len, truncate_output};
 use super::error::ApiError;
 use super::fields::{Fields, Result};
-use crate::machine::{CheckSpec, Status};
+use super::probe_bodies::probe;
+use crate::machine::{CheckSpec, Shared, Status};
 
 /// Maximum bytes of an external check's `Definition`.
 const DEFINITION_MAX: usize = 4096;
 /// `DeregisterCriticalServiceAfter` is at least this (Consul's limit).
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
-/// Fields of active checks, which the registry would have to run itself.
-const ACTIVE_CHECK_FIELDS: [&str; 8] =
-    ["http", "tcp", "udp", "grpc", "h2ping", "aliasnode", "aliasservice", "osservice"];
+const UNSUPPORTED_CHECK_FIELDS: [&str; 3] = ["udp", "h2ping", "osservice"];
 const SCRIPT_CHECK_FIELDS: [&str; 5] = ["args", "scriptargs", "script", "shell", "dockercontainerid"];
 
-/// Options that only affect active checks. Consul accepts them on a TTL check too.
+/// Options that only affect some types of check. Consul accepts them on every type.
 const ACTIVE_OPTIONS: [&str; 14] = [
     "timeout",
     "header",
@@ -38,22 +37,15 @@ const ACTIVE_OPTIONS: [&str; 14] = [
 
 pub(super) fn agent_check(fields: &mut Fields) -> Result<CheckSpec> {
     if let Some(name) = SCRIPT_CHECK_FIELDS.into_iter().find(|name| fields.has(name)) {
-        return Err(ApiError::bad_request(format!(
-            "Invalid check: {name:?} would run a program, which this registry never does; use a TTL check"
+        return Err(invalid(format!(
+            "{name:?} would run a program, which this registry never does; use a TTL check"
         )));
     }
-    if let Some(name) = ACTIVE_CHECK_FIELDS.into_iter().find(|name| fields.has(name)) {
-        return Err(ApiError::bad_request(format!(
-            "Invalid check: {name:?} checks are not supported yet, only TTL checks are"
-        )));
+    if let Some(name) = UNSUPPORTED_CHECK_FIELDS.into_iter().find(|name| fields.has(name)) {
+        return Err(invalid(format!("{name:?} checks are not supported; use HTTP, TCP, GRPC or TTL")));
     }
-    let ttl = fields.duration("ttl")?.unwrap_or_default();
-    if ttl.is_zero() {
-        return Err(ApiError::bad_request("Invalid check: TTL must be > 0 for TTL checks"));
-    }
-    if fields.duration("interval")?.is_some_and(|interval| !interval.is_zero()) {
-        return Err(ApiError::bad_request("Invalid check: Interval and TTL cannot both be specified"));
-    }
+    let ttl = fields.duration("ttl")?.filter(|ttl| !ttl.is_zero());
+    let (kind, probe) = probe(fields, ttl.is_some())?.unzip();
     let after = fields.duration("deregistercriticalserviceafter")?.filter(|after| !after.is_zero());
     let check = CheckSpec {
         id: limit_len("CheckID", fields.either_string("checkid", "id")?)?,
@@ -62,8 +54,9 @@ pub(super) fn agent_check(fields: &mut Fields) -> Result<CheckSpec> {
         notes: fields.string("notes")?,
         output: truncate_output(fields.string("output")?),
         service_id: limit_len("ServiceID", fields.string("serviceid")?)?,
-        kind: "ttl".to_owned(),
-        ttl_ms: Some(millis(ttl)),
+        kind: kind.unwrap_or("ttl").to_owned(),
+        ttl_ms: ttl.map(millis),
+        probe: probe.map(Shared::new),
         deregister_after_ms: after.map(|after| millis(after.max(DEREGISTER_AFTER_MIN))),
         keep_status: true,
         ..CheckSpec::default()
@@ -106,7 +99,11 @@ fn status(fields: &mut Fields) -> Result<Status> {
     }
 }
 
+pub(super) fn invalid(reason: impl std::fmt::Display) -> ApiError {
+    ApiError::bad_request(format!("Invalid check: {reason}"))
+}
+
 /// Whole milliseconds, at least one.
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1)
 }

@@ -1,0 +1,206 @@
+//! Asks another server to probe a target.
+//!
+//! Servers can only call the leader, so it keeps a mailbox for each, which the server reads with a long poll. A message
+//! may be lost, for example in a leader change; the sender then times out.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, oneshot};
+
+use super::Key;
+use super::outcome::Outcome;
+use super::placement::Placement;
+use super::reachability::connect_all;
+use super::run::Checker;
+use crate::service::Registry;
+
+/// How long the leader holds a poll; well below the timeout of a call.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a failed poll, and while there is no other server.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Time for a task and its result to pass through the leader.
+const TRANSIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Messages in one mailbox. The oldest makes room.
+const QUEUED_MAX: usize = 8192;
+/// Messages per poll. With the largest outputs, they still fit in one response.
+const BATCH_MAX: usize = 32;
+/// Mailboxes, before those that no server is polling are dropped.
+const MAILBOXES_MAX: usize = 256;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Task {
+    /// Probes a check as it is defined at `index` or later.
+    Probe {
+        key: Key,
+        index: u64,
+    },
+    Connect(Vec<String>),
+}
+
+#[derive(Serialize, Deserialize)]
+enum Message {
+    Task { from: String, id: u64, task: Task },
+    Result { id: u64, outcomes: Vec<Outcome> },
+}
+
+/// A call to the leader. The response is a list of messages.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    RelaySend { to: String, message: Message },
+    RelayPoll { server: String },
+}
+
+#[derive(Default)]
+struct Mailbox {
+    queue: Mutex<std::collections::VecDeque<Message>>,
+    filled: Notify,
+}
+
+#[derive(Default)]
+pub(crate) struct Relay {
+    /// On the leader, by Raft id.
+    mailboxes: Mutex<HashMap<String, Arc<Mailbox>>>,
+    /// This server's tasks that await a result.
+    waiting: Mutex<HashMap<u64, oneshot::Sender<Vec<Outcome>>>>,
+    next_id: AtomicU64,
+}
+
+pub(super) enum AskError {
+    /// This server may be the one that is cut off.
+    NoLeader,
+    NoResult,
+}
+
+/// Stops waiting for a result when dropped.
+struct Waiting<'a>(&'a Relay, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.waiting).remove(&self.1);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Relay {
+    fn mailbox(&self, server: String) -> Arc<Mailbox> {
+        let mut mailboxes = lock(&self.mailboxes);
+        if mailboxes.len() >= MAILBOXES_MAX {
+            mailboxes.retain(|_, mailbox| Arc::strong_count(mailbox) > 1);
+        }
+        mailboxes.entry(server).or_default().clone()
+    }
+}
+
+impl Mailbox {
+    fn push(&self, message: Message) {
+        let mut queue = lock(&self.queue);
+        if queue.len() >= QUEUED_MAX {
+            queue.pop_front();
+        }
+        queue.push_back(message);
+        self.filled.notify_waiters();
+    }
+
+    fn take(&self) -> Vec<Message> {
+        let mut queue = lock(&self.queue);
+        let count = queue.len().min(BATCH_MAX);
+        queue.drain(..count).collect()
+    }
+}
+
+impl Registry {
+    /// Has the server `to` perform a task that takes at most `timeout`.
+    pub(super) async fn ask(
+        &self,
+        to: &str,
+        task: Task,
+        timeout: Duration,
+    ) -> Result<Vec<Outcome>, AskError> {
+        // The clock makes ids differ from those of before a restart, whose results may still be queued.
+        let _ = self.relay.next_id.compare_exchange(
+            0,
+            self.wall().0 as u64,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
+        let (id, (sender, result)) = (self.relay.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        lock(&self.relay.waiting).insert(id, sender);
+        let _waiting = Waiting(&self.relay, id);
+        let message = Message::Task { from: self.me.id.clone(), id, task };
+        self.call_relay(&Request::RelaySend { to: to.to_owned(), message })
+            .await
+            .ok_or(AskError::NoLeader)?;
+        let result = tokio::time::timeout(timeout + TRANSIT_TIMEOUT, result).await;
+        result.ok().and_then(Result::ok).ok_or(AskError::NoResult)
+    }
+
+    async fn call_relay(&self, request: &Request) -> Option<Vec<Message>> {
+        let response = self.log.node.call(serde_json::to_vec(request).ok()?.into()).await.ok()?;
+        serde_json::from_slice(&response).ok()
+    }
+
+    /// Handles a call on the leader. `None` if it is not for the relay.
+    pub(crate) async fn handle_relay(&self, body: &[u8]) -> Option<Bytes> {
+        let mut messages = Vec::new();
+        match serde_json::from_slice(body).ok()? {
+            Request::RelaySend { to, message } => self.relay.mailbox(to).push(message),
+            Request::RelayPoll { server } => {
+                let mailbox = self.relay.mailbox(server);
+                let filled = mailbox.filled.notified();
+                messages = mailbox.take();
+                if messages.is_empty() {
+                    tokio::select! {
+                        () = filled => messages = mailbox.take(),
+                        is_running = self.tasks.sleep(POLL_TIMEOUT) => if !is_running { return None },
+                    }
+                }
+            }
+        }
+        serde_json::to_vec(&messages).ok().map(Bytes::from)
+    }
+}
+
+/// Reads this server's mailbox, forever.
+pub(super) async fn receive(checker: &Arc<Checker>) {
+    let registry = &checker.registry;
+    if !registry.is_server {
+        return std::future::pending().await;
+    }
+    let poll = Request::RelayPoll { server: registry.me.id.clone() };
+    loop {
+        let has_peers = Placement::of(registry).live_count() > 1;
+        let Some(messages) = (if has_peers { registry.call_relay(&poll).await } else { None }) else {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            continue;
+        };
+        for message in messages {
+            match message {
+                Message::Task { from, id, task } => {
+                    checker.spawn(Box::pin(perform(checker.clone(), from, id, task)))
+                }
+                Message::Result { id, outcomes } => {
+                    drop(lock(&registry.relay.waiting).remove(&id).map(|sender| sender.send(outcomes)));
+                }
+            }
+        }
+    }
+}
+
+async fn perform(checker: Arc<Checker>, to: String, id: u64, task: Task) {
+    let outcomes = match (checker.confirmations.try_acquire(), task) {
+        (Ok(_permit), Task::Probe { key, index }) => {
+            checker.probe_for_peer(&key, index).await.into_iter().collect()
+        }
+        (Ok(_permit), Task::Connect(targets)) => connect_all(&targets).await,
+        (Err(_), _) => Vec::new(),
+    };
+    checker.registry.call_relay(&Request::RelaySend { to, message: Message::Result { id, outcomes } }).await;
+}
