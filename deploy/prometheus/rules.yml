@@ -90,6 +90,16 @@ groups:
           summary: "{{ $labels.instance }}: the registry has no leader"
           action: Run `seawall registry members`, then restore a majority of the servers
 
+      - alert: SeawallChecksBehind
+        expr: >
+          (rate(seawall_registry_check_runs_late_total[5m]) + rate(seawall_registry_check_runs_inconclusive_total[5m]))
+          / rate(seawall_registry_check_runs_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the health checks run late or cannot run"
+          action: Raise registry.checks.in_flight_max and the limit on open files, shorten timeouts, or run agents
+
       - alert: SeawallOpenFiles
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) seawall_build_info
         for: 5m

@@ -315,6 +315,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'seawall_registry_check_runs_total{instance="a"}', values: '0+100x40'}
+      - {series: 'seawall_registry_check_runs_late_total{instance="a"}', values: '0+5x40'}
+      - {series: 'seawall_registry_check_runs_inconclusive_total{instance="a"}', values: '0+0x40'}
+      - {series: 'seawall_registry_check_runs_total{instance="b"}', values: '0+100x40'}
+      - {series: 'seawall_registry_check_runs_late_total{instance="b"}', values: '0+20x40'}
+      - {series: 'seawall_registry_check_runs_inconclusive_total{instance="b"}', values: '0+0x40'}
+      - {series: 'seawall_registry_check_runs_total{instance="c"}', values: '0+100x40'}
+      - {series: 'seawall_registry_check_runs_late_total{instance="c"}', values: '0+0x40'}
+      - {series: 'seawall_registry_check_runs_inconclusive_total{instance="c"}', values: '0+20x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallChecksBehind", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallChecksBehind", instance="c", severity="warning"}', value: 1}
+
+  - interval: 1m
+    input_series:
       - {series: 'seawall_links_outbox_pending_age_seconds{instance="a"}', values: '10x40'}
       - {series: 'seawall_links_outbox_failed_messages{instance="a"}', values: '0x40'}
       - {series: 'seawall_links_outbox_dropped_total{instance="a"}', values: '7x40'}
