@@ -182,8 +182,11 @@ impl Registry {
                 let result = match serde_json::from_slice(&call.body) {
                     Ok(request) if registry.sync_leadership() => registry.handle_forwarded(request).await,
                     Ok(_) => Err(RegistryError::Raft(RaftError::NoLeader)),
-                    // Probably a request type from a newer build.
-                    Err(_) => Err(RegistryError::Raft(RaftError::OutcomeUnknown)),
+                    Err(_) => match registry.handle_relay(&call.body).await {
+                        Some(response) => return call.reply(response),
+                        // Probably a request type from a newer build.
+                        None => Err(RegistryError::Raft(RaftError::OutcomeUnknown)),
+                    },
                 };
                 // An empty response tells the caller that the outcome is unknown.
                 let response =

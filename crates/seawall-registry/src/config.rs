@@ -41,6 +41,8 @@ pub struct Config {
     pub kv_total_max: u64,
     /// The DNS interface.
     pub dns: crate::dns::DnsConfig,
+    /// Active health checks.
+    pub checks: crate::checks::ChecksConfig,
     /// Raft cluster settings.
     pub cluster: ClusterConfig,
     /// Scheduled backups, written by the leader.
@@ -130,6 +132,7 @@ impl Default for Config {
             kv_value_max: KV_VALUE_MAX,
             kv_total_max: 256 << 20,
             dns: Default::default(),
+            checks: crate::checks::ChecksConfig::default(),
             cluster: ClusterConfig::default(),
             backup: BackupConfig::default(),
             self_preservation: crate::preservation::Config::default(),
@@ -180,6 +183,10 @@ impl Config {
         let (advertise, ClusterConfig { join, address, .. }) =
             (self.advertise.parse::<IpAddr>().ok(), &self.cluster);
         let rules = [
+            (
+                (1..=1_000_000).contains(&self.checks.in_flight_max),
+                "registry.checks.in_flight_max: use 1 to 1000000",
+            ),
             (
                 self.advertise.is_empty() || advertise.is_some() || is_host_name(&self.advertise),
                 "registry.advertise: use a host name or an IP address, without a port",
@@ -268,6 +275,7 @@ mod tests {
             kv_value_max: 1 << 20,
             kv_total_max: 1,
             dns: Default::default(),
+            checks: Default::default(),
             cluster: ClusterConfig {
                 votes: false,
                 address: "no-port".into(),

@@ -19,7 +19,7 @@ mod addresses;
 pub mod api;
 mod backup;
 pub mod changes;
-mod checks;
+pub mod checks;
 mod cluster;
 pub mod config;
 pub mod decode;

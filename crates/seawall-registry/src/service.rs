@@ -102,6 +102,7 @@ pub struct Registry {
     pub(crate) lease_term: Mutex<u64>,
     pub(crate) rng: Mutex<Rng>,
     pub(crate) liveness: tokio::sync::Mutex<Liveness>,
+    pub(crate) relay: crate::checks::Relay,
     lock_stripes: Box<lock_delay::Stripes>,
     /// Failpoint for the drill's negative control.
     ignores_lock_delay: bool,
@@ -142,6 +143,7 @@ impl Registry {
             lease_term: Mutex::default(),
             rng,
             liveness: tokio::sync::Mutex::default(),
+            relay: crate::checks::Relay::default(),
             lock_stripes: Box::new(std::array::from_fn(|_| tokio::sync::Mutex::default())),
             ignores_lock_delay: host.plants.has("no-lock-delay"),
             has_caught_up: AtomicBool::new(host.plants.has("empty-stale-reads")),

@@ -431,6 +431,10 @@ impl Catalog<'_> {
     }
 
     fn set_check(self, check: &CheckSpec) -> Result<()> {
+        if check.probe.as_ref().is_some_and(|probe| probe.is_alias()) {
+            // Its output repeats that of other checks.
+            self.token.need(Level::Read, Resource::Whole)?;
+        }
         if check.service_id.is_empty() {
             // A node's check affects every service on it.
             return self.token.need(Level::Write, Resource::Whole);

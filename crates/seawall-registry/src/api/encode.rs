@@ -13,6 +13,7 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::go_duration::GoDuration;
 use super::session;
 use crate::machine::catalog::InstanceView;
 use crate::machine::{Address, Check, Entry, Node, Service, Shared, Status};
@@ -392,8 +393,8 @@ pub(super) struct CheckJson<'a> {
     service_tags: &'a [String],
     #[serde(rename = "Type")]
     kind: &'a str,
-    interval: &'static str,
-    timeout: &'static str,
+    interval: GoDuration,
+    timeout: GoDuration,
     exposed_port: u16,
     definition: &'a Value,
     create_index: u64,
@@ -412,8 +413,8 @@ pub(super) fn check(c: &Check) -> CheckJson<'_> {
         service_name: &c.service_name,
         service_tags: &c.service_tags,
         kind: &c.kind,
-        interval: "",
-        timeout: "",
+        interval: GoDuration(c.probe.as_ref().map_or(0, |probe| probe.interval_ms)),
+        timeout: GoDuration(c.probe.as_ref().map_or(0, |probe| probe.timeout_ms)),
         exposed_port: 0,
         definition: &c.definition,
         create_index: c.created,

@@ -93,6 +93,12 @@ impl Machine {
         self.nodes.get(node)?.checks.get(id)
     }
 
+    /// The checks of a node itself, by id.
+    pub fn node_checks(&self, node: &str) -> impl Iterator<Item = &Shared<Check>> {
+        let entry = self.nodes.get(node).into_iter();
+        entry.flat_map(|entry| entry.node_checks.iter().filter_map(|id| entry.checks.get(id)))
+    }
+
     /// All checks, by node and id.
     pub fn checks(&self) -> impl Iterator<Item = &Shared<Check>> {
         self.nodes.values().flat_map(|entry| entry.checks.values())

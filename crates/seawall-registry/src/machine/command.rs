@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::model::{Address, Behavior, Check, Service, Shared, Status, Weights, plain_bytes};
-use super::probe::Probe;
+use super::probe::{Probe, ProbeResult};
 use super::transaction::{Operation, TransactionResult};
 
 /// One change to the state.
@@ -39,6 +39,8 @@ pub enum Command {
         status: Status,
         output: String,
     },
+    /// Like `UpdateCheck`, unless the result is outdated.
+    ProbeResult(Box<ProbeResult>),
     /// Deregisters a service whose check stayed critical too long, unless it has recovered since.
     Reap {
         node: String,

@@ -202,6 +202,7 @@ impl Machine {
             Command::UpdateCheck { node, id, status, output } => {
                 self.update_check(index, (node, id), *status, output, effects)
             }
+            Command::ProbeResult(result) => self.record_result(index, result, effects),
             Command::Reap { node, service, check, modified } => {
                 let is_still_critical = self.check(node, check).is_some_and(|c| {
                     c.modified == *modified && c.status == Status::Critical && c.service_id == *service

@@ -126,12 +126,13 @@ impl Registry {
     pub async fn register_service(
         &self,
         service: ServiceSpec,
-        checks: Vec<CheckSpec>,
+        mut checks: Vec<CheckSpec>,
         replace_checks: bool,
     ) -> Result<()> {
         let (id, own, shared) =
             (service.id.clone(), self.registered_node().await?, self.me.node_name.clone());
-        let (mut node, mut other) = if service.address.is_empty() { (own, shared) } else { (shared, own) };
+        let is_local = self.prepare_checks(&mut checks).await? || service.address.is_empty();
+        let (mut node, mut other) = if is_local { (own, shared) } else { (shared, own) };
         if node != other && has_dependent_session(&self.state.machine(), &other, &id) {
             // Moving it would invalidate the session and release its locks.
             std::mem::swap(&mut node, &mut other);
@@ -145,11 +146,12 @@ impl Registry {
         Ok(())
     }
 
-    pub async fn register_check(&self, check: CheckSpec) -> Result<()> {
+    pub async fn register_check(&self, mut check: CheckSpec) -> Result<()> {
+        let is_local = self.prepare_checks(std::slice::from_mut(&mut check)).await?;
         let (service, shared) = (&check.service_id, &self.me.node_name);
         let node = if service.is_empty() {
             let own = self.registered_node().await?;
-            if own != *shared {
+            if own != *shared && !is_local {
                 self.register(self.registration(shared, None, vec![check.clone()])).await?;
             }
             own

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod active_checks;
 mod backup;
 mod bad_input;
 mod blocking;

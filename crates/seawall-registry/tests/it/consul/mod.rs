@@ -4,6 +4,7 @@
 //! that too. With `SEAWALL_RECORD=1` it is rewritten first.
 
 mod api;
+mod checks;
 mod compare;
 pub(crate) mod peer;
 mod script;

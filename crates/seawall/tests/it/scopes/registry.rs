@@ -195,6 +195,7 @@ fn prefixed_tokens_write_only_their_services() {
         ("agent/service/register", json!({"Name": "other"})),
         ("agent/service/register", json!({"ID": "db-1", "Name": "web"})),
         ("agent/service/register", json!({"Name": "web", "Check": {"CheckID": "service:db-1", "TTL": "1h"}})),
+        ("agent/service/register", json!({"Name": "web", "Check": {"AliasService": "db-1"}})),
         ("agent/service/deregister/db-1", NONE),
         ("agent/service/maintenance/db-1?enable=true", NONE),
         ("agent/check/register", json!({"Name": "node-wide", "TTL": "1h"})),
