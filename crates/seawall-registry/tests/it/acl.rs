@@ -1,0 +1,272 @@
+//! ACL tokens and policies, on servers that follow the shared tokens as `seawall up` does.
+
+use std::net::SocketAddr;
+
+use futures_util::future::join_all;
+use seawall_net::access::{Token, TokenFile};
+use seawall_net::host::Running;
+use seawall_net::listeners::{Exposure, Listeners};
+use seawall_net::node::Node;
+use seawall_registry::Config;
+use seawall_registry::config::ClusterConfig;
+use seawall_testkit::free_ports;
+use seawall_testkit::http::{self, Response};
+use seawall_testkit::wait::eventually;
+use serde_json::{Value, json};
+
+use crate::harness::deps;
+
+/// Has `all:admin`.
+const ROOT: &str = "root";
+/// Further tokens in the servers' file. Each secret is its scopes.
+const IN_FILE: [&str; 2] = ["registry:write", "registry:write registry:admin:acl"];
+
+pub(crate) struct Secured {
+    pub(crate) addr: SocketAddr,
+    _running: Running,
+    _dir: tempfile::TempDir,
+}
+
+pub(crate) async fn secured(cluster: Option<ClusterConfig>, anonymous_reads: bool) -> Secured {
+    let any_port = "127.0.0.1:0".parse().unwrap();
+    let cluster = cluster.unwrap_or(ClusterConfig { listen: any_port, ..ClusterConfig::default() });
+    let (dir, config) =
+        (tempfile::tempdir().unwrap(), Config { listen: any_port, cluster, ..Config::default() });
+    let line = |secret: &str| {
+        Token::new("file", secret, secret.split(' ').map(|scope| scope.parse().unwrap()).collect()).to_line()
+    };
+    let mut node = Node::default();
+    node.anonymous_reads = anonymous_reads;
+    node.tokens.set_file(TokenFile::parse(&(IN_FILE.map(line).concat() + ROOT)).unwrap());
+    let mut deps = deps(dir.path(), config.clone());
+    deps.host.listeners = Listeners::for_node(Exposure::default(), node);
+    let (host, mut settings) = (deps.host.clone(), deps.discovery.clone());
+    let running = seawall_registry::start(config, deps).await.unwrap();
+    let addr = running.endpoints[0].addr;
+    (settings.config.registry, settings.token) = (vec![addr], Some(ROOT.to_owned()));
+    seawall_cluster::tokens::follow(settings, &host).unwrap();
+    Secured { addr, _running: running, _dir: dir }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap().to_owned()
+}
+
+impl Secured {
+    /// `request` is `METHOD PATH [BODY]`, with the path below `/v1/`.
+    async fn call(&self, secret: &str, request: &str) -> Response {
+        let mut parts = request.splitn(3, ' ');
+        let (method, path) = (parts.next().unwrap(), format!("/v1/{}", parts.next().unwrap()));
+        let header = if secret.is_empty() { String::new() } else { format!("X-Consul-Token: {secret}\r\n") };
+        http::request(self.addr, method, &path, &header, parts.next().unwrap_or_default().as_bytes()).await
+    }
+
+    async fn expect(&self, secret: &str, cases: &[(u16, &str)]) {
+        for (status, request) in cases {
+            let response = self.call(secret, request).await;
+            assert_eq!(response.status, *status, "{request}: {}", response.text());
+        }
+    }
+
+    /// Repeats the request while the cluster has no leader.
+    async fn ok(&self, request: &str) -> Value {
+        let mut response = self.call(ROOT, request).await;
+        for _ in 0..10 {
+            if response.text() != "No cluster leader" {
+                break;
+            }
+            response = self.call(ROOT, request).await;
+        }
+        assert_eq!(response.status, 200, "{request}: {}", response.text());
+        response.json()
+    }
+
+    async fn policy(&self, name: &str, rules: &str) -> String {
+        text(&self.ok(&format!("PUT acl/policy {}", json!({"Name": name, "Rules": rules}))).await["ID"])
+    }
+
+    /// Returns the accessor id and the secret.
+    async fn token(&self, policies: &[&str]) -> (String, String) {
+        let token = self.ok(&with_policies("token", policies)).await;
+        (text(&token["AccessorID"]), text(&token["SecretID"]))
+    }
+}
+
+fn with_policies(path: &str, names: &[&str]) -> String {
+    format!(
+        "PUT acl/{path} {}",
+        json!({"Policies": Vec::from_iter(names.iter().map(|name| json!({"Name": name})))})
+    )
+}
+
+fn rule(selector: &str, policy: &str) -> String {
+    let (kind, name) = selector.split_once(' ').unwrap();
+    format!("{kind} {name:?} {{ policy = {policy:?} }}\n")
+}
+
+fn set_rules(id: &str, name: &str, rules: &str) -> String {
+    format!("PUT acl/policy/{id} {}", json!({"Name": name, "Rules": rules}))
+}
+
+#[tokio::test]
+async fn token_gets_what_its_rules_say_and_no_more() {
+    let registry = secured(None, false).await;
+    registry.ok("PUT kv/app/secret 1").await;
+    registry.ok(r#"PUT catalog/register {"Node":"n2","Address":"127.0.0.2"}"#).await;
+    let rules = ["key app", "service web", "node n1"].map(|selector| rule(selector, "write")).concat();
+    registry.policy("exact", &(rules + r#"operator = "read""#)).await;
+    let (_, secret) = registry.token(&["exact"]).await;
+    let on = |node: &str, service: &str| {
+        let body = json!({"Node": node, "Address": "127.0.0.2", "Service": {"Service": service}, "Check": {"Name": "up"}});
+        format!("PUT catalog/register {body}")
+    };
+    let cases = [
+        (200, "PUT kv/app 1"),
+        (403, "GET kv/app/secret"),
+        (403, "DELETE kv/app?recurse"),
+        (403, r#"PUT txn [{"KV":{"Verb":"delete-tree","Key":"app"}}]"#),
+        (200, &on("n1", "web")),
+        (403, &on("n1", "web-admin")),
+        (403, &on("n2", "web")),
+        (403, r#"PUT catalog/deregister {"Node":"n2"}"#),
+        (200, "GET operator/raft/configuration"),
+        (403, "DELETE operator/raft/peer?id=none"),
+        (403, "GET agent/members"),
+        (403, "GET acl/policies"),
+    ];
+    registry.expect(&secret, &cases).await;
+    assert_eq!(registry.call(&secret, "GET kv/app?keys").await.json(), json!(["app"]));
+    let nodes = registry.call(&secret, "GET catalog/nodes").await.json();
+    assert_eq!((&nodes[0]["Node"], &nodes[1]), (&json!("n1"), &Value::Null));
+
+    registry
+        .ok(&format!(
+            "PUT acl/policy {}",
+            json!({"Name": "far", "Rules": rule("key a", "write"), "Datacenters": ["dc2"]})
+        ))
+        .await;
+    let (_, far) = registry.token(&["far"]).await;
+    registry.expect(&far, &[(403, "PUT kv/a 1"), (200, "GET acl/token/self")]).await;
+}
+
+#[tokio::test]
+async fn caller_neither_gives_nor_takes_more_than_it_has() {
+    let registry = secured(None, false).await;
+    let own = registry.policy("own", &(rule("key_prefix a/", "write") + r#"acl = "write""#)).await;
+    let wide = registry.policy("wide", &rule("key_prefix ", "write")).await;
+    registry.policy("narrow", &rule("key a/b", "read")).await;
+    let ((accessor, secret), (other, _)) = (registry.token(&["own"]).await, registry.token(&["wide"]).await);
+    let root = text(&registry.ok("GET acl/token/self").await["AccessorID"]);
+    let cases = [
+        (200, &*with_policies("token", &["narrow"])),
+        (403, &with_policies("token", &["wide"])),
+        (403, &with_policies("token", &["global-management"])),
+        (403, &with_policies(&format!("token/{accessor}"), &["wide"])),
+        (403, &with_policies(&format!("token/{other}"), &[])),
+        (403, &format!("PUT acl/token/{other}/clone")),
+        (403, &format!("DELETE acl/token/{root}")),
+        (403, &format!("DELETE acl/policy/{wide}")),
+        (403, &set_rules(&own, "own", &rule("key_prefix ", "write"))),
+        (403, "PUT acl/bootstrap"),
+        (403, "PUT kv/b 1"),
+        (403, "PUT kv/seawall/tokens/acl/revision 1"),
+    ];
+    registry.expect(&secret, &cases).await;
+    registry.expect(IN_FILE[0], &[(403, "PUT acl/token {}")]).await;
+    registry
+        .expect(IN_FILE[1], &[(200, "PUT acl/token {}"), (403, "GET snapshot"), (403, "PUT agent/leave")])
+        .await;
+    // A management token administers the registry, but not the other systems' tokens.
+    let management = text(&registry.ok("PUT acl/bootstrap").await["SecretID"]);
+    let cases =
+        [(200, "GET snapshot"), (403, &format!("DELETE acl/token/{root}")), (403, "PUT acl/bootstrap")];
+    registry.expect(&management, &cases).await;
+}
+
+#[tokio::test]
+async fn anonymous_access_does_not_extend_to_acls() {
+    let registry = secured(None, true).await;
+    let cases =
+        [(200, "PUT kv/a 1"), (403, "PUT acl/bootstrap"), (403, "PUT acl/token {}"), (403, "GET acl/tokens")];
+    registry.expect("", &cases).await;
+    let (accessor, secret) = registry.token(&[]).await;
+    assert_eq!(registry.call(&secret, "GET acl/token/self").await.json()["AccessorID"], accessor);
+    assert!(registry.call("wrong", "GET acl/token/self").await.text().starts_with("ACL not found"));
+    let stored = registry.ok("GET kv/seawall/tokens/?keys").await;
+    for key in stored.as_array().unwrap() {
+        assert!(!registry.call(ROOT, &format!("GET kv/{}?raw", text(key))).await.text().contains(&secret));
+    }
+}
+
+#[tokio::test]
+async fn refused_change_leaves_everything_as_it_was() {
+    let registry = secured(None, false).await;
+    registry.policy("all", &rule("key_prefix ", "write")).await;
+    let id = registry.policy("some", &rule("key a", "write")).await;
+    registry.policy("denied", &rule("key a", "deny")).await;
+    registry.token(&["all", "some"]).await;
+    let before = registry.ok("GET kv/seawall/tokens/?recurse").await;
+    let cases = [
+        // Each policy can be expressed alone.
+        (400, &*set_rules(&id, "some", &rule("key a", "read"))),
+        (400, &with_policies("token", &["all", "denied"])),
+        (400, &with_policies("token", &["global-management", "denied"])),
+        (400, r#"PUT acl/token {"ExpirationTTL":"1h"}"#),
+        (400, r#"PUT acl/token {"ExpirationTime":"2100-01-01T00:00:00Z"}"#),
+        (400, r#"PUT acl/token {"Roles":[{"Name":"a"}]}"#),
+        (400, &set_rules(&id, "some", &" ".repeat(70_000))),
+    ];
+    registry.expect(ROOT, &cases).await;
+    assert_eq!(registry.ok("GET kv/seawall/tokens/?recurse").await, before);
+}
+
+#[tokio::test]
+async fn token_from_a_file_is_listed_and_revoked() {
+    let registry = secured(None, false).await;
+    let own = registry.call(IN_FILE[0], "GET acl/token/self").await.json();
+    assert_eq!(own["Description"], "file (registry:write)");
+    assert!(registry.ok("GET acl/tokens").await.to_string().contains(&text(&own["AccessorID"])));
+    registry.ok(&format!("DELETE acl/token/{}", text(&own["AccessorID"]))).await;
+    assert!(registry.call(IN_FILE[0], "GET kv/a").await.text().contains("revoked"));
+}
+
+#[tokio::test]
+async fn concurrent_changes_on_two_servers_lose_no_update() {
+    let peers: Vec<String> = free_ports(2).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let cluster = |peer: &String| ClusterConfig {
+        listen: peer.parse().unwrap(),
+        address: peer.clone(),
+        name: peer.replace(['.', ':'], "-"),
+        join: peers.clone(),
+        ..ClusterConfig::default()
+    };
+    let servers = join_all(peers.iter().map(|peer| secured(Some(cluster(peer)), false))).await;
+    eventually("both servers are listed", async || {
+        let response = servers[0].call(ROOT, "GET catalog/service/consul").await;
+        response.status == 200 && response.json()[1].is_object()
+    })
+    .await;
+    let ids = [servers[0].policy("a", "").await, servers[1].policy("b", "").await];
+    // Each server changes one policy, while both create tokens that have the two.
+    let work = |(server, (id, name)): (usize, (String, &'static str))| {
+        let server = &servers[server];
+        async move {
+            let mut secrets = Vec::new();
+            for round in 0..5 {
+                let change = set_rules(&id, name, &rule(&format!("key {name}{round}"), "read"));
+                secrets.push(tokio::join!(server.token(&["a", "b"]), server.ok(&change)).0.1);
+            }
+            secrets
+        }
+    };
+    let secrets = join_all(ids.into_iter().zip(["a", "b"]).enumerate().map(work)).await.concat();
+    for (server, secret) in
+        servers.iter().flat_map(|server| secrets.iter().map(move |secret| (server, secret)))
+    {
+        eventually("the token has the last rules of both policies", async || {
+            server.call(secret, "GET kv/a4").await.status == 404
+                && server.call(secret, "GET kv/b4").await.status == 404
+        })
+        .await;
+    }
+}
