@@ -25,11 +25,11 @@ const TOKENS: &str = seawall_cluster::tokens::PREFIX;
 const DENIED: &str = "Permission denied";
 const NOT_FOUND: &str = "ACL not found";
 
-fn denied(cause: impl Display) -> ApiError {
+pub(super) fn denied(cause: impl Display) -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, format!("{DENIED}: {cause}"))
 }
 
-fn invalid_token(cause: impl Display) -> ApiError {
+pub(super) fn invalid_token(cause: impl Display) -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, format!("{NOT_FOUND}: {cause}"))
 }
 
@@ -42,6 +42,17 @@ pub(super) fn consul_error(denial: &Denial) -> Option<ApiError> {
         Some(_) => Some(invalid_token(message)),
         None => Some(denied(message)),
     }
+}
+
+/// The server admits a token that has the admin level on any area of the API. This checks the area.
+pub(super) fn check_admin(grant: &Grant, method: &str, path: &str) -> Result<()> {
+    let Some(token) = grant.token().filter(|_| super::route::level(method, path) == Level::Admin) else {
+        return Ok(());
+    };
+    let is_operator = path.starts_with("/v1/operator/") || path.starts_with("/v1/agent/force-leave/");
+    let resource = if is_operator { Resource::Operator } else { Resource::Whole };
+    Limited(token)
+        .need(Level::Admin, if path.starts_with(super::acl::PATH) { Resource::Acl } else { resource })
 }
 
 /// What one request may touch.
@@ -183,9 +194,9 @@ impl Limited<'_> {
         match call {
             Call::Put { key, .. }
             | Call::Delete { key, .. }
-            | Call::DeleteTree(key)
             | Call::Acquire { key, .. }
             | Call::Release { key, .. } => self.need(Level::Write, Resource::Key(key)),
+            Call::DeleteTree(prefix) => self.need(Level::Write, Resource::Tree(prefix)),
             Call::Read { read, .. } => self.read(read),
             Call::Transact { operations, .. } => {
                 operations.iter().try_for_each(|op| self.operation(op, machine))
@@ -218,8 +229,16 @@ impl Limited<'_> {
                     Some(node) => {
                         Catalog { token: self, machine, node: &node.name }.register(service.as_ref(), checks)
                     }
-                    None => self.need(Level::Write, Resource::Whole),
+                    None => {
+                        self.on(machine, &node.name, |node| node.register_with_node(service.as_ref(), checks))
+                    }
                 }
+            }
+            Call::CatalogRegister(Registration { node, service, checks, .. }) => {
+                self.on(machine, &node.name, |node| node.register_with_node(service.as_ref(), checks))
+            }
+            Call::CatalogDeregister(Command::DeregisterNode { node }) => {
+                self.on(machine, node, |node| node.change_node())
             }
             Call::CatalogDeregister(Command::DeregisterService { node, id }) => {
                 self.on(machine, node, |node| node.change_service(id))
@@ -227,7 +246,7 @@ impl Limited<'_> {
             Call::CatalogDeregister(Command::DeregisterCheck { node, id }) => {
                 self.on(machine, node, |node| node.change_check(id))
             }
-            Call::CatalogRegister(_) | Call::CatalogDeregister(_) => self.need(Level::Write, Resource::Whole),
+            Call::CatalogDeregister(_) => self.need(Level::Write, Resource::Whole),
             Call::AgentHealthByName { name, .. } => self.read_service(name),
             Call::Tool(ToolCall::Version) => Ok(()),
             Call::Tool(call) => {
@@ -240,12 +259,15 @@ impl Limited<'_> {
             | Call::AgentHealthById { .. } => Ok(()),
             // Clients ask for these before anything else.
             Call::AgentSelf | Call::Datacenters | Call::Leader | Call::Peers => Ok(()),
-            Call::AgentMembers | Call::RaftConfiguration => self.need(Level::Read, Resource::Whole),
-            Call::RemoveMember(_)
-            | Call::TransferLeadership(_)
-            | Call::Join(_)
-            | Call::Snapshot { .. }
-            | Call::Restore(_) => self.need(Level::Admin, Resource::Whole),
+            Call::AgentMembers if self.sees_all_nodes() => Ok(()),
+            Call::AgentMembers => self.need(Level::Read, Resource::Whole),
+            Call::RaftConfiguration => self.need(Level::Read, Resource::Operator),
+            Call::RemoveMember(_) | Call::TransferLeadership(_) => {
+                self.need(Level::Admin, Resource::Operator)
+            }
+            Call::Join(_) | Call::Snapshot { .. } | Call::Restore(_) => {
+                self.need(Level::Admin, Resource::Whole)
+            }
         }
     }
 
@@ -267,6 +289,9 @@ impl Limited<'_> {
             | ReadQuery::NodeChecks(_)
             | ReadQuery::ChecksIn(..)
             | ReadQuery::NoChecks => Ok(()),
+            ReadQuery::Nodes(_) if self.0.scopes.iter().any(|s| s.allows_some_node(SYSTEM, Level::Read)) => {
+                Ok(())
+            }
             ReadQuery::Nodes(_) | ReadQuery::Sessions | ReadQuery::SessionsOn(_) => {
                 self.need(Level::Read, Resource::Whole)
             }
@@ -285,20 +310,20 @@ impl Limited<'_> {
             // Filtered afterwards.
             Operation::Read(ReadOp::Tree { .. } | ReadOp::Record(_)) => Ok(()),
             Operation::Write(
-                WriteOp::Put { key, .. }
-                | WriteOp::Lock { key, .. }
-                | WriteOp::Delete { key, .. }
-                | WriteOp::DeleteTree { prefix: key },
+                WriteOp::Put { key, .. } | WriteOp::Lock { key, .. } | WriteOp::Delete { key, .. },
             ) => self.need(Level::Write, Resource::Key(key)),
+            Operation::Write(WriteOp::DeleteTree { prefix }) => {
+                self.need(Level::Write, Resource::Tree(prefix))
+            }
             Operation::Write(WriteOp::Set { record, .. }) => match &**record {
-                Record::Node(_) => self.need(Level::Write, Resource::Whole),
+                Record::Node(spec) => self.on(machine, &spec.name, |node| node.change_node()),
                 Record::Service { node, spec } => {
                     self.on(machine, node, |node| node.register(Some(spec), &[]))
                 }
                 Record::Check { node, spec } => self.on(machine, node, |node| node.set_check(spec)),
             },
             Operation::Write(WriteOp::Remove { record, .. }) => match &**record {
-                Record::Node(_) => self.need(Level::Write, Resource::Whole),
+                Record::Node(spec) => self.on(machine, &spec.name, |node| node.change_node()),
                 Record::Service { node, spec } => {
                     self.on(machine, node, |node| node.change_service(&spec.id))
                 }
@@ -317,7 +342,9 @@ impl Limited<'_> {
     pub(super) fn covers(self, read: &ReadQuery) -> bool {
         match read {
             ReadQuery::Tree(prefix) | ReadQuery::Keys(prefix, _) => {
-                self.sees_key(prefix) && !TOKENS.starts_with(prefix)
+                self.sees_key(prefix)
+                    && self.0.allows(SYSTEM, Level::Read, Resource::Tree(prefix))
+                    && !TOKENS.starts_with(prefix)
             }
             ReadQuery::Key(key) => self.sees_key(key),
             ReadQuery::Refined(refined) => self.covers(&refined.read),
@@ -339,12 +366,12 @@ impl Limited<'_> {
                 instances.retain(|instance| self.sees_service(&instance.service.name));
             }
             ReadResult::CatalogNode(found) | ReadResult::NodeServices(found) => {
-                found.take_if(|(_, services)| {
+                found.take_if(|(node, services)| {
                     services.retain(|service| self.sees_service(&service.name));
-                    services.is_empty()
+                    services.is_empty() && !self.sees_node(&node.name)
                 });
             }
-            ReadResult::Nodes(nodes) => nodes.clear(),
+            ReadResult::Nodes(nodes) => nodes.retain(|node| self.sees_node(&node.name)),
             // Only the lookup by id gets here, and the id is what lets a client use a session.
             ReadResult::Sessions(_) => {}
         }
@@ -355,7 +382,7 @@ impl Limited<'_> {
             Outcome::Key(key, _) => self.sees_key(key),
             Outcome::Service(service) => self.sees_service(&service.name),
             Outcome::Check(check) => self.sees_check(check),
-            Outcome::Node(_) => false,
+            Outcome::Node(node) => self.sees_node(&node.name),
         }
     }
 
@@ -364,7 +391,19 @@ impl Limited<'_> {
     }
 
     pub(super) fn sees_check(self, check: &Check) -> bool {
-        !check.service_id.is_empty() && self.sees_service(&check.service_name)
+        if check.service_id.is_empty() {
+            self.sees_node(&check.node)
+        } else {
+            self.sees_service(&check.service_name)
+        }
+    }
+
+    pub(super) fn sees_node(self, name: &str) -> bool {
+        self.0.allows(SYSTEM, Level::Read, Resource::Node(name))
+    }
+
+    fn sees_all_nodes(self) -> bool {
+        "registry:read:node:".parse().is_ok_and(|all| self.0.scopes.iter().any(|scope| scope.includes(&all)))
     }
 
     fn sees_key(self, key: &str) -> bool {
@@ -400,7 +439,8 @@ impl Limited<'_> {
             return Ok(());
         }
         let limit = match resource {
-            Resource::Key(key) => format!(":key:{key}"),
+            Resource::Key(key) | Resource::Tree(key) => format!(":key:{key}"),
+            Resource::Node(name) => format!(":node:{name}"),
             Resource::Service(name) => format!(":service:{name}"),
             _ => String::new(),
         };
@@ -430,6 +470,14 @@ impl Catalog<'_> {
         checks.iter().try_for_each(|check| self.set_check(check))
     }
 
+    fn register_with_node(self, service: Option<&ServiceSpec>, checks: &[CheckSpec]) -> Result<()> {
+        self.change_node().and_then(|()| self.register(service, checks))
+    }
+
+    fn change_node(self) -> Result<()> {
+        self.token.need(Level::Write, Resource::Node(self.node))
+    }
+
     fn set_check(self, check: &CheckSpec) -> Result<()> {
         if check.probe.as_ref().is_some_and(|probe| probe.is_alias()) {
             // Its output repeats that of other checks.
@@ -437,7 +485,7 @@ impl Catalog<'_> {
         }
         if check.service_id.is_empty() {
             // A node's check affects every service on it.
-            return self.token.need(Level::Write, Resource::Whole);
+            return self.change_node().and_then(|()| self.change_check(&check.id));
         }
         self.change_service(&check.service_id)?;
         self.change_check(&check.id)
@@ -449,7 +497,7 @@ impl Catalog<'_> {
 
     fn change_check(self, id: &str) -> Result<()> {
         let Some(check) = self.machine.check(self.node, id) else { return Ok(()) };
-        self.change((!check.service_id.is_empty()).then_some(&check.service_name))
+        if check.service_id.is_empty() { self.change_node() } else { self.change(Some(&check.service_name)) }
     }
 
     /// The error does not name a service that the caller may not read.
