@@ -24,6 +24,7 @@ use seawall_policy::Mono;
 use seawall_policy::inflight::Limit;
 
 mod access;
+mod acl;
 mod agent;
 mod autopilot;
 pub mod bodies;
@@ -94,6 +95,8 @@ pub struct Api {
     /// Limits concurrent snapshot downloads and restores.
     backups: Limit,
     deliveries: events::Deliveries,
+    /// Held while an ACL change is planned and committed.
+    acl_writes: tokio::sync::Mutex<()>,
 }
 
 impl Exchange for Api {
@@ -167,6 +170,9 @@ async fn handle(
         }
         return response.into();
     }
+    if let Err(error) = access::check_admin(&grant, method, path) {
+        return error_response(&error).into();
+    }
     let (_permit, timeout) = match path == route::SNAPSHOT {
         true => match api.backups.try_acquire_owned() {
             Ok(permit) => (Some(permit), BACKUP_TIMEOUT),
@@ -186,6 +192,7 @@ async fn handle(
     let access = Access { grant: &grant, registry: &api.registry };
     let result = match api.delegate(&parts.method, path, query) {
         Some(delegate) => delegate.handle(&parts, body, &grant).await,
+        None if path.starts_with(acl::PATH) => Box::pin(api.acl(&parts, &body, grant.tokens())).await,
         None => match parse(method, path, query, body, &api.options) {
             Ok(request) => api.execute(request, &access, parts.extensions.get::<Admitted>()).await,
             Err(error) => Err(error),
@@ -209,6 +216,7 @@ impl Api {
             responses: ResponseCache::default(),
             backups: Limit::new(BACKUPS_MAX),
             deliveries: events::Deliveries::default(),
+            acl_writes: tokio::sync::Mutex::default(),
         })
     }
 

@@ -175,6 +175,7 @@ pub fn parse(
         Endpoint::Kv => parse_kv(method, rest, &query, body, options)?,
         Endpoint::Queries => Call::Query(super::prepared::parse(method, None, &query, &body)?),
         Endpoint::Query => Call::Query(super::prepared::parse(method, Some(rest), &query, &body)?),
+        Endpoint::Acl => return Err(ApiError::internal("ACL requests have no call")),
         Endpoint::Snapshot if method == "PUT" => Call::Restore(body),
         Endpoint::Snapshot => Call::Snapshot { consistency: consistency(&query)? },
         Endpoint::Tool(endpoint) => tools::parse(endpoint, rest, &query, body)?,

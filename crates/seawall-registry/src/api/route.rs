@@ -10,6 +10,7 @@ use seawall_net::access::Level;
 /// An API endpoint. For prefix routes, [`route`] also returns the rest of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Endpoint {
+    Acl,
     AgentServices,
     AgentChecks,
     AgentSelf,
@@ -66,6 +67,16 @@ pub const SNAPSHOT: &str = "/v1/snapshot";
 
 /// Exact paths, and prefixes (with a trailing slash). An exact match wins, then the first matching prefix.
 const TABLE: &[(&str, &str, Endpoint)] = &[
+    ("/v1/acl/bootstrap", "PUT", Acl),
+    ("/v1/acl/policies", "GET", Acl),
+    ("/v1/acl/policy", "PUT", Acl),
+    ("/v1/acl/policy/name/", "GET", Acl),
+    ("/v1/acl/policy/", "GET,PUT,DELETE", Acl),
+    ("/v1/acl/tokens", "GET", Acl),
+    ("/v1/acl/token", "PUT", Acl),
+    ("/v1/acl/token/self", "GET", Acl),
+    ("/v1/acl/token/", "GET,PUT,DELETE", Acl),
+    ("/v1/acl/", "GET,PUT,POST,DELETE", Acl),
     ("/v1/agent/services", "GET", AgentServices),
     ("/v1/agent/checks", "GET", AgentChecks),
     ("/v1/agent/self", "GET", AgentSelf),
@@ -150,6 +161,7 @@ pub fn level(method: &str, path: &str) -> Level {
     match find(path).map(|(.., endpoint)| endpoint) {
         Some(Snapshot | RaftPeer | RaftTransfer | Leave | ForceLeave | Join) => Level::Admin,
         Some(Transaction) => Level::Read,
+        Some(Acl) => Level::Admin,
         _ => Level::Write,
     }
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod active_checks;
+mod acl;
 mod backup;
 mod bad_input;
 mod blocking;

@@ -8,7 +8,9 @@ use serde_json::{Map, Value, json};
 /// Transport-level headers.
 const IGNORED_HEADERS: [&str; 5] = ["date", "server", "content-length", "connection", "vary"];
 /// Headers and fields whose value differs between two runs of one server.
-const VARYING: [&str; 6] = [
+const VARYING: [&str; 8] = [
+    "Hash",
+    "CreateTime",
     "x-consul-index",
     "x-consul-lastcontact",
     "x-consul-contenthash",

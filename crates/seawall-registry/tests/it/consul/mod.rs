@@ -5,6 +5,7 @@
 
 mod api;
 mod checks;
+mod acl;
 mod compare;
 pub(crate) mod peer;
 mod script;
