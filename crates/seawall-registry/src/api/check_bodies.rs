@@ -85,6 +85,8 @@ pub(super) fn catalog_check(fields: &mut Fields) -> Result<CheckSpec> {
         service_id: limit_len("ServiceID", fields.string("serviceid")?)?,
         kind: limit_len("Type", fields.string("type")?)?,
         definition,
+        // Not in Consul. The check turns critical unless it is registered again within this time.
+        ttl_ms: fields.duration("ttl")?.filter(|ttl| !ttl.is_zero()).map(millis),
         ..CheckSpec::default()
     };
     fields.finish(&["servicename", "servicetags", "interval", "timeout", "exposedport"])?;
