@@ -71,7 +71,7 @@ impl InstanceView {
     }
 }
 
-/// Keeps the instances that clients should be sent to.
+/// Keeps the instances that clients should be sent to. Stale ones stay only if there is no other.
 pub(crate) fn retain_usable(
     instances: &mut Vec<InstanceView>,
     only_passing: bool,
@@ -81,6 +81,9 @@ pub(crate) fn retain_usable(
     instances.retain(|instance| {
         instance.checks.iter().all(|check| check.status <= worst || ignored_checks.contains(&check.id))
     });
+    if !instances.iter().all(InstanceView::is_stale) {
+        instances.retain(|instance| !instance.is_stale());
+    }
 }
 
 impl Registry {

@@ -186,15 +186,18 @@ struct ExecutionJson<'a> {
     dns: DnsOptions,
     datacenter: &'a str,
     failovers: u32,
+    #[serde(flatten)]
+    meta: Value,
 }
 
-fn encode_execution(result: &Execution) -> ExecutionJson<'_> {
+fn encode_execution(result: &Execution, meta: Value) -> ExecutionJson<'_> {
     ExecutionJson {
         service: &result.service,
         nodes: result.instances.iter().map(health_service).collect(),
         dns: DnsOptions { ttl: result.dns_ttl.clone() },
         datacenter: &result.datacenter,
         failovers: result.failovers,
+        meta,
     }
 }
 
@@ -230,6 +233,12 @@ impl Api {
         }
         // Read the index first, so a blocking query on it misses no later change.
         let (index, _) = registry.index_of(&Topic::Queries);
+        // Consul repeats the headers in these bodies. The index is 0 because neither request can block.
+        let contact =
+            if consistency == "stale" { registry.last_contact_ms().saturating_mul(1_000_000) } else { 0 };
+        let mut meta = json!({
+            "Index": 0, "LastContact": contact, "KnownLeader": registry.has_leader(), "ConsistencyLevel": consistency
+        });
         let not_found = || ApiError::new(StatusCode::NOT_FOUND, "Query not found");
         let response = match read {
             QueryRead::Stored { id: None, .. } => {
@@ -246,7 +255,8 @@ impl Api {
                 let query =
                     registry.resolve_query(&name).map_err(ApiError::internal)?.ok_or_else(not_found)?;
                 check_visible(&query, filter)?;
-                json_of(&json!({ "Query": encode(&query) }), pretty)
+                meta["Query"] = encode(&query);
+                json_of(&meta, pretty)
             }
             QueryRead::Execute { name, limit, near } => {
                 let lookup =
@@ -259,7 +269,7 @@ impl Api {
                 if limit > 0 {
                     result.instances.truncate(limit);
                 }
-                json_of(&encode_execution(&result), pretty)
+                json_of(&encode_execution(&result, meta), pretty)
             }
         };
         Ok(self.read_headers(response, index, consistency))

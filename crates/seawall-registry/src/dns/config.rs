@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 /// Consul's ports.
 const HTTP_PORT: u16 = 8500;
 const AUTO_ADDRESS: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8600));
-/// Leaves room for a node's name and the datacenter within the 255 bytes of a DNS name.
-const DOMAIN_BYTES_MAX: usize = 100;
+/// The SOA record names the domain twice, and must fit into 512 bytes together with the longest question.
+const DOMAIN_BYTES_MAX: usize = 80;
 /// Resolvers cap longer ones at about this.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 

@@ -83,7 +83,7 @@ impl NameAt {
     }
 
     /// `None` beyond the first 16 KiB.
-    pub(super) fn pointer(self) -> Option<[u8; 2]> {
+    fn pointer(self) -> Option<[u8; 2]> {
         u16::try_from(self.0).ok().filter(|at| at & POINTER == 0).map(|at| (POINTER | at).to_be_bytes())
     }
 }

@@ -3,7 +3,7 @@
 //! ## Path of a query
 //!
 //! `udp` or `tcp` receives it; `message` decodes it; `zone` parses the `name`, reads the catalog through a
-//! [`Lookup`] and has `records` turn the result into records; `message` encodes as many as fit.
+//! [`Lookup`] and has `records` turn the result into records; `responder` puts as many as fit into the response.
 //!
 //! The server is authoritative only. It forwards nothing, so it cannot be used as an open resolver.
 
@@ -12,11 +12,12 @@ mod message;
 mod metrics;
 mod name;
 mod records;
+mod responder;
 mod tcp;
 mod udp;
 mod zone;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use seawall_net::host::{Endpoint, Host, chain};
@@ -25,6 +26,7 @@ use seawall_net::listeners::{GroupError, Purpose};
 use crate::lookup::Lookup;
 use crate::{Config, StartError};
 pub use config::{DnsConfig, Listen};
+use responder::Responder;
 use zone::Zone;
 
 /// The configuration key of a server's or a gossip node's DNS port.
@@ -48,11 +50,11 @@ pub fn start(
     host: &Host,
 ) -> Result<Option<Endpoint>, StartError> {
     let Some(addr) = config.dns.listen.address(config.listen) else { return Ok(None) };
-    let zone = Arc::new(Zone::new(config, lookup, host));
-    let mut result = listen(key, addr, &zone, host);
+    let responder = Arc::new(Responder::new(Zone::new(config, lookup, host.clock.clone()), host));
+    let mut result = listen(key, addr, &responder, host);
     for _ in 1..ANY_PORT_ATTEMPTS_MAX {
         if result.is_err() && addr.port() == 0 {
-            result = listen(key, addr, &zone, host);
+            result = listen(key, addr, &responder, host);
         }
     }
     let addr = match result {
@@ -63,7 +65,11 @@ pub fn start(
         }
         Err(error) => return Err(StartError::Dns(error)),
     };
-    let ip = if addr.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { addr.ip() };
+    let ip = match addr.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
     let try_it = format!("dig @{ip} -p {} consul.service.{}", addr.port(), config.dns.domain());
     Ok(Some(Endpoint { what: "DNS", addr, try_it }))
 }
@@ -72,12 +78,12 @@ pub fn start(
 fn listen(
     key: &'static str,
     addr: SocketAddr,
-    zone: &Arc<Zone>,
+    responder: &Arc<Responder>,
     host: &Host,
 ) -> Result<SocketAddr, ListenError> {
     // DNS has no tokens and `[tls]` does not cover it, so other machines may reach it only with `exposure.insecure`.
     let group = host.listeners.tcp_group(key, addr, Purpose::Proxy, 1)?;
-    udp::start(key, group.addr, zone, host).inspect_err(|_| host.listeners.release_tcp(group.addr))?;
-    tcp::start(group.sockets, zone, &host.tasks)?;
+    udp::start(key, group.addr, responder, host).inspect_err(|_| host.listeners.release_tcp(group.addr))?;
+    tcp::start(group.sockets, responder, &host.tasks)?;
     Ok(group.addr)
 }

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use hickory_proto::rr::RecordType;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::name;
 use crate::machine::catalog::InstanceView;
@@ -19,7 +20,6 @@ const SRV_PRIORITY: u16 = 1;
 const SOA_TIMERS: [u32; 3] = [3600, 600, 86400];
 
 /// A record without its owner and TTL.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Record {
     pub(super) kind: RecordType,
     /// In wire format.
@@ -45,8 +45,8 @@ impl Record {
         Some(Record::new(kind, name::encode(target)?))
     }
 
-    /// `domain` is a compression pointer.
-    pub(super) fn start_of_authority(domain: [u8; 2], serial: u32, negative_ttl: u32) -> Record {
+    pub(super) fn start_of_authority(domain: &str, serial: u32, negative_ttl: u32) -> Record {
+        let domain = name::encode(domain).unwrap_or_else(|| vec![0]);
         let [refresh, retry, expire] = SOA_TIMERS;
         let numbers = [serial, refresh, retry, expire, negative_ttl].map(u32::to_be_bytes);
         let data = [b"\x02ns", &domain[..], b"\x0ahostmaster", &domain, numbers.as_flattened()].concat();
@@ -70,10 +70,10 @@ pub(super) fn of_node(node: &Node, asked: RecordType) -> Vec<Record> {
     records
 }
 
-/// The distinct records of a service's name. `suffix` is the datacenter and the domain. If there are CNAME
+/// The distinct records of the instances, in order. `suffix` is the datacenter and the domain. If there are CNAME
 /// records, they are alternatives, and there is no other type.
 pub(super) fn of_instances(instances: &[InstanceView], asked: RecordType, suffix: &str) -> Vec<Record> {
-    let mut records = HashSet::with_capacity(instances.len());
+    let mut records = Vec::with_capacity(instances.len());
     for instance in instances {
         match asked {
             RecordType::SRV => records.extend(service_location(instance, suffix)),
@@ -84,7 +84,9 @@ pub(super) fn of_instances(instances: &[InstanceView], asked: RecordType, suffix
     if records.is_empty() {
         records.extend(instances.iter().filter_map(|instance| alias(instance.address(), asked)));
     }
-    records.into_iter().collect()
+    let mut seen = HashSet::with_capacity(records.len());
+    records.retain(|record| seen.insert(xxh3_128(&record.data)));
+    records
 }
 
 pub(super) fn name_server(node: &Node, suffix: &str) -> Option<Record> {

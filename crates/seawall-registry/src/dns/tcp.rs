@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::message::{QUERY_BYTES_MAX, Request, Transport};
-use super::zone::Zone;
+use super::responder::Responder;
 
 const CONNECTIONS_MAX: usize = 512;
 /// Queries in flight on one connection. Further ones stay unread.
@@ -26,22 +26,23 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) fn start(
     listeners: Vec<std::net::TcpListener>,
-    zone: &Arc<Zone>,
+    responder: &Arc<Responder>,
     tasks: &Tasks,
 ) -> io::Result<()> {
     for listener in listeners {
-        let (listener, zone, own_tasks) = (TcpListener::from_std(listener)?, zone.clone(), tasks.clone());
+        let (listener, responder, own_tasks) =
+            (TcpListener::from_std(listener)?, responder.clone(), tasks.clone());
         tasks.critical("registry dns connections", async move {
             tokio::select! {
                 _ = own_tasks.stopping() => {}
-                () = accept(&listener, &zone, &own_tasks) => {}
+                () = accept(&listener, &responder, &own_tasks) => {}
             }
         });
     }
     Ok(())
 }
 
-async fn accept(listener: &TcpListener, zone: &Arc<Zone>, tasks: &Tasks) {
+async fn accept(listener: &TcpListener, responder: &Arc<Responder>, tasks: &Tasks) {
     let connections = Limit::new(CONNECTIONS_MAX);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -49,17 +50,17 @@ async fn accept(listener: &TcpListener, zone: &Arc<Zone>, tasks: &Tasks) {
             continue;
         };
         let Ok(permit) = connections.try_acquire_owned() else {
-            zone.metrics.connections_rejected.inc();
+            responder.metrics.connections_rejected.inc();
             continue;
         };
-        let (zone, own_tasks) = (zone.clone(), tasks.clone());
+        let (responder, own_tasks) = (responder.clone(), tasks.clone());
         tasks.connection("registry dns connection", async move {
-            drop((serve(stream, &zone, &own_tasks).await, permit));
+            drop((serve(stream, &responder, &own_tasks).await, permit));
         });
     }
 }
 
-async fn serve(mut stream: TcpStream, zone: &Arc<Zone>, tasks: &Tasks) -> io::Result<()> {
+async fn serve(mut stream: TcpStream, responder: &Arc<Responder>, tasks: &Tasks) -> io::Result<()> {
     let (mut input, mut pending, mut is_reading) = (BytesMut::new(), FuturesUnordered::new(), true);
     let (mut idle, mut stopping) = (std::pin::pin!(sleep(IDLE_TIMEOUT)), std::pin::pin!(tasks.stopping()));
     loop {
@@ -67,7 +68,9 @@ async fn serve(mut stream: TcpStream, zone: &Arc<Zone>, tasks: &Tasks) -> io::Re
             && let Some(message) = take_message(&mut input)?
         {
             let request = Request::decode(&message, Transport::Tcp).ok_or(io::ErrorKind::InvalidData)?;
-            pending.push(async move { zone.in_time(zone.clone().respond(request.clone()), &request).await });
+            pending.push(async move {
+                responder.in_time(responder.clone().respond(request.clone()), &request).await
+            });
         }
         if !is_reading && pending.is_empty() {
             return Ok(());

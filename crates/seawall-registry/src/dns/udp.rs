@@ -19,7 +19,7 @@ use tokio::net::UdpSocket;
 
 use super::ListenError;
 use super::message::{QUERY_BYTES_MAX, Request, Transport};
-use super::zone::Zone;
+use super::responder::Responder;
 
 /// How soon a wildcard serves an address that the machine gains.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,10 +29,11 @@ const ADDRESSES_MAX: usize = 256;
 pub(super) fn start(
     key: &'static str,
     addr: SocketAddr,
-    zone: &Arc<Zone>,
+    responder: &Arc<Responder>,
     host: &Host,
 ) -> Result<(), ListenError> {
-    let mut port = Port { key, addr, served: BTreeSet::new(), zone: zone.clone(), host: host.clone() };
+    let mut port =
+        Port { key, addr, served: BTreeSet::new(), responder: responder.clone(), host: host.clone() };
     if !addr.ip().is_unspecified() {
         return port.serve(addr, host.workers.max(1));
     }
@@ -51,7 +52,7 @@ struct Port {
     key: &'static str,
     addr: SocketAddr,
     served: BTreeSet<IpAddr>,
-    zone: Arc<Zone>,
+    responder: Arc<Responder>,
     host: Host,
 }
 
@@ -59,11 +60,11 @@ impl Port {
     fn serve(&self, addr: SocketAddr, sockets: usize) -> Result<(), ListenError> {
         for socket in self.host.listeners.udp_group(self.key, addr, Purpose::Proxy, sockets)?.sockets {
             let socket = Arc::new(UdpSocket::from_std(socket)?);
-            let (zone, tasks) = (self.zone.clone(), self.host.tasks.clone());
+            let (responder, tasks) = (self.responder.clone(), self.host.tasks.clone());
             self.host.tasks.critical("registry dns", async move {
                 tokio::select! {
                     _ = tasks.stopping() => {}
-                    () = receive(&socket, &zone, &tasks) => {}
+                    () = receive(&socket, &responder, &tasks) => {}
                 }
             });
         }
@@ -96,27 +97,27 @@ fn is_tentative(error: &GroupError) -> bool {
     cause.is_some_and(|cause| cause.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-async fn receive(socket: &Arc<UdpSocket>, zone: &Arc<Zone>, tasks: &Tasks) {
+async fn receive(socket: &Arc<UdpSocket>, responder: &Arc<Responder>, tasks: &Tasks) {
     let mut buffer = vec![0; QUERY_BYTES_MAX];
     loop {
         // An error concerns one datagram, and so does one in sending: the client asks again.
         let Ok((len, client)) = socket.recv_from(&mut buffer).await else { continue };
         let Some(request) = Request::decode(&buffer[..len], Transport::Udp) else { continue };
         // Most lookups read memory and finish in the first poll, so they need no task and no timer.
-        let mut lookup = Box::pin(zone.clone().respond(request));
+        let mut lookup = Box::pin(responder.clone().respond(request));
         if let Some(response) = (&mut lookup).now_or_never() {
             drop(socket.send_to(&response, client).await);
             continue;
         }
         // The lookup owns the first copy.
         let Some(request) = Request::decode(&buffer[..len], Transport::Udp) else { continue };
-        let Some(permit) = zone.try_wait() else {
-            drop(socket.send_to(&zone.fail(&request, ResponseCode::ServFail), client).await);
+        let Ok(permit) = responder.waiting.try_acquire_owned() else {
+            drop(socket.send_to(&responder.fail(&request, ResponseCode::ServFail), client).await);
             continue;
         };
-        let (socket, zone) = (socket.clone(), zone.clone());
+        let (socket, responder) = (socket.clone(), responder.clone());
         tasks.connection("registry dns query", async move {
-            let response = zone.in_time(lookup, &request).await;
+            let response = responder.in_time(lookup, &request).await;
             drop((socket.send_to(&response, client).await, permit));
         });
     }

@@ -7,6 +7,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use seawall_policy::Rng;
+use tokio::time::timeout;
 
 use crate::lookup::{Execution, Lookup, LookupError, retain_usable};
 use crate::machine::catalog::InstanceView;
@@ -90,14 +91,16 @@ impl Registry {
     /// Moves the instances on the node `near` to the front. No distances between nodes are known.
     pub(crate) fn put_near_first(&self, result: &mut Execution, near: &str) {
         let near = if near == "_agent" { &self.me.node_name } else { near };
-        if !near.is_empty() && result.failovers == 0 {
+        if !near.is_empty() && result.datacenter == self.me.datacenter {
             result.instances.sort_by_key(|instance| !instance.node.name.eq_ignore_ascii_case(near));
         }
     }
 }
 
-/// The instances of the first datacenter that has any. If none has, and one could not be asked, the result is unknown.
+/// The instances of the first datacenter that has fresh ones, or else of the first that has stale ones. If none has
+/// any, and one could not be asked, the result is unknown.
 async fn execute(query: &PreparedQuery, local: &str, lookup: &dyn Lookup) -> Result<Execution, LookupError> {
+    let has_fresh = |instances: &[InstanceView]| instances.iter().any(|instance| !instance.is_stale());
     let mut result = Execution {
         service: query.service.service.clone(),
         datacenter: local.to_owned(),
@@ -105,28 +108,25 @@ async fn execute(query: &PreparedQuery, local: &str, lookup: &dyn Lookup) -> Res
         dns_ttl: query.dns.ttl.clone(),
         failovers: 0,
     };
-    if !result.instances.is_empty() {
-        return Ok(result);
-    }
     let mut failure = None;
     for datacenter in failover_order(&query.service.failover, local, lookup) {
-        let read =
-            tokio::time::timeout(DATACENTER_TIMEOUT, lookup.instances(&datacenter, &result.service)).await;
-        match read.unwrap_or_else(|_| Err(LookupError::Unavailable(format!("No response from {datacenter}"))))
-        {
+        if has_fresh(&result.instances) {
+            break;
+        }
+        let read = timeout(DATACENTER_TIMEOUT, lookup.instances(&datacenter, &result.service)).await;
+        let silent = |_| Err(LookupError::Unavailable(format!("No response from datacenter {datacenter}")));
+        match read.unwrap_or_else(silent).map(|instances| select(&query.service, instances)) {
             // A query may be written before its datacenters exist.
             Err(LookupError::UnknownDatacenter) => continue,
             Err(error) => failure = Some(error),
-            Ok(instances) => {
-                (result.instances, result.datacenter) = (select(&query.service, instances), datacenter)
+            Ok(instances) if result.instances.is_empty() || has_fresh(&instances) => {
+                (result.instances, result.datacenter) = (instances, datacenter);
             }
+            Ok(_) => {}
         }
         result.failovers += 1;
-        if !result.instances.is_empty() {
-            return Ok(result);
-        }
     }
-    failure.map_or(Ok(result), Err)
+    failure.filter(|_| result.instances.is_empty()).map_or(Ok(result), Err)
 }
 
 fn failover_order(failover: &Failover, local: &str, lookup: &dyn Lookup) -> Vec<String> {
@@ -154,3 +154,6 @@ fn select(query: &ServiceQuery, mut instances: Vec<InstanceView>) -> Vec<Instanc
     retain_usable(&mut instances, query.only_passing, &query.ignore_check_ids);
     instances
 }
+
+#[cfg(test)]
+mod tests;
