@@ -248,10 +248,16 @@ impl Limited<'_> {
             }
             Call::CatalogDeregister(_) => self.need(Level::Write, Resource::Whole),
             Call::AgentHealthByName { name, .. } => self.read_service(name),
-            Call::Tool(ToolCall::Version) => Ok(()),
-            Call::Tool(call) => {
-                self.need(if call.is_read() { Level::Read } else { Level::Write }, Resource::Whole)
-            }
+            Call::Tool(call) => match call {
+                ToolCall::Version | ToolCall::ListEvents(_) => Ok(()),
+                ToolCall::FireEvent(event) => self.need(Level::Write, Resource::Event(&event.name)),
+                ToolCall::SetNodeMaintenance { .. } => nodes.try_for_each(Catalog::change_node),
+                ToolCall::WanMembers if self.sees_all_nodes() => Ok(()),
+                ToolCall::WanMembers | ToolCall::Metrics { .. } => self.need(Level::Read, Resource::Whole),
+                ToolCall::AutopilotHealth | ToolCall::AutopilotState | ToolCall::AutopilotConfiguration => {
+                    self.need(Level::Read, Resource::Operator)
+                }
+            },
             // Their handlers filter what they find.
             Call::AgentServices(_)
             | Call::AgentChecks(_)
@@ -390,6 +396,10 @@ impl Limited<'_> {
         self.0.allows(SYSTEM, Level::Read, Resource::Service(name))
     }
 
+    pub(super) fn sees_event(self, name: &str) -> bool {
+        self.0.allows(SYSTEM, Level::Read, Resource::Event(name))
+    }
+
     pub(super) fn sees_check(self, check: &Check) -> bool {
         if check.service_id.is_empty() {
             self.sees_node(&check.node)
@@ -442,6 +452,7 @@ impl Limited<'_> {
             Resource::Key(key) | Resource::Tree(key) => format!(":key:{key}"),
             Resource::Node(name) => format!(":node:{name}"),
             Resource::Service(name) => format!(":service:{name}"),
+            Resource::Event(name) => format!(":event:{name}"),
             _ => String::new(),
         };
         Err(denied(self.0.lacks(&format!("{SYSTEM}:{}{limit}", level.as_str())).message))

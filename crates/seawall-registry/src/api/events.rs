@@ -14,6 +14,7 @@ use seawall_net::exchange::InlineResponse;
 use serde_json::{Value, json};
 
 use super::Api;
+use super::access::Limited;
 use super::error::ApiError;
 use super::fields::Result;
 use super::query::Query;
@@ -94,6 +95,7 @@ impl Api {
         query: EventQuery,
         pretty: bool,
         permit: Option<&Admitted>,
+        token: Option<Limited<'_>>,
     ) -> Result<InlineResponse> {
         let registry = &self.registry;
         self.prepare_read(query.consistency).await?;
@@ -109,7 +111,9 @@ impl Api {
                 (machine.index_of(&Topic::Events), machine.events().to_vec())
             };
             events.retain(|event| {
-                query.name.as_ref().is_none_or(|name| event.name == *name) && self.is_for(event, &nodes)
+                query.name.as_ref().is_none_or(|name| event.name == *name)
+                    && token.is_none_or(|token| token.sees_event(&event.name))
+                    && self.is_for(event, &nodes)
             });
             let index = events.last().map_or(INDEX_EMPTY, |event| index_of(&event.id));
             let remaining = deadline.since(registry.now());

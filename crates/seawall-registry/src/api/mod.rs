@@ -302,7 +302,7 @@ impl Api {
                 return Ok(self.read_headers(backup, index, consistency));
             }
             Call::Restore(backup) => registry.restore(backup).await?,
-            Call::Tool(call) => return self.execute_tool(call, pretty, permit).await,
+            Call::Tool(call) => return self.execute_tool(call, pretty, permit, filter).await,
             Call::AgentServices(expression) => {
                 registry.catch_up().await?;
                 let mut services = registry.agent_services();

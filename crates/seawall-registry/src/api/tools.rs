@@ -8,6 +8,7 @@ use seawall_net::admission::Admitted;
 use seawall_net::exchange::InlineResponse;
 use serde_json::json;
 
+use super::access::Limited;
 use super::error::ApiError;
 use super::events::{self, EventQuery};
 use super::fields::Result;
@@ -126,6 +127,7 @@ impl Api {
         call: ToolCall,
         pretty: bool,
         permit: Option<&Admitted>,
+        token: Option<Limited<'_>>,
     ) -> Result<InlineResponse> {
         let registry = &self.registry;
         let body = match call {
@@ -147,7 +149,7 @@ impl Api {
             }
             ToolCall::WanMembers => cluster::wan_members(registry).into(),
             ToolCall::FireEvent(event) => self.fire_event(event).await?,
-            ToolCall::ListEvents(query) => return self.list_events(query, pretty, permit).await,
+            ToolCall::ListEvents(query) => return self.list_events(query, pretty, permit, token).await,
             ToolCall::AutopilotHealth => {
                 registry.catch_up().await?;
                 let health = autopilot::health(registry);

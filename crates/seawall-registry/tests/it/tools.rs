@@ -1,9 +1,11 @@
 //! Filters, events, maintenance and autopilot: what the differential scripts cannot show on one server.
 
 use seawall_registry::Config;
+use seawall_testkit::http;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
+use crate::acl::secured;
 use crate::cluster::start_cluster;
 use crate::harness::{ConsulResponse, TestRegistry, registry, registry_in};
 
@@ -160,4 +162,44 @@ async fn agent_metrics_are_the_registrys_own() {
     };
     assert_eq!(metrics["Gauges"].as_array().unwrap().iter().find(is_total).unwrap()["Value"], 1.0);
     assert_eq!(metrics["Timestamp"].as_str().unwrap().len(), "2006-01-02 15:04:05 +0000 UTC".len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limited_token_sees_and_changes_only_its_part() {
+    let server = secured(None, false).await;
+    let call = async |secret: &str, method: &str, path: &str, body: &str| {
+        let (path, header) = (format!("/v1/{path}"), format!("X-Consul-Token: {secret}\r\n"));
+        http::request(server.addr, method, &path, &header, body.as_bytes()).await
+    };
+    let rules = r#"service "web" { policy = "write" } event "web" { policy = "write" }"#;
+    call("root", "PUT", "acl/policy", &json!({"Name": "web", "Rules": rules}).to_string()).await;
+    let token = call("root", "PUT", "acl/token", r#"{"Policies":[{"Name":"web"}]}"#).await.json();
+    let secret = token["SecretID"].as_str().unwrap();
+    for name in ["web", "db"] {
+        call("root", "PUT", "agent/service/register", &json!({"Name": name}).to_string()).await;
+        call("root", "PUT", &format!("event/fire/{name}"), "").await;
+    }
+    let get = async |path: &str| call(secret, "GET", path, "").await;
+    eventually("the token is accepted", async || get("agent/version").await.status == 200).await;
+
+    // The first request caches the complete response.
+    let names = "catalog/services?filter=ServiceName!=consul";
+    assert_eq!(call("root", "GET", names, "").await.json(), json!({"db": [], "web": []}));
+    assert_eq!(get(names).await.json(), json!({"web": []}));
+    let services = get("catalog/node-services/registry-1?filter=Port==0").await.json();
+    assert_eq!(pluck(&services["Services"], "/ID"), json!(["web"]));
+    assert_eq!(pluck(&get("event/list").await.json(), "/Name"), json!(["web"]));
+    assert_eq!(get("agent/self").await.json()["Stats"], Value::Null);
+    for (status, method, path) in [
+        (200, "PUT", "event/fire/web"),
+        (403, "PUT", "event/fire/db"),
+        (403, "PUT", "agent/maintenance?enable=true"),
+        (403, "GET", "health/service/db?filter=Service.Port==0"),
+        (403, "GET", "catalog/nodes?near=_agent"),
+        (403, "GET", "operator/autopilot/health"),
+        (403, "GET", "agent/members?wan=1"),
+        (403, "GET", "agent/metrics"),
+    ] {
+        assert_eq!(call(secret, method, path, "").await.status, status, "{path}");
+    }
 }
