@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::access::{Network, Tokens};
 use crate::tls::NodeTls;
@@ -29,6 +30,22 @@ pub struct Node {
     pub registries: Vec<String>,
     /// The same for each service's static addresses.
     pub static_services: BTreeMap<String, Vec<String>>,
+    /// Registries of other datacenters as `host:port`, for look-ups while none of `registries` responds.
+    pub fallback_registries: Vec<String>,
+    /// Discovery settings by service name.
+    pub services: BTreeMap<String, ServiceOptions>,
+}
+
+/// How one service is discovered. `None` means the setting of the whole process.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServiceOptions {
+    /// Whether instances in other datacenters may be used.
+    pub fallback: bool,
+    /// Whether a cached instance list is dropped after `stale_max`.
+    pub fail_closed: Option<bool>,
+    /// How old a cached instance list may get.
+    pub stale_max: Option<Duration>,
 }
 
 impl Default for Node {
@@ -42,6 +59,8 @@ impl Default for Node {
             advertise: None,
             registries: Vec::new(),
             static_services: BTreeMap::new(),
+            fallback_registries: Vec::new(),
+            services: BTreeMap::new(),
         }
     }
 }
