@@ -1,8 +1,11 @@
 //! Requests and blocking queries against the registries, with failover.
 //!
 //! A caller stays with one registry and moves to the next after a failure. A failed registry is skipped while
-//! another is not known to have failed. There is no open period: when all have failed they are tried in turn, so
-//! the first that returns is used at once.
+//! another is not known to have failed. When all have failed they are tried in turn, so the first that returns is used
+//! at once.
+//!
+//! After a cool-down, a failed registry gets a probe, and new requests use it again if that succeeds. A caller's own
+//! request would make a poor probe: a silent registry would hold it for its whole timeout.
 //!
 //! ## Noticing a lost registry
 //!
@@ -20,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use seawall_net::client::Client;
 use seawall_net::host::{Host, chain};
 use seawall_net::node::Node;
@@ -43,6 +46,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// A service that nothing registers. Reading it takes a quorum, and the response is `[]`.
 const PROBE_PATH: &str = "/v1/health/service/seawall-probe?consistent";
+/// How long a failed registry gets no probe while another one responds.
+const COOL_DOWN: Duration = Duration::from_secs(10);
 /// Largest response body read: 100,000 instances of about 1 KiB.
 const BODY_MAX: usize = 128 * 1024 * 1024;
 /// Characters of an error response that are reported.
@@ -52,9 +57,14 @@ const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// Polling interval for a registry that returns no index and so does not support blocking queries.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pauses after each round in which every registry failed, before jitter. The last one repeats.
-const BACKOFF_MS: [u64; 3] = [100, 500, 1_000];
+const BACKOFF_MS: [u64; 3] = [100, 500, 2_000];
 /// Different causes of refused requests that one caller logs until its next success.
 const CAUSES_MAX: usize = 16;
+
+/// Marks a response that a registry has passed on from another datacenter, or an error in reaching that datacenter.
+pub const REMOTE_HEADER: &str = "x-seawall-remote";
+/// Names the datacenter that a response describes.
+pub const DATACENTER_HEADER: &str = "x-seawall-datacenter";
 
 /// A client for whichever of the configured registries responds. Cheap to clone.
 ///
@@ -72,6 +82,8 @@ enum Credential {
     /// The process's current token for its own registry.
     Process,
     Given(Option<Arc<str>>),
+    /// Another client's headers, which may include its token.
+    Headers(Arc<HeaderMap>),
 }
 
 /// The state that outlives a runtime.
@@ -92,6 +104,8 @@ struct Registry {
     /// Selects one of the name's addresses.
     turn: AtomicUsize,
     has_failed: AtomicBool,
+    /// When its cool-down ends, in monotonic nanoseconds.
+    probe_at: AtomicU64,
     /// When it last responded, in monotonic nanoseconds.
     responded_at: AtomicU64,
     /// Held by the caller that probes on behalf of all.
@@ -140,7 +154,7 @@ impl RegistryList {
         RegistryList::at(addresses, settings.token.clone(), node, clock, seed)
     }
 
-    fn at(
+    pub(super) fn at(
         addresses: Vec<String>,
         token: Option<String>,
         node: &Node,
@@ -151,6 +165,7 @@ impl RegistryList {
             address,
             turn: AtomicUsize::new(0),
             has_failed: AtomicBool::new(false),
+            probe_at: AtomicU64::new(0),
             responded_at: AtomicU64::new(0),
             prober: Mutex::default(),
             lost: watch::Sender::default(),
@@ -164,6 +179,11 @@ impl RegistryList {
             seed,
             is_unreachable: AtomicBool::new(false),
         })
+    }
+
+    fn mark_failed(&self, registry: &Registry) {
+        registry.probe_at.store((self.clock.now() + COOL_DOWN).0, Ordering::Relaxed);
+        registry.has_failed.store(true, Ordering::Relaxed);
     }
 
     /// Logs one line when the last registry fails and one when the first is back, however many callers notice.
@@ -209,6 +229,12 @@ impl Registries {
         Registries { credential: Credential::Given(token.map(Arc::from)), ..self.clone() }
     }
 
+    /// The same registries and connections, with these request headers in place of the process's token.
+    #[must_use]
+    pub fn with_headers(&self, headers: HeaderMap) -> Registries {
+        Registries { credential: Credential::Headers(Arc::new(headers)), ..self.clone() }
+    }
+
     /// Passes on another client's request, and returns the response whatever its status. The request goes to the next
     /// registry if it has not reached the previous one; a `GET` also if that one fails or falls silent meanwhile.
     ///
@@ -221,7 +247,7 @@ impl Registries {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        let (mut cursor, is_read) = (Cursor::default(), method == Method::GET);
+        let (mut cursor, is_read, mut leaderless) = (Cursor::default(), method == Method::GET, None);
         loop {
             self.choose(&mut cursor);
             let result = tokio::select! {
@@ -229,13 +255,18 @@ impl Registries {
                 failure = self.lost(cursor.position), if is_read => Err(failure),
             };
             self.advance(&mut cursor);
+            if result.as_ref().is_ok_and(|response| !is_leaderless(response)) {
+                self.list.log_reachability(Ok(()));
+            }
             let may_retry = match &result {
                 Ok(response) => is_read && is_leaderless(response),
                 Err(failure) => is_read || !failure.reached,
             };
             if !may_retry || self.has_tried_all(&cursor) {
-                return result.map_err(|failure| failure.reason);
+                // A registry without a leader says more about an outage than one that is down.
+                return result.or_else(|failure| leaderless.ok_or(failure.reason));
             }
+            leaderless = result.ok().or(leaderless);
         }
     }
 
@@ -336,7 +367,6 @@ impl Registries {
         };
         let (mut lost, started) = (registry.lost.subscribe(), self.list.clock.now());
         let probe = async {
-            let _prober = registry.prober.lock().await;
             loop {
                 let due = Mono(registry.responded_at.load(Ordering::Relaxed)).max(started) + PROBE_INTERVAL;
                 let now = self.list.clock.now();
@@ -349,11 +379,34 @@ impl Registries {
                 }
             }
         };
+        let probe_for_all = async {
+            let _prober = registry.prober.lock().await;
+            tokio::select! {
+                () = probe => {}
+                never = self.probe_cooled_down(position) => match never {},
+            }
+        };
         tokio::select! {
-            () = probe => {}
+            () = probe_for_all => {}
             _ = lost.changed() => {}
         }
         Failure::outage(lost.borrow().clone())
+    }
+
+    /// Probes the failed registries other than `current` once their cool-down is over.
+    async fn probe_cooled_down(&self, current: usize) -> Infallible {
+        loop {
+            for (position, registry) in self.list.registries.iter().enumerate() {
+                let now = self.list.clock.now();
+                let is_due = registry.probe_at.load(Ordering::Relaxed) <= now.0;
+                if position != current && is_due && registry.has_failed.load(Ordering::Relaxed) {
+                    // Limits the rate of probes whose caller leaves before they end.
+                    registry.probe_at.store((now + PROBE_TIMEOUT).0, Ordering::Relaxed);
+                    drop(self.exchange(position, Method::GET, PROBE_PATH, Bytes::new(), PROBE_TIMEOUT).await);
+                }
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
     }
 
     /// Logs each cause of a refused request once, then acts like [`Registries::advance`].
@@ -411,15 +464,13 @@ impl Registries {
             if matches!(status, StatusCode::OK | StatusCode::NOT_FOUND) {
                 return Ok(response);
             }
-            let body = String::from_utf8_lossy(response.body());
-            let excerpt: String = body.chars().filter(|c| !c.is_control()).take(EXCERPT_MAX).collect();
             let registry = &self.list.registries[position];
-            let reason = format!("registry {} returned {status}: {excerpt}", registry.address);
-            if status != StatusCode::INTERNAL_SERVER_ERROR {
+            let reason = format!("registry {} returned {status}: {}", registry.address, excerpt(&response));
+            if status != StatusCode::INTERNAL_SERVER_ERROR || is_about_another_datacenter(&response) {
                 return Err(Failure::refused(reason));
             }
-            // Discovery's own requests are valid, so this status always means that the registry is at fault.
-            registry.has_failed.store(true, Ordering::Relaxed);
+            // Discovery's own requests are valid, so this status means that the registry is at fault.
+            self.list.mark_failed(registry);
             Err(Failure::outage(reason))
         });
         self.list.log_reachability(result.as_ref().map(drop));
@@ -442,6 +493,10 @@ impl Registries {
         let token = match &self.credential {
             Credential::Process => self.list.token(),
             Credential::Given(token) => token.as_deref().map(str::to_owned),
+            Credential::Headers(headers) => {
+                request = headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+                None
+            }
         };
         if let Some(token) = token {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
@@ -450,7 +505,7 @@ impl Registries {
             request = request.header(CONTENT_TYPE, "application/json");
         }
         let request = request.body(body).map_err(|error| {
-            registry.has_failed.store(true, Ordering::Relaxed);
+            self.list.mark_failed(registry);
             unsent(format!("invalid request; check the token for control characters: {error}"))
         })?;
         let turn = registry.turn.load(Ordering::Relaxed);
@@ -465,11 +520,18 @@ impl Registries {
             }
             Err(reason) => Err(unsent(reason)),
         };
-        let has_failed = !result.as_ref().is_ok_and(|response| !is_leaderless(response));
-        registry.has_failed.store(has_failed, Ordering::Relaxed);
-        if has_failed {
+        let result = result.and_then(|response| match response.status() {
+            // It belongs to another datacenter than the request names.
+            StatusCode::MISDIRECTED_REQUEST => {
+                Err(unsent(format!("registry {address}: {}", excerpt(&response))))
+            }
+            _ => Ok(response),
+        });
+        if !result.as_ref().is_ok_and(|response| !is_leaderless(response)) {
+            self.list.mark_failed(registry);
             registry.turn.fetch_max(turn + 1, Ordering::Relaxed);
         } else {
+            registry.has_failed.store(false, Ordering::Relaxed);
             registry.responded_at.store(self.list.clock.now().0, Ordering::Relaxed);
         }
         result
@@ -487,7 +549,17 @@ impl Cursor {
 
 /// Consul also gives status 500 to some invalid requests, so only the text shows that the registry has no leader.
 fn is_leaderless(response: &Response<Bytes>) -> bool {
-    response.status() == StatusCode::INTERNAL_SERVER_ERROR && response.body().ends_with(b"No cluster leader")
+    response.status() == StatusCode::INTERNAL_SERVER_ERROR
+        && response.body().ends_with(b"No cluster leader")
+        && !is_about_another_datacenter(response)
+}
+
+fn is_about_another_datacenter(response: &Response<Bytes>) -> bool {
+    response.headers().contains_key(REMOTE_HEADER) || response.body().ends_with(b"No path to datacenter")
+}
+
+fn excerpt(response: &Response<Bytes>) -> String {
+    String::from_utf8_lossy(response.body()).chars().filter(|c| !c.is_control()).take(EXCERPT_MAX).collect()
 }
 
 /// rustls reports a refused certificate, on either side, as invalid data.
