@@ -7,11 +7,15 @@
 //! [`Freshness`], because "the service has no instances" and "the registry is unreachable" need different
 //! reactions.
 //!
+//! Only [`Discovery::watch_with_fallback`] ever reaches another datacenter. Registrations, keys and all other watches
+//! use the local registries, because another datacenter has its own store, leaders and tokens.
+//!
 //! ## Not covered
 //!
 //! Picking instances and tracking their health is the job of a [`Pool`](crate::pool::Pool) or a balancer.
 
 mod cache;
+mod fallback;
 mod keys;
 mod register;
 pub(crate) mod registries;
@@ -28,6 +32,7 @@ use std::time::Duration;
 
 use seawall_net::client::Client;
 use seawall_net::host::Host;
+use seawall_net::node::ServiceOptions;
 use seawall_net::resolve::Resolver;
 use seawall_policy::Wall;
 use serde::{Deserialize, Serialize};
@@ -37,11 +42,15 @@ use cache::CachedInstances;
 pub(crate) use cache::write_json_atomically;
 pub use keys::{KeyValue, Keys};
 pub use register::{PEER_TLS_KEY, Registration};
-pub use registries::Registries;
 use registries::RegistryList;
+pub use registries::{DATACENTER_HEADER, REMOTE_HEADER, Registries};
 use same_store::StoreGuard;
 pub use section::Section;
+use watch_loop::Watch;
 use wire::Listed;
+
+/// In the metadata of an instance in another datacenter: that datacenter's name.
+pub const DATACENTER_KEY: &str = "seawall-datacenter";
 
 /// Services one client can watch. Further watches get the static list and log a warning.
 const SERVICES_MAX: usize = 1_024;
@@ -176,8 +185,11 @@ struct Inner {
     settings: Settings,
     host: Host,
     registries: Registries,
+    /// The registries of other datacenters.
+    fallback_registries: Option<Registries>,
     resolver: Resolver,
-    watched: Mutex<HashMap<String, watch::Receiver<Snapshot>>>,
+    /// By service, and whether the watch is from [`Discovery::watch_with_fallback`].
+    watched: Mutex<HashMap<(String, bool), watch::Receiver<Snapshot>>>,
 }
 
 impl Discovery {
@@ -186,8 +198,20 @@ impl Discovery {
     pub fn start(settings: Settings, host: &Host) -> Discovery {
         let list = RegistryList::new(&settings, host.node(), host.clock.clone(), host.seed);
         let (resolver, registries) = (list.resolver.clone(), Registries::new(list, Client::for_peers(host)));
+        let addresses = host.node().fallback_registries.clone();
+        let fallback_registries = (!addresses.is_empty()).then(|| {
+            let list = RegistryList::at(
+                addresses,
+                settings.token.clone(),
+                host.node(),
+                host.clock.clone(),
+                host.seed,
+            );
+            Registries::new(list, Client::for_peers(host))
+        });
         let (host, watched) = (host.clone(), Mutex::default());
-        Discovery { inner: Arc::new(Inner { settings, host, registries, resolver, watched }), store: None }
+        let inner = Inner { settings, host, registries, fallback_registries, resolver, watched };
+        Discovery { inner: Arc::new(inner), store: None }
     }
 
     /// The client for any other request or blocking query.
@@ -196,11 +220,24 @@ impl Discovery {
         &self.inner.registries
     }
 
-    /// Watches the instances of `service`. Callers that watch the same service share one watch.
+    /// Watches the instances of `service` in this datacenter. Callers that watch the same service share one watch.
     #[must_use]
     pub fn watch(&self, service: &str) -> watch::Receiver<Snapshot> {
+        self.start_watch(service, false)
+    }
+
+    /// Like [`Discovery::watch`], for a caller that can use any instance of the service. With
+    /// [`ServiceOptions::fallback`], it gets another datacenter's instances while this one has no passing instance
+    /// or no registry. The use of a cached or static list, or of none, is logged.
+    #[must_use]
+    pub fn watch_with_fallback(&self, service: &str) -> watch::Receiver<Snapshot> {
+        self.start_watch(service, true)
+    }
+
+    fn start_watch(&self, service: &str, with_fallback: bool) -> watch::Receiver<Snapshot> {
         let mut watched = self.inner.watched.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(existing) = watched.get(service) {
+        let key = (service.to_owned(), with_fallback);
+        if let Some(existing) = watched.get(&key) {
             return existing.clone();
         }
         let (sender, receiver) = watch::channel(self.inner.settings.fallback(service));
@@ -208,13 +245,9 @@ impl Discovery {
             tracing::warn!(service, SERVICES_MAX, "too many services watched, using the static list");
             return receiver;
         }
-        watched.insert(service.to_owned(), receiver.clone());
-        let this = self.clone();
-        let service = service.to_owned();
-        self.inner
-            .host
-            .tasks
-            .critical("discovery-watch", async move { this.run_watch(service, sender).await });
+        watched.insert(key, receiver.clone());
+        let watch = Watch::new(self.clone(), service, with_fallback, sender);
+        self.inner.host.tasks.critical("discovery-watch", watch.run());
         receiver
     }
 
@@ -237,10 +270,12 @@ fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, next: T) -> bool {
 
 impl Settings {
     /// The snapshot to publish while no registry responds.
-    fn without_registry(&self, cached: &CachedInstances, now: Wall) -> Snapshot {
+    fn without_registry(&self, options: &ServiceOptions, cached: &CachedInstances, now: Wall) -> Snapshot {
         let age_ms = u128::try_from(now.0.saturating_sub(cached.since)).unwrap_or(0);
-        let is_too_old = age_ms > self.config.stale_max.as_millis();
-        if is_too_old && self.config.when_unreachable == WhenUnreachable::FailClosed {
+        let is_too_old = age_ms > options.stale_max.unwrap_or(self.config.stale_max).as_millis();
+        if is_too_old
+            && options.fail_closed.unwrap_or(self.config.when_unreachable == WhenUnreachable::FailClosed)
+        {
             return Snapshot { instances: Arc::default(), freshness: Freshness::Expired };
         }
         Snapshot {
@@ -307,7 +342,7 @@ mod tests {
         ] {
             let config = Config { when_unreachable, ..Config::default() };
             let settings = Settings { config, token: None, cache_dir: PathBuf::new() };
-            let snapshot = settings.without_registry(&entry, Wall(age_ms));
+            let snapshot = settings.without_registry(&ServiceOptions::default(), &entry, Wall(age_ms));
             let found = (snapshot.instances.len(), snapshot.freshness);
             assert_eq!(found, (instances, freshness), "after {age_ms} ms");
             assert_eq!(settings.fallback("web").freshness, Freshness::Unknown);

@@ -4,3 +4,4 @@
 mod election;
 mod failover;
 mod forward;
+mod registries;
