@@ -12,19 +12,25 @@
 //!
 //! Among eligible instances the pool picks the less loaded of two random ones ([`p2c`]).
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use seawall_policy::breaker::{Breaker, Permit, Policy, Transition};
 use seawall_policy::placement::p2c;
 use seawall_policy::{Mono, Outcome, Rng};
+use tokio::sync::watch;
+
+use crate::Snapshot;
 
 /// The instances of one service, each behind a breaker of its own.
 #[derive(Debug)]
 pub struct Pool {
     policy: Arc<Policy>,
     members: RwLock<Arc<[Arc<Member>]>>,
+    /// Set by [`Pool::following`].
+    source: Option<Mutex<watch::Receiver<Snapshot>>>,
 }
 
 #[derive(Debug)]
@@ -49,14 +55,28 @@ impl Pool {
     /// this use.
     #[must_use]
     pub fn new(policy: impl Into<Arc<Policy>>) -> Pool {
-        Pool { policy: policy.into(), members: RwLock::new(Arc::new([])) }
+        Pool { policy: policy.into(), members: RwLock::new(Arc::new([])), source: None }
+    }
+
+    /// Creates a pool that always has the current instances of a [`Discovery::watch`](crate::Discovery::watch).
+    #[must_use]
+    pub fn following(policy: impl Into<Arc<Policy>>, mut instances: watch::Receiver<Snapshot>) -> Pool {
+        let pool = Pool::new(policy);
+        pool.copy_from(&mut instances);
+        Pool { source: Some(Mutex::new(instances)), ..pool }
+    }
+
+    fn copy_from(&self, source: &mut watch::Receiver<Snapshot>) {
+        let instances = source.borrow_and_update().instances.clone();
+        self.set(instances.iter().map(|instance| instance.addr));
     }
 
     /// Replaces the instance list. Instances that remain keep their breaker and in-flight count.
     pub fn set(&self, addrs: impl IntoIterator<Item = SocketAddr>) {
-        let previous = self.members();
-        let member = |addr| match previous.iter().find(|m| m.addr == addr) {
-            Some(existing) => existing.clone(),
+        let previous = self.members.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let previous: HashMap<SocketAddr, &Arc<Member>> = previous.iter().map(|m| (m.addr, m)).collect();
+        let member = |addr| match previous.get(&addr) {
+            Some(existing) => Arc::clone(existing),
             None => {
                 let breaker = Breaker::new(self.policy.clone());
                 Arc::new(Member { addr, breaker, in_flight: AtomicUsize::new(0) })
@@ -98,6 +118,12 @@ impl Pool {
     }
 
     fn members(&self) -> Arc<[Arc<Member>]> {
+        if let Some(source) = &self.source {
+            let mut source = source.lock().unwrap_or_else(PoisonError::into_inner);
+            if source.borrow().has_changed() {
+                self.copy_from(&mut source);
+            }
+        }
         self.members.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -256,6 +282,23 @@ mod tests {
         pool.set([]);
         assert!(pool.choose(&[], &mut Rng::new(1), at(2)).is_none());
         assert!(pool.choose_from(5, at(2)).is_none());
+    }
+
+    #[test]
+    fn following_pool_has_the_current_instances_and_keeps_their_breakers() {
+        let snapshot = |ports: &[u16]| {
+            let instance = |port: &u16| {
+                let (tags, meta) = Default::default();
+                crate::Instance { id: port.to_string(), addr: addr(*port), weight: 1, tags, meta }
+            };
+            Snapshot { instances: ports.iter().map(instance).collect(), freshness: crate::Freshness::Fresh }
+        };
+        let (discovery, instances) = watch::channel(snapshot(&[1, 2]));
+        let pool = Pool::following(Policy::ratio_or_consecutive(), instances);
+        trip_breaker(&pool, 2, at(1));
+        assert!(count_choices(&pool, at(2), 100).into_keys().eq([1]));
+        discovery.send_replace(snapshot(&[2, 3]));
+        assert!(count_choices(&pool, at(2), 100).into_keys().eq([3]));
     }
 
     #[test]
