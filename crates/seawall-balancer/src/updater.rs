@@ -122,7 +122,7 @@ impl Updater {
         let mut new = Vec::new();
         for name in names {
             self.services.entry(name.to_owned()).or_insert_with(|| {
-                let watching = self.discovery.watch(name);
+                let watching = self.discovery.watch_with_fallback(name);
                 new.push(watching.clone());
                 watching
             });
