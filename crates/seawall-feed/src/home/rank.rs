@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
+use seawall_cluster::pool::{Pool, Selection};
 use seawall_cluster::{Discovery, Snapshot};
 use seawall_net::client::Client;
 use seawall_net::host::Host;
@@ -19,7 +20,7 @@ use seawall_net::listeners::Listeners;
 use seawall_policy::breaker::{self, Breaker};
 use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::signal::Latency;
-use seawall_policy::{Clock, Mono, Outcome};
+use seawall_policy::{Clock, Mono, Outcome, Rng};
 use tokio::sync::watch;
 
 use super::candidates::Candidate;
@@ -40,6 +41,8 @@ pub struct RankerClient {
     client: Client,
     listeners: Listeners,
     rankers: watch::Receiver<Snapshot>,
+    /// The same rankers, each with its own breaker, so that one that fails does not open the breaker of all.
+    pool: Pool,
     /// The ranker in this process, used unless the registry lists only others.
     local_addr: SocketAddr,
     next_index: AtomicU64,
@@ -51,7 +54,7 @@ pub struct RankerClient {
 }
 
 impl RankerClient {
-    /// Creates a client that calls its own process's ranker, or else the registered ones in round-robin order.
+    /// Creates a client that calls its own process's ranker, or else one of the registered ones.
     #[must_use]
     pub fn new(
         local_addr: SocketAddr,
@@ -64,6 +67,7 @@ impl RankerClient {
             client: Client::for_peers(host),
             listeners: host.listeners.clone(),
             rankers: discovery.watch(SERVICE),
+            pool: Pool::following(breaker::Policy::ratio_or_consecutive(), discovery.watch(SERVICE)),
             local_addr,
             next_index: AtomicU64::new(0),
             breaker: Mutex::new(Arc::new(Breaker::new(policy))),
@@ -133,7 +137,9 @@ impl RankerClient {
             .header(deadline::HEADER, time_limit.as_millis().max(1) as u64)
             .body(Bytes::from(rank_request.encode()));
         let Ok(request) = request else { return (Outcome::Abandoned, None) };
-        let result = self.client.call(self.pick_addr(), request, time_limit, RESPONSE_MAX).await;
+        let selection = self.select_other(start);
+        let addr = selection.as_ref().map_or(self.local_addr, Selection::addr);
+        let result = self.client.call(addr, request, time_limit, RESPONSE_MAX).await;
         let now = self.clock.now();
         let (outcome, ranking) = match result {
             Ok(response) if response.status() == StatusCode::OK => {
@@ -153,6 +159,9 @@ impl RankerClient {
             }
             Err(error) => (error.outcome, None),
         };
+        if let Some(change) = selection.and_then(|selection| selection.report(outcome, now)) {
+            tracing::info!(%addr, to = change.to.as_str(), "one ranker's breaker changed state");
+        }
         // Record a timeout at its full length, or an unresponsive ranker could look fast.
         let elapsed = if outcome == Outcome::Timeout { self.timeout } else { now.since(start) };
         if outcome != Outcome::Abandoned {
@@ -161,14 +170,13 @@ impl RankerClient {
         (outcome, ranking)
     }
 
-    fn pick_addr(&self) -> SocketAddr {
-        let instances = &self.rankers.borrow().instances;
+    /// `None` means this process's ranker.
+    fn select_other(&self, now: Mono) -> Option<Selection> {
         // Another machine's ranker stays listed for seconds after that machine has died.
-        if instances.iter().any(|instance| instance.addr == self.local_addr) {
-            return self.local_addr;
+        if self.rankers.borrow().instances.iter().any(|instance| instance.addr == self.local_addr) {
+            return None;
         }
-        let next_index = self.next_index.fetch_add(1, Ordering::Relaxed) as usize;
-        instances.get(next_index % instances.len().max(1)).map_or(self.local_addr, |instance| instance.addr)
+        self.pool.choose(&[], &mut Rng::new(self.next_index.fetch_add(1, Ordering::Relaxed)), now)
     }
 }
 
