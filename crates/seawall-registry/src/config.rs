@@ -25,7 +25,7 @@ pub struct Config {
     pub advertise: String,
     /// This server's node name in the catalog. Servers with the same name share that node.
     pub node_name: String,
-    /// The datacenter name; a `?dc=` with any other is rejected.
+    /// The name of this datacenter.
     pub datacenter: String,
     /// Requests in flight before new ones are shed; blocking queries do not count.
     pub in_flight_max: usize,
@@ -45,6 +45,8 @@ pub struct Config {
     pub checks: crate::checks::ChecksConfig,
     /// Raft cluster settings.
     pub cluster: ClusterConfig,
+    /// The other datacenters.
+    pub federation: crate::federation::FederationConfig,
     /// Scheduled backups, written by the leader.
     pub backup: BackupConfig,
     /// What happens when many heartbeats stop together.
@@ -134,6 +136,7 @@ impl Default for Config {
             dns: Default::default(),
             checks: crate::checks::ChecksConfig::default(),
             cluster: ClusterConfig::default(),
+            federation: Default::default(),
             backup: BackupConfig::default(),
             self_preservation: crate::preservation::Config::default(),
         }
@@ -249,6 +252,7 @@ impl Config {
             .filter(|(ok, _)| !ok)
             .map(|(_, message)| message.to_owned())
             .chain(self.dns.check())
+            .chain(self.federation.check(&self.datacenter))
             .collect()
     }
 }
@@ -283,6 +287,7 @@ mod tests {
                 log_max: 0,
                 ..ClusterConfig::default()
             },
+            federation: Default::default(),
             backup: BackupConfig { every: Duration::ZERO, ..BackupConfig::default() },
             self_preservation: crate::preservation::Config::default(),
         };

@@ -25,6 +25,7 @@ pub mod config;
 pub mod decode;
 pub mod dns;
 pub mod filter;
+pub mod federation;
 pub mod leases;
 mod legacy;
 pub mod lookup;
@@ -63,6 +64,8 @@ pub enum StartError {
     /// The cluster key file is missing, unreadable or too short.
     #[error("registry.cluster.key_file: {0}")]
     Key(String),
+    #[error("registry.federation.token_file: {0}")]
+    FederationToken(String),
     /// A single-node cluster could not catch up with its own log.
     #[error("cannot catch up with the registry's own log: {0:?}")]
     CatchUp(RegistryError),

@@ -42,6 +42,8 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
         match system {
             System::Registry => {
                 problems.extend(unreadable("registry.cluster.key_file", &config.registry.cluster.key_file));
+                let token_file = &config.registry.federation.token_file;
+                problems.extend(unreadable("registry.federation.token_file", token_file));
             }
             System::Balancer => {
                 problems.extend(seawall_balancer::check_files(&config.balancer));

@@ -39,6 +39,7 @@ pub mod parse;
 pub mod prepared;
 mod probe_bodies;
 pub mod query;
+mod respond;
 pub(crate) mod response;
 pub mod response_cache;
 pub mod route;

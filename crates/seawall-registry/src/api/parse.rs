@@ -268,6 +268,7 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
         Endpoint::AgentMembers if query.flag("wan") => return Ok(Call::Tool(ToolCall::WanMembers)),
         Endpoint::AgentMembers => return Ok(Call::AgentMembers),
         Endpoint::Datacenters => return Ok(Call::Datacenters),
+        Endpoint::Federation => return Err(ApiError::new(StatusCode::NOT_FOUND, "Only servers federate")),
         Endpoint::Leader => return Ok(Call::Leader),
         Endpoint::Peers => return Ok(Call::Peers),
         Endpoint::RaftConfiguration => return Ok(Call::RaftConfiguration),

@@ -9,6 +9,7 @@ use seawall_net::host::{Host, Running, State};
 use seawall_net::listeners::Purpose;
 
 use super::Opened;
+use crate::federation::Federation;
 use crate::service::Role;
 use crate::storage::{RAFT_DIR, RaftSetup};
 use crate::{Config, StartError, dns, servers};
@@ -22,7 +23,7 @@ const HEARTBEAT_TTL: Duration = Duration::from_secs(10);
 const KEY_BYTES_MIN: usize = 16;
 
 pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
-    let Deps { host, files, discovery, .. } = deps;
+    let Deps { host, files, discovery, config: updates } = deps;
     // Bind first: a second process must fail on the port before it touches the data directory.
     let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;
     let addr = host.node().advertised(bound.addr);
@@ -52,8 +53,9 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
         Discovery::start(discovery, &host).register(registration);
     }
 
-    let dns = dns::start(dns::REGISTRY_KEY, &config, registry, &host)?;
-    let http = opened.serve(&config, bound, None, readiness.clone(), &host);
+    let federation = Federation::start(&registry, &config, updates, &host)?;
+    let dns = dns::start(dns::REGISTRY_KEY, &config, federation.for_dns(), &host)?;
+    let http = opened.serve(&config, bound, Some(federation), readiness.clone(), &host);
     Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))
 }
 
