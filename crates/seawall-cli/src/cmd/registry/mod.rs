@@ -5,6 +5,7 @@
 
 mod backup;
 pub(super) mod client;
+mod datacenters;
 mod job;
 mod kv;
 mod lock;
@@ -43,6 +44,11 @@ pub(crate) struct RegistryArgs {
 enum Verb {
     /// List the voting nodes and how many failures the cluster tolerates
     Members,
+    /// List the other datacenters, nearest first, with the age of what is known about them
+    Datacenters {
+        /// Count only the instances of this service
+        service: Option<String>,
+    },
     /// Join a new node to an existing cluster
     ///
     /// A node that already belongs to a cluster stays in it. To move it to another one, stop it, remove
@@ -120,6 +126,7 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
         let registry = RegistryClient(ApiClient::new(client, server, remote.token()?, json));
         match verb {
             Verb::Members => members::list(&registry).await,
+            Verb::Datacenters { service } => datacenters::list(&registry, service.as_deref()).await,
             Verb::Join { addresses } => members::join(&registry, &addresses).await,
             Verb::Leave { node } => members::leave(&registry, node.as_deref()).await,
             Verb::Kv(verb) => kv::run(&registry, verb).await,
