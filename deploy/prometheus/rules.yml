@@ -100,6 +100,14 @@ groups:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the health checks run late or cannot run"
           action: Raise registry.checks.in_flight_max and the limit on open files, shorten timeouts, or run agents
 
+      - alert: SeawallDatacenter
+        expr: seawall_registry_datacenter_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: datacenter {{ $labels.peer }} is unavailable, and look-ups cannot fall back to it"
+          action: Run `seawall registry datacenters`, which names the cause
+
       - alert: SeawallOpenFiles
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) seawall_build_info
         for: 5m

@@ -275,6 +275,17 @@ tests:
           - {labels: '{alertname="SeawallDown", instance="b", severity="critical"}', value: 1}
           - {labels: '{alertname="SeawallAbsent", severity="critical"}', value: 1}
 
+  - name: other datacenters
+    interval: 1m
+    input_series:
+      - {series: 'seawall_registry_datacenter_up{instance="a", peer="dc2"}', values: '1x9 0'}
+      - {series: 'seawall_registry_datacenter_up{instance="a", peer="dc3"}', values: '1x5 0x4'}
+    promql_expr_test:
+      - expr: count by (peer) (ALERTS{alertstate="firing", alertname="SeawallDatacenter"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{peer="dc3"}', value: 1}
+
   - name: quorum, readiness and open files
     interval: 1m
     input_series:
