@@ -1,4 +1,4 @@
-//! Runs and terminates the command under a lock, including its child processes.
+//! Runs and terminates the command of `lock` or `watch`, including its child processes.
 //!
 //! The command stays in our process group, so that it can read from the terminal and receives signals sent to
 //! the group. Its processes are found by ancestry and, if their parent has exited, by an environment
@@ -12,7 +12,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-const SESSION_VARIABLE: &str = "SEAWALL_LOCK_SESSION";
 /// Time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,11 +25,11 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Starts the command with `SEAWALL_LOCK_SESSION` set to `session`.
-    pub(super) fn spawn(command: &mut Command, session: &str) -> io::Result<Job> {
-        let child = command.env(SESSION_VARIABLE, session).kill_on_drop(true).spawn()?;
+    /// Starts the command with `variable` set to `value`, which no other job may have.
+    pub(super) fn spawn(command: &mut Command, variable: &str, value: &str) -> io::Result<Job> {
+        let child = command.env(variable, value).kill_on_drop(true).spawn()?;
         let pid = child.id().ok_or_else(|| io::Error::other("it has no process id"))?.cast_signed();
-        Ok(Job { child, pid, marker: format!("{SESSION_VARIABLE}={session}") })
+        Ok(Job { child, pid, marker: format!("{variable}={value}") })
     }
 
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {

@@ -79,7 +79,7 @@ impl Lock<'_> {
         command.args(arguments).env("SEAWALL_LOCK_INDEX", index.to_string());
         let run_error =
             |e: std::io::Error| Failure::Failed(format!("cannot run {}: {e}", program.to_string_lossy()));
-        let mut job = Job::spawn(&mut command, &self.session).map_err(run_error)?;
+        let mut job = Job::spawn(&mut command, "SEAWALL_LOCK_SESSION", &self.session).map_err(run_error)?;
         let lost = async {
             tokio::select! {
                 reason = self.renew() => reason,

@@ -1,4 +1,4 @@
-//! `seawall registry members|join|leave|kv|lock|snapshot|restore|recover`.
+//! `seawall registry services|register|deregister|watch|import|members|join|leave|kv|lock|snapshot|restore|recover`.
 //!
 //! An ordinary client of the Consul HTTP API. Only `recover` and `restore --data` work directly on a data
 //! directory, for when no registry is running.
@@ -6,16 +6,21 @@
 mod backup;
 pub(super) mod client;
 mod datacenters;
+mod import;
 mod job;
 mod kv;
 mod lock;
 mod members;
+mod register;
+mod services;
+mod watch;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use serde_json::Value;
 
 use crate::cli::ConfigSource;
 use crate::cmd::http::{self, ApiClient, ServerArgs};
@@ -24,6 +29,8 @@ use client::RegistryClient;
 
 /// Longer than the 7 s that the registry itself waits for a leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// For the instances of a service, or a tree of keys.
+const LIST_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Args)]
 #[command(after_help = "Writes to an address that other machines can reach require --token-file.")]
@@ -42,6 +49,39 @@ pub(crate) struct RegistryArgs {
 
 #[derive(Subcommand)]
 enum Verb {
+    /// List the services, or the instances of one
+    #[command(after_help = "  seawall registry services\n  seawall registry services web --passing --tag v2")]
+    Services {
+        /// Service name
+        name: Option<String>,
+        #[command(flatten)]
+        selection: services::Selection,
+    },
+    /// Register a service instance, or replace the one with the same id
+    #[command(
+        after_help = "  seawall registry register --name web --address 10.0.0.5 --port 80 --http http://10.0.0.5/health\n  seawall registry register web.json"
+    )]
+    Register(Box<register::RegisterArgs>),
+    /// Deregister service instances
+    #[command(
+        after_help = "  seawall registry deregister web-1\n\nExits 1 at the first id that is not registered."
+    )]
+    Deregister(register::DeregisterArgs),
+    /// Print a service, key or prefix whenever it changes, or run a command
+    ///
+    /// Starts with the current state, and continues through restarts of the registry until it is interrupted.
+    #[command(subcommand)]
+    #[command(
+        after_help = "  seawall registry watch service web --passing\n  seawall registry watch prefix config/ -- ./reload.sh"
+    )]
+    Watch(watch::Target),
+    /// Copy keys and services from a running Consul, or keys from the file of `consul kv export`
+    ///
+    /// Can be repeated. Prints everything that it skips, with the reason.
+    #[command(
+        after_help = "  seawall registry import --from http://10.0.0.1:8500 --dry-run\n  seawall registry import kv.json\n\nExits 1 if something differs or was refused."
+    )]
+    Import(Box<import::ImportArgs>),
     /// List the voting nodes and how many failures the cluster tolerates
     Members,
     /// List the other datacenters, nearest first, with the age of what is known about them
@@ -123,8 +163,13 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
     }
     let server = remote.server(&source, |config| config.registry.listen)?;
     http::block_on(REQUEST_TIMEOUT, async |client| {
-        let registry = RegistryClient(ApiClient::new(client, server, remote.token()?, json));
+        let registry = RegistryClient(ApiClient::new(client.clone(), server, remote.token()?, json));
         match verb {
+            Verb::Services { name, selection } => services::run(&registry, name.as_deref(), &selection).await,
+            Verb::Register(args) => register::register(&registry, &args).await,
+            Verb::Deregister(args) => register::deregister(&registry, &args).await,
+            Verb::Watch(target) => watch::run(&registry, &target).await,
+            Verb::Import(args) => import::run(client, &registry, &args).await,
             Verb::Members => members::list(&registry).await,
             Verb::Datacenters { service } => datacenters::list(&registry, service.as_deref()).await,
             Verb::Join { addresses } => members::join(&registry, &addresses).await,
@@ -136,4 +181,20 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
             Verb::Recover { .. } | Verb::Snapshot(_) => unreachable!("offline commands are handled above"),
         }
     })
+}
+
+/// Checks a duration, and keeps it as text for the registry.
+fn positive_duration(text: &str) -> Result<String, &'static str> {
+    let is_valid = seawall_policy::duration::parse(text).is_ok_and(|duration| !duration.is_zero());
+    is_valid.then(|| text.to_owned()).ok_or("use a positive duration such as 10s or 1h")
+}
+
+/// A JSON list; Consul writes an empty one as `null`.
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A JSON string; empty if it is absent.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }

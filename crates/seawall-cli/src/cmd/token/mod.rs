@@ -47,7 +47,8 @@ enum Verb {
         #[arg(value_parser = name)]
         name: String,
         /// SYSTEM:LEVEL (repeatable). SYSTEM is registry, balancer, links, chat, graph, feed or all; LEVEL is metrics,
-        /// read, write or admin. registry:read and registry:write may end in :key:PREFIX or :service:PREFIX
+        /// read, write or admin. registry:read and registry:write may end in :KIND:PREFIX or :exact-KIND:NAME,
+        /// where KIND is key, service, node or event
         #[arg(long, value_name = "SCOPE", required = true)]
         scope: Vec<Scope>,
     },

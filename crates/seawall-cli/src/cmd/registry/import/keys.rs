@@ -1,0 +1,176 @@
+//! Copies keys in small batches. Each write is a compare-and-set, so it never replaces what it has not compared.
+
+use std::collections::HashMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Method, Response, StatusCode};
+use seawall_cluster::discovery::KeyValue;
+use seawall_cluster::tokens::PREFIX as TOKENS;
+use serde_json::{Value, json};
+
+use super::report::{Kind, Outcome};
+use super::{Consul, Import, is_refused, refusal, send};
+use crate::cmd::registry::client::{decode, response_error};
+use crate::cmd::registry::{list, text};
+use crate::exit::Failure;
+
+/// Operations per transaction (the limit of older Consul versions).
+pub(super) const BATCH_KEYS: usize = 64;
+/// Bytes of keys and values per transaction, so that their base64 fits in a request.
+const BATCH_BYTES: usize = 256 * 1024;
+
+#[derive(Default)]
+pub(super) struct Entry {
+    pub(super) key: String,
+    pub(super) value: Vec<u8>,
+    pub(super) flags: u64,
+    pub(super) is_locked: bool,
+    /// 0 if the key does not exist.
+    pub(super) modified: u64,
+}
+
+/// Each key's entry, or the reason why the server does not return it.
+type Entries = HashMap<String, Result<Entry, String>>;
+
+impl Import<'_> {
+    pub(super) async fn keys_from_consul(&mut self, consul: &Consul) -> Result<(), Failure> {
+        let names =
+            consul.get(&format!("{}?keys", KeyValue::path(&self.args.prefix)), &mut self.report).await?;
+        for names in list(&names).chunks(BATCH_KEYS) {
+            let names: Vec<&str> = names.iter().map(text).collect();
+            let mut found = self.read(Some(consul), &names).await?;
+            let mut entries = Vec::new();
+            for name in names {
+                match found.remove(name).unwrap_or_else(|| Err("Consul did not return it".to_owned())) {
+                    Ok(entry) => entries.push(entry),
+                    Err(reason) if reason.contains("doesn't exist") => {
+                        self.report.add(Kind::Key, name, &Outcome::LeftOut("deleted during the import"))?
+                    }
+                    Err(reason) => self.report.add(Kind::Key, name, &Outcome::NotCopied(reason))?,
+                }
+            }
+            self.copy_keys(entries).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads from Consul, or else from the registry. A transaction has the names in its body, so Consul does not
+    /// normalise them as it does a path.
+    async fn read(&self, consul: Option<&Consul>, names: &[&str]) -> Result<Entries, Failure> {
+        let verb = if consul.is_some() { "get" } else { "get-or-empty" };
+        let (mut entries, mut pending) = (Entries::new(), vec![names]);
+        while let Some(names) = pending.pop().filter(|names| !names.is_empty()) {
+            let body: Value = names.iter().map(|key| json!({"KV": {"Verb": verb, "Key": key}})).collect();
+            let response = match consul {
+                Some(consul) => consul.send(Method::PUT, "/v1/txn", body.to_string()).await?,
+                None => self.transact(&body).await?,
+            };
+            match names {
+                [name] if is_refused(&response) => {
+                    drop(entries.insert((*name).to_owned(), Err(refusal(&response))))
+                }
+                // One key fails the whole transaction, and so do large results.
+                _ if is_refused(&response) => pending.extend(names.chunks(names.len().div_ceil(2))),
+                _ if response.status() != StatusCode::OK => {
+                    return Err(
+                        consul.map_or_else(|| response_error(&response), |consul| consul.failure(&response))
+                    );
+                }
+                _ => entries
+                    .extend(list(&decode(&response)?["Results"]).iter().map(|result| parse(&result["KV"]))),
+            }
+        }
+        Ok(entries)
+    }
+
+    async fn transact(&self, operations: &Value) -> Result<Response<Bytes>, Failure> {
+        send(&self.registry, Method::PUT, "/v1/txn", operations.to_string().into()).await
+    }
+
+    /// Copies at most [`BATCH_KEYS`] entries.
+    pub(super) async fn copy_keys(&mut self, entries: Vec<Entry>) -> Result<(), Failure> {
+        let names = entries.iter().filter(|entry| left_out(entry).is_none()).map(|entry| entry.key.as_str());
+        let existing = self.read(None, &Vec::from_iter(names)).await?;
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for mut entry in entries {
+            let outcome = match (left_out(&entry), existing.get(&entry.key)) {
+                (Some(reason), _) => Outcome::LeftOut(reason),
+                (_, None) => Outcome::NotCopied("the registry's token may not read it".to_owned()),
+                (_, Some(Err(reason))) => Outcome::NotCopied(reason.clone()),
+                (_, Some(Ok(old))) => {
+                    entry.modified = old.modified;
+                    compare(&entry, old, self.args.overwrite)
+                }
+            };
+            if self.args.dry_run || !matches!(outcome, Outcome::Created | Outcome::Replaced) {
+                self.report.add(Kind::Key, &entry.key, &outcome)?;
+                continue;
+            }
+            let size = entry.key.len() + entry.value.len();
+            if bytes + size > BATCH_BYTES {
+                self.write(&std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+            bytes += size;
+            batch.push((entry, outcome));
+        }
+        self.write(&batch).await
+    }
+
+    async fn write(&mut self, batch: &[(Entry, Outcome)]) -> Result<(), Failure> {
+        let operation = |(Entry { key, value, flags, modified, .. }, _): &(Entry, Outcome)| json!({"KV": {"Verb": "cas", "Key": key, "Value": STANDARD.encode(value), "Flags": flags, "Index": modified}});
+        if batch.len() > 1 {
+            let response = self.transact(&batch.iter().map(operation).collect()).await?;
+            if !is_refused(&response) {
+                decode(&response)?;
+                return batch
+                    .iter()
+                    .try_for_each(|(entry, outcome)| self.report.add(Kind::Key, &entry.key, outcome));
+            }
+        }
+        // Alone, a value may be larger, and each key gets its own reason.
+        for (Entry { key, value, flags, modified, .. }, outcome) in batch {
+            let path = format!("{}?flags={flags}&cas={modified}", KeyValue::path(key));
+            let response = send(&self.registry, Method::PUT, &path, value.clone().into()).await?;
+            let outcome = match is_refused(&response) {
+                true => Outcome::NotCopied(refusal(&response)),
+                false if decode(&response)? == true => outcome.clone(),
+                false => Outcome::NotCopied("it changed in the registry during the import".to_owned()),
+            };
+            self.report.add(Kind::Key, key, &outcome)?;
+        }
+        Ok(())
+    }
+}
+
+fn parse(json: &Value) -> (String, Result<Entry, String>) {
+    let key = text(&json["Key"]).to_owned();
+    let entry = STANDARD.decode(text(&json["Value"])).map(|value| Entry {
+        key: key.clone(),
+        value,
+        flags: json["Flags"].as_u64().unwrap_or(0),
+        is_locked: !text(&json["Session"]).is_empty(),
+        modified: json["ModifyIndex"].as_u64().unwrap_or(0),
+    });
+    (key, entry.map_err(|error| format!("invalid value: {error}")))
+}
+
+fn left_out(entry: &Entry) -> Option<&'static str> {
+    if entry.key.starts_with(TOKENS) {
+        return Some("reserved for Seawall's tokens");
+    }
+    // Without its session, the value would name a leader that holds no lock.
+    entry.is_locked.then_some("locked by a session, and sessions are not copied")
+}
+
+fn compare(new: &Entry, old: &Entry, may_overwrite: bool) -> Outcome {
+    match old {
+        Entry { modified: 0, .. } => Outcome::Created,
+        _ if (&old.value, old.flags) == (&new.value, new.flags) => Outcome::Unchanged,
+        Entry { is_locked: true, .. } => Outcome::NotCopied("locked in the registry".to_owned()),
+        _ if may_overwrite => Outcome::Replaced,
+        _ => Outcome::differs(),
+    }
+}
