@@ -130,6 +130,7 @@ impl Rules {
                 "agent" => "every token may read /v1/agent/self",
                 "session" if has_keys => "a token that may write a key may also create sessions",
                 "node" if has_services => "a token that may read a service also sees its nodes",
+                "query" if has_services => "a token that may read a service also sees its queries",
                 _ => continue,
             };
             return Err(format!("`{selector}` cannot be denied: {reason}"));
@@ -142,6 +143,8 @@ fn scope(Selector { kind, name, is_exact }: &Selector, right: Right) -> Option<S
     let level = |write| if right == Right::Write { write } else { "read" };
     match *kind {
         "acl" | "operator" => Some(format!("registry:{}:{kind}", level("admin"))),
+        // Reading a query needs its service, and changing one needs all names.
+        "query" if *is_exact || !name.is_empty() || right != Right::Write => None,
         "key" | "service" | "node" | "event" | "query" => Some(format!(
             "registry:{}:{}{kind}:{name}",
             level("write"),
@@ -180,7 +183,7 @@ mod tests {
             (
                 r#"service_prefix "" { policy = "read", intentions = "read" } service "a" { policy = "read" }
                    node_prefix "" { policy = "read" } query_prefix "" { policy = "read" }"#,
-                "read:node: read:query: read:service:",
+                "read:node: read:service:",
             ),
             (r#"key_prefix "" { policy = "deny" } key_prefix "a" { policy = "list" }"#, "read:key:a"),
             (r#"key "a" { policy = "write" } key "a" { policy = "deny" }"#, "read:self"),

@@ -1,0 +1,74 @@
+//! The unmodified `consul acl` commands, on the tokens that `seawall token` manages too.
+
+use std::fs;
+
+use seawall_testkit::servers::consul_cli::ConsulCli;
+
+use crate::harness::{Site, assert_contains, assert_exit, eventually, seawall, stdout_of, trimmed_stdout};
+
+fn field(output: &str, name: &str) -> String {
+    output.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().to_owned()
+}
+
+#[test]
+fn consul_acl_commands_manage_the_shared_tokens() {
+    let Some(consul) = ConsulCli::find() else { return };
+    let site = Site::temporary();
+    let [tokens, admin_file] = ["tokens", "admin"].map(|name| site.dir.join(name).display().to_string());
+    let admin =
+        trimmed_stdout(&seawall(&["token", "create", "admin", "--scope", "all:admin", "--file", &tokens]));
+    fs::write(&admin_file, &admin).unwrap();
+    let file = format!("exposure.token_file={tokens}");
+    let settings = [&file, "exposure.anonymous_reads=false", "exposure.shared_tokens=true"];
+    let _up = site.start(&[&["registry"], &settings.map(|setting| ["--set", setting]).concat()[..]].concat());
+    let run = |secret: &str, words: &str, last: &[&str]| {
+        consul
+            .command(site.registry)
+            .env("CONSUL_HTTP_TOKEN", secret)
+            .args(words.split(' '))
+            .args(last)
+            .output()
+            .unwrap()
+    };
+    let token =
+        |args: &[&str]| stdout_of(&site.run(&[&["token", "--token-file", &admin_file], args].concat()));
+
+    assert_exit(&run("", "acl bootstrap", &[]), 1, &["403"]);
+    let management = field(&stdout_of(&run(&admin, "acl bootstrap", &[])), "SecretID:");
+    assert_exit(&run(&admin, "acl bootstrap", &[]), 1, &["no longer allowed"]);
+    let acl = |words: &str, last: &[&str]| stdout_of(&run(&management, &format!("acl {words}"), last));
+
+    let rules = |prefix: &str| format!("key_prefix {prefix:?} {{\n  policy = \"write\"\n}}\n");
+    acl("policy create -name app -rules", &[&rules("a/")]);
+    let created = acl("token create -description web -policy-name app -service-identity web", &[]);
+    let (accessor, secret) = (field(&created, "AccessorID:"), field(&created, "SecretID:"));
+    // The write waits only briefly for the token to arrive, which a stalled machine may exceed.
+    let may_write = |key: &str| run(&secret, "kv put", &[key, "1"]).status.success();
+    eventually("the token works", || may_write("a/1"));
+    assert!(!may_write("b/1"));
+    stdout_of(&run(&secret, "services register -name web", &[]));
+    assert_contains(&stdout_of(&run(&secret, "catalog nodes", &[])), &["registry-1"]);
+    assert_contains(&stdout_of(&run(&secret, "acl token read -self", &[])), &[&accessor, "<hidden>", "app"]);
+
+    acl("policy update -name app -rules", &[&rules("b/")]);
+    eventually("the token has the new rules", || may_write("b/1"));
+    assert!(!may_write("a/1"));
+    assert_contains(&acl("policy read -name app", &[]), &["\"b/\""]);
+    assert_contains(&acl("policy list", &[]), &["global-management", "app"]);
+    assert_contains(
+        &acl("token update -merge-policies -description new -id", &[&accessor[..8]]),
+        &["new", "app"],
+    );
+    let copy = field(&acl("token clone -id", &[&accessor]), "AccessorID:");
+    acl("token delete -id", &[&copy]);
+
+    token(&["create", "ci", "--scope", "links:read"]);
+    assert_contains(&token(&["list"]), &[&accessor, "registry:write:key:b/"]);
+    token(&["revoke", &accessor]);
+    eventually("the token is revoked", || !may_write("b/1"));
+    // Changing its policy does not bring it back.
+    acl("policy delete -name app", &[]);
+    let listed = acl("token list", &[]);
+    assert_contains(&listed, &["admin (all:admin)", "ci (links:read)", "Bootstrap Token"]);
+    assert!(!listed.contains(&accessor) && !listed.contains(&copy), "{listed}");
+}
