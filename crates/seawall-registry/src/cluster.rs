@@ -57,6 +57,9 @@ pub(crate) enum ForwardedRequest {
     /// Transfers leadership to the given id, name or address, or else to the most up-to-date voter.
     #[serde(rename = "HandOver")]
     TransferLeadership(Option<String>),
+    SelfPreservation {
+        release: bool,
+    },
     RenewSession {
         id: String,
     },
@@ -157,6 +160,9 @@ impl Registry {
                 self.handle_check_update((&server, &node), &id, status, output).await?;
             }
             ForwardedRequest::TransferLeadership(to) => self.handle_transfer(to.as_deref()).await?,
+            ForwardedRequest::SelfPreservation { release } => {
+                return Ok(Some(Reply::Json(self.handle_self_preservation(release))));
+            }
             ForwardedRequest::RenewSession { id } => self.handle_renewal(&id)?,
             ForwardedRequest::Heartbeat(server) => self.handle_heartbeat(&server).await?,
             ForwardedRequest::Lock(command) => return self.handle_forwarded_lock(&command).await.map(Some),

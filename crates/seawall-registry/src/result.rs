@@ -268,7 +268,11 @@ fn select(machine: &Machine, filter: &InstanceFilter) -> Vec<InstanceView> {
             && (!filter.passing || worst_status(&i.checks) == Status::Passing)
             && matches_meta(&i.node, &filter.node_meta)
     };
-    machine.instances_of(&filter.name).filter(is_match).collect()
+    let mut instances: Vec<_> = machine.instances_of(&filter.name).filter(is_match).collect();
+    if filter.passing {
+        instances.sort_by_key(InstanceView::is_stale);
+    }
+    instances
 }
 
 fn node_with_services(machine: &Machine, name: &str) -> Option<(Shared<Node>, Vec<Shared<Service>>)> {

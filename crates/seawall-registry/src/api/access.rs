@@ -155,6 +155,7 @@ fn is_read(call: &Call) -> bool {
         Call::Transact { operations, .. } => operations.iter().all(|op| matches!(op, Operation::Read(_))),
         Call::Query(call) => matches!(call, super::prepared::QueryCall::Read { .. }),
         Call::Tool(call) => call.is_read(),
+        Call::SelfPreservation { release } => !release,
         Call::Read { .. }
         | Call::AgentServices(_)
         | Call::AgentService { .. }
@@ -268,6 +269,8 @@ impl Limited<'_> {
             Call::AgentMembers if self.sees_all_nodes() => Ok(()),
             Call::AgentMembers => self.need(Level::Read, Resource::Whole),
             Call::RaftConfiguration => self.need(Level::Read, Resource::Operator),
+            Call::SelfPreservation { release: false } => self.need(Level::Read, Resource::Whole),
+            Call::SelfPreservation { release: true } => self.need(Level::Admin, Resource::Whole),
             Call::RemoveMember(_) | Call::TransferLeadership(_) => {
                 self.need(Level::Admin, Resource::Operator)
             }

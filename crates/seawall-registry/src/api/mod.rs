@@ -294,6 +294,9 @@ impl Api {
                 registry.transfer_leadership(to).await?;
                 return Ok(json_of(&serde_json::json!({ "Success": true }), pretty));
             }
+            Call::SelfPreservation { release } => {
+                return Ok(json_of(&registry.self_preservation(release).await?, pretty));
+            }
             Call::Join(address) => registry.join(&address)?,
             Call::Snapshot { consistency } => {
                 self.prepare_read(consistency).await?;

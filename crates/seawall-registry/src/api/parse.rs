@@ -131,6 +131,9 @@ pub enum Call {
     /// By id, name or address; `None` means this node.
     RemoveMember(Option<String>),
     TransferLeadership(Option<String>),
+    SelfPreservation {
+        release: bool,
+    },
     /// `host:port`.
     Join(String),
     Snapshot {
@@ -228,6 +231,7 @@ fn parse_write(
         Endpoint::ForceLeave => Call::RemoveMember(Some(required("node name", rest)?)),
         Endpoint::Join => Call::Join(with_default_port(required("address", rest)?)),
         Endpoint::RaftTransfer => Call::TransferLeadership(query.non_empty("id").map(str::to_owned)),
+        Endpoint::PreservationRelease => Call::SelfPreservation { release: true },
         Endpoint::SessionDestroy => Call::DestroySession(required("session", rest)?),
         Endpoint::SessionRenew => Call::RenewSession(required("session", rest)?),
         Endpoint::Transaction => Call::Transact {
@@ -272,6 +276,7 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
         Endpoint::Leader => return Ok(Call::Leader),
         Endpoint::Peers => return Ok(Call::Peers),
         Endpoint::RaftConfiguration => return Ok(Call::RaftConfiguration),
+        Endpoint::Preservation => return Ok(Call::SelfPreservation { release: false }),
         Endpoint::RaftPeer => {
             let message = match (query.non_empty("id"), query.non_empty("address")) {
                 (Some(peer), None) | (None, Some(peer)) => return Ok(Call::RemoveMember(Some(peer.into()))),

@@ -55,6 +55,8 @@ pub enum Endpoint {
     RaftConfiguration,
     RaftPeer,
     RaftTransfer,
+    Preservation,
+    PreservationRelease,
     Leave,
     ForceLeave,
     Join,
@@ -138,6 +140,8 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     ("/v1/operator/raft/configuration", "GET", RaftConfiguration),
     ("/v1/operator/raft/peer", "DELETE", RaftPeer),
     ("/v1/operator/raft/transfer-leader", "PUT,POST", RaftTransfer),
+    ("/v1/operator/self-preservation", "GET", Preservation),
+    ("/v1/operator/self-preservation/release", "PUT", PreservationRelease),
     ("/v1/agent/leave", "PUT", Leave),
     ("/v1/agent/force-leave/", "PUT", ForceLeave),
     ("/v1/agent/join/", "PUT", Join),
@@ -163,6 +167,7 @@ pub fn level(method: &str, path: &str) -> Level {
     }
     match find(path).map(|(.., endpoint)| endpoint) {
         Some(Snapshot | RaftPeer | RaftTransfer | Leave | ForceLeave | Join) => Level::Admin,
+        Some(PreservationRelease) => Level::Admin,
         Some(Transaction) => Level::Read,
         Some(Acl) => Level::Admin,
         _ => Level::Write,

@@ -299,6 +299,8 @@ pub enum Reply {
     /// The command is invalid; nothing changed. The message is Consul's, which some clients match on.
     Invalid(String),
     Transaction(TransactionResult),
+    /// The leader's response to a forwarded request that is not a command.
+    Json(serde_json::Value),
     /// This build cannot decode a restored state that the proposing node could. Continuing without it would
     /// diverge from the other replicas.
     Unreadable(String),

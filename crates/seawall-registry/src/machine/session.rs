@@ -119,6 +119,12 @@ impl Machine {
         ids.filter_map(|id| self.sessions.by_id.get(id))
     }
 
+    /// The ids of the sessions that depend on a check.
+    pub fn sessions_with_check(&self, node: &str, check: &str) -> impl Iterator<Item = &String> {
+        let ids = self.sessions.by_node.get(node).and_then(|on_node| on_node.by_check.get(check));
+        ids.into_iter().flat_map(Set::iter)
+    }
+
     /// The sessions on a node, matching its name case-insensitively.
     pub fn sessions_ignoring_case(&self, node: &str) -> impl Iterator<Item = &Shared<Session>> {
         let ids = self.sessions.by_node.ignoring_case(node).flat_map(|on_node| on_node.ids.iter());

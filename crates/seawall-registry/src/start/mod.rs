@@ -60,7 +60,7 @@ impl Opened {
         };
         let limits =
             CapacityLimits { instances_max: config.instances_max, kv_bytes_max: config.kv_total_max };
-        let registry = Registry::new((state, log), role, me, limits, host, metrics);
+        let registry = Registry::new((state, log), role, me, limits, config.self_preservation, host, metrics);
         let (stop_log, stop_rx) = oneshot::channel();
         host.tasks.critical(
             "registry forwarded requests",
