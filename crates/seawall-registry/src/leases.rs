@@ -8,16 +8,19 @@
 //! [`OUTPUT_INTERVAL`]: the first is written at once, and of later ones only the latest, when the interval
 //! ends.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use seawall_policy::Mono;
 use seawall_policy::lease::Table;
 
 use crate::machine::{Check, Command, Effects, Machine, Status};
+use crate::preservation::{self, Mode};
 
+mod preserve;
 pub mod sessions;
 
+use preserve::Preservation;
 use sessions::SessionLeases;
 
 /// The output of a check whose TTL expired.
@@ -47,6 +50,9 @@ pub struct Leases {
     outputs: HashMap<CheckKey, OutputThrottle>,
     /// Expiries not yet applied, with the time to propose each again.
     expiring: BTreeMap<CheckKey, Mono>,
+    /// Checks whose service may be deregistered before the next round.
+    reap_next: BTreeSet<CheckKey>,
+    preservation: Option<Preservation>,
 }
 
 /// Throttles a check's output-only updates: when the next may be written, and the output waiting for it.
@@ -73,10 +79,10 @@ impl Leases {
             critical_since: HashMap::new(),
             outputs: HashMap::new(),
             expiring: BTreeMap::new(),
+            reap_next: BTreeSet::new(),
+            preservation: None,
         };
-        for check in machine.checks() {
-            leases.sync_check(&(check.node.clone(), check.id.clone()), Some(check), now);
-        }
+        leases.sync_all(machine, now);
         leases
     }
 
@@ -85,9 +91,10 @@ impl Leases {
     /// instances.
     pub fn reset_all(&mut self, machine: &Machine, now: Mono) {
         self.table.refresh_all(now);
-        for key in std::mem::take(&mut self.expiring).into_keys() {
-            self.sync_check(&key, machine.check(&key.0, &key.1).map(|check| &**check), now);
-        }
+        self.preservation = None;
+        self.expiring.clear();
+        // Checks that were expiring or held have no lease.
+        self.sync_all(machine, now);
         self.critical_since.values_mut().for_each(|since| *since = now);
         self.outputs.clear();
         self.sessions.reset_all(machine, now);
@@ -96,22 +103,39 @@ impl Leases {
     /// Updates leases after commands were applied; `machine` is the resulting state.
     pub fn on_applied(&mut self, machine: &Machine, effects: &Effects, now: Mono) {
         for key in &effects.checks {
-            self.sync_check(key, machine.check(&key.0, &key.1).map(|check| &**check), now);
+            self.sync_check(machine, key, now);
         }
         self.sessions.on_applied(machine, effects, now);
+        for id in &effects.sessions {
+            self.end_session_if_held(machine, id, now);
+        }
     }
 
-    /// Updates the lease of a registered, changed or removed check; `check` is its new state.
-    fn sync_check(&mut self, key: &CheckKey, check: Option<&Check>, now: Mono) {
+    fn sync_all(&mut self, machine: &Machine, now: Mono) {
+        for check in machine.checks() {
+            self.sync_check(machine, &(check.node.clone(), check.id.clone()), now);
+        }
+    }
+
+    /// Updates the lease of a registered, changed or removed check.
+    fn sync_check(&mut self, machine: &Machine, key: &CheckKey, now: Mono) {
+        let check = machine.check(&key.0, &key.1).map(|check| &**check);
+        // This leader's own stale mark is no sign of life.
+        let is_marked = check.is_some_and(|check| check.is_stale() && check.ttl_ms.is_some());
+        if is_marked && (self.is_held(key) || self.expiring.contains_key(key)) {
+            return;
+        }
         self.expiring.remove(key);
+        self.sync_policy(machine, key, check, now);
         let Some(check) = check else {
             self.table.remove(key);
             self.critical_since.remove(key);
             self.outputs.remove(key);
+            self.reap_next.remove(key);
             return;
         };
         match check.ttl_ms {
-            Some(ms) if check.status != Status::Critical || check.output != TTL_EXPIRED => {
+            Some(ms) if !is_expired(check) => {
                 self.table.grant(key.clone(), Duration::from_millis(ms), now);
             }
             // No TTL, or expired until an update revives it.
@@ -119,8 +143,12 @@ impl Leases {
                 self.table.remove(key);
             }
         }
-        if check.status == Status::Critical && check.deregister_after_ms.is_some() {
+        // A delay of zero is Eureka's eviction: at the expiry, and never for a client that reports itself down.
+        let is_immediate = reap_delay(check) == Some(Duration::ZERO);
+        let is_failing = if is_immediate { is_expired(check) } else { check.status == Status::Critical };
+        if is_failing && check.deregister_after_ms.is_some() {
             self.critical_since.entry(key.clone()).or_insert(now);
+            self.reap_next.extend(is_immediate.then(|| key.clone()));
         } else {
             self.critical_since.remove(key);
         }
@@ -135,8 +163,11 @@ impl Leases {
             self.table.grant(key.clone(), Duration::from_millis(ms), now);
             self.expiring.remove(&key);
         }
+        if let Some(policy) = self.policy() {
+            policy.renew(&key, now);
+        }
         // No lease means an expiry is in flight, so a command must follow to undo it.
-        if status != check.status || !is_alive {
+        if status != check.status || !is_alive || check.is_stale() {
             self.outputs.remove(&key);
             return HeartbeatOutcome::Changed;
         }
@@ -164,15 +195,20 @@ impl Leases {
         if self.table.has_paused(now) {
             tracing::warn!("process pause detected; resetting all TTLs");
             self.critical_since.values_mut().for_each(|since| *since = now);
+            if let Some(policy) = self.policy() {
+                policy.own_fault(now);
+            }
         }
         let report = |(node, id): CheckKey, status, output| Command::UpdateCheck { node, id, status, output };
-        let mut commands = Vec::new();
-        self.expiring.extend(self.table.expired(now).into_iter().map(|key| (key, now)));
+        let expired = self.table.expired(now);
+        // A throttled output would revive the check.
+        expired.iter().for_each(|key| drop(self.outputs.remove(key)));
+        let mut commands = self.judge(machine, expired, now);
         self.expiring.retain(|key, retry_at| {
-            let check = machine.check(&key.0, &key.1);
-            let is_due = check.is_some_and(|c| c.status != Status::Critical || c.output != TTL_EXPIRED);
+            let is_due = machine.check(&key.0, &key.1).is_some_and(|check| !is_expired(check));
             if is_due && *retry_at <= now {
                 *retry_at = now + EXPIRY_RETRY_INTERVAL;
+                self.outputs.remove(key);
                 commands.push(report(key.clone(), Status::Critical, TTL_EXPIRED.to_owned()));
             }
             is_due
@@ -206,20 +242,30 @@ impl Leases {
     /// `DeregisterCriticalServiceAfter`.
     #[must_use]
     pub fn reap(&self, machine: &Machine, now: Mono) -> Vec<Command> {
-        let overdue = self.critical_since.iter().filter_map(|((node, id), since)| {
-            let check = machine.check(node, id)?;
-            let after = Duration::from_millis(check.deregister_after_ms?);
-            if now.since(*since) < after || check.service_id.is_empty() {
-                return None;
-            }
-            Some(Command::Reap {
-                node: node.clone(),
-                service: check.service_id.clone(),
-                check: id.clone(),
-                modified: check.modified,
-            })
-        });
-        overdue.collect()
+        self.critical_since.keys().filter_map(|key| self.reap_one(machine, key, now)).collect()
+    }
+
+    /// Like [`Leases::reap`], for the checks that self-preservation has just released and those without a delay.
+    pub fn reap_released(&mut self, machine: &Machine, now: Mono) -> Vec<Command> {
+        let keys = std::mem::take(&mut self.reap_next);
+        keys.iter().filter_map(|key| self.reap_one(machine, key, now)).collect()
+    }
+
+    fn reap_one(&self, machine: &Machine, key: &CheckKey, now: Mono) -> Option<Command> {
+        let (since, check) = (self.critical_since.get(key)?, machine.check(&key.0, &key.1)?);
+        let after = reap_delay(check)?;
+        let is_overdue = now.since(*since) >= after && !check.service_id.is_empty() && !self.is_held(key);
+        is_overdue.then(|| Command::Reap {
+            node: check.node.clone(),
+            service: check.service_id.clone(),
+            check: check.id.clone(),
+            modified: check.modified,
+        })
+    }
+
+    /// False between a pause or a leader change and the next [`Leases::due`]. Nothing may be reaped then.
+    pub(crate) fn is_current(&self, config: &preservation::Config, now: Mono) -> bool {
+        !self.table.has_paused(now) && (self.preservation.is_some() || config.mode == Mode::Off)
     }
 
     /// Number of checks with a running TTL.
@@ -232,6 +278,16 @@ impl Leases {
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
+}
+
+/// A delay shorter than a tick counts as zero.
+fn reap_delay(check: &Check) -> Option<Duration> {
+    let delay = Duration::from_millis(check.deregister_after_ms?);
+    Some(if delay < TICK { Duration::ZERO } else { delay })
+}
+
+fn is_expired(check: &Check) -> bool {
+    check.status == Status::Critical && check.output == TTL_EXPIRED
 }
 
 #[cfg(test)]
@@ -346,6 +402,27 @@ mod tests {
         assert_eq!(leases.reap(&m, at(900_000)), []);
         apply(&mut m, &mut leases, &reap[0], at(61_001));
         assert_eq!(m.instances_count(), 1, "it recovered before the reap command was applied");
+    }
+
+    #[test]
+    fn zero_delay_reaps_at_the_expiry_unless_it_is_a_mass_loss() {
+        let config = preservation::Config { mode: Mode::Full, ..preservation::Config::default() };
+        for (count, status, remaining) in [(9, Passing, 0), (10, Passing, 10), (10, Critical, 0)] {
+            let mut m = Machine::new();
+            let mut leases = Leases::new(&m, at(0));
+            leases.preserve(&config, 7, &m, at(0));
+            for id in (0..count).map(|number| number.to_string()) {
+                let mut check = check(&id, &id);
+                (check.ttl_ms, check.deregister_after_ms, check.status) = (Some(10_000), Some(0), status);
+                apply(&mut m, &mut leases, &register(node("n1"), Some(web(&id)), vec![check]), at(0));
+            }
+            for ms in (0..20_000).step_by(100) {
+                for command in leases.due(&m, at(ms)).into_iter().chain(leases.reap_released(&m, at(ms))) {
+                    apply(&mut m, &mut leases, &command, at(ms));
+                }
+                assert_eq!(m.instances_count(), if ms <= 10_000 { count } else { remaining }, "at {ms}");
+            }
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The registry's Prometheus metrics.
 
-use seawall_net::telemetry::{Counter, Gauge, Histogram, Scope};
+use std::sync::atomic::AtomicU64;
+
+use seawall_net::telemetry::{Counter, Family, Gauge, Histogram, Scope};
 
 /// Metric handles. The help texts in [`Metrics::new`] describe them.
 #[derive(Clone)]
@@ -30,6 +32,36 @@ pub struct Metrics {
     pub instances: Gauge,
     pub sessions: Gauge,
     pub propose_seconds: Histogram,
+    pub preservation: PreservationMetrics,
+}
+
+/// One label, with a few fixed values.
+type Label = [(&'static str, &'static str); 1];
+
+/// Self-preservation, as the leader sees it.
+#[derive(Clone)]
+pub struct PreservationMetrics {
+    pub groups: Family<Label, Gauge>,
+    pub held: Gauge,
+    pub ratio: Gauge<f64, AtomicU64>,
+    pub entries: Counter,
+    pub exits: Family<Label, Counter>,
+}
+
+impl PreservationMetrics {
+    fn new(scope: &Scope) -> PreservationMetrics {
+        PreservationMetrics {
+            groups: scope.gauges("self_preservation_groups", "Failure groups in self-preservation"),
+            held: scope.gauge("self_preservation_held", "Expired checks whose eviction is held back"),
+            ratio: scope.metric(
+                "renewal_ratio",
+                "Share of TTL checks that are renewed on time",
+                Gauge::default,
+            ),
+            entries: scope.counter("self_preservation_entries", "Times a group entered self-preservation"),
+            exits: scope.counters("self_preservation_exits", "Times a group left self-preservation"),
+        }
+    }
 }
 
 impl Metrics {
@@ -67,6 +99,7 @@ impl Metrics {
             instances: scope.gauge("instances", "Service instances registered"),
             sessions: scope.gauge("sessions", "Active sessions"),
             propose_seconds: scope.seconds("propose_seconds", "Time until a change is durable and applied"),
+            preservation: PreservationMetrics::new(scope),
         }
     }
 

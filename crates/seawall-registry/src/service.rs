@@ -11,9 +11,9 @@ use seawall_policy::{Clock, Mono, Rng, Wall};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::leases::{REAP_INTERVAL, TICK};
 use crate::machine::{Command, Machine, Registration, Reply, ServiceSpec, Status, Topic};
 use crate::metrics::Metrics;
+use crate::preservation::{self, Mode};
 use crate::result::{ReadQuery, ReadResult, collect};
 use crate::servers::{Liveness, ServerInfo};
 use crate::state::State;
@@ -22,6 +22,7 @@ use crate::storage::{RaftError, RaftLog};
 mod agent;
 mod lock_delay;
 mod locks;
+mod timers;
 
 /// The name and id of the registry's own service.
 pub const OWN_SERVICE: &str = "consul";
@@ -96,6 +97,8 @@ pub struct Registry {
     pub(crate) is_server: bool,
     pub(crate) log: RaftLog,
     limits: CapacityLimits,
+    /// Its mode is never `Auto`.
+    pub(crate) preservation: preservation::Config,
     clock: Arc<dyn Clock>,
     pub(crate) tasks: Tasks,
     /// The last term in which this node reset the leases as leader.
@@ -121,6 +124,7 @@ impl Registry {
         role: Role,
         me: ServerInfo,
         limits: CapacityLimits,
+        preservation: preservation::Config,
         host: &Host,
         metrics: Metrics,
     ) -> Arc<Registry> {
@@ -128,6 +132,12 @@ impl Registry {
         // Seeds session ids, which must differ across restarts and nodes.
         let seed = host.seed ^ clock.wall().0 as u64 ^ xxhash_rust::xxh3::xxh3_64(me.id.as_bytes());
         let rng = Mutex::new(Rng::new(seed));
+        let preservation = match &role {
+            Role::Server => preservation.or_mode(Mode::DelayDeregistration),
+            Role::Local { catalog: Some(_) } => preservation.or_mode(Mode::Full),
+            // No network lies between an agent and its services.
+            Role::Local { catalog: None } => preservation::Config { mode: Mode::Off, ..preservation },
+        };
         let (is_server, catalog) = match role {
             Role::Server => (true, None),
             Role::Local { catalog } => (false, catalog),
@@ -138,6 +148,7 @@ impl Registry {
             state,
             log,
             limits,
+            preservation,
             clock,
             tasks,
             lease_term: Mutex::default(),
@@ -287,79 +298,6 @@ impl Registry {
     pub fn jittered(&self, wait: Duration) -> Duration {
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
         wait + (wait / JITTER_DIVISOR).mul_f64(rng.unit())
-    }
-
-    /// Expires TTLs, reaps critical services, and ends blocking queries after `leader_timeout` without leader
-    /// contact. Runs until shutdown.
-    pub async fn run_timers(self: Arc<Self>, leader_timeout: Duration) {
-        let (mut reap_at, mut snapshots) = (self.clock.now() + REAP_INTERVAL, 0);
-        while self.tasks.sleep(TICK).await {
-            // Only the leader receives heartbeats, so only it may expire leases.
-            let is_leader = self.sync_leadership();
-            if is_leader {
-                self.expire();
-            }
-            let is_lost =
-                !is_leader && self.log.node.last_contact().is_none_or(|elapsed| elapsed > leader_timeout);
-            self.leader_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
-            self.report_quorum(is_leader);
-            self.metrics.watchers.set(self.catalog.hub.watcher_count() as i64);
-            self.metrics.learners.set(self.log.node.learner_count() as i64);
-            let total = self.log.node.snapshots();
-            self.metrics.snapshots.inc_by(total - std::mem::replace(&mut snapshots, total));
-            if is_leader && self.clock.now() >= reap_at {
-                reap_at = self.clock.now() + REAP_INTERVAL;
-                self.reap();
-            }
-        }
-    }
-
-    fn expire(&self) {
-        let now = self.clock.now();
-        let mut leases = self.state.leases();
-        let due = {
-            let machine = self.state.machine();
-            self.metrics.instances.set(machine.instances_count() as i64);
-            self.metrics.sessions.set(machine.sessions_count() as i64);
-            leases.due(&machine, now)
-        };
-        for command in due {
-            // No need to wait for the commit: an expiry that is not applied becomes due again.
-            match self.log.submit_as_leader(&command) {
-                Ok(pending) => {
-                    match command {
-                        Command::DestroySession { .. } => self.metrics.sessions_expired.inc(),
-                        _ => self.metrics.expired.inc(),
-                    };
-                    drop(pending);
-                }
-                Err(_) => leases.requeue(command, now),
-            }
-        }
-    }
-
-    /// Proposes the deregistrations without waiting. Blocking on a slow disk would look like a process pause
-    /// and reset every TTL.
-    fn reap(&self) {
-        let overdue = {
-            let leases = self.state.leases();
-            leases.reap(&self.state.machine(), self.clock.now())
-        };
-        let submit = |command: Command| {
-            let pending = self.log.submit_as_leader(&command).ok()?;
-            Some((command, pending))
-        };
-        let proposals: Vec<_> = overdue.into_iter().map_while(submit).collect();
-        let reaped = self.metrics.reaped.clone();
-        self.tasks.critical("registry reaping", async move {
-            for (command, pending) in proposals {
-                // Otherwise the service recovered, or the next round reaps it.
-                if let Ok(Reply::Done) = pending.applied().await {
-                    reaped.inc();
-                    tracing::info!(?command, "service deregistered after being critical too long");
-                }
-            }
-        });
     }
 
     /// Rejects writes that exceed the KV size limit. A value no longer than the current one always fits.

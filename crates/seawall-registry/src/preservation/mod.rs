@@ -8,6 +8,10 @@ mod group;
 mod hold;
 mod member;
 mod policy;
+mod probe;
+mod report;
+#[cfg(test)]
+mod tests;
 
 pub use config::{Config, Mode};
 pub use group::{Group, Kind};

@@ -58,6 +58,17 @@ pub enum Exit {
     Operator,
 }
 
+impl Exit {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Exit::Recovered => "recovered",
+            Exit::HoldMax => "hold_max",
+            Exit::Operator => "operator",
+        }
+    }
+}
+
 /// A group that is preserved, or whose released leases are still being evicted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -278,23 +289,20 @@ impl Policy {
     fn decide(&mut self, now: Mono) {
         let is_large = self.members.len() >= self.config.instances_min as usize;
         let is_recent_fault = now.since(self.own_fault_at) / OWN_FAULT_WINDOWS < self.config.window;
-        let is_ready = |id: &&Id| !is_large || self.members.get(id).is_some_and(|m| m.evidence_at() <= now);
-        let ready: Vec<Id> = self.undecided.keys().filter(is_ready).copied().collect();
-        if ready.is_empty() {
-            return;
-        }
+        let is_ready = |member: &Member| !is_large || member.evidence_at() <= now;
+        let ids: Vec<Id> = self.undecided.keys().copied().collect();
         // One group per poll bounds the work. The next poll may find another, so this one evicts nothing.
-        let has_entered = self.enter_best_group(now);
-        for id in ready {
+        let has_entered =
+            ids.iter().filter_map(|id| self.members.get(id)).any(is_ready) && self.enter_best_group(now);
+        for id in ids {
             let holder = self.members.get(&id).and_then(|member| self.holder(member));
             let (Some(member), Some(key)) = (self.members.get_mut(&id), self.undecided.get(&id)) else {
                 continue;
             };
             let is_spared = member.is_inherited && is_recent_fault && is_large;
-            if holder.is_none() && !is_spared {
-                if !has_entered {
-                    self.evict(id, key.clone(), now);
-                }
+            if holder.is_none() && is_ready(member) && !is_spared && !has_entered {
+                let key = key.clone();
+                self.evict(id, key, now);
                 continue;
             }
             if !std::mem::replace(&mut member.is_marked, true) {
