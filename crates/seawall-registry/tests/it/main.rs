@@ -18,6 +18,7 @@ mod kv;
 mod learners;
 mod local;
 mod locks;
+mod preservation;
 mod response_format;
 mod servers;
 mod tools;
