@@ -8,7 +8,11 @@ use serde_json::{Map, Value, json};
 /// Transport-level headers.
 const IGNORED_HEADERS: [&str; 5] = ["date", "server", "content-length", "connection", "vary"];
 /// Headers and fields whose value differs between two runs of one server.
-const VARYING: [&str; 8] = [
+const VARYING: [&str; 12] = [
+    "LTime",
+    "LastIndex",
+    "LastTerm",
+    "StableSince",
     "Hash",
     "CreateTime",
     "x-consul-index",
