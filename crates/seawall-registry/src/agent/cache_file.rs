@@ -1,0 +1,94 @@
+//! Keeps a copy of the cache on disk, for an agent that restarts while the servers are away.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use seawall_net::exchange::InlineResponse;
+use seawall_policy::Wall;
+use serde::{Deserialize, Serialize};
+
+use super::Agent;
+use super::cache::{Cache, Contents, Entry, Key, Snapshot};
+
+/// The pause between two writes, plus a second for each MiB, so that a large cache does not keep the disk busy.
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    path: String,
+    token: String,
+    status: u16,
+    headers: Vec<(String, String)>,
+    body: Bytes,
+    confirmed: i64,
+}
+
+fn saved(entry: &Entry) -> Option<Saved> {
+    let Contents { snapshot, confirmed, .. } = entry.contents.borrow().clone();
+    let (snapshot, Key { path, token }) =
+        (snapshot.filter(|_| entry.key.outlasts_servers())?, entry.key.clone());
+    let headers = snapshot
+        .headers
+        .iter()
+        .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.into())));
+    let (status, body) = (snapshot.status.as_u16(), snapshot.body.clone());
+    Some(Saved { path, token, status, headers: headers.collect(), body, confirmed: confirmed.0 })
+}
+
+/// Fills `cache` from `file`. Blocks.
+pub(super) fn load(cache: &Cache, file: &Path, now: Wall) -> io::Result<()> {
+    let bytes = match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        read => read?,
+    };
+    let all: Vec<Saved> = rmp_serde::from_slice(&bytes).map_err(io::Error::other)?;
+    for Saved { path, token, status, headers, body, confirmed } in all {
+        let headers = headers
+            .iter()
+            .filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)))
+            .collect();
+        let status = StatusCode::from_u16(status).map_err(io::Error::other)?;
+        let snapshot = Snapshot::new(InlineResponse { status, headers, body });
+        cache.store(&cache.entry(Key { path, token }, now), &snapshot, false, Wall(confirmed));
+    }
+    Ok(())
+}
+
+/// A crash leaves either the old or the new file. Blocks.
+fn save(cache: &Cache, file: &Path) -> io::Result<()> {
+    let all: Vec<_> = cache.all().iter().filter_map(|entry| saved(entry)).collect();
+    let bytes = rmp_serde::to_vec_named(&all).map_err(io::Error::other)?;
+    let new = file.with_extension("new");
+    let written = File::create(&new).and_then(|mut new| new.write_all(&bytes).and_then(|()| new.sync_data()));
+    written.and_then(|()| fs::rename(&new, file)).inspect_err(|_| drop(fs::remove_file(&new)))
+}
+
+impl Agent {
+    /// Sweeps the cache and saves it, for the last time at shutdown.
+    pub(super) async fn maintain_cache(self: Arc<Self>, file: PathBuf) {
+        let (mut pause, mut has_failed, mut is_running) = (SAVE_INTERVAL, false, true);
+        while is_running {
+            is_running = self.tasks.sleep(pause).await;
+            let (entries, bytes) = self.cache.sweep(self.local.wall());
+            self.metrics.cache_entries.set(entries as i64);
+            self.metrics.cache_bytes.set(bytes as i64);
+            pause = SAVE_INTERVAL + Duration::from_secs((bytes >> 20) as u64);
+            if !self.cache.has_changed.swap(false, Ordering::Relaxed) && !has_failed && is_running {
+                continue;
+            }
+            let (agent, file) = (self.clone(), file.clone());
+            let error =
+                self.tasks.blocking(move || save(&agent.cache, &file)).await.ok().and_then(Result::err);
+            if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+                tracing::warn!(%error, "cannot save the cache for a restart without the servers");
+            }
+            has_failed = error.is_some();
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Routes a client's request: `/v1/agent` to the private registry, and everything else to the servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use seawall_net::access::{Grant, TokenError};
+use seawall_net::admission::Admitted;
+use seawall_net::exchange::InlineResponse;
+use serde_json::{Map, Value};
+
+use super::heartbeat::Standing;
+use super::request::{is_local, presented_token, target};
+use super::upstream::{REQUEST_TIMEOUT, Secret};
+use super::{Agent, Handle, members, membership};
+use crate::api::Delegate;
+use crate::api::error::ApiError;
+use crate::api::query::Query;
+use crate::api::route::SNAPSHOT;
+
+/// As on the servers.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// A blocking query fails no sooner than this, or a client that retries at once would spin.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+#[async_trait]
+impl Delegate for Handle {
+    fn takes(&self, _: &Method, path: &str, _: &str) -> bool {
+        path.starts_with("/v1/") && (!path.starts_with("/v1/agent/") || members::takes(path))
+    }
+
+    async fn handle(&self, head: &Parts, body: Vec<u8>, grant: &Grant) -> Result<InlineResponse, ApiError> {
+        let (agent, path) = (&self.0, head.uri.path());
+        let query = Query::parse(head.uri.query().unwrap_or_default())?;
+        let token = agent.token_for(head, &query, grant)?;
+        match path {
+            _ if members::takes(path) => agent.handle_membership(head, &query, &token, grant).await,
+            membership::PATH => Err(ApiError::internal("This process is an agent, not a registry server")),
+            _ if head.method == Method::GET && path != SNAPSHOT => agent.get(head, &query, &token).await,
+            _ => agent.pass_on(head, body, &token).await,
+        }
+    }
+
+    async fn finish(&self, head: &Parts, response: &mut InlineResponse) {
+        if head.uri.path() == "/v1/agent/self" {
+            self.0.describe_self(response, head);
+        } else if !head.method.is_safe() && !members::takes(head.uri.path()) {
+            self.0.flush().await;
+        }
+    }
+}
+
+impl Agent {
+    /// The token for the servers: the caller's, or the agent's for a local program that has none.
+    fn token_for(&self, head: &Parts, query: &Query, grant: &Grant) -> Result<Secret, ApiError> {
+        let token = match presented_token(head, query, grant) {
+            Some(token) => Some(Arc::from(token)),
+            None => self.upstream.token().filter(|_| grant.token().is_none() && is_local(head)),
+        };
+        // The port does not look at the token of a read that it allows anonymously, but the cache would serve it.
+        match token.as_ref().map(|token| self.tokens.authenticate(token.as_bytes())) {
+            Some(Err(error @ TokenError::Revoked(_))) => {
+                Err(ApiError::new(StatusCode::FORBIDDEN, format!("ACL not found: {error}")))
+            }
+            _ => Ok(token),
+        }
+    }
+
+    async fn get(
+        self: &Arc<Self>,
+        head: &Parts,
+        query: &Query,
+        token: &Secret,
+    ) -> Result<InlineResponse, ApiError> {
+        let read = self.plan_read(head, query, token)?;
+        let blocking = query.blocking()?.filter(|_| read.as_ref().is_none_or(|read| !read.is_query));
+        let too_many = |_| {
+            ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "Too many clients are waiting for changes; try again",
+            )
+        };
+        let _waiter = blocking.map(|_| self.waiters.try_acquire_owned()).transpose().map_err(too_many)?;
+        if let Some(permit) = head.extensions.get::<Admitted>().filter(|_| blocking.is_some()) {
+            permit.release();
+        }
+        let earliest_failure =
+            tokio::time::sleep(blocking.map_or(Duration::ZERO, |(_, wait)| wait.min(FAILURE_PAUSE)));
+        let respond = async {
+            if let Some(read) = &read
+                && let Some(response) = self.read(read, blocking).await?
+            {
+                return Ok(response);
+            }
+            let path = target(head, &[], &[], &self.node.name);
+            let Some((_, wait)) = blocking else { return self.upstream.get(token, &path).await };
+            tokio::select! {
+                response = self.upstream.wait(token, &path, wait) => response,
+                _ = self.tasks.stopping() => self.upstream.get(token, &target(head, &["index"], &[], &self.node.name)).await,
+            }
+        };
+        let result = Box::pin(respond).await;
+        if result.is_err() {
+            earliest_failure.await;
+        }
+        result
+    }
+
+    async fn pass_on(
+        &self,
+        head: &Parts,
+        mut body: Vec<u8>,
+        token: &Secret,
+    ) -> Result<InlineResponse, ApiError> {
+        if head.method == Method::PUT && head.uri.path() == "/v1/session/create" {
+            body = self.with_default_node(body).await?;
+        }
+        let timeout = if head.uri.path() == SNAPSHOT { SNAPSHOT_TIMEOUT } else { REQUEST_TIMEOUT };
+        let path = target(head, &[], &[], &self.node.name);
+        self.upstream.send(token, head.method.clone(), &path, body.into(), timeout).await
+    }
+
+    /// Puts a new session on this node, unless it names one. The servers refuse a malformed body.
+    async fn with_default_node(&self, body: Vec<u8>) -> Result<Vec<u8>, ApiError> {
+        let parsed =
+            if body.is_empty() { Ok(Map::new()) } else { serde_json::from_slice::<Map<_, _>>(&body) };
+        let Ok(mut fields) = parsed else { return Ok(body) };
+        let is_node = |name: &str| name.replace('_', "").eq_ignore_ascii_case("node");
+        fields.retain(|name, value| !is_node(name) || !(value.is_null() || value == ""));
+        if !fields.keys().any(|name| is_node(name)) {
+            self.flush().await;
+            // The node with this name may be another machine's.
+            if let Standing::Refused(reason) = &*self.standing.borrow() {
+                return Err(ApiError::internal(format!("Missing node registration: {reason}")));
+            }
+            fields.insert("Node".to_owned(), self.node.name.as_str().into());
+        }
+        Ok(Value::Object(fields).to_string().into())
+    }
+}

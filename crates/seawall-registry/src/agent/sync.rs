@@ -1,0 +1,208 @@
+//! Anti-entropy: copies the local services and checks to the servers.
+//!
+//! A local change is sent at once. The servers' entries are read back and compared in full whenever a heartbeat reports
+//! a new version of them, which covers other writers, a restored backup and lost data alike.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+use seawall_policy::Mono;
+use tokio::sync::watch;
+
+use super::diff::{self, Id, Records, Write};
+use super::heartbeat::{Accepted, Standing};
+use super::upstream::{REQUEST_TIMEOUT, success};
+use super::{Agent, escape};
+use crate::changes::Changes;
+use crate::decode;
+use crate::machine::transaction::{Operation, Record, WriteOp};
+use crate::machine::{Service, ServiceSpec};
+
+/// The entries are compared at least this often, as in Consul.
+const FULL_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a client's request waits for its change to reach servers that are not known to be away.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Lets requests wait for a round of the sync that begins after their change.
+#[derive(Default)]
+pub(super) struct Rounds {
+    requested: watch::Sender<u64>,
+    finished: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct Mirror {
+    /// The servers' records, as last read or written.
+    remote: Records,
+    /// The node's version when they were read, and the time. `None` if they must be read again.
+    read: Option<(u64, Mono)>,
+    /// The local changes that the servers have not taken yet.
+    pending: BTreeSet<Id>,
+}
+
+impl Mirror {
+    fn add(&mut self, changes: Changes) {
+        self.read = self.read.filter(|_| !changes.everything);
+        self.pending.extend(changes.services.into_iter().map(|(_, id)| Id::Service(id)));
+        self.pending.extend(changes.checks.into_iter().map(|(_, id)| Id::Check(id)));
+    }
+}
+
+impl Agent {
+    /// Waits until the local changes so far have been offered to the servers, unless those are away.
+    pub(super) async fn flush(&self) {
+        let mut round = 0;
+        self.rounds.requested.send_modify(|requested| {
+            *requested += 1;
+            round = *requested;
+        });
+        let (mut finished, mut standing) = (self.rounds.finished.subscribe(), self.standing.subscribe());
+        let offered = async {
+            // Before the first heartbeat there is no node to register on.
+            drop(standing.wait_for(|standing| !matches!(standing, Standing::Unknown)).await);
+            drop(finished.wait_for(|finished| *finished >= round).await);
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(FLUSH_TIMEOUT, offered) => {}
+            () = self.upstream.until_away(true) => {}
+        }
+    }
+
+    pub(super) async fn run_sync(self: Arc<Self>) {
+        let (feed, mut mirror) = (self.local.state.follow(), Mirror::default());
+        let (mut requested, mut standing) = (self.rounds.requested.subscribe(), self.standing.subscribe());
+        loop {
+            let round = *requested.borrow_and_update();
+            mirror.add(feed.take());
+            let current = standing.borrow_and_update().clone();
+            match current {
+                Standing::Accepted(accepted) => {
+                    let result = self.sync(&mut mirror, &accepted).await;
+                    self.report_sync(result);
+                    self.rounds.finished.send_replace(round);
+                }
+                Standing::Refused(reason) => {
+                    mirror.read = None;
+                    self.report_sync(Err(reason));
+                    self.rounds.finished.send_replace(round);
+                }
+                Standing::Unknown => {
+                    // Bounds `pending` in a long outage: the comparison afterwards finds what was removed.
+                    let machine = self.local.state.machine();
+                    mirror.read = None;
+                    mirror.pending.retain(
+                        |id| matches!(id, Id::Service(id) if machine.service(&self.node.name, id).is_some()),
+                    );
+                }
+            }
+            tokio::select! {
+                changes = feed.next() => mirror.add(changes),
+                _ = requested.changed() => {}
+                _ = standing.changed() => {}
+            }
+        }
+    }
+
+    async fn sync(&self, mirror: &mut Mirror, accepted: &Accepted) -> Result<(), String> {
+        let has_left = self.has_left.read().await;
+        if *has_left {
+            return Ok(());
+        }
+        let now = self.local.now();
+        if !mirror
+            .read
+            .is_some_and(|(version, at)| version == accepted.version && now.since(at) < FULL_INTERVAL)
+        {
+            self.read_back(mirror, &accepted.node).await?;
+            mirror.read = Some((accepted.version, now));
+        }
+        let ids = std::mem::take(&mut mirror.pending);
+        let machine = self.local.state.machine().clone();
+        let (token, mut result) = (self.upstream.token(), Ok(()));
+        for batch in diff::plan(&machine, (&self.node.name, &accepted.node), &ids, &mirror.remote) {
+            let sent = match self.upstream.is_away() {
+                true => Err("the servers are away".to_owned()),
+                false => success(
+                    self.upstream
+                        .send(&token, Method::PUT, "/v1/txn", batch.body().into(), REQUEST_TIMEOUT)
+                        .await,
+                ),
+            };
+            if let Err(reason) = sent {
+                // It may have been applied, or have failed because the mirror is wrong.
+                mirror.read = None;
+                mirror.pending.extend(batch.writes.into_iter().map(|write| write.id));
+                result = result.and(Err(reason));
+                continue;
+            }
+            for Write { id, record } in batch.writes {
+                match record {
+                    Some(record) => mirror.remote.insert(id, record),
+                    None => mirror.remote.remove(&id),
+                };
+            }
+        }
+        result
+    }
+
+    /// Reads the servers' records, and marks them and all local ones for comparison.
+    async fn read_back(&self, mirror: &mut Mirror, node: &str) -> Result<(), String> {
+        let (token, node) = (self.upstream.token(), escape(node));
+        let services = success(self.upstream.get(&token, &format!("/v1/catalog/node/{node}")).await)?;
+        let services = decode::node(&services)?.map(|(_, services)| services).unwrap_or_default();
+        let before = self.local.state.machine().clone();
+        for service in &services {
+            let id = Id::Service(service.id.clone());
+            let local =
+                before.service(&self.node.name, &service.id).filter(|_| !mirror.pending.contains(&id));
+            // Local tags that the servers have not seen yet win.
+            let is_sent = |local: &Service| {
+                mirror.remote.get(&id).is_none_or(|sent| *sent == diff::service_record(local))
+            };
+            if let Some(local) = local
+                .filter(|local| local.enable_tag_override && local.tags != service.tags && is_sent(local))
+            {
+                self.adopt_tags(local, &service.tags).await;
+            }
+        }
+        let checks = success(self.upstream.get(&token, &format!("/v1/health/node/{node}")).await)?;
+        let services =
+            services.iter().map(|service| (Id::Service(service.id.clone()), diff::service_record(service)));
+        let checks = decode::checks(&checks)?;
+        mirror.remote = services
+            .chain(checks.iter().map(|check| (Id::Check(check.id.clone()), diff::check_record(check))))
+            .collect();
+
+        let (machine, node) = (self.local.state.machine(), &self.node.name);
+        mirror.pending.extend(mirror.remote.keys().cloned());
+        mirror.pending.extend(machine.services_on(node).map(|service| Id::Service(service.id.clone())));
+        mirror.pending.extend(machine.checks_on(node).map(|check| Id::Check(check.id.clone())));
+        Ok(())
+    }
+
+    /// With `EnableTagOverride`, the tags in the catalog win, unless the service is registered again meanwhile.
+    async fn adopt_tags(&self, local: &Service, tags: &[String]) {
+        let spec = ServiceSpec { tags: tags.to_vec(), ..local.into() };
+        let record = Box::new(Record::Service { node: self.node.name.clone(), spec });
+        drop(
+            self.local
+                .transact(vec![Operation::Write(WriteOp::Set { record, cas: Some(local.modified) })])
+                .await,
+        );
+    }
+
+    fn report_sync(&self, result: Result<(), String>) {
+        self.metrics.sync_failures.inc_by(u64::from(result.is_err()));
+        self.synced.send_if_modified(|last| {
+            match (&*last, &result) {
+                (Some(last), result) if last == result => return false,
+                (_, Ok(())) => tracing::info!(node = self.node.name, "in sync with the servers"),
+                (_, Err(reason)) => tracing::warn!(reason, "cannot sync with the servers, retrying"),
+            }
+            *last = Some(result);
+            true
+        });
+    }
+}

@@ -1,0 +1,171 @@
+//! Requests to the servers, and the agent's knowledge of whether they respond.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONNECTION, CONTENT_LENGTH, DATE, TRANSFER_ENCODING};
+use http::{Method, StatusCode};
+use seawall_cluster::discovery::Registries;
+use seawall_net::access::Tokens;
+use seawall_net::exchange::InlineResponse;
+use seawall_net::host::Host;
+use tokio::sync::watch;
+
+use crate::api::error::ApiError;
+use crate::api::response::KNOWN_LEADER;
+
+/// The servers count as away once a request has waited this long and no other has had a response meanwhile. Failing
+/// over from one silent server takes 2.5 s.
+pub(super) const AWAY_AFTER: Duration = Duration::from_secs(3);
+/// That time is counted in steps, so that a pause of this process is not taken for silence.
+const AWAY_STEPS: u32 = 6;
+/// Timeout of a request that does not wait for a change. Longer than a server waits for a leader.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Added to the `wait` of a blocking query and the server's jitter.
+const RESPONSE_TIME: Duration = Duration::from_secs(10);
+
+/// The secret that a request presents, if any.
+pub(super) type Secret = Option<Arc<str>>;
+
+pub(super) struct Upstream {
+    registries: Registries,
+    tokens: Arc<Tokens>,
+    /// From `agent.token_file`.
+    token: Mutex<Secret>,
+    /// Counts the responses of servers that have a leader.
+    responses: AtomicU64,
+    pub(super) is_away: watch::Sender<bool>,
+}
+
+impl Upstream {
+    pub(super) fn new(servers: Vec<String>, host: &Host) -> Upstream {
+        Upstream {
+            registries: Registries::at(servers, host),
+            tokens: host.node().tokens.clone(),
+            token: Mutex::default(),
+            responses: AtomicU64::new(0),
+            is_away: watch::Sender::new(false),
+        }
+    }
+
+    pub(super) fn set_token(&self, token: Option<String>) {
+        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token.map(Arc::from);
+    }
+
+    /// The agent's own token.
+    pub(super) fn token(&self) -> Secret {
+        let own = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        own.or_else(|| self.tokens.configured().map(Arc::from))
+    }
+
+    pub(super) fn is_away(&self) -> bool {
+        *self.is_away.borrow()
+    }
+
+    /// Waits until the servers are away, or until they are back.
+    pub(super) async fn until_away(&self, is_away: bool) {
+        drop(self.is_away.subscribe().wait_for(|current| *current == is_away).await);
+    }
+
+    pub(super) async fn get(&self, token: &Secret, path: &str) -> Result<InlineResponse, ApiError> {
+        self.send(token, Method::GET, path, Bytes::new(), REQUEST_TIMEOUT).await
+    }
+
+    /// Sends a blocking query whose `path` asks to wait for `wait`.
+    pub(super) async fn wait(
+        &self,
+        token: &Secret,
+        path: &str,
+        wait: Duration,
+    ) -> Result<InlineResponse, ApiError> {
+        self.exchange(token, Method::GET, path, Bytes::new(), wait + wait / 16 + RESPONSE_TIME).await
+    }
+
+    /// Returns a server's response, whatever its status. Fails if no server with a leader has responded.
+    pub(super) async fn send(
+        &self,
+        token: &Secret,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<InlineResponse, ApiError> {
+        let responses = self.responses.load(Ordering::Relaxed);
+        let mut exchange = Box::pin(self.exchange(token, method, path, body, timeout));
+        for _ in 0..AWAY_STEPS {
+            if let Ok(result) = tokio::time::timeout(AWAY_AFTER / AWAY_STEPS, &mut exchange).await {
+                return result;
+            }
+        }
+        if self.responses.load(Ordering::Relaxed) == responses {
+            self.set_away(Some("no response"));
+        }
+        exchange.await
+    }
+
+    async fn exchange(
+        &self,
+        token: &Secret,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<InlineResponse, ApiError> {
+        let (is_read, responses) = (method == Method::GET, self.responses.load(Ordering::Relaxed));
+        let sent = self.registries.with_token(token.as_deref()).forward(method, path, body, timeout).await;
+        // Consul's clients recognise both beginnings.
+        let message = match sent.map(http::Response::into_parts) {
+            Err(reason) if is_read => format!("No known Consul servers: {reason}"),
+            Err(reason) => {
+                format!("No known Consul servers; the write may or may not have been applied: {reason}")
+            }
+            Ok((head, body))
+                if head.status == StatusCode::INTERNAL_SERVER_ERROR
+                    && body.ends_with(b"No cluster leader") =>
+            {
+                "No cluster leader".to_owned()
+            }
+            Ok((mut head, body)) => {
+                if head.headers.get(KNOWN_LEADER).is_none_or(|known| known != "false") {
+                    self.responses.fetch_add(1, Ordering::Relaxed);
+                    self.set_away(None);
+                }
+                for name in [CONNECTION, CONTENT_LENGTH, DATE, TRANSFER_ENCODING] {
+                    head.headers.remove(name);
+                }
+                return Ok(InlineResponse { status: head.status, headers: head.headers, body });
+            }
+        };
+        // Only a read has tried every server.
+        if is_read && self.responses.load(Ordering::Relaxed) == responses {
+            self.set_away(Some(&message));
+        }
+        Err(ApiError::internal(message))
+    }
+
+    fn set_away(&self, reason: Option<&str>) {
+        let is_away = reason.is_some();
+        if self.is_away.send_if_modified(|was_away| std::mem::replace(was_away, is_away) != is_away) {
+            match reason {
+                Some(reason) => {
+                    tracing::warn!(reason, "servers unreachable or without a leader, serving from the cache")
+                }
+                None => tracing::info!("servers reachable again"),
+            }
+        }
+    }
+}
+
+/// The body of a response with status 200, or else a description of the response.
+pub(super) fn success(result: Result<InlineResponse, ApiError>) -> Result<Bytes, String> {
+    const EXCERPT_MAX: usize = 300;
+    let response = result.map_err(|error| error.message)?;
+    if response.status == StatusCode::OK {
+        return Ok(response.body);
+    }
+    let text = String::from_utf8_lossy(&response.body);
+    let excerpt: String = text.chars().filter(|c| !c.is_control()).take(EXCERPT_MAX).collect();
+    Err(format!("the servers returned {}: {excerpt}", response.status))
+}
