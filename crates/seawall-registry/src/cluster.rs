@@ -64,6 +64,7 @@ pub(crate) enum ForwardedRequest {
         id: String,
     },
     Heartbeat(ServerInfo),
+    AgentHeartbeat(Box<crate::machine::NodeSpec>),
     Lock(Box<Command>),
 }
 
@@ -165,6 +166,7 @@ impl Registry {
             }
             ForwardedRequest::RenewSession { id } => self.handle_renewal(&id)?,
             ForwardedRequest::Heartbeat(server) => self.handle_heartbeat(&server).await?,
+            ForwardedRequest::AgentHeartbeat(node) => self.handle_agent_heartbeat(*node).await?,
             ForwardedRequest::Lock(command) => return self.handle_forwarded_lock(&command).await.map(Some),
         }
         Ok(None)

@@ -16,6 +16,7 @@
 //! `seawall-consensus`).
 
 mod addresses;
+pub mod agent;
 pub mod api;
 mod backup;
 pub mod changes;

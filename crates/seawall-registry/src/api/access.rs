@@ -162,6 +162,7 @@ fn is_read(call: &Call) -> bool {
         | Call::AgentChecks(_)
         | Call::AgentSelf
         | Call::AgentMembers
+        | Call::Agents
         | Call::AgentHealthByName { .. }
         | Call::AgentHealthById { .. }
         | Call::Datacenters
@@ -269,6 +270,8 @@ impl Limited<'_> {
             Call::AgentMembers if self.sees_all_nodes() => Ok(()),
             Call::AgentMembers => self.need(Level::Read, Resource::Whole),
             Call::RaftConfiguration => self.need(Level::Read, Resource::Operator),
+            Call::Agents => self.need(Level::Read, Resource::Whole),
+            Call::AgentHeartbeat(_) => self.need(Level::Write, Resource::Whole),
             Call::SelfPreservation { release: false } => self.need(Level::Read, Resource::Whole),
             Call::SelfPreservation { release: true } => self.need(Level::Admin, Resource::Whole),
             Call::RemoveMember(_) | Call::TransferLeadership(_) => {

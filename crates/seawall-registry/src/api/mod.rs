@@ -85,6 +85,9 @@ pub trait Delegate: Send + Sync {
     fn lookup(&self) -> Option<&dyn crate::lookup::Lookup> {
         None
     }
+
+    /// Sees each successful response under `/v1/agent` before it is sent.
+    async fn finish(&self, _head: &Parts, _response: &mut InlineResponse) {}
 }
 
 /// The HTTP handler and the state shared by all requests.
@@ -191,7 +194,7 @@ async fn handle(
         Err(error) => return error_response(&route::route(method, path).err().unwrap_or(error)).into(),
     };
     let access = Access { grant: &grant, registry: &api.registry };
-    let result = match api.delegate(&parts.method, path, query) {
+    let mut result = match api.delegate(&parts.method, path, query) {
         Some(delegate) => delegate.handle(&parts, body, &grant).await,
         None if path.starts_with(acl::PATH) => Box::pin(api.acl(&parts, &body, grant.tokens())).await,
         None => match parse(method, path, query, body, &api.options) {
@@ -199,6 +202,10 @@ async fn handle(
             Err(error) => Err(error),
         },
     };
+    if let (Some(delegate), Ok(response), true) = (&api.delegate, &mut result, path.starts_with("/v1/agent/"))
+    {
+        delegate.finish(&parts, response).await;
+    }
     // A blocking query can outlast its token. A write that has happened is reported as it is.
     let result = if parts.method == Method::GET { access.refresh().and(result) } else { result };
     result.unwrap_or_else(|error| error_response(&error)).into()
@@ -297,6 +304,8 @@ impl Api {
             Call::SelfPreservation { release } => {
                 return Ok(json_of(&registry.self_preservation(release).await?, pretty));
             }
+            Call::Agents => return Ok(json_of(&registry.agent_members(), pretty)),
+            Call::AgentHeartbeat(node) => return Ok(json_of(&registry.agent_heartbeat(node).await?, pretty)),
             Call::Join(address) => registry.join(&address)?,
             Call::Snapshot { consistency } => {
                 self.prepare_read(consistency).await?;

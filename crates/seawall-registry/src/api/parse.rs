@@ -136,6 +136,8 @@ pub enum Call {
     },
     /// `host:port`.
     Join(String),
+    Agents,
+    AgentHeartbeat(crate::machine::NodeSpec),
     Snapshot {
         consistency: &'static str,
     },
@@ -227,6 +229,7 @@ fn parse_write(
         }
         Endpoint::CatalogRegister => Call::CatalogRegister(bodies::catalog_register(body, options)?),
         Endpoint::SessionCreate => Call::CreateSession(session::create(body)?),
+        Endpoint::Agents => Call::AgentHeartbeat(crate::agent::membership::parse(body, options)?),
         Endpoint::Leave => Call::RemoveMember(None),
         Endpoint::ForceLeave => Call::RemoveMember(Some(required("node name", rest)?)),
         Endpoint::Join => Call::Join(with_default_port(required("address", rest)?)),
@@ -274,6 +277,7 @@ fn parse_read(endpoint: Endpoint, rest: String, query: &Query) -> Result<Call> {
         Endpoint::Datacenters => return Ok(Call::Datacenters),
         Endpoint::Federation => return Err(ApiError::new(StatusCode::NOT_FOUND, "Only servers federate")),
         Endpoint::Leader => return Ok(Call::Leader),
+        Endpoint::Agents => return Ok(Call::Agents),
         Endpoint::Peers => return Ok(Call::Peers),
         Endpoint::RaftConfiguration => return Ok(Call::RaftConfiguration),
         Endpoint::Preservation => return Ok(Call::SelfPreservation { release: false }),

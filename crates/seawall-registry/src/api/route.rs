@@ -60,6 +60,7 @@ pub enum Endpoint {
     Leave,
     ForceLeave,
     Join,
+    Agents,
     Snapshot,
 }
 
@@ -145,6 +146,7 @@ const TABLE: &[(&str, &str, Endpoint)] = &[
     ("/v1/agent/leave", "PUT", Leave),
     ("/v1/agent/force-leave/", "PUT", ForceLeave),
     ("/v1/agent/join/", "PUT", Join),
+    (crate::agent::membership::PATH, "GET,PUT", Agents),
     (SNAPSHOT, "GET,PUT", Snapshot),
 ];
 

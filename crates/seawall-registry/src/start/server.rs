@@ -31,6 +31,7 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
     let opened = Opened::open(&config, Role::Server, raft, addr, &files, &host).await?;
     let registry = opened.registry.clone();
     host.tasks.critical("registry heartbeats", registry.clone().run_heartbeats());
+    host.tasks.critical("registry failed agents", registry.clone().remove_failed_agents());
     if !config.backup.dir.as_os_str().is_empty() {
         host.tasks.critical("registry backups", registry.clone().run_backups(config.backup.clone()));
     }
