@@ -47,6 +47,7 @@ pub(crate) struct Config {
     pub(crate) backup: seawall_backup::Config,
     pub(crate) discovery: seawall_cluster::discovery::Section,
     pub(crate) registry: seawall_registry::Config,
+    pub(crate) agent: seawall_registry::agent::Config,
     pub(crate) balancer: seawall_balancer::Config,
     pub(crate) links: seawall_links::Config,
     pub(crate) chat: seawall_chat::Config,
@@ -330,12 +331,27 @@ impl Config {
         problems.extend(self.discovery.check());
         problems.extend(systems.iter().flat_map(|system| match system {
             System::Registry => self.registry.check(),
+            System::Agent => self.check_agent(systems.contains(&System::Registry)),
             System::Balancer => self.balancer.check(),
             System::Links => self.links.check(),
             System::Chat => self.chat.check(),
             System::Graph => self.graph.check(),
             System::Feed => self.feed.check(),
         }));
+        problems
+    }
+
+    fn check_agent(&self, is_beside_registry: bool) -> Vec<String> {
+        let (mut problems, port) = (self.agent.check(), self.agent.listen.port());
+        if !is_beside_registry {
+            // Its limits apply to the agent too.
+            problems.extend(self.registry.check());
+        } else if port != 0 && port == self.registry.listen.port() {
+            problems.push(format!(
+                "agent.listen: the registry has port {port} too; run only the registry here, because a server is \
+                 also the agent of its machine, or use another port"
+            ));
+        }
         problems
     }
 }

@@ -45,6 +45,7 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
                 let token_file = &config.registry.federation.token_file;
                 problems.extend(unreadable("registry.federation.token_file", token_file));
             }
+            System::Agent => problems.extend(unreadable("agent.token_file", &config.agent.token_file)),
             System::Balancer => {
                 problems.extend(seawall_balancer::check_files(&config.balancer));
                 problems.extend(access_log(config));
@@ -90,6 +91,7 @@ fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpos
                 registry.dns.listen.address(registry.listen).map(|addr| proxy("registry.dns.listen", addr));
             [api("registry.listen", registry.listen), raft].into_iter().chain(dns).collect()
         }
+        System::Agent => vec![api("agent.listen", config.agent.listen)],
         System::Balancer => {
             let traffic = balancer.listeners().into_iter().map(|(key, l)| (key, l.listen, l.purpose()));
             traffic.chain([api("balancer.admin.listen", balancer.admin.listen)]).collect()

@@ -1,27 +1,43 @@
 //! Finds the address at which other machines reach this one.
 
-use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use super::System;
 use crate::config::Config;
 
-/// Resolves `up.advertise`. If that is empty, an address is needed only for a system that listens on all of them.
+/// Resolves `up.advertise`. If that is empty, an address is needed only for an agent, and for a system that listens on
+/// all of them.
 pub(super) fn address(config: &Config, systems: &[System]) -> Result<Option<IpAddr>, String> {
     let name = config.up.advertise.as_str();
     let found = match name.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => Err(format!("{ip} is not an address that other machines can call")),
         Ok(ip) => Ok(Some(ip)),
         Err(_) if !name.is_empty() => resolve(name).map(Some),
+        Err(_) if systems.contains(&System::Agent) => toward(&config.agent.servers).map(Some),
         Err(_) if listens_everywhere(config, systems) => own_addresses().and_then(only_one).map(Some),
         Err(_) => Ok(None),
     };
     found.map_err(|problem| format!("up.advertise: {problem}"))
 }
 
+/// The address from which this machine reaches `servers`. Unlike the list of interfaces, that leaves out the bridges of
+/// containers. Connecting a UDP socket sends nothing.
+fn toward(servers: &[String]) -> Result<IpAddr, String> {
+    let source = |server: SocketAddr| {
+        let any =
+            if server.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(server).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+    };
+    let addresses = servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten();
+    let best = addresses.filter_map(source).min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()));
+    best.map_or_else(|| own_addresses().and_then(only_one), Ok)
+}
+
 fn listens_everywhere(config: &Config, systems: &[System]) -> bool {
     let registered = systems.iter().flat_map(|system| match system {
         System::Registry if config.registry.advertise.is_empty() => vec![config.registry.listen],
-        System::Registry | System::Balancer => vec![],
+        System::Registry | System::Agent | System::Balancer => vec![],
         System::Links | System::Chat => vec![system.ops_addr(config)],
         System::Graph => vec![system.ops_addr(config), config.graph.resp_listen],
         System::Feed => vec![system.ops_addr(config), config.feed.ranker_listen],

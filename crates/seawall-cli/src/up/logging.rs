@@ -39,7 +39,7 @@ fn missing_system(fields: &impl RecordFields) -> Option<&'static str> {
     let thread = std::thread::current();
     let prefix = thread.name()?.split('-').next()?;
     let prefix = if prefix == seawall_links::analytics::SET { seawall_links::NAME } else { prefix };
-    System::ALL.into_iter().map(System::name).find(|name| *name == prefix && !is_named)
+    System::ALL.into_iter().chain([System::Agent]).map(System::name).find(|name| *name == prefix && !is_named)
 }
 
 struct TextFields;

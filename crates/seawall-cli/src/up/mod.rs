@@ -56,7 +56,7 @@ const GRACE_MIN: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub(crate) struct Up {
-    /// Systems to run in this process (default: all; with --to, the balancer)
+    /// Systems to run in this process (default: all but the agent; with --to, the balancer)
     #[arg(value_enum)]
     systems: Vec<System>,
     #[command(flatten)]

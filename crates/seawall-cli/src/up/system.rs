@@ -15,6 +15,8 @@ use crate::config::Config;
 pub(crate) enum System {
     /// Service discovery and key-value store with the Consul API.
     Registry,
+    /// This machine's agent for a registry on other machines; runs only if named.
+    Agent,
     /// L7 load balancer.
     Balancer,
     /// URL shortener.
@@ -28,6 +30,7 @@ pub(crate) enum System {
 }
 
 impl System {
+    /// The systems that run by default. The agent takes the place of the registry, so it is not among them.
     pub(crate) const ALL: [System; 6] =
         [System::Registry, System::Balancer, System::Links, System::Chat, System::Graph, System::Feed];
 
@@ -37,6 +40,7 @@ impl System {
         // After its clients.
         &[System::Graph],
         &[System::Balancer],
+        &[System::Agent],
         &[System::Registry],
     ];
 
@@ -44,6 +48,7 @@ impl System {
     pub(crate) fn name(self) -> &'static str {
         match self {
             System::Registry => "registry",
+            System::Agent => "agent",
             System::Balancer => "balancer",
             System::Links => "links",
             System::Chat => "chat",
@@ -61,6 +66,7 @@ impl System {
     pub(crate) fn ops_addr(self, config: &Config) -> std::net::SocketAddr {
         match self {
             System::Registry => config.registry.listen,
+            System::Agent => config.agent.listen,
             System::Balancer => config.balancer.admin.listen,
             System::Links => config.links.listener.listen,
             System::Chat => config.chat.listener.listen,
@@ -82,6 +88,10 @@ impl System {
                 seawall_registry::start(current.registry.clone().on_host(&current.up.advertise), deps)
                     .await
                     .map_err(|e| Fault::new(chain(&e)))
+            }
+            System::Agent => {
+                let deps = deps(self, host, shared, live_config, |c| c.agent.clone());
+                seawall_registry::agent::start(current.agent.clone(), current.registry.clone(), deps).await
             }
             System::Balancer => {
                 let deps = deps(self, host, shared, live_config, |c| c.balancer.clone());

@@ -36,9 +36,9 @@ pub(super) struct Instance {
     pub(super) is_passing: bool,
 }
 
-/// The registry and the balancers do not register themselves.
+/// The registry, the agents and the balancers do not register themselves.
 pub(super) fn registers(system: System) -> bool {
-    !matches!(system, System::Registry | System::Balancer)
+    !matches!(system, System::Registry | System::Agent | System::Balancer)
 }
 
 #[derive(Serialize)]

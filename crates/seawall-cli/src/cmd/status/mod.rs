@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub(crate) struct StatusArgs {
-    /// Systems to query (default: all)
+    /// Systems to query (default: all but the agent)
     #[arg(value_enum)]
     systems: Vec<System>,
     #[command(flatten)]
@@ -52,7 +52,10 @@ pub(crate) struct StatusArgs {
 }
 
 pub(crate) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
-    let config = args.source.load()?;
+    let mut config = args.source.load()?;
+    if args.systems == [System::Agent] && config.agent.plain_http {
+        config.tls = Default::default();
+    }
     let report = PeerClient::run(&config, REQUEST_TIMEOUT, async |client| {
         let mut deadline = std::pin::pin!(tokio::time::sleep(args.wait.unwrap_or_default()));
         loop {
@@ -74,7 +77,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
 async fn query(client: &PeerClient, config: &Config, args: &StatusArgs) -> Report {
     let systems = if args.systems.is_empty() { &System::ALL[..] } else { &args.systems };
     let token = token(config);
-    let catalog = if args.local { None } else { Catalog::read(client, config, systems, &token).await };
+    let is_local = args.local || systems == [System::Agent];
+    let catalog = if is_local { None } else { Catalog::read(client, config, systems, &token).await };
     let targets = targets::list(client, config, systems, catalog.as_ref()).await;
     let token = token.ok().flatten();
     let rows = stream::iter(targets).map(async |target| {

@@ -40,7 +40,7 @@ pub(super) struct Reopenings {
 impl Reopenings {
     pub(super) fn new(system: System, metrics: &Scope) -> Reopenings {
         let help = "Restarts on newly opened shards, after a split or after the database lost commits";
-        let has_shards = !matches!(system, System::Registry | System::Balancer);
+        let has_shards = !matches!(system, System::Registry | System::Agent | System::Balancer);
         let total = has_shards.then(|| metrics.counter("store_reopenings", help));
         Reopenings { system, total, pace: Pace::default(), retired: Vec::new() }
     }
