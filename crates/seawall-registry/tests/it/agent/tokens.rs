@@ -1,0 +1,92 @@
+//! Whose token the servers see, and who gets cached responses.
+
+use seawall_net::access::{Token, TokenFile};
+
+use super::*;
+
+const AGENT: &str = "X-Consul-Token: agent-secret\r\n";
+const WEB: &str = "Authorization: Bearer web-secret\r\n";
+
+fn tokens(is_web_revoked: bool) -> TokenFile {
+    let token =
+        |name: &str, scope: &str| Token::new(name, &format!("{name}-secret"), vec![scope.parse().unwrap()]);
+    let mut web = token("web", "registry:write:service:web");
+    web.revoked = is_web_revoked;
+    let lines = [token("agent", "registry:write").to_line(), web.to_line()];
+    TokenFile::parse(&lines.join("\n")).unwrap()
+}
+
+fn closed() -> Node {
+    let mut node = Node::default();
+    node.anonymous_reads = false;
+    node.tokens.set_file(tokens(false));
+    node
+}
+
+async fn agent_of(server: &Process, node: Node) -> Process {
+    let token_file = server.dir.path().join("agent.token");
+    std::fs::write(&token_file, "agent-secret\n").unwrap();
+    let agent = Process::start(node, Some(agent::Config { token_file, ..server.agent_config("a") })).await;
+    agent.wait_for_metric("in_sync", 1).await;
+    agent
+}
+
+#[tokio::test]
+async fn only_a_local_caller_without_a_token_borrows_the_agents() {
+    let server = Process::start(closed(), None).await;
+    let agent = agent_of(&server, Node::default()).await;
+    let (web, db) = ("/v1/health/service/web?cached", "/v1/health/service/db?cached");
+    let status = async |path: &str, headers: &str| agent.call("GET", path, headers, "").await.status;
+    let refused = [
+        (db, WEB),
+        ("/v1/health/service/db?cached&token=web-secret", ""),
+        (db, "X-Consul-Token: unknown\r\n"),
+        (db, "X-Forwarded-For: 192.0.2.1\r\n"),
+        (db, "Origin: http://example.com\r\n"),
+    ];
+    assert_eq!((status(db, "").await, status(web, "").await, status(web, WEB).await), (200, 200, 200));
+    for (path, headers) in refused {
+        assert_eq!(status(path, headers).await, 403, "{path} {headers}");
+    }
+
+    // A revoked token loses its cache hits, and with them its other responses.
+    let other = "/v1/catalog/service/web";
+    assert_eq!(status(other, WEB).await, 200);
+    eventually("a hit", async || agent.call("GET", web, WEB, "").await.header("X-Cache") == Some("HIT"))
+        .await;
+    server.listeners.node().tokens.set_file(tokens(true));
+    eventually("the token is refused", async || status(web, WEB).await == 403).await;
+    server.stop().await;
+    assert_eq!(status(db, "").await, 200);
+    let all =
+        refused.into_iter().chain([(web, WEB), (other, WEB)]).map(|(path, headers)| status(path, headers));
+    assert_eq!(futures_util::future::join_all(all).await, [500; 7]);
+    let saved = std::fs::read(agent.dir.path().join("agent/cache")).unwrap();
+    assert!(!String::from_utf8_lossy(&saved).contains("-secret"));
+}
+
+#[tokio::test]
+async fn agent_with_tokens_limits_registrations_and_lends_nothing() {
+    let server = Process::start(closed(), None).await;
+    let agent = agent_of(&server, closed()).await;
+    let register = async |name: &str, headers| {
+        agent
+            .call("PUT", "/v1/agent/service/register", headers, &format!(r#"{{"Name":"{name}"}}"#))
+            .await
+            .status
+    };
+    assert_eq!(
+        (register("web", WEB).await, register("db", WEB).await, register("web", "").await),
+        (200, 403, 403)
+    );
+    assert_eq!(agent.get(PASSING).await.status, 403);
+    for path in ["/v1/agent/leave", "/v1/internal/agents"] {
+        assert_ne!(agent.call("PUT", path, WEB, "").await.status, 200);
+    }
+    let heartbeat = r#"{"Node":"b","Address":"192.0.2.1"}"#;
+    assert_eq!(server.call("PUT", "/v1/internal/agents", WEB, heartbeat).await.status, 403);
+    eventually("the service is in the catalog", async || {
+        column(&agent.call("GET", PASSING, AGENT, "").await, "/Service/ID").unwrap() == ["web"]
+    })
+    .await;
+}
