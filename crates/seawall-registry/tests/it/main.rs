@@ -4,6 +4,7 @@
 
 mod active_checks;
 mod acl;
+mod agent;
 mod backup;
 mod bad_input;
 mod blocking;

@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod access;
+mod agent_hosts;
 mod alerts;
 mod backup;
 mod backup_postgres;
