@@ -342,6 +342,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::database_restart::SCENARIO,
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,
+            hosts::agents::SCENARIO,
         ]
     }
 }

@@ -5,6 +5,7 @@
 //! Afterwards every process is killed and Redis is emptied, so that no cache can hide a lost write, and all writes are
 //! read back.
 
+pub(super) mod agents;
 pub(super) mod api;
 mod audit;
 mod cluster;
