@@ -108,6 +108,14 @@ groups:
           summary: "{{ $labels.instance }}: datacenter {{ $labels.peer }} is unavailable, and look-ups cannot fall back to it"
           action: Run `seawall registry datacenters`, which names the cause
 
+      - alert: SeawallAgentOutOfSync
+        expr: seawall_agent_in_sync == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the registry does not have this agent's services"
+          action: Run `seawall status agent` on that machine, which names the cause
+
       - alert: SeawallOpenFiles
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) seawall_build_info
         for: 5m

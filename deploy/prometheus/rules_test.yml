@@ -7,6 +7,16 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - {series: 'seawall_agent_in_sync{instance="a"}', values: '1x27 0x13'}
+      - {series: 'seawall_agent_in_sync{instance="b"}', values: '0x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallAgentOutOfSync", instance="b"}', value: 1}
+
+  - interval: 1m
+    input_series:
       - {series: 'seawall_links_holds_total{instance="a"}', values: '3x40'}
       - {series: 'seawall_links_holds_total{instance="b"}', values: '3x20 4x20'}
       - {series: 'seawall_links_blocklist_rejected{instance="a"}', values: '0x27 1x13'}

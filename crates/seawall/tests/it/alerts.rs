@@ -46,6 +46,8 @@ fn metrics(rules: &str, system: &str) -> BTreeSet<String> {
     let owner = |name: &str| SYSTEMS.into_iter().find(|owner| name.starts_with(&format!("seawall_{owner}_")));
     // The balancer's own tests check its metrics.
     let names = names.filter(|name| !name.starts_with("seawall_balancer_"));
+    // So do the agent's.
+    let names = names.filter(|name| !name.starts_with("seawall_agent_"));
     let names = names.filter(|name| name.starts_with("seawall_registry_") == (system == "registry"));
     let names = names.filter(|name| owner(name).is_none_or(|owner| owner == system));
     // Strip a histogram's suffixes to get the metric family.
