@@ -26,6 +26,7 @@ pub mod bootstrap;
 pub mod core;
 pub mod entry;
 mod failpoint;
+pub mod gossip;
 pub mod message;
 pub mod node;
 pub mod peers;

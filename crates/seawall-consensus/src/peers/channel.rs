@@ -36,6 +36,12 @@ impl Secret {
         use sha2::Digest;
         Secret(sha2::Sha256::digest(text.trim()).into())
     }
+
+    /// A key for another protocol than this one.
+    pub(crate) fn derive(&self, label: &[u8], salt: &[u8; 16]) -> [u8; 32] {
+        use sha2::Digest;
+        sha2::Sha256::digest([label, &self.0, salt].concat()).into()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
