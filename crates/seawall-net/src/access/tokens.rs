@@ -104,7 +104,9 @@ impl Tokens {
         uri: &Uri,
     ) -> impl Iterator<Item = Result<Arc<Token>, TokenError>> {
         let in_headers = [AUTHORIZATION, CONSUL_TOKEN].into_iter().filter_map(|name| headers.get(name));
-        let in_headers = in_headers.map(HeaderValue::as_bytes).map(|v| self.authenticate(auth::parse(v).1));
+        let in_headers = in_headers
+            .map(HeaderValue::as_bytes)
+            .map(|value| self.authenticate(basic_secret(value).as_deref().unwrap_or(auth::parse(value).1)));
         let in_query = std::iter::once(uri).filter_map(query_token);
         in_headers.chain(in_query.map(|secret| self.authenticate(&secret)))
     }
@@ -143,6 +145,15 @@ impl Tokens {
 }
 
 /// The `?token=` parameter, where older Consul clients put it.
+/// The password of Basic credentials, or the user name if there is none. Clients that only take a URL send these.
+fn basic_secret(value: &[u8]) -> Option<Vec<u8>> {
+    use base64::Engine;
+    let (_, encoded) =
+        value.split_at_checked(6).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Basic "))?;
+    let credentials = base64::engine::general_purpose::STANDARD.decode(encoded.trim_ascii()).ok()?;
+    credentials.splitn(2, |byte| *byte == b':').filter(|part| !part.is_empty()).last().map(<[u8]>::to_vec)
+}
+
 fn query_token(uri: &Uri) -> Option<Vec<u8>> {
     let token = uri.query()?.split('&').find_map(|parameter| parameter.strip_prefix("token="))?;
     Some(percent_encoding::percent_decode_str(token).collect())
