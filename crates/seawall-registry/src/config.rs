@@ -18,6 +18,10 @@ const KV_VALUE_MAX: u64 = 512 << 10;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
+    /// How the nodes replicate.
+    pub mode: crate::gossip::Mode,
+    /// Applies in gossip mode.
+    pub gossip: crate::gossip::Config,
     /// HTTP API address; Consul's port by default.
     pub listen: SocketAddr,
     /// The address given to clients for services registered without one: a host name or an IP address.
@@ -124,6 +128,8 @@ impl Default for ClusterConfig {
 impl Default for Config {
     fn default() -> Config {
         Config {
+            mode: Default::default(),
+            gossip: Default::default(),
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 8500)),
             advertise: String::new(),
             node_name: "registry-1".into(),
@@ -216,6 +222,7 @@ impl Config {
                 "registry.node_name: use 1 to 255 bytes; clients look the node up by it",
             ),
             (is_valid_name(&self.datacenter), "registry.datacenter: use 1 to 255 bytes, like \"dc1\""),
+            self.gossip.rule(),
             (self.in_flight_max > 0, "registry.in_flight_max: use 1 or more; 0 sheds every request"),
             (self.watchers_max > 0, "registry.watchers_max: use 1 or more; 0 rejects every blocking query"),
             (self.instances_max > 0, "registry.instances_max: use 1 or more; with 0 nothing can register"),
@@ -269,6 +276,8 @@ mod tests {
     #[test]
     fn check_reports_all_problems_at_once() {
         let bad = Config {
+            mode: Default::default(),
+            gossip: Default::default(),
             listen: "0.0.0.0:8500".parse().unwrap(),
             advertise: "127.0.0.1".into(),
             node_name: String::new(),

@@ -27,6 +27,8 @@ pub mod decode;
 pub mod dns;
 pub mod filter;
 pub mod federation;
+mod eureka;
+pub mod gossip;
 pub mod leases;
 mod legacy;
 pub mod lookup;
@@ -67,6 +69,9 @@ pub enum StartError {
     Key(String),
     #[error("registry.federation.token_file: {0}")]
     FederationToken(String),
+    /// Gossip mode cannot start, or the data directory belongs to the other mode.
+    #[error("{0}")]
+    Gossip(String),
     /// A single-node cluster could not catch up with its own log.
     #[error("cannot catch up with the registry's own log: {0:?}")]
     CatchUp(RegistryError),
@@ -74,7 +79,7 @@ pub enum StartError {
 
 /// Starts the registry; returns once it accepts connections.
 pub fn start(config: Config, deps: Deps<Config>) -> Starting<StartError> {
-    Box::pin(start::server::start(config, deps))
+    gossip::start(config, deps)
 }
 
 /// A random (version 4) UUID.

@@ -88,7 +88,7 @@ impl Access<'_> {
         self.limited(Level::Read)
     }
 
-    fn limited(&self, level: Level) -> Option<Limited<'_>> {
+    pub(super) fn limited(&self, level: Level) -> Option<Limited<'_>> {
         self.grant.token().filter(|token| !token.allows(SYSTEM, level, Resource::Whole)).map(Limited)
     }
 
@@ -191,7 +191,7 @@ pub(super) struct Limited<'a>(&'a Token);
 
 impl Limited<'_> {
     /// `agent_nodes` are all nodes on which the agent API could find an id.
-    fn check(self, call: &Call, machine: &Machine, agent_nodes: &[String]) -> Result<()> {
+    pub(super) fn check(self, call: &Call, machine: &Machine, agent_nodes: &[String]) -> Result<()> {
         let mut nodes = agent_nodes.iter().map(|node| Catalog { token: self, machine, node });
         match call {
             Call::Put { key, .. }

@@ -96,7 +96,7 @@ pub(super) fn display_name<'a>(
     record.filter(|_| member_name == address).map_or(member_name, |record| &record.node)
 }
 
-fn member_json(id: &str, name: &str, address: &str, datacenter: &str, is_alive: bool) -> Value {
+pub(crate) fn member_json(id: &str, name: &str, address: &str, datacenter: &str, is_alive: bool) -> Value {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     json!({
         "Name": name,

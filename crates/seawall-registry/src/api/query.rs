@@ -36,6 +36,11 @@ impl Query {
         Ok(Query(pairs))
     }
 
+    #[must_use]
+    pub fn pairs(&self) -> &[(String, String)] {
+        &self.0
+    }
+
     /// The first value of a parameter; empty if it is present without a value.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {

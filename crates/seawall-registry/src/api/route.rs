@@ -182,6 +182,9 @@ pub fn level(method: &str, path: &str) -> Level {
 /// 404 for an unknown path, 405 for another method, 400 for invalid percent encoding.
 pub fn route(method: &str, path: &str) -> Result<(Endpoint, String), ApiError> {
     let Some((pattern, methods, endpoint)) = find(path) else {
+        if crate::eureka::is_path(path) {
+            return Err(ApiError::bad_request("Eureka's API needs registry.mode = \"gossip\""));
+        }
         let message = "Invalid URL path: not a recognized HTTP API endpoint";
         return Err(ApiError::new(StatusCode::NOT_FOUND, message));
     };

@@ -60,7 +60,8 @@ fn move_to(machine: &Machine, node: &NodeSpec) -> Vec<Command> {
         Command::Register(Box::new(Registration { node, skip_node_update, service, checks, replace_checks }))
     };
     let mut commands = vec![register(None, Vec::new())];
-    for old in machine.nodes().filter(|old| old.name != node.name) {
+    // A node that a client registered in a gossip node's catalog has other metadata, and stays.
+    for old in machine.nodes().filter(|old| old.name != node.name && old.meta.keys().eq(node.meta.keys())) {
         commands.extend(
             machine.services_on(&old.name).map(|service| register(Some((&**service).into()), Vec::new())),
         );

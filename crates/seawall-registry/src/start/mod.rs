@@ -30,6 +30,7 @@ const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 pub struct Opened {
     pub registry: Arc<Registry>,
     stop_log: oneshot::Sender<()>,
+    stop_after: Option<oneshot::Receiver<()>>,
 }
 
 impl Opened {
@@ -69,7 +70,12 @@ impl Opened {
         let leader_timeout = LEADER_TIMEOUT_MIN.max(config.cluster.election * 4);
         host.tasks.critical("registry timers", registry.clone().run_timers(leader_timeout));
         checks::start(&registry, config, host);
-        Ok(Opened { registry, stop_log })
+        Ok(Opened { registry, stop_log, stop_after: None })
+    }
+
+    /// Delays the end of a shutdown until the sender of `done` is dropped.
+    pub(crate) fn stop_after(self, done: oneshot::Receiver<()>) -> Opened {
+        Opened { stop_after: Some(done), ..self }
     }
 
     /// Serves the HTTP API until `host` stops, and then stops the log.
@@ -81,7 +87,7 @@ impl Opened {
         readiness: watch::Receiver<Readiness>,
         host: &Host,
     ) -> Endpoint {
-        let (Opened { registry, stop_log }, addr) = (self, host.node().advertised(bound.addr));
+        let (Opened { registry, stop_log, stop_after }, addr) = (self, host.node().advertised(bound.addr));
         let options = ParseOptions {
             datacenter: config.datacenter.clone(),
             kv_value_max: config.kv_value_max as usize,
@@ -90,6 +96,7 @@ impl Opened {
         let serving = host.clone();
         host.tasks.critical("registry http", async move {
             let (drained, ()) = tokio::join!(server.serve(bound, &serving), registry.hand_over_on_stop());
+            futures_util::future::OptionFuture::from(stop_after).await;
             // Stop Raft last and wait for it, so the next process can lock the data directory.
             drop(stop_log);
             registry.stopped().await;

@@ -1,16 +1,17 @@
 //! Starts a member of a Raft cluster.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_cluster::{Deps, Discovery, Registration};
+use seawall_cluster::{Deps, Discovery, Registration, Settings};
 use seawall_consensus::{NodeConfig, Secret, Timing};
 use seawall_net::host::{Host, Running, State};
 use seawall_net::listeners::Purpose;
 
 use super::Opened;
 use crate::federation::Federation;
-use crate::service::Role;
+use crate::service::{Registry, Role};
 use crate::storage::{RAFT_DIR, RaftSetup};
 use crate::{Config, StartError, dns, servers};
 
@@ -47,12 +48,7 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
         registry.clone().track_readiness(ready, is_single_node, config.cluster.votes),
     );
 
-    // Otherwise the catalog starts as Consul's does, and `consul` is the only name for the API.
-    if host.node().advertise.is_some() || host.node().tls.is_some() {
-        let mut registration = Registration::new(NAME, addr, HEARTBEAT_TTL);
-        registration.meta.insert(servers::ID.to_owned(), registry.me.id.clone());
-        Discovery::start(discovery, &host).register(registration);
-    }
+    register_api(&registry, addr, discovery, &host);
 
     let federation = Federation::start(&registry, &config, updates, &host)?;
     let dns = dns::start(dns::REGISTRY_KEY, &config, federation.for_dns(), &host)?;
@@ -60,8 +56,21 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
     Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))
 }
 
-/// Builds this node's Raft configuration, binds the peer port and loads the cluster secret.
-async fn prepare_raft(config: &Config, host: &Host) -> Result<RaftSetup, StartError> {
+/// Registers the HTTP API as a service.
+pub(crate) fn register_api(registry: &Registry, addr: SocketAddr, discovery: Settings, host: &Host) {
+    // Otherwise the catalog starts as Consul's does, and `consul` is the only name for the API.
+    if host.node().advertise.is_some() || host.node().tls.is_some() {
+        let mut registration = Registration::new(NAME, addr, HEARTBEAT_TTL);
+        registration.meta.insert(servers::ID.to_owned(), registry.me.id.clone());
+        Discovery::start(discovery, host).register(registration);
+    }
+}
+
+/// Loads the cluster secret, and decides from it where the peer port may be bound.
+pub(crate) async fn peer_secret(
+    config: &Config,
+    host: &Host,
+) -> Result<(Option<Secret>, Purpose), StartError> {
     let cluster = &config.cluster;
     let secret = match cluster.key_file.as_os_str().is_empty() {
         true => None,
@@ -75,6 +84,12 @@ async fn prepare_raft(config: &Config, host: &Host) -> Result<RaftSetup, StartEr
         return Err(StartError::Key(advice.to_owned()));
     }
     let purpose = if secret.is_some() { Purpose::Sealed } else { Purpose::Proxy };
+    Ok((secret, purpose))
+}
+
+/// Builds this node's Raft configuration, binds the peer port and loads the cluster secret.
+async fn prepare_raft(config: &Config, host: &Host) -> Result<RaftSetup, StartError> {
+    let (cluster, (secret, purpose)) = (&config.cluster, peer_secret(config, host).await?);
     let bound = host.listeners.tcp("registry.cluster.listen", cluster.listen, purpose)?;
     let (name, address) = config.member_identity(host.node().advertised(bound.addr));
     let raft_config = NodeConfig {

@@ -14,6 +14,7 @@ mod consul;
 mod consul_cli;
 mod durable;
 mod fuzz;
+mod gossip;
 mod harness;
 mod kv;
 mod learners;
