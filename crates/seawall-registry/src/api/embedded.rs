@@ -1,0 +1,40 @@
+//! The API's steps one by one, for a [`Delegate`](super::Delegate) that does something between them.
+
+use http::request::Parts;
+use seawall_net::access::{Grant, Level};
+use seawall_net::admission::Admitted;
+use seawall_net::exchange::InlineResponse;
+
+use super::Api;
+use super::access::Access;
+use super::fields::Result;
+use super::parse::{Call, Request, parse};
+use crate::state::State;
+
+impl Api {
+    pub(crate) fn parse(&self, head: &Parts, body: Vec<u8>) -> Result<Request> {
+        parse(
+            head.method.as_str(),
+            head.uri.path(),
+            head.uri.query().unwrap_or_default(),
+            body,
+            &self.options,
+        )
+    }
+
+    /// Checks the token's prefixes, with the owners of ids looked up in `state`.
+    pub(crate) fn authorize(&self, call: &Call, grant: &Grant, state: &State) -> Result<()> {
+        let access = Access { grant, registry: &self.registry };
+        access.limited(Level::Admin).map_or(Ok(()), |limited| limited.check(call, &state.machine(), &[]))
+    }
+
+    /// Checks the token's prefixes and executes the request.
+    pub(crate) async fn run(
+        &self,
+        request: Request,
+        grant: &Grant,
+        permit: Option<&Admitted>,
+    ) -> Result<InlineResponse> {
+        self.execute(request, &Access { grant, registry: &self.registry }, permit).await
+    }
+}

@@ -1,0 +1,252 @@
+//! The requests that a gossip node does not leave to its private registry.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::Method;
+use http::request::Parts;
+use seawall_net::access::Grant;
+use seawall_net::admission::Admitted;
+use seawall_net::exchange::InlineResponse;
+use serde_json::{Value, json};
+
+use super::exchange::Exchange;
+use super::node::Node;
+use super::writes::Write;
+use crate::api::cluster::member_json;
+use crate::api::error::ApiError;
+use crate::api::parse::Call;
+use crate::api::response::json_of;
+use crate::api::{Api, Delegate, encode};
+use crate::eureka::{self, api::Eureka};
+use crate::lookup::{Execution, Lookup, LookupError, Owner};
+use crate::machine::catalog::InstanceView;
+use crate::machine::{self, Shared};
+
+/// Path prefixes that need one agreed state.
+const REFUSED: [(&str, &str); 8] = [
+    ("/v1/kv", "The KV store is"),
+    ("/v1/session", "Sessions are"),
+    ("/v1/txn", "Transactions are"),
+    ("/v1/acl", "ACLs are"),
+    ("/v1/query", "Prepared queries are"),
+    ("/v1/event", "Events are"),
+    ("/v1/snapshot", "Snapshots are"),
+    ("/v1/operator/autopilot", "Autopilot is"),
+];
+/// Describes the caller's own token, which needs no state.
+const OWN_TOKEN: &str = "/v1/acl/token/self";
+/// Seawall's discovery client sends `?consistent` here to learn whether the node is alive, and ignores the result.
+const PROBE: &str = "/v1/health/service/seawall-probe";
+/// How long a query waits with an index that this node has not issued. Returning at once would make a client spin
+/// behind a balancer that alternates between nodes.
+const FOREIGN_INDEX_WAIT: Duration = Duration::from_secs(1);
+/// Serf's member status code.
+const LEFT: u8 = 3;
+
+pub(super) struct GossipApi {
+    pub(super) exchange: Arc<Exchange>,
+    /// Serves the private registry and the catalog, without a delegate.
+    pub(super) inner: Arc<Api>,
+    pub(super) eureka: Arc<Eureka>,
+}
+
+fn refused(subject: &str) -> ApiError {
+    ApiError::bad_request(format!(
+        "{subject} not available in gossip mode; this needs registry.mode = \"raft\""
+    ))
+}
+
+fn refused_path(path: &str) -> Option<&'static str> {
+    REFUSED
+        .iter()
+        .find(|(prefix, _)| path.starts_with(prefix) && path != OWN_TOKEN)
+        .map(|(_, subject)| *subject)
+}
+
+#[async_trait]
+impl Delegate for GossipApi {
+    fn takes(&self, method: &Method, path: &str, query: &str) -> bool {
+        if path.starts_with("/v1/health/") || path.starts_with("/v1/catalog/") {
+            // A parameter's name may be percent-encoded.
+            let is_special = ["index", "consistent", "%"].iter().any(|text| query.contains(text));
+            return method != Method::GET || is_special || self.exchange.node.require_joined().is_err();
+        }
+        eureka::is_path(path)
+            || refused_path(path).is_some()
+            || (path.starts_with("/v1/agent/") && method != Method::GET)
+            || ["/v1/agent/members", "/v1/agent/self", "/v1/status/", "/v1/operator/raft/"]
+                .iter()
+                .any(|it| path.starts_with(it))
+    }
+
+    async fn handle(&self, head: &Parts, body: Vec<u8>, grant: &Grant) -> Result<InlineResponse, ApiError> {
+        let (path, node) = (head.uri.path(), &*self.exchange.node);
+        if eureka::is_path(path) {
+            if head.method == Method::GET {
+                return self.eureka.handle(head, &body, grant).await;
+            }
+            let (eureka, head, grant) = (self.eureka.clone(), head.clone(), grant.clone());
+            return self.detached(Box::pin(async move { eureka.handle(&head, &body, &grant).await })).await;
+        }
+        if let Some(subject) = refused_path(path) {
+            return Err(refused(subject));
+        }
+        let mut request = self.inner.parse(head, body)?;
+        if let Call::Read { read, watch, consistency, .. } = &mut request.call {
+            if *consistency == "consistent" && path != PROBE {
+                return Err(refused("?consistent is"));
+            }
+            node.require_joined()?;
+            let (current, _) = node.registry.index_of(&read.topic());
+            // Another node's index says nothing about what the client has seen of this node's changes.
+            if let Some((index, wait)) = watch.as_mut().filter(|(index, _)| *index > current) {
+                (*index, *wait) = (current, FOREIGN_INDEX_WAIT.min(*wait));
+            }
+        }
+        match &request.call {
+            Call::TransferLeadership(_) | Call::RemoveMember(None) => Err(refused("This Raft operation is")),
+            Call::RemoveMember(_) if head.method == Method::DELETE => Err(refused("This Raft operation is")),
+            Call::AgentMembers
+            | Call::AgentSelf
+            | Call::Leader
+            | Call::Peers
+            | Call::RaftConfiguration
+            | Call::RemoveMember(_)
+            | Call::Join(_) => {
+                self.inner.authorize(&request.call, grant, &node.registry.catalog)?;
+                let value = self.membership(&request.call).await?;
+                Ok(value.map(|value| json_of(&value, request.pretty)).unwrap_or_default())
+            }
+            _ if head.method == Method::GET => {
+                self.inner.run(request, grant, head.extensions.get::<Admitted>()).await
+            }
+            _ => {
+                let (node, api, grant) = (self.exchange.node.clone(), self.inner.clone(), grant.clone());
+                self.detached(Box::pin(async move {
+                    Write { node: &node, api: &api, grant: &grant }.run(request).await
+                }))
+                .await
+            }
+        }
+    }
+}
+
+type Response = Result<InlineResponse, ApiError>;
+
+impl GossipApi {
+    /// Runs a write in a task of its own: a client that disconnects must not leave a change half published.
+    async fn detached(&self, write: futures_util::future::BoxFuture<'static, Response>) -> Response {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.exchange
+            .node
+            .registry
+            .tasks
+            .connection("gossip write", async move { drop(sender.send(write.await)) });
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(ApiError::internal("The write was interrupted; its outcome is unknown")))
+    }
+
+    /// Every node takes writes, so each names itself as the leader. None is a voter.
+    async fn membership(&self, call: &Call) -> Result<Option<Value>, ApiError> {
+        let (exchange, me) = (&self.exchange, &self.exchange.node.registry.me);
+        let members = self.members();
+        let address = |member: &Value| {
+            let port = member["Port"].as_u64().unwrap_or(0) as u16;
+            seawall_net::resolve::with_port(member["Addr"].as_str().unwrap_or_default(), port)
+        };
+        Ok(Some(match call {
+            Call::Leader => exchange.address.to_string().into(),
+            Call::Peers => members.iter().filter(|member| member["Status"] == 1).map(address).collect(),
+            Call::AgentSelf => encode::agent_self(me, &me.node_name, members[0].clone()),
+            Call::RaftConfiguration => {
+                let server = |member: &Value| {
+                    let id = &member["Tags"]["id"];
+                    json!({
+                        "ID": id, "Node": member["Name"], "Address": address(member),
+                        "Leader": *id == me.id, "ProtocolVersion": "3", "Voter": false,
+                    })
+                };
+                json!({"Servers": members.iter().map(server).collect::<Vec<_>>(), "Index": exchange.node.registry.index()})
+            }
+            Call::Join(seed) => {
+                let addresses = tokio::net::lookup_host(seed).await;
+                let addresses = addresses
+                    .map_err(|error| ApiError::internal(format!("cannot resolve {seed}: {error}")))?;
+                addresses.for_each(|address| exchange.gossip.contact(address));
+                return Ok(None);
+            }
+            Call::RemoveMember(Some(name)) => {
+                let mut members = exchange.members();
+                let mut view = exchange.node.view();
+                if !members.force_leave(name, &mut view) {
+                    return Err(ApiError::internal(format!("No silent gossip node is named {name:?}")));
+                }
+                view.commit(exchange.node.registry.now());
+                return Ok(None);
+            }
+            _ => members.into(),
+        }))
+    }
+
+    /// This node first. A node that is gone is left out once it is evicted or replaced.
+    fn members(&self) -> Vec<Value> {
+        let (me, members) = (&self.exchange.node.registry.me, self.exchange.members());
+        let mut list = vec![member_json(
+            &me.id,
+            &me.node_name,
+            &self.exchange.address.to_string(),
+            &me.datacenter,
+            true,
+        )];
+        let is_replaced = |name: &String| {
+            *name == me.node_name
+                || members.all.values().any(|other| other.is_alive() && other.info.name == *name)
+        };
+        for (id, member) in members.all.iter().filter(|(_, member)| !member.info.name.is_empty()) {
+            if member.is_alive() || !(member.is_evicted() || is_replaced(&member.info.name)) {
+                let mut json = member_json(
+                    id,
+                    &member.info.name,
+                    &member.address.to_string(),
+                    &me.datacenter,
+                    member.is_alive(),
+                );
+                if member.info.has_left {
+                    json["Status"] = LEFT.into();
+                }
+                list.push(json);
+            }
+        }
+        list
+    }
+}
+
+impl Node {
+    fn catalog(&self) -> Result<&dyn Lookup, LookupError> {
+        self.require_joined().map_err(|error| LookupError::Unavailable(error.message))?;
+        Ok(&*self.registry)
+    }
+}
+
+#[async_trait]
+impl Lookup for Node {
+    async fn instances(&self, datacenter: &str, service: &str) -> Result<Vec<InstanceView>, LookupError> {
+        self.catalog()?.instances(datacenter, service).await
+    }
+
+    async fn node(&self, datacenter: &str, name: &str) -> Result<Option<Shared<machine::Node>>, LookupError> {
+        self.catalog()?.node(datacenter, name).await
+    }
+
+    async fn owner(&self, address: IpAddr) -> Result<Option<Owner>, LookupError> {
+        self.catalog()?.owner(address).await
+    }
+
+    async fn execute(&self, _datacenter: &str, _query: &str) -> Result<Option<Execution>, LookupError> {
+        Ok(None)
+    }
+}

@@ -1,0 +1,191 @@
+//! Eureka's REST API.
+
+use base64::Engine;
+use seawall_net::access::{Token, TokenFile};
+use seawall_net::listeners::Listeners;
+use seawall_net::node::Node;
+use seawall_testkit::http::{self, Response};
+use seawall_testkit::wait::eventually;
+use serde_json::{Value, json};
+
+use super::{agree, config, pair, web};
+use crate::harness::{TestRegistry, deps, registry, registry_with};
+
+const JSON: &str = "Accept: application/json\r\nContent-Type: application/json\r\n";
+const PATH: &str = "/eureka/apps/WEB/host%3Aweb%3A80";
+
+/// As Spring Cloud Netflix sends it.
+fn instance() -> Value {
+    json!({
+        "instanceId": "host:web:80", "app": "WEB", "hostName": "host", "ipAddr": "127.0.0.1", "sid": "na",
+        "status": "UP", "overriddenStatus": "UNKNOWN", "countryId": 1,
+        "port": {"$": 80, "@enabled": "true"}, "securePort": {"$": 443, "@enabled": "false"},
+        "dataCenterInfo": {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"},
+        "metadata": {"management.port": "80", "long": "<&>".repeat(300)},
+        "homePageUrl": "http://host/", "vipAddress": "web,shop", "secureVipAddress": "web-tls",
+        "isCoordinatingDiscoveryServer": "false", "lastDirtyTimestamp": "1000",
+    })
+}
+
+async fn register(node: &TestRegistry, instance: &Value) -> Response {
+    let body = json!({"instance": instance}).to_string();
+    http::request(node.addr, "POST", "/eureka/apps/WEB", JSON, body.as_bytes()).await
+}
+
+async fn read(node: &TestRegistry, path: &str) -> Value {
+    let response = http::request(node.addr, "GET", path, JSON, b"").await;
+    if response.status == 200 { response.json() } else { response.status.into() }
+}
+
+async fn status(node: &TestRegistry, method: &str, suffix: &str) -> u16 {
+    node.call(method, &format!("{PATH}{suffix}"), b"").await.status
+}
+
+#[tokio::test]
+async fn instance_keeps_every_field_across_nodes_and_formats() {
+    let (a, b) = pair().await;
+    assert_eq!(register(&a, &instance()).await.status, 204);
+    agree(&[&b], &["web:host:web:80:80@a"]).await;
+    let xml = b.get("/eureka/v2/apps/web/host:web:80").await;
+    assert_eq!(xml.header("Content-Type"), Some("application/xml"));
+    assert!(xml.text().contains(r#"<port enabled="true">80</port>"#), "{}", xml.text());
+    assert_eq!(status(&b, "DELETE", "").await, 200);
+    let posted = http::request(
+        b.addr,
+        "POST",
+        "/eureka/apps/WEB",
+        "Content-Type: application/xml\r\n",
+        xml.text().as_bytes(),
+    );
+    assert_eq!(posted.await.status, 204);
+    agree(&[&a], &["web:host:web:80:80@b"]).await;
+    for (path, pointer) in [
+        (PATH, "/instance"),
+        ("/eureka/instances/host:web:80", "/instance"),
+        ("/eureka/apps/web/", "/application/instance/0"),
+        ("/eureka/apps/", "/applications/application/0/instance/0"),
+        ("/eureka/vips/shop", "/applications/application/0/instance/0"),
+        ("/eureka/svips/web-tls", "/applications/application/0/instance/0"),
+    ] {
+        let found = read(&a, path).await;
+        for (field, value) in instance().as_object().unwrap() {
+            assert_eq!(&found.pointer(pointer).unwrap()[field], value, "{path} {field}");
+        }
+    }
+    assert_eq!(read(&a, "/eureka/apps/OTHER").await, 404);
+}
+
+#[tokio::test]
+async fn renewal_override_and_metadata_work_at_any_node() {
+    let (a, b) = pair().await;
+    assert_eq!(status(&a, "PUT", "").await, 404);
+    register(&a, &instance()).await;
+    agree(&[&b], &["web:host:web:80:80@a"]).await;
+    assert_eq!(status(&b, "PUT", "?status=UP&lastDirtyTimestamp=1000").await, 200);
+    assert_eq!(status(&b, "PUT", "?status=UP&lastDirtyTimestamp=1001").await, 404);
+    agree(&[&a], &["web:host:web:80:80@b"]).await;
+
+    assert_eq!(status(&a, "PUT", "/status?value=SLEEPING").await, 400);
+    assert_eq!(status(&a, "PUT", "/status?value=OUT_OF_SERVICE").await, 200);
+    eventually("b has the override", async || read(&b, PATH).await["instance"]["status"] == "OUT_OF_SERVICE")
+        .await;
+    register(&b, &instance()).await;
+    assert_eq!(b.count("/v1/health/service/web?passing").await, 0, "an override outlasts a registration");
+    assert_eq!(status(&b, "DELETE", "/status").await, 200);
+    assert_eq!(status(&b, "PUT", "").await, 404, "the client must say its status again");
+    register(&b, &instance()).await;
+    assert_eq!(status(&b, "PUT", "/metadata?zone=a%20b").await, 200);
+    assert_eq!(b.get("/v1/health/service/web?passing").await.json()[0]["Service"]["Meta"]["zone"], "a b");
+}
+
+#[tokio::test]
+async fn delta_has_the_last_change_of_each_instance_and_the_hash_of_all() {
+    let a = registry_with(config("a", &[])).await;
+    register(&a, &instance()).await;
+    for id in ["down", "gone"] {
+        a.register(&web(id, 81, "1h")).await;
+    }
+    a.put_ok("/v1/agent/check/fail/service:down", "").await;
+    assert_eq!(a.call("DELETE", "/eureka/apps/WEB/gone", b"").await.status, 200);
+    let delta = &read(&a, "/eureka/apps/delta").await["applications"];
+    let changes = delta["application"][0]["instance"].as_array().unwrap().iter();
+    let changes: Vec<_> = changes.map(|it| json!([it["instanceId"], it["actionType"]])).collect();
+    assert_eq!(json!(changes), json!([["host:web:80", "ADDED"], ["down", "MODIFIED"], ["gone", "DELETED"]]));
+    assert_eq!(delta["apps__hashcode"], "DOWN_1_UP_1_");
+
+    let (listing, encoded) = (read(&a, "/eureka/apps").await, a.metric("responses_encoded_total"));
+    assert_eq!(status(&a, "PUT", "").await, 200);
+    assert_eq!((read(&a, "/eureka/apps").await, a.metric("responses_encoded_total")), (listing, encoded));
+}
+
+#[tokio::test]
+async fn instance_leaves_the_listing_when_its_lease_ends() {
+    let (a, mut instance) = (registry_with(config("a", &[])).await, instance());
+    instance["leaseInfo"] = json!({"durationInSecs": 1});
+    assert_eq!(register(&a, &instance).await.status, 204);
+    eventually("the lease ends", async || read(&a, PATH).await == 404).await;
+}
+
+#[tokio::test]
+async fn bad_registration_changes_nothing() {
+    let a = registry_with(config("a", &[])).await;
+    for (field, value, status) in [
+        ("hostName", json!(" "), 400),
+        ("app", json!("OTHER"), 400),
+        ("dataCenterInfo", json!([]), 400),
+        ("port", json!({"$": 65536}), 400),
+        ("leaseInfo", json!({"durationInSecs": "soon"}), 400),
+        ("metadata", json!({"a": "x".repeat(30_000)}), 413),
+    ] {
+        let mut instance = instance();
+        instance[field] = value;
+        assert_eq!(register(&a, &instance).await.status, status, "{field}");
+    }
+    for body in ["", "[]", r#"{"instance":7}"#, "<instance>", "<!DOCTYPE a><instance/>"] {
+        assert_eq!(a.call("POST", "/eureka/apps/WEB", body.as_bytes()).await.status, 400, "{body}");
+    }
+    assert_eq!(read(&a, "/eureka/apps").await["applications"]["application"], json!([]));
+    assert!(registry().await.get("/eureka/apps").await.text().contains("registry.mode"));
+}
+
+#[tokio::test]
+async fn token_in_basic_credentials_is_limited_to_its_services() {
+    let (a, dir) = (registry_with(config("a", &[])).await, tempfile::tempdir().unwrap());
+    let mut config = config("b", &super::seeds(&a).await);
+    (config.listen, config.cluster.listen) = ("127.0.0.1:0".parse().unwrap(), "127.0.0.1:0".parse().unwrap());
+    let mut deps = deps(dir.path(), config.clone());
+    let node = Node { anonymous_reads: false, ..Node::default() };
+    deps.host.listeners = Listeners::for_node(Default::default(), node);
+    let token =
+        Token::new("web", "secret-of-the-web-token", vec!["registry:write:service:web".parse().unwrap()]);
+    deps.host.node().tokens.set_file(TokenFile::parse(&token.to_line()).unwrap());
+    let running = seawall_registry::start(config, deps).await.unwrap();
+    let call = async |secret: &str, method: &str, path: &str, body: &str| {
+        let credentials = base64::engine::general_purpose::STANDARD.encode(format!("eureka:{secret}"));
+        let headers = format!("{JSON}Authorization: Basic {credentials}\r\n");
+        http::request(running.endpoints[0].addr, method, path, &headers, body.as_bytes()).await
+    };
+    let (secret, body) = ("secret-of-the-web-token", json!({"instance": instance()}).to_string());
+    a.register(r#"{"Name":"db","ID":"db-1","Address":"127.0.0.1","Check":{"TTL":"1h"}}"#).await;
+    a.register(&web("after-db", 80, "1h")).await;
+    assert_eq!(call("wrong", "POST", "/eureka/apps/WEB", &body).await.status, 401);
+    assert_eq!(call(secret, "POST", "/eureka/apps/WEB", &body).await.status, 204);
+    eventually("b has a's instances", async || {
+        call(secret, "GET", "/eureka/apps", "").await.text().contains("UP_2_")
+    })
+    .await;
+    for path in ["/eureka/apps", "/eureka/apps/delta", "/eureka/vips/db", "/eureka/instances/db-1"] {
+        assert!(!call(secret, "GET", path, "").await.text().contains("db-1"), "{path}");
+    }
+    for (method, path, body) in [
+        ("GET", "/eureka/apps/DB", ""),
+        ("DELETE", "/eureka/apps/DB/db-1", ""),
+        ("PUT", "/v1/agent/service/deregister/db-1", ""),
+        ("PUT", "/v1/agent/check/pass/service:db-1", ""),
+        ("PUT", "/v1/agent/service/register", &web("db-1", 80, "1h")),
+        ("PUT", "/v1/catalog/deregister", r#"{"Node":"a","ServiceID":"db-1"}"#),
+        ("GET", "/v1/agent/members", ""),
+    ] {
+        assert_eq!(call(secret, method, path, body).await.status, 403, "{path}");
+    }
+}

@@ -1,0 +1,107 @@
+//! Gossip nodes on several hosts, with the cluster key, when the network silently drops their datagrams.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use seawall_registry::preservation::STALE_OUTPUT;
+use seawall_testkit::hosts::{Host, rig};
+use seawall_testkit::http::{Response, blocking};
+use seawall_testkit::wait::eventually_blocking as eventually;
+use tokio::runtime::{Builder, Runtime};
+
+use super::{config, describe, web};
+use crate::harness::{TestRegistry, registry_with};
+
+const KEY: &str = "the key of this cluster";
+
+struct Node<'a> {
+    host: &'a Host,
+    registry: TestRegistry,
+    _runtime: Runtime,
+}
+
+impl Node<'_> {
+    fn start<'a>(host: &'a Host, seed: &Host, key: &str) -> Node<'a> {
+        let mut config = config(host.name(), &[format!("{}:8300", seed.ip())]);
+        config.cluster.listen = SocketAddr::from((host.ip(), 8300));
+        config.cluster.address = config.cluster.listen.to_string();
+        config.cluster.key_file = host.dir().join("key");
+        std::fs::write(&config.cluster.key_file, key).unwrap();
+        config.self_preservation.window = Duration::from_secs(1);
+        let start = || {
+            let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+            (runtime.block_on(registry_with(config)), runtime)
+        };
+        let (registry, _runtime) = host.enter(start).unwrap();
+        Node { host, registry, _runtime }
+    }
+
+    fn call(&self, method: &str, path: &str, body: &str) -> Response {
+        let addr = self.registry.addr;
+        self.host.enter(|| blocking::request(addr, method, path, "", body.as_bytes())).unwrap()
+    }
+
+    fn put(&self, path: &str, body: &str) {
+        let response = self.call("PUT", &format!("/v1/agent/{path}"), body);
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+    }
+
+    fn health(&self) -> Response {
+        self.call("GET", "/v1/health/service/web?passing", "")
+    }
+
+    fn wait_for(&self, expected: &[&str]) {
+        eventually(&format!("{expected:?} at {}", self.host.name()), || describe(&self.health()) == expected);
+    }
+}
+
+#[test]
+fn both_sides_of_a_partition_take_writes_and_agree_after_it_heals() {
+    let Some((network, hosts)) = rig(["a", "b", "c", "d"]) else { return };
+    let [a, b, c] = [0, 1, 2].map(|number| Node::start(&hosts[number], &hosts[0], KEY));
+    let stranger = Node::start(&hosts[3], &hosts[0], "the key of another cluster");
+    stranger.put("service/register", &web("intruder", 80, "1h"));
+    for id in ["both", "gone", "kept", "moved"] {
+        a.put("service/register", &web(id, 80, "1h"));
+    }
+    c.wait_for(&["both:80@a", "gone:80@a", "kept:80@a", "moved:80@a"]);
+
+    network.partition(&[a.host, b.host], &[c.host]).unwrap();
+    eventually("c marks a's instances stale", || c.health().text().matches(STALE_OUTPUT).count() == 4);
+    b.put("service/register", &web("left", 80, "1h"));
+    a.put("service/register", &web("both", 81, "1h"));
+    c.put("service/register", &web("right", 80, "1h"));
+    c.put("service/register", &web("both", 82, "1h"));
+    c.put("service/deregister/gone", "");
+    c.put("check/pass/service:moved", "");
+    // Later than the deregistration, which it must not undo.
+    a.put("check/pass/service:gone", "");
+    b.wait_for(&["both:81@a", "gone:80@a", "kept:80@a", "left:80@b", "moved:80@a"]);
+    c.wait_for(&["both:82@c", "kept:80@a", "moved:80@c", "right:80@c"]);
+
+    network.heal().unwrap();
+    for node in [&a, &b, &c] {
+        node.wait_for(&["both:82@c", "kept:80@a", "left:80@b", "moved:80@c", "right:80@c"]);
+        eventually("nothing is stale", || !node.health().text().contains(STALE_OUTPUT));
+    }
+    assert_eq!(stranger.health().status, 503, "it has never been let in");
+}
+
+#[test]
+fn silent_node_loses_a_few_instances_but_not_many_and_gets_them_back() {
+    let Some((_network, hosts)) = rig(["a", "b"]) else { return };
+    let [a, b] = [0, 1].map(|number| Node::start(&hosts[number], &hosts[0], KEY));
+    let count = || a.call("GET", "/v1/catalog/service/web", "").json().as_array().unwrap().len();
+    b.put("service/register", &web("one", 80, "1s"));
+    eventually("a has the instance", || count() == 1);
+    b.host.silence().unwrap();
+    eventually("a evicts the instance", || count() == 0);
+    b.host.restore().unwrap();
+    eventually("a serves it again", || count() == 1);
+
+    (0..10).for_each(|number| b.put("service/register", &web(&format!("web-{number}"), 80, "1s")));
+    eventually("a has all", || count() == 11);
+    b.host.silence().unwrap();
+    eventually("a preserves them", || a.registry.metric("gossip_preserved_groups") > 0);
+    assert_eq!((count(), a.registry.metric("gossip_stale_instances")), (11, 11));
+}
