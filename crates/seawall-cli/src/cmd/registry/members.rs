@@ -34,6 +34,9 @@ pub(super) async fn list(registry: &RegistryClient) -> Result<ExitCode, Failure>
     }
     print_line(&match members.len() {
         0 => "there is no cluster yet".to_owned(),
+        nodes if members.iter().all(|member| member["Voter"] == false) => {
+            format!("{nodes} in gossip mode, {failed} gone; each takes writes")
+        }
         voters if failed > 0 => {
             let spare = ((voters - 1) / 2).saturating_sub(failed);
             format!("{voters} voting, {failed} failed; {spare} more may fail")
