@@ -82,6 +82,14 @@ groups:
           summary: "{{ $labels.instance }}: one more failure would stop the registry"
           action: Run `seawall registry members`, then restore or replace the missing servers
 
+      - alert: SeawallGossipSilent
+        expr: seawall_registry_gossip_silent_members > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: gossip nodes are silent, and their instances may be stale"
+          action: Run `seawall registry members`, then repair the network or the nodes, or `seawall registry leave NODE`
+
       - alert: SeawallQuorum
         expr: seawall_registry_has_leader == 0
         for: 1m

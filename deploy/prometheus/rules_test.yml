@@ -265,6 +265,17 @@ tests:
           - {labels: '{alertname="SeawallBalancerConfig", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallBalancerConfig", instance="c", severity="critical"}', value: 1}
 
+  - name: silent gossip nodes
+    interval: 1m
+    input_series:
+      - {series: 'seawall_registry_gossip_silent_members{instance="a"}', values: '0x5 1x5'}
+      - {series: 'seawall_registry_gossip_silent_members{instance="healed"}', values: '1x5 0x5'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SeawallGossipSilent", instance="a", severity="warning"}', value: 1}
+
   - name: one process dies, then all of them
     interval: 1m
     input_series:
