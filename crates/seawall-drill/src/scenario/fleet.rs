@@ -413,6 +413,7 @@ impl DisableArgs {
                 Mechanism::Repair => disabled.graph_failpoints.push("no-repair"),
                 // Handled by `RegistryCluster` or by the scenario.
                 Mechanism::Fsync
+                | Mechanism::Gossip
                 | Mechanism::Election
                 | Mechanism::Spare
                 | Mechanism::Recovery
@@ -440,7 +441,7 @@ pub(super) fn free_addresses<const N: usize>() -> Result<[SocketAddr; N], DrillE
 }
 
 /// The command line and configuration of one process.
-fn spec(
+pub(super) fn spec(
     ctx: &RunContext,
     name: &str,
     systems: &[&str],

@@ -30,6 +30,7 @@ mod links_takedown;
 mod listers;
 pub mod matrix;
 pub mod recovery;
+mod registry_gossip;
 mod registry_histories;
 mod registry_leader_kill;
 mod registry_losses;
@@ -120,6 +121,8 @@ pub enum Mechanism {
     Repair,
     /// The registry's disks lose the latest writes in a crash.
     Fsync,
+    /// Gossip nodes exchange changes only every half minute.
+    Gossip,
     /// Registry nodes take many seconds to start an election.
     Election,
     /// The registry has one node too few to tolerate the loss.
@@ -161,6 +164,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Journal => "journal",
             Mechanism::Repair => "repair",
             Mechanism::Fsync => "fsync",
+            Mechanism::Gossip => "gossip",
             Mechanism::Election => "election",
             Mechanism::Spare => "spare",
             Mechanism::Recovery => "recovery",
@@ -191,6 +195,7 @@ impl FromStr for Mechanism {
             "journal" => Ok(Mechanism::Journal),
             "repair" => Ok(Mechanism::Repair),
             "fsync" => Ok(Mechanism::Fsync),
+            "gossip" => Ok(Mechanism::Gossip),
             "election" => Ok(Mechanism::Election),
             "spare" => Ok(Mechanism::Spare),
             "recovery" => Ok(Mechanism::Recovery),
@@ -208,7 +213,7 @@ impl FromStr for Mechanism {
             "synchronous" => Ok(Mechanism::Synchronous),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
-                     fsync, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
+                     fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous"
             ))),
         }
@@ -310,6 +315,7 @@ pub fn list() -> &'static [Scenario] {
             registry_histories::SCENARIO,
             registry_histories::DISKS,
             registry_leader_kill::SCENARIO,
+            registry_gossip::SCENARIO,
             registry_losses::NODE,
             registry_losses::MINORITY,
             registry_losses::MAJORITY,

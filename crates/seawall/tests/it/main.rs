@@ -67,6 +67,7 @@ mod registry_acl;
 mod registry_cli;
 mod registry_import;
 mod registry_services;
+mod registry_gossip;
 mod remote_cli;
 mod reopened_store;
 mod reopening;
