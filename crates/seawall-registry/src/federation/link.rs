@@ -310,10 +310,7 @@ impl LinkMetrics {
                 "datacenter_up",
                 "1 for this datacenter, and for another while its summary is current",
             ),
-            age: seconds(
-                "datacenter_summary_age_seconds",
-                "Time since another datacenter confirmed its summary",
-            ),
+            age: seconds("datacenter_age_seconds", "Time since another datacenter confirmed its summary"),
             round_trip: seconds("datacenter_round_trip_seconds", "Round trip to another datacenter"),
         };
         metrics.up.get_or_create(&labels(local)).set(1);
