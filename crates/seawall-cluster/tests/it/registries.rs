@@ -1,13 +1,17 @@
 //! `Registries::forward`, and the cool-down of a failed registry.
 
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use seawall_cluster::discovery::{REMOTE_HEADER, Registries};
+use seawall_net::clock::SystemClock;
 use seawall_net::host::Host;
 use seawall_testkit::clock::ManualClock;
+use seawall_testkit::fault::proxy::Proxy;
+use seawall_testkit::fault::{Stream, Toxic};
 use seawall_testkit::http::receiver::Receiver;
 use seawall_testkit::wait::{HANG, eventually};
 
@@ -93,7 +97,10 @@ async fn failed_registry_is_used_again_after_its_cool_down() {
     let host = Host { clock: clock.clone(), ..seawall_testkit::host("test") };
     let ((first, first_addr), (_second, second)) =
         (registry(ERROR, "No cluster leader"), registry("200 OK", "second"));
-    let registries = at(&[first_addr, second], &host);
+    // A probe lasts only while a request waits.
+    let slow = Proxy::start(second, 1, Arc::new(SystemClock::new())).await.unwrap();
+    slow.set(Stream::Down, Toxic::Latency { delay: Duration::from_millis(50), jitter: Duration::ZERO });
+    let registries = at(&[first_addr, slow.address()], &host);
     assert_eq!(forward(&registries, Method::GET).await.unwrap(), "second");
     first.respond("200 OK", "first");
     for _ in 0..10 {
