@@ -285,8 +285,8 @@ impl Up {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(
-                    "configuration reloaded; certificates, tokens and the balancer's routes and policies apply \
-                     now, all other keys at the next start"
+                    "configuration reloaded; certificates, tokens, registry.federation and the balancer's routes and \
+                     policies apply now, all other keys at the next start"
                 );
                 shared.file_problems.send_replace(Vec::new());
                 live_config.send_replace(Arc::new(config));
