@@ -427,6 +427,7 @@ impl DisableArgs {
                 | Mechanism::Validation
                 | Mechanism::Handover => {}
                 // Handled by the scenarios on several hosts.
+                Mechanism::Fallback => {}
                 Mechanism::Consistency | Mechanism::Reconnect | Mechanism::Synchronous => {}
             }
         }

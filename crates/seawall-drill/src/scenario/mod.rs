@@ -113,6 +113,8 @@ pub enum Mechanism {
     /// The balancer drops its backends as soon as the registry is unreachable, or has no copy of the
     /// registry's configuration on disk.
     Cache,
+    /// There is no further datacenter to fall back to.
+    Fallback,
     /// Links admits requests regardless of priority while permits last.
     Shed,
     /// Chat gateways lose their record of sent events in a crash.
@@ -160,6 +162,7 @@ impl fmt::Display for Mechanism {
         f.write_str(match self {
             Mechanism::Retry => "retry",
             Mechanism::Cache => "cache",
+            Mechanism::Fallback => "fallback",
             Mechanism::Shed => "shed",
             Mechanism::Journal => "journal",
             Mechanism::Repair => "repair",
@@ -191,6 +194,7 @@ impl FromStr for Mechanism {
         match name {
             "retry" => Ok(Mechanism::Retry),
             "cache" => Ok(Mechanism::Cache),
+            "fallback" => Ok(Mechanism::Fallback),
             "shed" => Ok(Mechanism::Shed),
             "journal" => Ok(Mechanism::Journal),
             "repair" => Ok(Mechanism::Repair),
@@ -212,7 +216,7 @@ impl FromStr for Mechanism {
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
             _ => Err(DrillError::Usage(format!(
-                "unknown mechanism {name:?}; expected one of: retry, cache, shed, journal, repair, \
+                "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous"
             ))),
@@ -345,6 +349,7 @@ pub fn list() -> &'static [Scenario] {
             balancer::store::SCENARIO,
             hosts::power_loss::SCENARIO,
             hosts::partition::SCENARIO,
+            hosts::datacenter_loss::SCENARIO,
             hosts::database_restart::SCENARIO,
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,

@@ -11,6 +11,7 @@ mod audit;
 mod cluster;
 pub(super) mod database_failover;
 pub(super) mod database_restart;
+pub(super) mod datacenter_loss;
 mod fencing;
 mod journal;
 mod load;
