@@ -13,6 +13,7 @@ mod cluster;
 mod consul;
 mod consul_cli;
 mod durable;
+mod federation;
 mod fuzz;
 mod gossip;
 mod harness;

@@ -23,7 +23,7 @@ const VARYING: [&str; 12] = [
     "ContentHash",
 ];
 /// Headers and fields that we may send where this Consul does not. Most came with later versions of Consul.
-const ADDITIONS: [&str; 9] = [
+const ADDITIONS: [&str; 11] = [
     "x-consul-effective-consistency",
     "x-consul-index",
     "x-consul-knownleader",
@@ -33,6 +33,8 @@ const ADDITIONS: [&str; 9] = [
     "ExposedPort",
     "Datacenter",
     "seawall-version",
+    "x-seawall-datacenter",
+    "x-seawall-remote",
 ];
 /// Longer strings are recorded as their prefix and length.
 const TEXT_MAX: usize = 160;

@@ -7,6 +7,7 @@ mod api;
 mod checks;
 mod acl;
 mod compare;
+mod federation;
 pub(crate) mod peer;
 mod script;
 
