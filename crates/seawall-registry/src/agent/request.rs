@@ -47,6 +47,9 @@ pub(super) fn target(head: &Parts, omitted: &[&str], added: &[&str], own: &str) 
     let parts = head.uri.query().unwrap_or_default().split('&').filter(is_kept).chain(added.iter().copied());
     let mut parts: Vec<_> =
         parts.map(|part| if part == "near=_agent" { near.as_str() } else { part }).collect();
+    // The servers apply an event's filters to this node instead of their own.
+    let recipient = format!("agent={}", escape(own));
+    parts.extend((head.uri.path() == "/v1/event/list").then_some(recipient.as_str()));
     parts.sort_by_cached_key(|part| name(part));
     if parts.is_empty() {
         head.uri.path().to_owned()
