@@ -44,6 +44,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("npm", "npm", TEST, "installs those clients"),
     ("wrk", "wrk", BOTH, "an independent HTTP load generator"),
     ("haproxy", "haproxy", BOTH, "a peer of the balancer, and its other baseline"),
+    ("dig", "bind9-dnsutils", TEST, "the standard DNS client for compatibility tests"),
     ("ngx_stream_module.so", "libnginx-mod-stream", BOTH, "an nginx module; a baseline for TCP proxying"),
     ("varnishd", "varnish", TEST, "the cache that links purges in tests"),
     ("chromium", "chromium", TEST, "the browser for web page tests"),

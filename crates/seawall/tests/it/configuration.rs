@@ -72,6 +72,7 @@ fn config_check_reports_exposed_addresses_of_the_named_systems() {
     for key in [
         "registry.listen",
         "registry.cluster.listen",
+        "registry.dns.listen",
         "links.listen",
         "chat.listen",
         "graph.listen",

@@ -8,7 +8,9 @@ mod checks;
 mod acl;
 mod compare;
 mod federation;
+mod dns;
 pub(crate) mod peer;
+mod queries;
 mod script;
 
 use std::net::SocketAddr;
