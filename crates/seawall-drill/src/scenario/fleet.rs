@@ -415,6 +415,7 @@ impl DisableArgs {
                 Mechanism::Fsync
                 | Mechanism::Gossip
                 | Mechanism::Election
+                | Mechanism::Preservation
                 | Mechanism::Spare
                 | Mechanism::Recovery
                 | Mechanism::Backup => {}

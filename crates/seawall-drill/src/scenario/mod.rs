@@ -34,6 +34,7 @@ mod registry_gossip;
 mod registry_histories;
 mod registry_leader_kill;
 mod registry_losses;
+mod registry_preservation;
 mod registry_process_kill;
 pub mod report;
 mod restore;
@@ -155,6 +156,8 @@ pub enum Mechanism {
     Reconnect,
     /// PostgreSQL acknowledges commits without waiting for a standby.
     Synchronous,
+    /// The registry evicts every instance whose TTL expires.
+    Preservation,
 }
 
 impl fmt::Display for Mechanism {
@@ -183,6 +186,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Consistency => "consistency",
             Mechanism::Reconnect => "reconnect",
             Mechanism::Synchronous => "synchronous",
+            Mechanism::Preservation => "preservation",
         })
     }
 }
@@ -215,10 +219,11 @@ impl FromStr for Mechanism {
             "consistency" => Ok(Mechanism::Consistency),
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
+            "preservation" => Ok(Mechanism::Preservation),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     timeout, reload, validation, handover, consistency, reconnect, synchronous"
+                     timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
     }
@@ -324,6 +329,7 @@ pub fn list() -> &'static [Scenario] {
             registry_losses::MINORITY,
             registry_losses::MAJORITY,
             registry_losses::ALL,
+            registry_preservation::SCENARIO,
             links_overload::SCENARIO,
             links_redis_loss::SCENARIO,
             links_takedown::SCENARIO,

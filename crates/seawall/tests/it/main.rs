@@ -68,6 +68,7 @@ mod registry_cli;
 mod registry_import;
 mod registry_services;
 mod registry_gossip;
+mod registry_preservation;
 mod remote_cli;
 mod reopened_store;
 mod reopening;

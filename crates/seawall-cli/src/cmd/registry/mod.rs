@@ -14,6 +14,7 @@ mod members;
 mod register;
 mod services;
 mod watch;
+mod preservation;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -107,6 +108,14 @@ enum Verb {
         /// Node name, address or id (default: the node that receives the request)
         node: Option<String>,
     },
+    /// Show the groups of instances that are kept because many heartbeats stopped together
+    #[command(
+        after_help = "  seawall registry self-preservation\n  seawall registry self-preservation release"
+    )]
+    SelfPreservation {
+        #[command(subcommand)]
+        verb: Option<preservation::Verb>,
+    },
     /// Read and write keys
     #[command(subcommand)]
     Kv(kv::Verb),
@@ -174,6 +183,7 @@ pub(crate) fn run(args: RegistryArgs) -> Result<ExitCode, Failure> {
             Verb::Datacenters { service } => datacenters::list(&registry, service.as_deref()).await,
             Verb::Join { addresses } => members::join(&registry, &addresses).await,
             Verb::Leave { node } => members::leave(&registry, node.as_deref()).await,
+            Verb::SelfPreservation { verb } => preservation::run(&registry, verb).await,
             Verb::Kv(verb) => kv::run(&registry, verb).await,
             Verb::Lock(args) => lock::run(&registry, &args).await,
             Verb::Snapshot(backup::Verb::Save { file, stale }) => backup::save(&registry, &file, stale).await,

@@ -89,6 +89,16 @@ impl RegistryCluster {
         nodes: usize,
         options: ClusterOptions,
     ) -> Result<RegistryCluster, DrillError> {
+        RegistryCluster::start_configured(ctx, nodes, options, "").await
+    }
+
+    /// `sections` is appended to each node's configuration file.
+    pub(in crate::scenario) async fn start_configured(
+        ctx: &RunContext,
+        nodes: usize,
+        options: ClusterOptions,
+        sections: &str,
+    ) -> Result<RegistryCluster, DrillError> {
         let ports = free_ports(2 * nodes).map_err(DrillError::setup("find free ports"))?;
         let at = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let (listen, peer) = ports.split_at(nodes);
@@ -128,7 +138,7 @@ impl RegistryCluster {
             let data = if disk.is_some() { format!("{name}/disk/data") } else { format!("{name}-data") };
             let config = format!(
                 "[registry]\nlisten = \"{address}\"\n\n[registry.cluster]\nlisten = \"{peer_listen}\"\naddress = \"{advertised}\"\n\
-                 name = \"{name}\"\njoin = [{}]\n{schedule}",
+                 name = \"{name}\"\njoin = [{}]\n{schedule}{sections}",
                 join.join(", ")
             );
             let spec = spec(ctx, &name, &["registry"], &data, &config, set)?;
