@@ -124,6 +124,14 @@ groups:
           summary: "{{ $labels.instance }}: the registry does not have this agent's services"
           action: Run `seawall status agent` on that machine, which names the cause
 
+      - alert: SeawallSelfPreservation
+        expr: sum without (kind) (seawall_registry_self_preservation_groups) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: many heartbeats stopped together, and the registry keeps the silent instances"
+          action: Run `seawall registry self-preservation`, then repair the network, or add `release` if the instances are gone
+
       - alert: SeawallOpenFiles
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) seawall_build_info
         for: 5m

@@ -276,6 +276,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="SeawallGossipSilent", instance="a", severity="warning"}', value: 1}
 
+  - name: self-preservation
+    interval: 1m
+    input_series:
+      - {series: 'seawall_registry_self_preservation_groups{instance="a", kind="zone"}', values: '0x10'}
+      - {series: 'seawall_registry_self_preservation_groups{instance="b", kind="zone"}', values: '0x5 1x5'}
+      - {series: 'seawall_registry_self_preservation_groups{instance="b", kind="service"}', values: '0x5 2x5'}
+      - {series: 'seawall_registry_self_preservation_groups{instance="ended", kind="zone"}', values: '1x5 0x5'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SeawallSelfPreservation", instance="b", severity="warning"}', value: 1}
+
   - name: one process dies, then all of them
     interval: 1m
     input_series:
