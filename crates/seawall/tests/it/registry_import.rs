@@ -138,7 +138,7 @@ fn keys_and_services_are_copied_from_consul() {
     assert_eq!(get("/v1/kv/large?raw").body, large);
     assert_eq!(get("/v1/kv/large").json()[0]["Flags"], u64::MAX);
     assert_eq!(get("/v1/kv/tree/?keys").json(), consul.call("GET", "/v1/kv/tree/?keys", b"").json());
-    let passing = || get("/v1/health/service/web?passing").json()[0]["Service"].take();
+    let passing = || get("/v1/health/service/web?passing").json()[0]["Service"].clone();
     assert_eq!((&passing()["Port"], &passing()["Meta"]), (&json!(80), &json!({"a": "b"})));
 
     // The copies do not stay passing, and another import revives them.
