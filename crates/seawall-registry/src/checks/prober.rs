@@ -9,8 +9,8 @@ use rustls::pki_types::ServerName;
 use seawall_net::host::chain;
 use seawall_net::probe::{self, Check, Failure, Io};
 use seawall_net::tls::{ClientOptions, client_config};
+use seawall_policy::Mono;
 use seawall_policy::probe::CheckResult;
-use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::connect::connect;
@@ -25,6 +25,9 @@ const STEP: Duration = Duration::from_millis(250);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(750);
 
+/// Reads the clock.
+pub(super) type Now<'a> = &'a (dyn Fn() -> Mono + Sync);
+
 pub(super) struct Prober {
     ca_file: Option<PathBuf>,
     /// By whether to skip verification, then by whether to speak HTTP/2. Built on first use.
@@ -36,7 +39,7 @@ impl Prober {
         Prober { ca_file, tls: Default::default() }
     }
 
-    pub(super) async fn probe(&self, probe: &Probe) -> Outcome {
+    pub(super) async fn probe(&self, probe: &Probe, now: Now<'_>) -> Outcome {
         let timed_out = match &probe.target {
             Target::Http(request) => {
                 format!("{} {:?}: context deadline exceeded", request.method, request.url)
@@ -45,7 +48,7 @@ impl Prober {
             Target::Alias { .. } => String::new(),
         };
         let attempt = async { self.attempt(probe).await.unwrap_or_else(|failure| failure) };
-        within(probe.timeout(), Box::pin(attempt), timed_out).await
+        within(probe.timeout(), Box::pin(attempt), timed_out, now).await
     }
 
     async fn attempt(&self, probe: &Probe) -> Result<Outcome, Outcome> {
@@ -116,15 +119,17 @@ pub(super) async fn within(
     timeout: Duration,
     mut attempt: futures_util::future::BoxFuture<'_, Outcome>,
     timed_out: String,
+    now: Now<'_>,
 ) -> Outcome {
-    let (deadline, mut was_paused) = (Instant::now() + timeout, false);
+    let (mut remaining, mut was_paused) = (timeout, false);
     let outcome = loop {
-        let step_end = deadline.min(Instant::now() + STEP);
-        let step = tokio::time::timeout_at(step_end, &mut attempt).await;
-        was_paused |= step_end.elapsed() >= (timeout / 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        match step {
+        let (began, step) = (now(), remaining.min(STEP));
+        let result = tokio::time::timeout(step, &mut attempt).await;
+        was_paused |= now().since(began) >= step + (timeout / 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        remaining -= step;
+        match result {
             Ok(outcome) => break outcome,
-            Err(_) if Instant::now() >= deadline => break Outcome::critical(timed_out),
+            Err(_) if remaining.is_zero() => break Outcome::critical(timed_out),
             Err(_) => {}
         }
     };
@@ -136,6 +141,8 @@ pub(super) async fn within(
 
 #[cfg(test)]
 mod tests {
+    use seawall_policy::Clock;
+
     use super::*;
 
     #[tokio::test]
@@ -144,6 +151,7 @@ mod tests {
             std::thread::sleep(2 * STEP);
             std::future::pending().await
         };
-        assert_eq!(within(STEP, Box::pin(paused), String::new()).await.status, None);
+        let clock = seawall_net::clock::SystemClock::new();
+        assert_eq!(within(STEP, Box::pin(paused), String::new(), &|| clock.now()).await.status, None);
     }
 }

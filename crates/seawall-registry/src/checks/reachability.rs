@@ -31,7 +31,8 @@ impl Registry {
     /// Whether each `host:port` accepts a connection within a second, from this server or else from one other.
     pub async fn is_reachable(&self, targets: &[String]) -> Vec<Reachability> {
         let (placement, tested) = (Placement::of(self), &targets[..targets.len().min(TARGETS_MAX)]);
-        let mut found: Vec<_> = connect_all(tested).await.into_iter().map(|outcome| outcome.status).collect();
+        let mut found: Vec<_> =
+            connect_all(self, tested).await.into_iter().map(|outcome| outcome.status).collect();
         let peer = placement.voters("", "").into_iter().find(|id| *id != self.me.id);
         if let Some(peer) = peer.filter(|_| found.iter().any(|status| *status != Some(Status::Passing))) {
             let second = self.ask(peer, Task::Connect(tested.to_vec()), TIMEOUT).await.unwrap_or_default();
@@ -50,15 +51,15 @@ impl Registry {
 }
 
 /// The outcomes have no output.
-pub(super) async fn connect_all(targets: &[String]) -> Vec<Outcome> {
-    join_all(targets.iter().take(TARGETS_MAX).map(|target| connect_once(target))).await
+pub(super) async fn connect_all(registry: &Registry, targets: &[String]) -> Vec<Outcome> {
+    join_all(targets.iter().take(TARGETS_MAX).map(|target| connect_once(registry, target))).await
 }
 
-async fn connect_once(target: &str) -> Outcome {
+async fn connect_once(registry: &Registry, target: &str) -> Outcome {
     let attempt = async {
         let status =
             connect(target, TIMEOUT).await.map_or_else(|failure| failure.status, |_| Some(Status::Passing));
         Outcome { status, output: String::new() }
     };
-    within(TIMEOUT, Box::pin(attempt), String::new()).await
+    within(TIMEOUT, Box::pin(attempt), String::new(), &|| registry.now()).await
 }

@@ -199,7 +199,7 @@ async fn perform(checker: Arc<Checker>, to: String, id: u64, task: Task) {
         (Ok(_permit), Task::Probe { key, index }) => {
             checker.probe_for_peer(&key, index).await.into_iter().collect()
         }
-        (Ok(_permit), Task::Connect(targets)) => connect_all(&targets).await,
+        (Ok(_permit), Task::Connect(targets)) => connect_all(&checker.registry, &targets).await,
         (Err(_), _) => Vec::new(),
     };
     checker.registry.call_relay(&Request::RelaySend { to, message: Message::Result { id, outcomes } }).await;

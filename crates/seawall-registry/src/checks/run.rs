@@ -123,7 +123,7 @@ impl Checker {
         tracker: &mut Tracker,
     ) -> Option<Outcome> {
         let registry = &self.registry;
-        let own = self.prober.probe(probe).await;
+        let own = self.prober.probe(probe, &|| registry.now()).await;
         self.metrics.inconclusive.inc_by(own.status.is_none().into());
         let peers: Vec<_> =
             checkers.iter().filter(|id| **id != registry.me.id).take(PEERS_ASKED_MAX).collect();
@@ -155,7 +155,7 @@ impl Checker {
             self.registry.catch_up_briefly().await.ok()?;
         }
         let probe = self.stored(node, id)?.probe.clone()?;
-        Some(self.prober.probe(&probe).await)
+        Some(self.prober.probe(&probe, &|| self.registry.now()).await)
     }
 
     pub(super) fn stored(&self, node: &str, id: &str) -> Option<Shared<Check>> {
