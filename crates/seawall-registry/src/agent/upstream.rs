@@ -26,6 +26,9 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Added to the `wait` of a blocking query and the server's jitter.
 const RESPONSE_TIME: Duration = Duration::from_secs(10);
 
+/// Marks a response from or about another datacenter, whose lack of a leader says nothing about these servers.
+const REMOTE: &str = "x-seawall-remote";
+
 /// The secret that a request presents, if any.
 pub(super) type Secret = Option<Arc<str>>;
 
@@ -123,7 +126,8 @@ impl Upstream {
             }
             Ok((head, body))
                 if head.status == StatusCode::INTERNAL_SERVER_ERROR
-                    && body.ends_with(b"No cluster leader") =>
+                    && body.ends_with(b"No cluster leader")
+                    && !head.headers.contains_key(REMOTE) =>
             {
                 "No cluster leader".to_owned()
             }
