@@ -168,3 +168,16 @@ async fn stopped_agent_fails_and_can_be_removed() {
     other.put("/v1/agent/force-leave/a", "").await;
     server.wait_for("/v1/catalog/nodes", "/Node", &["b", "registry-1"]).await;
 }
+
+#[tokio::test]
+async fn active_check_runs_on_the_agent_and_its_status_reaches_the_servers() {
+    let server = Process::server().await;
+    let (agent, target) = (server.agent("a").await, Process::server().await);
+    let check =
+        json!({ "HTTP": format!("http://{}/-/healthy", target.addr), "Interval": "1s", "Timeout": "1s" });
+    agent.put("/v1/agent/service/register", &json!({ "Name": "web", "Check": check }).to_string()).await;
+    server.wait_for_web(&["web"]).await;
+    server.wait_for("/v1/health/checks/web", "/Type", &["http"]).await;
+    target.stop().await;
+    server.wait_for("/v1/health/checks/web", "/Status", &["critical"]).await;
+}
