@@ -7,7 +7,6 @@ mod requests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use seawall_net::host::Running;
 use seawall_net::listeners::{Exposure, Listeners};
@@ -88,9 +87,10 @@ impl Datacenter {
         });
     }
 
+    /// Holds the data back instead of dropping it, because TCP would send it again.
     fn silence(&self) {
-        self.proxy.set(Stream::Up, Toxic::Timeout { after: Duration::ZERO });
-        self.proxy.set(Stream::Down, Toxic::Timeout { after: Duration::ZERO });
+        self.proxy.set(Stream::Up, Toxic::Cut);
+        self.proxy.set(Stream::Down, Toxic::Cut);
     }
 
     async fn call(&self, method: &str, path: &str, token: &str, body: &str) -> Response {

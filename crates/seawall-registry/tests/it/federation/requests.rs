@@ -42,7 +42,7 @@ async fn blocking_query_wakes_on_a_change_there_and_fails_when_the_datacenter_is
 
     dc2.silence();
     let path = watch(woken.index());
-    let (read, write) = tokio::join!(dc1.get(&path), dc1.call("PUT", "/v1/kv/a?dc=dc2", "", "3"));
+    let (read, write) = tokio::join!(dc1.get(&path), dc1.call("PUT", "/v1/kv/in-doubt?dc=dc2", "", "3"));
     assert_eq!((read.status, read.text()), (500, "Remote DC has no server currently reachable"));
     assert!(write.status == 500 && write.text().starts_with(read.text()), "{}", write.text());
     let lost = dc1.wait_for_status("dc2", "", |status| status["Status"] == "lost").await;
