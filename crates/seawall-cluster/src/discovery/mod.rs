@@ -16,6 +16,7 @@
 
 mod cache;
 mod fallback;
+mod fresh;
 mod keys;
 mod register;
 pub(crate) mod registries;

@@ -16,6 +16,7 @@ use super::{DATACENTER_HEADER, DATACENTER_KEY, Instance, REMOTE_HEADER};
 struct Entry {
     node: Node,
     service: Service,
+    checks: Option<Vec<super::fresh::Check>>,
 }
 
 #[derive(Deserialize)]
@@ -110,6 +111,7 @@ pub(super) fn parse_from(response: &Response<Bytes>, is_remote: bool) -> Result<
 /// The instances, sorted by id. Skips, with a warning, those that cannot be called.
 fn instances(body: &[u8], remote: Option<&str>) -> Result<Vec<Listed>, serde_json::Error> {
     let mut entries: Vec<Entry> = serde_json::from_slice(body)?;
+    super::fresh::prefer(&mut entries, |entry| entry.checks.as_deref());
     if let Some(datacenter) = remote {
         entries.iter_mut().for_each(|entry| entry.make_remote(datacenter));
     }
@@ -140,7 +142,7 @@ impl Entry {
     }
 }
 
-fn instance(Entry { node, service }: Entry) -> Option<Listed> {
+fn instance(Entry { node, service, .. }: Entry) -> Option<Listed> {
     // As in Consul, a service without its own address uses its node's address.
     let host = if service.address.is_empty() { &node.address } else { &service.address };
     let address = with_port(host, service.port);
