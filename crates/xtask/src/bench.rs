@@ -29,6 +29,9 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     run::checked(run::cargo(["build", "--workspace", "--bin", "bench"]).args(profile))?;
     let bin_dir = run::target_dir().join(profile_dir);
     let mut bench = run::command(bin_dir.join("bench"));
+    if matches!(selection.as_str(), "registry" | "--smoke") {
+        bench.envs(crate::servers::consul_cli()?.map(|binary| ("SEAWALL_CONSUL_CLI", binary)));
+    }
     bench.args(args);
     if !has("--seawall") {
         if profile.is_some() {

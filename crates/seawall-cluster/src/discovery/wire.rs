@@ -125,7 +125,7 @@ fn instances(body: &[u8], remote: Option<&str>) -> Result<Vec<Listed>, serde_jso
 impl Entry {
     /// Prefers the `wan` addresses, and records the datacenter.
     fn make_remote(&mut self, datacenter: &str) {
-        let Entry { node, service } = self;
+        let Entry { node, service, .. } = self;
         if let Some(wan) = node.tagged_addresses.take().and_then(|all| all.wan).filter(|wan| !wan.is_empty())
         {
             node.address = wan;

@@ -10,7 +10,7 @@ use seawall_net::access::{Denial, Grant, Level, Resource, Scope, Token, TokenErr
 
 use super::error::ApiError;
 use super::fields::Result;
-use super::parse::Call;
+use super::parse::{Call, Read};
 use super::tools::ToolCall;
 use crate::machine::transaction::{Operation, Outcome, ReadOp, Record, WriteOp};
 use crate::machine::{Check, CheckSpec, Command, Machine, Registration, ServiceSpec};
@@ -76,6 +76,11 @@ impl Access<'_> {
         let servers = self.registry.server_records().into_iter().map(|record| record.node);
         let agent_nodes: Vec<_> = servers.chain([self.registry.me.node_name.clone()]).collect();
         limited.check(call, &self.registry.state.machine(), &agent_nodes)
+    }
+
+    /// [`Access::check`] for a read, which depends on no state.
+    pub(super) fn check_read(&self, read: &Read) -> Result<()> {
+        self.filter().map_or(Ok(()), |limited| limited.read(&read.query))
     }
 
     /// Refuses the response to a call whose token was revoked while it waited.
@@ -156,7 +161,7 @@ fn is_read(call: &Call) -> bool {
         Call::Query(call) => matches!(call, super::prepared::QueryCall::Read { .. }),
         Call::Tool(call) => call.is_read(),
         Call::SelfPreservation { release } => !release,
-        Call::Read { .. }
+        Call::Read(_)
         | Call::AgentServices(_)
         | Call::AgentService { .. }
         | Call::AgentChecks(_)
@@ -199,14 +204,14 @@ impl Limited<'_> {
             | Call::Acquire { key, .. }
             | Call::Release { key, .. } => self.need(Level::Write, Resource::Key(key)),
             Call::DeleteTree(prefix) => self.need(Level::Write, Resource::Tree(prefix)),
-            Call::Read { read, .. } => self.read(read),
+            Call::Read(read) => self.read(&read.query),
             Call::Transact { operations, .. } => {
                 operations.iter().try_for_each(|op| self.operation(op, machine))
             }
             // Its handler checks the query's service.
             Call::Query(_) if is_read(call) => Ok(()),
             // A query can give any name to any service.
-            Call::Query(_) => self.need(Level::Write, Resource::Whole),
+            Call::Query(_) => self.need(Level::Write, Resource::Query("")),
             Call::CreateSession(_) => self.need_some_key(Level::Write),
             Call::DestroySession(id) | Call::RenewSession(id) => {
                 self.need_some_key(Level::Write)?;
@@ -267,13 +272,12 @@ impl Limited<'_> {
             | Call::AgentHealthById { .. } => Ok(()),
             // Clients ask for these before anything else.
             Call::AgentSelf | Call::Datacenters | Call::Leader | Call::Peers => Ok(()),
-            Call::AgentMembers if self.sees_all_nodes() => Ok(()),
-            Call::AgentMembers => self.need(Level::Read, Resource::Whole),
+            Call::AgentMembers | Call::Agents if self.sees_all_nodes() => Ok(()),
+            Call::AgentMembers | Call::Agents => self.need(Level::Read, Resource::Whole),
             Call::RaftConfiguration => self.need(Level::Read, Resource::Operator),
-            Call::Agents => self.need(Level::Read, Resource::Whole),
-            Call::AgentHeartbeat(_) => self.need(Level::Write, Resource::Whole),
-            Call::SelfPreservation { release: false } => self.need(Level::Read, Resource::Whole),
-            Call::SelfPreservation { release: true } => self.need(Level::Admin, Resource::Whole),
+            Call::AgentHeartbeat(node) => self.on(machine, &node.name, |node| node.change_node()),
+            Call::SelfPreservation { release: false } => self.need(Level::Read, Resource::Operator),
+            Call::SelfPreservation { release: true } => self.need(Level::Admin, Resource::Operator),
             Call::RemoveMember(_) | Call::TransferLeadership(_) => {
                 self.need(Level::Admin, Resource::Operator)
             }

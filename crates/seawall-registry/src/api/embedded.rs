@@ -37,4 +37,16 @@ impl Api {
     ) -> Result<InlineResponse> {
         self.execute(request, &Access { grant, registry: &self.registry }, permit).await
     }
+
+    /// Serves the request `head` with `query` in place of its own.
+    pub(crate) async fn respond(
+        &self,
+        head: &Parts,
+        query: &str,
+        body: Vec<u8>,
+        grant: &Grant,
+    ) -> Result<InlineResponse> {
+        let request = parse(head.method.as_str(), head.uri.path(), query, body, &self.options)?;
+        Box::pin(self.run(request, grant, head.extensions.get::<Admitted>())).await
+    }
 }

@@ -40,7 +40,6 @@ pub mod parse;
 pub mod prepared;
 mod probe_bodies;
 pub mod query;
-mod respond;
 pub(crate) mod response;
 pub mod response_cache;
 pub mod route;
@@ -51,7 +50,7 @@ pub mod transaction;
 
 use access::{Access, Limited};
 use error::ApiError;
-use parse::{Call, ParseOptions, Request, parse, too_large};
+use parse::{Call, ParseOptions, Read, Request, parse, too_large};
 use response::{
     CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, error_response, json, json_of, raw_value,
     with_content_type,
@@ -134,7 +133,7 @@ impl Exchange for Api {
             return Next::General;
         }
         match parse("GET", head.path, query, Vec::new(), &self.options) {
-            Ok(Request { call: Call::Read { read, watch: None, consistency, raw }, pretty })
+            Ok(Request { call: Call::Read(Read { query: read, watch: None, consistency, raw }), pretty })
                 if (consistency == "stale" && self.registry.can_serve_stale())
                     || self.registry.is_sole_voter() =>
             {
@@ -162,6 +161,37 @@ async fn handle(
     Extension(grant): Extension<Grant>,
     request: axum::extract::Request,
 ) -> Response<Body> {
+    let (access, is_get) =
+        (Access { grant: &grant, registry: &api.registry }, request.method() == Method::GET);
+    let permit = request.extensions().get::<Admitted>().cloned();
+    // Boxed, and finished before a blocking query waits. Its large future, and the connection's read buffer that the
+    // request refers to, would nearly double the memory of a watcher.
+    let result = match Box::pin(dispatch(&api, &access, request)).await {
+        Ok(Dispatched::Done(response)) => Ok(response),
+        Ok(Dispatched::Read { read, pretty }) => {
+            api.blocking_read(read, pretty, &access, permit.as_ref()).await
+        }
+        Err(error) => Err(error),
+    };
+    // A blocking query can outlast its token. A write that has happened is reported as it is.
+    let result = if is_get { access.refresh().and(result) } else { result };
+    result.unwrap_or_else(|error| error_response(&error)).into()
+}
+
+enum Dispatched {
+    Done(InlineResponse),
+    /// An authorised read that has not been executed.
+    Read {
+        read: Read,
+        pretty: bool,
+    },
+}
+
+async fn dispatch(
+    api: &Api,
+    access: &Access<'_>,
+    request: axum::extract::Request,
+) -> Result<Dispatched, ApiError> {
     let (parts, body) = request.into_parts();
     let method = parts.method.as_str();
     let (path, query) = (parts.uri.path(), parts.uri.query().unwrap_or_default());
@@ -173,43 +203,38 @@ async fn handle(
             response = InlineResponse::default();
             response.headers.insert(ALLOW, allow);
         }
-        return response.into();
+        return Ok(Dispatched::Done(response));
     }
-    if let Err(error) = access::check_admin(&grant, method, path) {
-        return error_response(&error).into();
-    }
+    access::check_admin(access.grant, method, path)?;
     let (_permit, timeout) = match path == route::SNAPSHOT {
-        true => match api.backups.try_acquire_owned() {
-            Ok(permit) => (Some(permit), BACKUP_TIMEOUT),
-            Err(_) => {
-                let message =
-                    "Another snapshot or restore is in progress on this node; try again when it is done";
-                return error_response(&ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)).into();
-            }
-        },
+        true => {
+            let message =
+                "Another snapshot or restore is in progress on this node; try again when it is done";
+            let busy = |_| ApiError::new(StatusCode::TOO_MANY_REQUESTS, message);
+            (Some(api.backups.try_acquire_owned().map_err(busy)?), BACKUP_TIMEOUT)
+        }
         false => (None, BODY_TIMEOUT),
     };
-    let body = match read_body(body, &parts.headers, api.options.body_max(path), timeout).await {
-        Ok(body) => body,
-        // A routing error takes precedence over a body error.
-        Err(error) => return error_response(&route::route(method, path).err().unwrap_or(error)).into(),
-    };
-    let access = Access { grant: &grant, registry: &api.registry };
-    let mut result = match api.delegate(&parts.method, path, query) {
-        Some(delegate) => delegate.handle(&parts, body, &grant).await,
-        None if path.starts_with(acl::PATH) => Box::pin(api.acl(&parts, &body, grant.tokens())).await,
-        None => match parse(method, path, query, body, &api.options) {
-            Ok(request) => api.execute(request, &access, parts.extensions.get::<Admitted>()).await,
-            Err(error) => Err(error),
+    let body = read_body(body, &parts.headers, api.options.body_max(path), timeout).await;
+    // A routing error takes precedence over a body error.
+    let body = body.map_err(|error| route::route(method, path).err().unwrap_or(error))?;
+    let mut response = match api.delegate(&parts.method, path, query) {
+        Some(delegate) => delegate.handle(&parts, body, access.grant).await?,
+        None if path.starts_with(acl::PATH) => {
+            Box::pin(api.acl(&parts, &body, access.grant.tokens())).await?
+        }
+        None => match parse(method, path, query, body, &api.options)? {
+            Request { call: Call::Read(read), pretty } => {
+                access.check_read(&read)?;
+                return Ok(Dispatched::Read { read, pretty });
+            }
+            request => api.execute(request, access, parts.extensions.get::<Admitted>()).await?,
         },
     };
-    if let (Some(delegate), Ok(response), true) = (&api.delegate, &mut result, path.starts_with("/v1/agent/"))
-    {
-        delegate.finish(&parts, response).await;
+    if let Some(delegate) = api.delegate.as_ref().filter(|_| path.starts_with("/v1/agent/")) {
+        delegate.finish(&parts, &mut response).await;
     }
-    // A blocking query can outlast its token. A write that has happened is reported as it is.
-    let result = if parts.method == Method::GET { access.refresh().and(result) } else { result };
-    result.unwrap_or_else(|error| error_response(&error)).into()
+    Ok(Dispatched::Done(response))
 }
 
 impl Api {
@@ -242,15 +267,15 @@ impl Api {
 
     async fn execute(
         &self,
-        request: Request,
+        Request { call, pretty }: Request,
         access: &Access<'_>,
         permit: Option<&Admitted>,
     ) -> Result<InlineResponse, ApiError> {
-        access.check(&request.call).await?;
+        access.check(&call).await?;
         let filter = access.filter();
-        let (registry, me, pretty) = (&self.registry, &self.registry.me, request.pretty);
+        let (registry, me) = (&self.registry, &self.registry.me);
         let bool_response = |success: bool| Ok(json_of(&success, pretty));
-        match request.call {
+        match call {
             Call::RegisterService { service, checks, replace } => {
                 registry.register_service(service, checks, replace).await?;
             }
@@ -354,21 +379,28 @@ impl Api {
                 registry.catch_up().await?;
                 return self.health_by_id(&id, as_text, pretty, filter);
             }
-            Call::Read { read, watch, consistency, raw } => {
-                self.prepare_read(consistency).await?;
-                if let Some((index, wait)) = watch {
-                    let is_stale = consistency == "stale";
-                    // The client has seen a newer state than this server has; wait briefly rather than return
-                    // older data.
-                    if is_stale && index > registry.index() {
-                        drop(registry.catch_up().await);
-                    }
-                    self.wait(&read.topic(), index, wait, !is_stale, permit).await?;
-                }
-                return Ok(self.read(&read, consistency, raw, pretty, filter));
-            }
+            Call::Read(read) => return self.blocking_read(read, pretty, access, permit).await,
         }
         Ok(InlineResponse::default())
+    }
+
+    async fn blocking_read(
+        &self,
+        Read { query, watch, consistency, raw }: Read,
+        pretty: bool,
+        access: &Access<'_>,
+        permit: Option<&Admitted>,
+    ) -> Result<InlineResponse, ApiError> {
+        self.prepare_read(consistency).await?;
+        if let Some((index, wait)) = watch {
+            let is_stale = consistency == "stale";
+            // The client has seen a newer state than this server has; wait briefly rather than return older data.
+            if is_stale && index > self.registry.index() {
+                drop(self.registry.catch_up().await);
+            }
+            self.wait(&query.topic(), index, wait, !is_stale, permit).await?;
+        }
+        Ok(self.read(&query, consistency, raw, pretty, access.filter()))
     }
 
     /// Waits until this server's state satisfies the requested consistency mode.

@@ -92,12 +92,7 @@ pub enum Call {
     Datacenters,
     Leader,
     Peers,
-    Read {
-        read: ReadQuery,
-        watch: Option<(u64, Duration)>,
-        consistency: &'static str,
-        raw: bool,
-    },
+    Read(Read),
     CatalogRegister(Registration),
     CatalogDeregister(Command),
     Put {
@@ -146,6 +141,15 @@ pub enum Call {
         operations: Vec<Operation>,
         consistency: &'static str,
     },
+}
+
+#[derive(Debug, PartialEq)]
+pub struct Read {
+    pub query: ReadQuery,
+    /// The client's index and the longest wait, if this is a blocking query.
+    pub watch: Option<(u64, Duration)>,
+    pub consistency: &'static str,
+    pub raw: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -409,7 +413,7 @@ fn parse_kv(
 
 pub(super) fn read_call(read: ReadQuery, query: &Query, raw: bool) -> Result<Call> {
     let consistency = consistency(query)?;
-    Ok(Call::Read { read, watch: query.blocking()?, consistency, raw })
+    Ok(Call::Read(Read { query: read, watch: query.blocking()?, consistency, raw }))
 }
 
 pub(super) fn consistency(query: &Query) -> Result<&'static str> {

@@ -17,7 +17,7 @@ use super::node::Node;
 use super::writes::Write;
 use crate::api::cluster::member_json;
 use crate::api::error::ApiError;
-use crate::api::parse::Call;
+use crate::api::parse::{Call, Read};
 use crate::api::response::json_of;
 use crate::api::{Api, Delegate, encode};
 use crate::eureka::{self, api::Eureka};
@@ -95,7 +95,7 @@ impl Delegate for GossipApi {
             return Err(refused(subject));
         }
         let mut request = self.inner.parse(head, body)?;
-        if let Call::Read { read, watch, consistency, .. } = &mut request.call {
+        if let Call::Read(Read { query: read, watch, consistency, .. }) = &mut request.call {
             if *consistency == "consistent" && path != PROBE {
                 return Err(refused("?consistent is"));
             }
@@ -240,6 +240,10 @@ impl Lookup for Node {
 
     async fn node(&self, datacenter: &str, name: &str) -> Result<Option<Shared<machine::Node>>, LookupError> {
         self.catalog()?.node(datacenter, name).await
+    }
+
+    fn service_index(&self, datacenter: &str, service: &str) -> Option<u64> {
+        self.catalog().ok()?.service_index(datacenter, service)
     }
 
     async fn owner(&self, address: IpAddr) -> Result<Option<Owner>, LookupError> {

@@ -88,12 +88,6 @@ impl Machine {
         self.nodes.get(node).into_iter().flat_map(|entry| entry.checks.values())
     }
 
-    /// The checks of a node itself, by id.
-    pub fn node_checks(&self, node: &str) -> impl Iterator<Item = &Shared<Check>> {
-        let entry = self.nodes.get(node).into_iter();
-        entry.flat_map(|entry| entry.node_checks.iter().filter_map(|id| entry.checks.get(id)))
-    }
-
     #[must_use]
     pub fn check(&self, node: &str, id: &str) -> Option<&Shared<Check>> {
         self.nodes.get(node)?.checks.get(id)

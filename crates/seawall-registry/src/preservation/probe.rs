@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::group::address;
 use super::{Key, Mode};
-use crate::checks::reachability::Reachability;
+use crate::checks::Reachability;
 use crate::machine::Machine;
 use crate::service::Registry;
 

@@ -2,8 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod active_checks;
 mod acl;
+mod active_checks;
 mod agent;
 mod backup;
 mod bad_input;

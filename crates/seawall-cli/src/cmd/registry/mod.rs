@@ -11,10 +11,10 @@ mod job;
 mod kv;
 mod lock;
 mod members;
+mod preservation;
 mod register;
 mod services;
 mod watch;
-mod preservation;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -3,12 +3,12 @@
 //! `cargo xtask verify consul` sets `SEAWALL_CONSUL` to a Consul binary, and the recording is then checked against
 //! that too. With `SEAWALL_RECORD=1` it is rewritten first.
 
+mod acl;
 mod api;
 mod checks;
-mod acl;
 mod compare;
-mod federation;
 mod dns;
+mod federation;
 pub(crate) mod peer;
 mod queries;
 mod script;
