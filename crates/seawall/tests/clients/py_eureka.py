@@ -4,7 +4,7 @@ import asyncio
 import logging
 import sys
 
-from py_eureka_client import eureka_basic
+from py_eureka_client import eureka_basic, logger
 from py_eureka_client.eureka_client import EurekaClient
 
 SERVER = f"http://127.0.0.1:{sys.argv[1]}/eureka"
@@ -19,13 +19,13 @@ class FullFetches(logging.Handler):
         FullFetches.count += f"GET {SERVER}/apps/ " in record.getMessage()
 
 
-def client(name, **options):
+def client(name, interval=1, **options):
     return EurekaClient(
         eureka_server=SERVER,
         app_name=name,
         instance_host="127.0.0.1",
         instance_ip="127.0.0.1",
-        renewal_interval_in_secs=1,
+        renewal_interval_in_secs=interval,
         **options,
     )
 
@@ -39,12 +39,12 @@ async def until(what, condition):
 
 
 async def main():
+    # The 404 that asks it to register again is logged as a warning, on stdout.
+    logger.set_level("ERROR")
     logging.getLogger("httpx").setLevel(logging.INFO)
     logging.getLogger("httpx").addHandler(FullFetches())
     consumer = client("consumer", instance_port=1)
     await consumer.start()
-    full_fetches = FullFetches.count
-    assert full_fetches > 0
 
     def seen():
         return consumer.applications.get_application("ORDERS").instances
@@ -53,6 +53,9 @@ async def main():
     orders = client("orders", instance_port=2, metadata=metadata, should_discover=False)
     await orders.start()
     await until("the instance arrives", seen)
+    # This client ignores an application that is new in a delta, and has fetched everything to get it.
+    full_fetches = FullFetches.count
+    assert full_fetches > 0
     instance = seen()[0]
     assert (instance.status, instance.port.port, instance.metadata["note"]) == ("UP", 2, "<a & b>")
 
@@ -60,13 +63,16 @@ async def main():
     await until("the override arrives", lambda: seen()[0].status == "OUT_OF_SERVICE")
     await orders.delete_status_override()
     await until("the client registers again", lambda: seen()[0].status == "UP")
-    assert (await eureka_basic.get_instance(SERVER, instance.instanceId)).app == "ORDERS"
+    assert (await eureka_basic.get_application(SERVER, "orders")).name == "ORDERS"
     assert len((await eureka_basic.get_vip(SERVER, "orders")).applications) == 1
 
-    await orders.stop()
-    await until("the instance leaves", lambda: not seen())
+    # A client that has sent a heartbeat keeps sending them after `stop`, and so registers again.
+    brief = client("orders", interval=3600, instance_port=3, should_discover=False)
+    await brief.start()
+    await until("a second instance arrives", lambda: len(seen()) == 2)
+    await brief.stop()
+    await until("it leaves", lambda: len(seen()) == 1)
     assert FullFetches.count == full_fetches, "every delta had the right hash"
-    await consumer.stop()
     print("all is as a Eureka client expects")
 
 

@@ -154,7 +154,8 @@ async fn token_in_basic_credentials_is_limited_to_its_services() {
     let mut config = config("b", &super::seeds(&a).await);
     (config.listen, config.cluster.listen) = ("127.0.0.1:0".parse().unwrap(), "127.0.0.1:0".parse().unwrap());
     let mut deps = deps(dir.path(), config.clone());
-    let node = Node { anonymous_reads: false, ..Node::default() };
+    let mut node = Node::default();
+    node.anonymous_reads = false;
     deps.host.listeners = Listeners::for_node(Default::default(), node);
     let token =
         Token::new("web", "secret-of-the-web-token", vec!["registry:write:service:web".parse().unwrap()]);
