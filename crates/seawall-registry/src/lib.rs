@@ -1,6 +1,6 @@
 //! Service discovery: a Raft-replicated catalog of services and health checks, with a KV store and sessions.
 //!
-//! Implements Consul's HTTP API, so existing clients, templates and load balancers work unchanged.
+//! Implements Consul's HTTP API and DNS, so existing clients, templates and load balancers work unchanged.
 //!
 //! ## Path of a registration
 //!
@@ -10,10 +10,10 @@
 //!
 //! Start reading at [`machine`].
 //!
-//! ## Not in this crate
+//! ## Three kinds of process
 //!
-//! Per-agent state (every server has the whole catalog), persisted heartbeats, and Raft itself (see
-//! `seawall-consensus`).
+//! A server has the whole catalog. An [`agent`] and a gossip node run the same code on a private log with only their own
+//! registrations ([`start::local`]). Raft and the gossip protocol are in `seawall-consensus`.
 
 mod addresses;
 pub mod agent;
