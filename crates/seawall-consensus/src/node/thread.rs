@@ -312,14 +312,22 @@ impl<M: StateMachine> RaftThread<M> {
                 return false;
             }
             status.unreachable = unreachable;
+            // A node without an address has no peers, and so no elections to report.
+            let is_alone = self.config.address.is_empty();
             if has_new_members {
-                core.members().0.iter().for_each(|member| self.handles.peers.dial(&member.address));
+                core.members()
+                    .0
+                    .iter()
+                    .filter(|_| !is_alone)
+                    .for_each(|member| self.handles.peers.dial(&member.address));
                 status.members = Arc::new(core.members().clone());
+            }
+            if has_new_members && !is_alone {
                 let voters: Vec<&str> = core.members().0.iter().map(|member| member.name.as_str()).collect();
                 tracing::info!(voters = voters.join(","), "registry voters changed");
             }
             match leader {
-                _ if leader == status.leader => {}
+                _ if is_alone || leader == status.leader => {}
                 None => tracing::info!(term, "registry has no leader, waiting for an election"),
                 Some(id) if id == core.me() => tracing::info!(term, "this node is the registry's leader"),
                 Some(id) => {

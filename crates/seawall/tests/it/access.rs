@@ -135,6 +135,8 @@ fn config_keys_in_messages_and_docs_exist() {
     for key in ["server_name", "insecure_skip_verify"] {
         config["tls"][key] = Value::Bool(true);
     }
+    // A variable in Consul's query templates.
+    config["agent"]["segment"] = Value::Bool(true);
     let mut files = tree(&root.join("docs"));
     files.extend([root.join("README.md"), root.join("seawall.toml")]);
     for package in fs::read_dir(root.join("crates")).unwrap() {

@@ -46,8 +46,9 @@ fn metrics(rules: &str, system: &str) -> BTreeSet<String> {
     let owner = |name: &str| SYSTEMS.into_iter().find(|owner| name.starts_with(&format!("seawall_{owner}_")));
     // The balancer's own tests check its metrics.
     let names = names.filter(|name| !name.starts_with("seawall_balancer_"));
-    // So do the agent's.
-    let names = names.filter(|name| !name.starts_with("seawall_agent_"));
+    // So do those of agents, gossip mode and federation.
+    let elsewhere = ["seawall_agent_", "seawall_registry_gossip_", "seawall_registry_datacenter_"];
+    let names = names.filter(|name| !elsewhere.iter().any(|prefix| name.starts_with(prefix)));
     let names = names.filter(|name| name.starts_with("seawall_registry_") == (system == "registry"));
     let names = names.filter(|name| owner(name).is_none_or(|owner| owner == system));
     // Strip a histogram's suffixes to get the metric family.

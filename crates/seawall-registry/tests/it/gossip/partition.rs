@@ -104,4 +104,5 @@ fn silent_node_loses_a_few_instances_but_not_many_and_gets_them_back() {
     b.host.silence().unwrap();
     eventually("a preserves them", || a.registry.metric("gossip_preserved_groups") > 0);
     assert_eq!((count(), a.registry.metric("gossip_stale_instances")), (11, 11));
+    eventually("a counts the silent node", || a.registry.metric("gossip_silent_members") == 1);
 }
