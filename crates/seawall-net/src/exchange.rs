@@ -66,8 +66,9 @@ pub trait Exchange: Send + Sync + 'static {
         problem.into_response()
     }
 
-    /// Whether most requests are GETs that get a small response at once. The server then has a cheaper path for them,
-    /// and other requests cost a little more. It has no effect without [`half_close`](crate::server::Limits::half_close).
+    /// Whether most requests are GETs that get a response from memory. The server then has a cheaper path for them, and
+    /// other requests cost a little more. Without [`half_close`](crate::server::Limits::half_close), a connection leaves
+    /// that path for good at its first other request.
     fn is_mostly_inline(&self) -> bool {
         false
     }

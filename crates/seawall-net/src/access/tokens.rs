@@ -144,7 +144,6 @@ impl Tokens {
     }
 }
 
-/// The `?token=` parameter, where older Consul clients put it.
 /// The password of Basic credentials, or the user name if there is none. Clients that only take a URL send these.
 fn basic_secret(value: &[u8]) -> Option<Vec<u8>> {
     use base64::Engine;
@@ -154,6 +153,7 @@ fn basic_secret(value: &[u8]) -> Option<Vec<u8>> {
     credentials.splitn(2, |byte| *byte == b':').filter(|part| !part.is_empty()).last().map(<[u8]>::to_vec)
 }
 
+/// The `?token=` parameter, where older Consul clients put it.
 fn query_token(uri: &Uri) -> Option<Vec<u8>> {
     let token = uri.query()?.split('&').find_map(|parameter| parameter.strip_prefix("token="))?;
     Some(percent_encoding::percent_decode_str(token).collect())

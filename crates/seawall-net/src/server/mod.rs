@@ -221,7 +221,7 @@ async fn connection<E: Exchange>(
     };
     let (socket, remote) = (Socket { stream, unread: Bytes::new() }, Remote { addr: peer, is_peer });
     let upgrade = Mutex::new(None);
-    let served = match port.has_simple_path() {
+    let served = match port.server.exchange.is_mostly_inline() {
         true => simple::serve(&port, socket, remote, &upgrade).await,
         false => serve_http(&port, socket, None, remote, &upgrade).await.map(drop).map_err(Into::into),
     };
@@ -251,7 +251,7 @@ async fn serve_http<E: Exchange>(
     let prepared = Cell::new(prepared);
     let service = service_fn(move |request: Request<Incoming>| {
         has_request.store(true, Ordering::Release);
-        is_last.store(port.has_simple_path() && simple::is_simple(&request), Ordering::Release);
+        is_last.store(port.returns_to_simple_path() && simple::is_simple(&request), Ordering::Release);
         let mut request =
             request.map(|body| if body.is_end_stream() { Body::empty() } else { Body::new(body) });
         let prepared = prepared.take();
@@ -289,8 +289,8 @@ async fn serve_http<E: Exchange>(
 }
 
 impl<E: Exchange> Port<E> {
-    /// Without `half_close`, the socket must be watched during a request, which only hyper does.
-    fn has_simple_path(&self) -> bool {
+    /// Without `half_close`, hyper reads during a request, so a connection cannot return from it.
+    fn returns_to_simple_path(&self) -> bool {
         self.server.limits.half_close && self.server.exchange.is_mostly_inline()
     }
 

@@ -3,22 +3,25 @@
 //! A request is *simple* if it is an HTTP/1.1 GET without a body that keeps its connection open and arrives in one
 //! read. It goes to the same [`Port::handle`] as any other. Nothing is rejected here: every other request, valid or
 //! not, is left to hyper byte for byte, and so is every response that needs more than a `Content-Length`.
+//!
+//! A request that waits here holds one small buffer, where hyper would hold 16 KiB.
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::BoxError;
 use axum::body::{Body, to_bytes};
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, TRANSFER_ENCODING, UPGRADE};
 use http::response::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
+use http_body_util::BodyExt;
 use seawall_policy::{Clock, Mono};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::coop::unconstrained;
@@ -27,11 +30,12 @@ use tokio::time::{Sleep, sleep};
 use super::handoff::Socket;
 use super::{Port, Remote, UpgradeSlot, serve_http};
 use crate::exchange::Exchange;
+use crate::transport::Stream;
 
 /// The size of one read. It holds a browser's head with a few cookies.
 const READ_BYTES: usize = 4096;
 const HEADERS_MAX: usize = 48;
-/// A response body is copied into a buffer, which keeps its size.
+/// A response body up to this size is copied into a buffer, which keeps its size.
 const BODY_BYTES_MAX: usize = 4096;
 
 /// Whether the request is of the kind that this module reads.
@@ -73,16 +77,31 @@ pub(super) async fn serve<E: Exchange>(
         }
         let mut prepared = None;
         if let Some(len) = parse(&socket.unread, &mut buffers.request) {
-            let response = port.handle(&mut buffers.request, remote, upgrade).await;
-            if can_encode(&response) && !port.is_draining() {
+            let response = {
+                let mut handling = pin!(port.handle(&mut buffers.request, remote, upgrade));
+                let response = poll_fn(|cx| match handling.as_mut().poll(cx) {
+                    Poll::Pending if !port.server.limits.half_close && socket.unread.len() == len => {
+                        poll_closed(&mut socket, cx).map(|()| None)
+                    }
+                    polled => polled.map(Some),
+                });
+                let Some(response) = response.await else { return Ok(()) };
+                response
+            };
+            if let Some(body_len) = encodable_len(&response).filter(|_| !port.is_draining()) {
                 // An empty slice would keep the buffer from being reused.
                 socket.unread =
                     if len < socket.unread.len() { socket.unread.slice(len..) } else { Bytes::new() };
                 let (head, body) = response.into_parts();
-                let body =
-                    if body.is_end_stream() { Bytes::new() } else { to_bytes(body, BODY_BYTES_MAX).await? };
-                encode(&head, &body, date.now(&*port.clock), &mut buffers.output);
-                socket.stream.write_all(&buffers.output).await?;
+                encode(&head, body_len, date.now(&*port.clock), &mut buffers.output);
+                if body_len > BODY_BYTES_MAX as u64 {
+                    write_large(&mut socket.stream, &buffers.output, body, body_len).await?;
+                } else {
+                    if !body.is_end_stream() {
+                        buffers.output.extend_from_slice(&to_bytes(body, BODY_BYTES_MAX).await?);
+                    }
+                    socket.stream.write_all(&buffers.output).await?;
+                }
                 buffers.release();
                 socket.stream.flush().await?;
                 continue;
@@ -135,6 +154,32 @@ fn poll_input(socket: &mut Socket, cx: &mut Context<'_>) -> Poll<io::Result<Box<
     Poll::Ready(Ok(buffers))
 }
 
+/// Ready once the client has closed the connection. If it sends another request instead, the first byte is kept, and
+/// the caller must stop polling.
+fn poll_closed(socket: &mut Socket, cx: &mut Context<'_>) -> Poll<()> {
+    let mut byte = [0];
+    if !matches!(ready!(pin!(socket.stream.read(&mut byte)).poll(cx)), Ok(1)) {
+        return Poll::Ready(());
+    }
+    socket.unread = [&socket.unread, &byte[..]].concat().into();
+    Poll::Pending
+}
+
+/// Writes `head`, and then a body of `len` bytes without copying it.
+async fn write_large(
+    stream: &mut Stream,
+    mut head: &[u8],
+    mut body: Body,
+    mut len: u64,
+) -> Result<(), BoxError> {
+    while let Some(frame) = body.frame().await {
+        let data = frame?.into_data().unwrap_or_default();
+        len = len.checked_sub(data.len() as u64).ok_or("the response is longer than it declared")?;
+        stream.write_all_buf(&mut Buf::chain(std::mem::take(&mut head), data)).await?;
+    }
+    if len == 0 { Ok(()) } else { Err("the response is shorter than it declared".into()) }
+}
+
 /// If `input` starts with a simple request, stores it in the empty `request` and returns its length. Uses hyper's parsers.
 fn parse(input: &Bytes, request: &mut Request<Body>) -> Option<usize> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
@@ -154,21 +199,23 @@ fn parse(input: &Bytes, request: &mut Request<Body>) -> Option<usize> {
     is_simple(request).then_some(len)
 }
 
-fn can_encode(response: &Response<Body>) -> bool {
+/// The length of the body, if this module can write the response.
+fn encodable_len(response: &Response<Body>) -> Option<u64> {
     let status = response.status();
-    !(status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED))
-        && response.body().size_hint().exact().is_some_and(|len| len <= BODY_BYTES_MAX as u64)
-        && !response.headers().keys().any(|name| matches!(*name, CONNECTION | TRANSFER_ENCODING | DATE))
+    let needs_hyper = status.is_informational()
+        || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+        || response.headers().keys().any(|name| matches!(*name, CONNECTION | TRANSFER_ENCODING | DATE));
+    response.body().size_hint().exact().filter(|_| !needs_hyper)
 }
 
-fn encode(head: &Parts, body: &[u8], date: &[u8], output: &mut Vec<u8>) {
+fn encode(head: &Parts, body_len: u64, date: &[u8], output: &mut Vec<u8>) {
     let (code, reason) = (head.status.as_str(), head.status.canonical_reason().unwrap_or_default());
     extend(output, [b"HTTP/1.1 ", code.as_bytes(), b" ", reason.as_bytes()]);
     for (name, value) in head.headers.iter().filter(|(name, _)| **name != CONTENT_LENGTH) {
         extend(output, [b"\r\n", name.as_str().as_bytes(), b": ", value.as_bytes()]);
     }
-    extend(output, [b"\r\ncontent-length: ", itoa::Buffer::new().format(body.len()).as_bytes()]);
-    extend(output, [b"\r\ndate: ", date, b"\r\n\r\n", body]);
+    extend(output, [b"\r\ncontent-length: ", itoa::Buffer::new().format(body_len).as_bytes()]);
+    extend(output, [b"\r\ndate: ", date, b"\r\n\r\n"]);
 }
 
 /// Inlined, so that the constant pieces need no call of `memcpy`.

@@ -241,3 +241,48 @@ async fn drain_closes_idle_connections_and_announces_the_close_of_busy_ones() {
     let end = timeout(HANG, host.tasks.ended()).await.unwrap();
     assert!(matches!(end, End::Stopped(drained) if drained.left == 0), "{end:?}");
 }
+
+/// A port without `half_close` whose `/wait` reports its start and its end, and responds once it is released.
+fn start_waiting() -> (SocketAddr, Host, [Arc<Notify>; 3]) {
+    struct NotifyOnDrop(Arc<Notify>);
+    impl Drop for NotifyOnDrop {
+        fn drop(&mut self) {
+            self.0.notify_one();
+        }
+    }
+    let signals: [Arc<Notify>; 3] = Default::default();
+    let [entered, release, ended] = signals.clone();
+    let wait = async move || {
+        let _ended = NotifyOnDrop(ended);
+        entered.notify_one();
+        release.notified().await;
+        "done"
+    };
+    let limits = Limits { half_close: false, head_timeout: 2 * HANG, ..Limits::default() };
+    let (addr, host) = start(true, limits, Router::new().route("/wait", get(wait)));
+    (addr, host, signals)
+}
+
+#[tokio::test]
+async fn waiting_request_is_cancelled_when_its_client_disconnects() {
+    let (addr, _host, [entered, _, ended]) = start_waiting();
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    stream.write_all(b"GET /wait HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    entered.notified().await;
+    drop(stream);
+    timeout(HANG, ended.notified()).await.unwrap();
+}
+
+#[tokio::test]
+async fn request_sent_behind_a_waiting_one_is_served_whole() {
+    let (addr, _host, [entered, release, _]) = start_waiting();
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    stream.write_all(b"GET /wait HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    entered.notified().await;
+    stream.write_all(FAST.as_bytes()).await.unwrap();
+    // Another connection's round trip lets the server notice those bytes first.
+    call(&mut TcpStream::connect(addr).await.unwrap(), FAST, "}.").await;
+    release.notify_one();
+    let output = call(&mut stream, "", "}.").await;
+    assert!(output.contains("\r\n\r\ndoneHTTP/1.1 302 Found\r\n"), "{output}");
+}

@@ -124,6 +124,10 @@ impl Exchange for Api {
         }
     }
 
+    fn is_mostly_inline(&self) -> bool {
+        true
+    }
+
     fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
         let query = head.query.unwrap_or_default();
         // A cheap check before parsing, so requests bound for the router are not parsed twice.

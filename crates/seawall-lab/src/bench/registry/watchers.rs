@@ -60,22 +60,26 @@ pub(super) async fn run(
     Ok(vec![memory, flat])
 }
 
-/// The peak of resident memory after `count` watchers of one service have waited and been woken.
+/// The peak of resident memory after `count` clients have each read a service of ten instances, waited for a change,
+/// and received it.
 async fn peak_with_watchers(server: &Server, count: usize) -> Result<u64, LabError> {
     const PATH: &str = "/v1/health/service/web";
+    const REGISTER: &str = "/v1/agent/service/register";
+    let instance = |number| (REGISTER.to_owned(), format!(r#"{{"Name":"web","ID":"web-{number}"}}"#));
+    send_all(server.address(), "PUT", 10, instance).await?;
     let (mut control, mut watchers) = (Http::open(server.address()).await?, Vec::new());
-    let index = index_of(control.call("GET", PATH, "").await?)?;
     while watchers.len() < count {
         for _ in 0..GROUP.min(count - watchers.len()) {
             let mut watcher = Http::open(server.address()).await?;
+            let index = index_of(watcher.call("GET", PATH, "").await?)?;
             watcher.send("GET", &format!("{PATH}?index={index}&wait=10m"), "").await?;
-            watchers.push(watcher);
+            watchers.push((watcher, index));
         }
         wait_for_watchers(&mut control, watchers.len()).await?;
     }
-    control.call("PUT", "/v1/agent/service/register", r#"{"Name":"web"}"#).await?;
-    for watcher in &mut watchers {
-        expect_change(watcher, index).await?;
+    control.call("PUT", REGISTER, r#"{"Name":"web"}"#).await?;
+    for (watcher, index) in &mut watchers {
+        expect_change(watcher, *index).await?;
     }
     cpu::peak_resident_bytes(server.pid())
 }
