@@ -34,7 +34,6 @@ mod legacy;
 pub mod lookup;
 pub mod machine;
 pub mod metrics;
-mod prefix_indexes;
 pub mod preservation;
 mod queries;
 pub mod recovery;
@@ -45,6 +44,7 @@ pub mod stack;
 pub mod start;
 pub mod state;
 pub mod storage;
+mod topic_indexes;
 pub mod watch;
 
 use seawall_cluster::Deps;

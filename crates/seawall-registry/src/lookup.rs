@@ -115,7 +115,7 @@ impl Lookup for Registry {
     }
 
     fn service_index(&self, datacenter: &str, service: &str) -> Option<u64> {
-        let index = || self.catalog.machine().index_of(&Topic::Service(service.to_owned()));
+        let index = || self.index_of(&Topic::Service(service.to_owned())).0;
         (self.is_local(datacenter) && self.can_serve_stale()).then(index)
     }
 

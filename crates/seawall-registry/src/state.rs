@@ -1,20 +1,20 @@
 //! The state that the Raft log updates: the state machine, its leases and its watchers.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use seawall_policy::Clock;
 
 use crate::changes::ChangeFeed;
 use crate::leases::Leases;
 use crate::machine::{Command, Effects, Machine, Reply, Topic};
-use crate::prefix_indexes::PrefixIndexes;
+use crate::topic_indexes::TopicIndexes;
 use crate::watch::WatchHub;
 
 /// The registry's in-memory state. One writer (the Raft apply loop), many readers.
 pub struct State {
     machine: RwLock<Machine>,
     /// Locked only while `machine` is, so the two always agree.
-    prefixes: Mutex<PrefixIndexes>,
+    indexes: RwLock<TopicIndexes>,
     leases: Mutex<Leases>,
     pub hub: Arc<WatchHub>,
     feeds: Mutex<Vec<Weak<ChangeFeed>>>,
@@ -27,8 +27,8 @@ impl State {
     #[must_use]
     pub fn new(machine: Machine, hub: Arc<WatchHub>, clock: Arc<dyn Clock>) -> Arc<State> {
         let leases = Mutex::new(Leases::new(&machine, clock.now()));
-        let (prefixes, feeds, addresses) = Default::default();
-        Arc::new(State { machine: RwLock::new(machine), prefixes, leases, hub, feeds, addresses, clock })
+        let (indexes, feeds, addresses) = Default::default();
+        Arc::new(State { machine: RwLock::new(machine), indexes, leases, hub, feeds, addresses, clock })
     }
 
     /// Applies committed commands in order, each with its log index.
@@ -39,17 +39,10 @@ impl State {
         let mut leases = self.leases();
         let last = {
             let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
-            let mut prefixes = self.prefixes();
+            let mut indexes = self.indexes_mut();
             for (index, command) in commands {
                 let (reply, effects) = machine.apply(*index, command);
-                if effects.restored {
-                    *prefixes = PrefixIndexes::default();
-                }
-                for topic in &effects.changed {
-                    if let Topic::Key(key) = topic {
-                        prefixes.touch(key, machine.index());
-                    }
-                }
+                indexes.on_applied(&effects, machine.index());
                 replies.push(reply);
                 merged.merge(effects);
             }
@@ -75,27 +68,26 @@ impl State {
         let index = machine.index();
         {
             let mut current = self.machine.write().unwrap_or_else(PoisonError::into_inner);
-            (*current, *self.prefixes()) = (machine, PrefixIndexes::default());
+            (*current, *self.indexes_mut()) = (machine, TopicIndexes::default());
         }
         self.reset_leases();
         self.publish(&Effects { restored: true, ..Effects::default() });
         self.hub.wake_all(index);
     }
 
-    /// [`Machine::index_of`] without a scan for a prefix that was queried before. `machine` is the guard from
+    /// [`Machine::index_of`], but cheap for a topic that was queried before. `machine` is the guard from
     /// [`State::machine`].
     pub fn index_of(&self, machine: &RwLockReadGuard<'_, Machine>, topic: &Topic) -> u64 {
-        let Topic::Prefix(prefix) = topic else { return machine.index_of(topic) };
-        let known = self.prefixes().get(prefix);
-        known.map(|index| index.max(machine.prefix_floor())).unwrap_or_else(|| {
+        let known = self.indexes.read().unwrap_or_else(PoisonError::into_inner).get(machine, topic);
+        known.unwrap_or_else(|| {
             let index = machine.index_of(topic);
-            self.prefixes().insert(prefix, index);
+            self.indexes_mut().insert(machine, topic, index);
             index
         })
     }
 
-    fn prefixes(&self) -> MutexGuard<'_, PrefixIndexes> {
-        self.prefixes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn indexes_mut(&self) -> RwLockWriteGuard<'_, TopicIndexes> {
+        self.indexes.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Follows the changes to services and checks until the feed is dropped.
@@ -133,6 +125,8 @@ mod tests {
     use seawall_net::clock::SystemClock;
 
     use super::*;
+    use crate::machine::ServiceSpec;
+    use crate::machine::tests::{check, node, register, web};
 
     fn write() -> impl Strategy<Value = Command> {
         let key = || "[aé/]{0,4}";
@@ -140,19 +134,22 @@ mod tests {
             4 => (key(), 0..2_u8).prop_map(|(key, byte)| Command::Put { key, value: vec![byte], flags: 0, cas: None }),
             2 => key().prop_map(|key| Command::Delete { key, cas: None }),
             1 => key().prop_map(|prefix| Command::DeleteTree { prefix }),
+            3 => ("[xy]", "[sSt]").prop_map(|(id, name)| register(node("n1"), Some(ServiceSpec { name, ..web(&id) }), vec![])),
+            1 => "[xy]".prop_map(|id| Command::DeregisterService { node: "n1".into(), id }),
+            1 => "[cd]".prop_map(|id| register(node("n1"), None, vec![check(&id, "")])),
         ]
     }
 
     proptest! {
         #[test]
-        fn remembered_prefix_index_equals_a_scan(
-            steps in prop::collection::vec((write(), "[aé/]{0,3}"), 1..60),
+        fn remembered_index_equals_the_machines(
+            steps in prop::collection::vec((write(), "[aé/]{0,3}", "[sSt]"), 1..60),
         ) {
             let state = State::new(Machine::new(), WatchHub::new(1, false), Arc::new(SystemClock::new()));
             let mut queried = Vec::new();
-            for (index, (command, prefix)) in (2..).zip(steps) {
+            for (index, (command, prefix, service)) in (2..).zip(steps) {
                 state.apply(&[(index, command)]);
-                queried.push(Topic::Prefix(prefix));
+                queried.extend([Topic::Prefix(prefix), Topic::Service(service)]);
                 let machine = state.machine();
                 for topic in &queried {
                     prop_assert_eq!(state.index_of(&machine, topic), machine.index_of(topic), "{:?}", topic);
