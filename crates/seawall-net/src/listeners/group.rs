@@ -103,8 +103,9 @@ impl Listeners {
             };
             GroupError { name: name.to_owned(), addr, reason, source }
         })?;
-        // A change of configuration can put a running process's systems behind TLS.
+        // A change of configuration can put a running process's systems behind TLS. A sealed UDP port has no TLS.
         if purpose == Purpose::Sealed
+            && request.protocol == Protocol::Tcp
             && self.node().close_reads_behind_tls
             && self.0.anonymous_reads.swap(false, Ordering::Relaxed)
         {
