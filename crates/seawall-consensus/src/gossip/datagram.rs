@@ -41,6 +41,8 @@ pub(super) enum Rejection {
     Authentication,
     #[error("it is a replay, or the peer's clock is more than 10 minutes from ours")]
     Old,
+    #[error("the peer is in another datacenter; see registry.datacenter")]
+    Cluster,
 }
 
 pub(super) struct Codec {

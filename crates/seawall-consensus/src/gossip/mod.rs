@@ -53,7 +53,8 @@ pub struct Gossip {
 impl Gossip {
     /// Starts a node that knows no other. See [`Gossip::contact`].
     pub async fn start(config: GossipConfig, socket: UdpSocket, clock: Arc<dyn Clock>) -> io::Result<Gossip> {
-        let transport = transport::BoundSocket::new(socket, config.secret, clock).await?;
+        let transport =
+            transport::BoundSocket::new(socket, config.cluster.clone(), config.secret, clock).await?;
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(config.id, config.generation, config.address),
             cluster_id: config.cluster,

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use chitchat::ChitchatEnvelope;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
+use chitchat::{ChitchatEnvelope, ChitchatMessage};
 use seawall_policy::{Clock, Mono};
 use tokio::net::UdpSocket;
 
@@ -24,6 +24,7 @@ pub(super) struct BoundSocket(Mutex<Option<Endpoint>>);
 
 struct Endpoint {
     socket: UdpSocket,
+    cluster: String,
     codec: Codec,
     clock: Arc<dyn Clock>,
     warned: Option<Mono>,
@@ -35,6 +36,7 @@ struct Endpoint {
 impl BoundSocket {
     pub(super) async fn new(
         socket: UdpSocket,
+        cluster: String,
         secret: Option<Secret>,
         clock: Arc<dyn Clock>,
     ) -> io::Result<BoundSocket> {
@@ -42,6 +44,7 @@ impl BoundSocket {
         let (codec, serializer) = (Codec::new(secret)?, Serializer::open().await.map_err(io::Error::other)?);
         Ok(BoundSocket(Mutex::new(Some(Endpoint {
             socket,
+            cluster,
             codec,
             clock,
             warned: None,
@@ -96,7 +99,19 @@ impl Socket for Endpoint {
                 self.pending = None;
                 if let Ok(result) = result {
                     let (envelope, num_bytes_received) = result?;
-                    return Ok(RecvOutcome { from_addr, envelope, num_bytes_received });
+                    // chitchat would log each of these, and without the peer.
+                    match &envelope.message {
+                        ChitchatMessage::BadCluster => {}
+                        ChitchatMessage::Syn { cluster_id, .. } if *cluster_id != self.cluster => {
+                            let refusal = ChitchatEnvelope {
+                                version: envelope.version,
+                                message: ChitchatMessage::BadCluster,
+                            };
+                            drop(self.send(from_addr, refusal).await);
+                        }
+                        _ => return Ok(RecvOutcome { from_addr, envelope, num_bytes_received }),
+                    }
+                    self.warn(from_addr, &Rejection::Cluster);
                 }
             }
             let (length, from) = tokio::select! {
