@@ -23,8 +23,9 @@ pub(super) async fn list(registry: &RegistryClient) -> Result<ExitCode, Failure>
         statuses.any(|status| status["Tags"]["id"] == member["ID"] && status["Status"] != 1)
     };
     let failed = members.iter().filter(|member| has_failed(member)).count();
+    let is_gossip = members.iter().all(|member| member["Voter"] == false);
     for member in &members {
-        let role = match member["Leader"] == true {
+        let role = match member["Leader"] == true && !is_gossip {
             _ if has_failed(member) => "  failed",
             true => "  leader",
             false => "",
@@ -34,7 +35,7 @@ pub(super) async fn list(registry: &RegistryClient) -> Result<ExitCode, Failure>
     }
     print_line(&match members.len() {
         0 => "there is no cluster yet".to_owned(),
-        nodes if members.iter().all(|member| member["Voter"] == false) => {
+        nodes if is_gossip => {
             format!("{nodes} in gossip mode, {failed} gone; each takes writes")
         }
         voters if failed > 0 => {
@@ -62,6 +63,6 @@ pub(super) async fn leave(registry: &RegistryClient, node: Option<&str>) -> Resu
         None => "/v1/agent/leave".to_owned(),
     };
     registry.put(&path, "").await?;
-    registry.print(&json!({ "left": true }), || "the node is no longer a voter".to_owned())?;
+    registry.print(&json!({ "left": true }), || "the node is no longer a member".to_owned())?;
     Ok(ExitCode::SUCCESS)
 }
