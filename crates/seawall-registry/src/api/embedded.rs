@@ -28,6 +28,12 @@ impl Api {
         access.limited(Level::Admin).map_or(Ok(()), |limited| limited.check(call, &state.machine(), &[]))
     }
 
+    /// The `Stats` of `/v1/agent/self`, unless the token may read only a part of the registry.
+    pub(crate) fn stats(&self, grant: &Grant) -> Option<serde_json::Value> {
+        let access = Access { grant, registry: &self.registry };
+        access.filter().is_none().then(|| super::stats::stats(&self.registry))
+    }
+
     /// Checks the token's prefixes and executes the request.
     pub(crate) async fn run(
         &self,

@@ -3,16 +3,17 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, VARY};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, VARY};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode};
 use seawall_net::access::{Grant, Level};
 use seawall_net::exchange::InlineResponse;
+use seawall_net::page::origin::is_cross_origin;
 use serde_json::Value;
 
 use super::instance::{Instance, UNKNOWN, lease_id, parse_status, service_id};
 use super::listing::{self, Attribute, Entry, Item};
-use super::{Format, xml};
+use super::{Format, gzip, xml};
 use crate::api::error::ApiError;
 use crate::api::query::{Query, decode};
 use crate::api::response::{JSON, with_content_type};
@@ -28,8 +29,8 @@ type Cached = Mutex<Option<((u64, usize), Bytes)>>;
 
 pub(crate) struct Eureka {
     node: Arc<Node>,
-    /// The full listing and the delta, in each format.
-    cache: [[Cached; 2]; 2],
+    /// The full listing and the delta, in each format, plain and compressed.
+    cache: [[[Cached; 2]; 2]; 2],
 }
 
 fn not_found() -> ApiError {
@@ -38,13 +39,14 @@ fn not_found() -> ApiError {
 
 fn header(head: &Parts, name: HeaderName) -> String {
     let values = head.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    values.collect::<String>().to_ascii_lowercase()
+    values.collect::<Vec<_>>().join(",").to_ascii_lowercase()
 }
 
 fn parse_body(head: &Parts, body: &[u8]) -> Result<Value> {
     let invalid = |error: &dyn std::fmt::Display| ApiError::bad_request(format!("Invalid instance: {error}"));
+    let body = gzip::decode(&header(head, CONTENT_ENCODING), body)?;
     let text =
-        str::from_utf8(body).map_err(|error| invalid(&error))?.trim_start_matches('\u{feff}').trim_start();
+        str::from_utf8(&body).map_err(|error| invalid(&error))?.trim_start_matches('\u{feff}').trim_start();
     let content_type = header(head, CONTENT_TYPE);
     if content_type.contains("xml") || (!content_type.contains("json") && text.starts_with('<')) {
         xml::parse(text).map_err(|error| invalid(&error))
@@ -75,13 +77,29 @@ impl Eureka {
         if !allowed.split(',').any(|allowed| allowed == method) {
             return Err(ApiError::method_not_allowed(method, allowed));
         }
+        // A browser adds the Basic credentials that it has cached to a form of any site.
+        if method != "GET" && is_cross_origin(&head.headers) {
+            return Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "A web page of another origin may not change instances",
+            ));
+        }
         match (method, path) {
             ("GET", _) => {
                 let format = if header(head, ACCEPT).contains("json") { Format::Json } else { Format::Xml };
-                let body = self.read(path, format, grant)?;
+                self.node.require_joined()?;
+                let is_listing = matches!(path, ["apps"] | ["apps", "delta"]);
+                let is_gzip = is_listing && gzip::is_accepted(&header(head, ACCEPT_ENCODING));
+                let body = match is_listing {
+                    true => self.listing(path.len() == 2, format, is_gzip, grant),
+                    false => self.read(path, format, grant)?,
+                };
                 let mut response =
                     with_content_type(if format == Format::Json { JSON } else { "application/xml" }, body);
-                response.headers.insert(VARY, HeaderValue::from_static("Accept"));
+                response.headers.insert(VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
+                if is_gzip {
+                    response.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+                }
                 Ok(response)
             }
             (_, [_, app, id, rest @ ..]) => {
@@ -99,10 +117,6 @@ impl Eureka {
     }
 
     fn read(&self, path: &[&str], format: Format, grant: &Grant) -> Result<Bytes> {
-        self.node.require_joined()?;
-        if let ["apps"] | ["apps", "delta"] = path {
-            return Ok(self.listing(path.len() == 2, format, grant));
-        }
         let (mut items, version): (Vec<Item>, _) = {
             let listing = &self.node.view().listing;
             let items = match path {
@@ -139,11 +153,11 @@ impl Eureka {
         Ok(if format == Format::Json { format!("{{\"{root}\":{out}}}") } else { out }.into())
     }
 
-    fn listing(&self, is_delta: bool, format: Format, grant: &Grant) -> Bytes {
+    fn listing(&self, is_delta: bool, format: Format, is_gzip: bool, grant: &Grant) -> Bytes {
         let sees_all = scope::allows_all(grant, Level::Read);
         let sees = |entry: &Entry| sees_all || scope::allows(grant, Level::Read, &entry.service);
         // Held while encoding, so that clients that arrive together share the work.
-        let slot = &self.cache[usize::from(is_delta)][format as usize];
+        let slot = &self.cache[usize::from(is_delta)][format as usize][usize::from(is_gzip)];
         let mut cached = sees_all.then(|| slot.lock().unwrap_or_else(PoisonError::into_inner));
         let (state, mut items, hash) = {
             let listing = &mut self.node.view().listing;
@@ -158,7 +172,8 @@ impl Eureka {
             (state, if is_delta { listing.delta() } else { listing.all(&sees) }, hash)
         };
         items.retain(|(entry, _)| sees(entry));
-        let body = Bytes::from(listing::applications(items, state.0, &hash, format));
+        let text = listing::applications(items, state.0, &hash, format);
+        let body = Bytes::from(if is_gzip { gzip::compress(text.as_bytes()) } else { text.into_bytes() });
         if let Some(cached) = &mut cached {
             **cached = Some((state, body.clone()));
             self.node.registry.metrics.responses_encoded.inc();

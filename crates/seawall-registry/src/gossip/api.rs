@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::exchange::Exchange;
 use super::node::Node;
 use super::writes::Write;
+use crate::agent::membership;
 use crate::api::cluster::member_json;
 use crate::api::error::ApiError;
 use crate::api::parse::{Call, Read};
@@ -36,6 +37,9 @@ const REFUSED: [(&str, &str); 8] = [
     ("/v1/snapshot", "Snapshots are"),
     ("/v1/operator/autopilot", "Autopilot is"),
 ];
+/// The response to an agent's heartbeat.
+pub(crate) const NO_AGENTS: &str =
+    "A registry in gossip mode accepts no agents; run a gossip node on the agent's machine instead";
 /// Describes the caller's own token, which needs no state.
 const OWN_TOKEN: &str = "/v1/acl/token/self";
 /// Seawall's discovery client sends `?consistent` here to learn whether the node is alive, and ignores the result.
@@ -43,8 +47,9 @@ const PROBE: &str = "/v1/health/service/seawall-probe";
 /// How long a query waits with an index that this node has not issued. Returning at once would make a client spin
 /// behind a balancer that alternates between nodes.
 const FOREIGN_INDEX_WAIT: Duration = Duration::from_secs(1);
-/// Serf's member status code.
+/// Serf's member status codes.
 const LEFT: u8 = 3;
+const FAILED: u8 = 4;
 
 pub(super) struct GossipApi {
     pub(super) exchange: Arc<Exchange>,
@@ -76,8 +81,8 @@ impl Delegate for GossipApi {
         }
         eureka::is_path(path)
             || refused_path(path).is_some()
-            || (path.starts_with("/v1/agent/") && method != Method::GET)
-            || ["/v1/agent/members", "/v1/agent/self", "/v1/status/", "/v1/operator/raft/"]
+            || (method != Method::GET && (path.starts_with("/v1/agent/") || path == membership::PATH))
+            || ["/v1/agent/members", "/v1/agent/self", "/v1/status/", "/v1/operator/"]
                 .iter()
                 .any(|it| path.starts_with(it))
     }
@@ -94,6 +99,9 @@ impl Delegate for GossipApi {
         if let Some(subject) = refused_path(path) {
             return Err(refused(subject));
         }
+        if path == membership::PATH {
+            return Err(ApiError::bad_request(NO_AGENTS));
+        }
         let mut request = self.inner.parse(head, body)?;
         if let Call::Read(Read { query: read, watch, consistency, .. }) = &mut request.call {
             if *consistency == "consistent" && path != PROBE {
@@ -109,6 +117,12 @@ impl Delegate for GossipApi {
         match &request.call {
             Call::TransferLeadership(_) | Call::RemoveMember(None) => Err(refused("This Raft operation is")),
             Call::RemoveMember(_) if head.method == Method::DELETE => Err(refused("This Raft operation is")),
+            &Call::SelfPreservation { release } => {
+                node.require_joined()?;
+                let response = self.inner.run(request, grant, None).await?;
+                self.exchange.members().releases += u64::from(release);
+                Ok(response)
+            }
             Call::AgentMembers
             | Call::AgentSelf
             | Call::Leader
@@ -117,7 +131,7 @@ impl Delegate for GossipApi {
             | Call::RemoveMember(_)
             | Call::Join(_) => {
                 self.inner.authorize(&request.call, grant, &node.registry.catalog)?;
-                let value = self.membership(&request.call).await?;
+                let value = self.membership(&request.call, grant).await?;
                 Ok(value.map(|value| json_of(&value, request.pretty)).unwrap_or_default())
             }
             _ if head.method == Method::GET => {
@@ -151,7 +165,7 @@ impl GossipApi {
     }
 
     /// Every node takes writes, so each names itself as the leader. None is a voter.
-    async fn membership(&self, call: &Call) -> Result<Option<Value>, ApiError> {
+    async fn membership(&self, call: &Call, grant: &Grant) -> Result<Option<Value>, ApiError> {
         let (exchange, me) = (&self.exchange, &self.exchange.node.registry.me);
         let members = self.members();
         let address = |member: &Value| {
@@ -161,7 +175,16 @@ impl GossipApi {
         Ok(Some(match call {
             Call::Leader => exchange.address.to_string().into(),
             Call::Peers => members.iter().filter(|member| member["Status"] == 1).map(address).collect(),
-            Call::AgentSelf => encode::agent_self(me, &me.node_name, members[0].clone()),
+            Call::AgentSelf => {
+                let mut agent = encode::agent_self(me, &me.node_name, members[0].clone());
+                if let Some(mut stats) = self.inner.stats(grant) {
+                    let failed = members.iter().filter(|member| member["Status"] == FAILED).count();
+                    stats["serf_lan"] =
+                        json!({"members": members.len().to_string(), "failed": failed.to_string()});
+                    agent["Stats"] = stats;
+                }
+                agent
+            }
             Call::RaftConfiguration => {
                 let server = |member: &Value| {
                     let id = &member["Tags"]["id"];
@@ -183,7 +206,9 @@ impl GossipApi {
                 let mut members = exchange.members();
                 let mut view = exchange.node.view();
                 if !members.force_leave(name, &mut view) {
-                    return Err(ApiError::internal(format!("No silent gossip node is named {name:?}")));
+                    return Err(ApiError::bad_request(format!(
+                        "No silent gossip node is named {name:?}; a running node leaves when it is stopped"
+                    )));
                 }
                 view.commit(exchange.node.registry.now());
                 return Ok(None);

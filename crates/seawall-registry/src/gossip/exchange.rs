@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::claim::Key;
 use super::members::{INFO_KEY, Info, Member, Members};
+use super::mirror::{Mirror, REPORT_PREFIX};
 use super::node::Node;
 use crate::machine::Command;
 
@@ -25,6 +26,8 @@ pub(super) const PEERS_KEY: &str = "peers";
 const PEERS_MAX: usize = 8;
 /// A node with company contacts a seed every this many intervals, which reunites a cluster after a long partition.
 const SEED_INTERVALS: u32 = 10;
+/// A node that stays alone says so after [`SEED_INTERVALS`], and then every this many intervals.
+const ALONE_WARNING_INTERVALS: u32 = 60;
 /// How many nodes are told about a shutdown, and how long their responses are waited for.
 const LEAVE_FANOUT: usize = 3;
 const LEAVE_DELAY: Duration = Duration::from_millis(300);
@@ -42,11 +45,10 @@ struct Metrics {
     alive: Gauge,
     silent: Gauge,
     stale: Gauge,
-    preserved: Gauge,
 }
 
 impl Exchange {
-    /// Lock order: the members, then the view.
+    /// Lock order: the members, the view, then the private registry's leases.
     pub(super) fn members(&self) -> MutexGuard<'_, Members> {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -69,24 +71,27 @@ impl Exchange {
                 "gossip_stale_instances",
                 "Instances that are served although their gossip node is gone",
             ),
-            preserved: host.metrics.gauge(
-                "gossip_preserved_groups",
-                "Groups of silent nodes' instances that self-preservation keeps",
-            ),
         };
         let (registry, started) = (&self.node.registry, host.clock.now());
         let mut rng = Rng::new(xxhash_rust::xxh3::xxh3_64(registry.me.id.as_bytes()));
         let (mut reader, mut info, mut remembered) = (Reader::default(), Info::default(), None);
+        let mut mirror = Mirror::default();
         loop {
-            let has_news = self.merge(reader.read(&self.gossip).await);
-            let (evicted, peers) = {
+            let has_news = self.merge(reader.read(&self.gossip).await, &mut mirror);
+            let (evicted, releases, peers) = {
                 let members = self.members();
                 self.report(&members, &metrics, &ready, host.clock.now().since(started) >= patience);
-                (members.evicted(), addresses(&members, Member::is_alive))
+                (members.evicted(), members.releases, addresses(&members, Member::is_alive))
             };
             let has_left = host.tasks.is_stopping();
-            let (mut unsent, current) =
-                (self.node.take_unsent(), Info { name: self.node.spec.name.clone(), has_left, evicted });
+            let (mut unsent, current) = (
+                self.node.take_unsent(),
+                Info { name: self.node.spec.name.clone(), has_left, evicted, releases },
+            );
+            // After the claims are taken, so that no eviction is sent before its report.
+            if let Some(policy) = registry.state.leases().policy() {
+                mirror.report(policy, &mut unsent);
+            }
             if std::mem::replace(&mut info, current) != info {
                 unsent.insert(INFO_KEY.to_owned(), serde_json::to_string(&info).ok());
             }
@@ -122,8 +127,8 @@ impl Exchange {
     }
 
     /// Returns whether anything has changed.
-    fn merge(&self, mut updates: Vec<Update>) -> bool {
-        let (mut infos, mut claims) = (HashMap::new(), Vec::new());
+    fn merge(&self, mut updates: Vec<Update>, mirror: &mut Mirror) -> bool {
+        let (mut infos, mut claims, mut reports) = (HashMap::new(), Vec::new(), Vec::new());
         for Update { id, entries, .. } in &mut updates {
             for (key, value) in entries.drain(..) {
                 let parsed = match (Key::decode(&key), value) {
@@ -134,19 +139,37 @@ impl Exchange {
                     (None, Some(text)) if key == INFO_KEY => {
                         serde_json::from_str(&text).map(|it| drop(infos.insert(id.clone(), it)))
                     }
-                    // From a newer build.
-                    (None, _) => Ok(()),
+                    (None, value) => match key.strip_prefix(REPORT_PREFIX).and_then(|id| id.parse().ok()) {
+                        Some(lease) => value
+                            .map(|text| serde_json::from_str(&text))
+                            .transpose()
+                            .map(|it| reports.push((id.clone(), lease, it))),
+                        // From a newer build.
+                        None => Ok(()),
+                    },
                 };
                 if parsed.is_err() {
                     tracing::warn!(node = id, key, "cannot read a gossip entry; upgrade this node");
                 }
             }
         }
-        let (has_news, now) = (!infos.is_empty() || !claims.is_empty(), self.node.registry.now());
+        let has_news = !infos.is_empty() || !claims.is_empty() || !reports.is_empty();
+        let now = self.node.registry.now();
         let mut members = self.members();
         let mut view = self.node.view();
         claims.into_iter().for_each(|(id, key, claim)| view.set(&id, key, claim));
-        members.observe(&updates, infos, &mut view, now);
+        let is_released = members.observe(&updates, infos, &reports, &mut view, now);
+        view.commit(now);
+        if let Some(policy) = self.node.registry.state.leases().policy() {
+            mirror.update(policy, &reports, (&members, &mut view), (self.interval, now));
+            if is_released {
+                policy.release();
+            }
+            members.evict_overdue(&mut view, &|key| mirror.is_held(policy, key));
+        } else {
+            view.touched.clear();
+            members.evict_overdue(&mut view, &|_| false);
+        }
         view.commit(now);
         has_news
     }
@@ -164,7 +187,6 @@ impl Exchange {
         metrics.alive.set(alive().count() as i64 + 1);
         metrics.silent.set(silent as i64);
         metrics.stale.set(members.stale_count() as i64);
-        metrics.preserved.set(members.preserved_count(self.node.registry.now()) as i64);
         let has_all = alive().next().is_some() && alive().all(|member| member.is_complete);
         let has_joined =
             self.node.has_joined.fetch_or(has_all || is_overdue, Ordering::AcqRel) || has_all || is_overdue;
@@ -197,11 +219,20 @@ impl Exchange {
 
     /// Contacts the seeds until shutdown: all of them while this node is alone, and otherwise one now and then.
     pub(super) async fn run_seeds(self: Arc<Self>, seeds: Vec<String>, host: Host) {
-        let (resolver, mut next) = (Resolver::new(host.clock.clone()), 0);
+        let (resolver, mut next, mut alone_for) = (Resolver::new(host.clock.clone()), 0, 0);
         loop {
             let is_alone = !self.members().all.values().any(Member::is_alive);
             let addresses = resolve(&resolver, &seeds).await.0;
             let others: Vec<_> = addresses.into_iter().filter(|address| *address != self.address).collect();
+            alone_for = if is_alone && !others.is_empty() { alone_for + 1 } else { 0 };
+            if alone_for % ALONE_WARNING_INTERVALS == SEED_INTERVALS {
+                // A node does not respond to a datagram with the wrong key, so the cause cannot be told from here.
+                tracing::warn!(
+                    seeds = ?others,
+                    "no gossip node responds; check that they run, that UDP reaches them, and that they have the same \
+                     registry.cluster.key_file and registry.datacenter"
+                );
+            }
             next += 1;
             let chosen = others.iter().cycle().skip(next % others.len().max(1));
             chosen

@@ -13,9 +13,10 @@ use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::claim::Key;
+use super::mirror::Report;
 use super::view::View;
 use crate::machine::{CheckSpec, Status};
-use crate::preservation::{self, Decision, Group, Kind, Policy, STALE_OUTPUT};
+use crate::preservation::{self, Id, Missing, STALE_OUTPUT};
 use crate::service::OWN_CHECK;
 
 /// The key of a node's [`Info`] in its namespace.
@@ -34,6 +35,8 @@ pub(super) struct Info {
     pub(super) has_left: bool,
     /// The silent nodes that it has evicted. Without this, a node that starts later would serve their instances again.
     pub(super) evicted: Vec<String>,
+    /// How often an operator has ended self-preservation there since it started.
+    pub(super) releases: u64,
 }
 
 pub(super) struct Member {
@@ -42,15 +45,18 @@ pub(super) struct Member {
     pub(super) is_complete: bool,
     /// Whether this process has ever seen a heartbeat of it.
     pub(super) was_heard: bool,
+    /// Its leases that are not on time.
+    pub(super) reports: HashMap<Id, Missing>,
     missed: u32,
     silence: Option<Silence>,
 }
 
 struct Silence {
     since: Mono,
-    /// The instances that are still served, and the deadlines that have not passed.
-    served: HashSet<Key>,
-    deadlines: BTreeSet<(Mono, Key)>,
+    /// The instances whose deadline has not passed, and whether the policy decides on each then.
+    deadlines: BTreeSet<(Mono, Key, bool)>,
+    /// The instances that are served only while the policy holds them.
+    overdue: HashSet<Key>,
     is_evicted: bool,
 }
 
@@ -58,12 +64,17 @@ pub(super) struct Members {
     pub(super) all: BTreeMap<String, Member>,
     name: String,
     config: preservation::Config,
-    policy: Policy,
+    /// This node's [`Info::releases`].
+    pub(super) releases: u64,
 }
 
 impl Member {
     pub(super) fn is_alive(&self) -> bool {
         self.silence.is_none()
+    }
+
+    pub(super) fn is_overdue(&self, key: &Key) -> bool {
+        self.silence.as_ref().is_some_and(|silence| silence.overdue.contains(key))
     }
 
     pub(super) fn is_evicted(&self) -> bool {
@@ -73,22 +84,23 @@ impl Member {
 
 impl Members {
     /// `name` is this node's.
-    pub(super) fn new(name: String, config: preservation::Config, seed: u64) -> Members {
-        Members { all: BTreeMap::new(), name, config, policy: Policy::new(config, seed) }
+    pub(super) fn new(name: String, config: preservation::Config) -> Members {
+        Members { all: BTreeMap::new(), name, config, releases: 0 }
     }
 
-    /// Takes one read of all other nodes. `infos` has those that changed.
+    /// Takes one read of all other nodes. `infos` has those that changed. Returns whether an operator has ended
+    /// self-preservation at one of them.
     pub(super) fn observe(
         &mut self,
         updates: &[Update],
         mut infos: HashMap<String, Info>,
+        reports: &[Report],
         view: &mut View,
         now: Mono,
-    ) {
+    ) -> bool {
         let known: HashSet<&str> = updates.iter().map(|update| update.id.as_str()).collect();
-        let mut has_changed = !infos.is_empty();
-        for (id, member) in self.all.iter_mut().filter(|(id, _)| !known.contains(id.as_str())) {
-            member.silence.iter_mut().for_each(|silence| silence.release(id, &mut self.policy));
+        let (mut has_changed, mut is_released) = (!infos.is_empty(), false);
+        for id in self.all.keys().filter(|id| !known.contains(id.as_str())) {
             view.forget(id);
             has_changed = true;
         }
@@ -99,10 +111,16 @@ impl Members {
                 address: *address,
                 is_complete: false,
                 was_heard: false,
+                reports: HashMap::new(),
                 missed: 0,
                 silence: None,
             });
-            member.info = infos.remove(id).unwrap_or_else(|| std::mem::take(&mut member.info));
+            if let Some(info) = infos.remove(id) {
+                // A release from before this node knew it, or from beyond a partition, was meant for another loss.
+                let is_known = !member.info.name.is_empty() && member.is_alive();
+                is_released |= is_known && info.releases > member.info.releases;
+                member.info = info;
+            }
             (member.address, member.is_complete) = (*address, *is_complete);
             member.was_heard |= has_heartbeat;
             member.missed = if *has_heartbeat { 0 } else { member.missed.saturating_add(1) };
@@ -111,9 +129,9 @@ impl Members {
                 continue;
             }
             has_changed = true;
-            if let Some(mut silence) = member.silence.take() {
+            view.touch(id);
+            if member.silence.take().is_some() {
                 tracing::info!(node = member.info.name, "gossip node is back");
-                silence.release(id, &mut self.policy);
                 view.set_evicted(id, false);
             } else {
                 tracing::warn!(
@@ -121,13 +139,28 @@ impl Members {
                     left = member.info.has_left,
                     "gossip node is gone; its instances are stale"
                 );
-                member.silence =
-                    Some(Silence::start(id, &member.info, &self.config, &mut self.policy, view, now));
+                member.silence = Some(Silence::start(id, &member.info, &self.config, view, now));
             }
         }
-        self.evict(view, now);
+        for (node, id, missing) in reports {
+            let Some(member) = self.all.get_mut(node) else { continue };
+            match missing {
+                Some(missing) => member.reports.insert(*id, *missing),
+                None => member.reports.remove(id),
+            };
+        }
+        self.run_deadlines(view, now);
         if has_changed {
             view.set_health(self.health());
+        }
+        is_released
+    }
+
+    /// Evicts the overdue instances of silent nodes, unless they are held.
+    pub(super) fn evict_overdue(&mut self, view: &mut View, is_held: &dyn Fn(&Key) -> bool) {
+        for (id, member) in &mut self.all {
+            let Some(silence) = &mut member.silence else { continue };
+            silence.overdue.extract_if(|key| !is_held(key)).for_each(|key| view.evict(id, key));
         }
     }
 
@@ -135,7 +168,7 @@ impl Members {
     pub(super) fn force_leave(&mut self, name: &str, view: &mut View) -> bool {
         let named = self.all.iter_mut().filter(|(id, member)| *id == name || member.info.name == name);
         let silent = named.filter_map(|(id, member)| Some((id, member.silence.as_mut()?)));
-        silent.map(|(id, silence)| silence.evict_all(id, &mut self.policy, view)).count() > 0
+        silent.map(|(id, silence)| silence.evict_all(id, view)).count() > 0
     }
 
     pub(super) fn evicted(&self) -> Vec<String> {
@@ -149,15 +182,7 @@ impl Members {
 
     /// The number of instances that are served although their node is silent.
     pub(super) fn stale_count(&self) -> usize {
-        self.all
-            .values()
-            .filter_map(|member| member.silence.as_ref())
-            .map(|silence| silence.served.len())
-            .sum()
-    }
-
-    pub(super) fn preserved_count(&self, now: Mono) -> usize {
-        self.policy.status(now).iter().filter(|group| group.preserved).count()
+        self.all.values().filter_map(|member| member.silence.as_ref()).map(Silence::served_count).sum()
     }
 
     /// The check of each node. A live node overrules a silent one with its name, which it has replaced.
@@ -178,7 +203,7 @@ impl Members {
         members.into_iter().map(|(is_alive, name)| (name.clone(), check(is_alive))).collect()
     }
 
-    fn evict(&mut self, view: &mut View, now: Mono) {
+    fn run_deadlines(&mut self, view: &mut View, now: Mono) {
         let witnesses =
             self.all.values().filter(|member| member.is_alive() && member.missed < MISSED_MAX / 2);
         let evicted_elsewhere: HashSet<String> =
@@ -189,28 +214,19 @@ impl Members {
                 member.silence.get_or_insert_with(|| Silence::empty(now));
             }
             let Some(silence) = &mut member.silence else { continue };
-            while silence.deadlines.first().is_some_and(|(at, _)| *at <= now)
-                && let Some((_, key)) = silence.deadlines.pop_first()
+            while silence.deadlines.first().is_some_and(|(at, ..)| *at <= now)
+                && let Some((_, key, is_judged)) = silence.deadlines.pop_first()
             {
-                self.policy.expire(&(id.clone(), key.encode()));
+                if is_judged {
+                    view.touched.insert(key.clone());
+                    silence.overdue.insert(key);
+                } else {
+                    view.evict(id, key);
+                }
             }
-            let is_over = silence.served.is_empty() && now.since(silence.since) >= self.config.window;
+            let is_over = silence.served_count() == 0 && now.since(silence.since) >= self.config.window;
             if is_over || evicted_elsewhere.contains(id) {
-                silence.evict_all(id, &mut self.policy, view);
-            }
-        }
-        for decision in self.policy.poll(now) {
-            match decision {
-                Decision::Evict((id, key)) => {
-                    let silence = self.all.get_mut(&id).and_then(|member| member.silence.as_mut());
-                    if let Some(key) = Key::decode(&key).and_then(|key| silence?.served.take(&key)) {
-                        view.evict(&id, key);
-                    }
-                }
-                Decision::Entered { group, .. } => {
-                    tracing::warn!(?group, "self-preservation keeps the instances of silent gossip nodes")
-                }
-                Decision::Hold(_) | Decision::Exited { .. } => {}
+                silence.evict_all(id, view);
             }
         }
     }
@@ -218,17 +234,10 @@ impl Members {
 
 impl Silence {
     fn empty(since: Mono) -> Silence {
-        Silence { since, served: HashSet::new(), deadlines: BTreeSet::new(), is_evicted: false }
+        Silence { since, overdue: HashSet::new(), deadlines: BTreeSet::new(), is_evicted: false }
     }
 
-    fn start(
-        id: &str,
-        info: &Info,
-        config: &preservation::Config,
-        policy: &mut Policy,
-        view: &View,
-        now: Mono,
-    ) -> Silence {
+    fn start(id: &str, info: &Info, config: &preservation::Config, view: &View, now: Mono) -> Silence {
         let mut silence = Silence::empty(now);
         for (key, claim) in
             view.claims_of(id).filter(|(key, _)| view.winner(key).is_some_and(|(winner, _)| winner == id))
@@ -241,29 +250,22 @@ impl Silence {
                 .filter_map(|check| check.ttl_ms)
                 .min()
                 .map_or(config.hold_max, Duration::from_millis);
-            silence.deadlines.insert((now + ttl.min(config.hold_max).max(config.window), key.clone()));
-            silence.served.insert(key.clone());
-            // The policy evicts a lease that it does not know as soon as it expires.
-            if !info.has_left && config.mode != preservation::Mode::Off && ttl < config.hold_max {
-                policy.insert(
-                    &(id.to_owned(), key.encode()),
-                    &[Group::new(Kind::Node, &info.name)],
-                    Duration::ZERO,
-                    now,
-                );
-            }
+            let is_judged = !info.has_left && ttl < config.hold_max;
+            silence.deadlines.insert((
+                now + ttl.min(config.hold_max).max(config.window),
+                key.clone(),
+                is_judged,
+            ));
         }
         silence
     }
 
-    fn release(&mut self, id: &str, policy: &mut Policy) {
-        self.deadlines.clear();
-        self.served.drain().for_each(|key| policy.remove(&(id.to_owned(), key.encode())));
+    fn served_count(&self) -> usize {
+        self.deadlines.len() + self.overdue.len()
     }
 
-    fn evict_all(&mut self, id: &str, policy: &mut Policy, view: &mut View) {
-        self.release(id, policy);
-        self.is_evicted = true;
+    fn evict_all(&mut self, id: &str, view: &mut View) {
+        *self = Silence { is_evicted: true, ..Silence::empty(self.since) };
         view.set_evicted(id, true);
     }
 }

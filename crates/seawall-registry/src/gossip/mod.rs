@@ -5,7 +5,7 @@
 //! `api` runs the request on the node's private, durable registry, where TTLs and active checks run as on a server.
 //! `node` turns the result into a `claim`, and `exchange` sends the claim to the other nodes. Each node's `view` picks
 //! the newest claim for every instance and applies it to the catalog that reads are served from. `members` decides how
-//! long the claims of a silent node stay.
+//! long the claims of a silent node stay, and `mirror` lets self-preservation judge the leases of all nodes.
 //!
 //! ## Invariants
 //!
@@ -18,11 +18,14 @@ pub(crate) mod claim;
 mod config;
 mod exchange;
 mod members;
+mod mirror;
 pub(crate) mod node;
 pub(crate) mod scope;
 mod start;
 mod view;
 mod writes;
 
+pub(crate) use api::NO_AGENTS;
+pub(crate) use config::unused_keys;
 pub use config::{Config, Mode};
 pub(crate) use start::start;

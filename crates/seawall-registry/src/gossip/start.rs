@@ -67,9 +67,6 @@ fn failure(subject: &str, error: impl std::fmt::Display) -> StartError {
 
 async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, StartError> {
     let Deps { host, files, discovery, .. } = deps;
-    if !config.backup.dir.as_os_str().is_empty() {
-        return Err(failure("registry.backup.dir", "gossip mode has no backups; leave it empty"));
-    }
     let bound = host.listeners.tcp("registry.listen", config.listen, Purpose::Api)?;
     let addr = host.node().advertised(bound.addr);
     let (secret, purpose) = server::peer_secret(&config, &host).await?;
@@ -84,7 +81,7 @@ async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, S
     let feed = registry.state.follow();
     let node = Node::open(registry.clone(), config.instances_max).await;
     let node = node.map_err(|error| failure("cannot restore the gossip entries", error.message))?;
-    let members = Members::new(config.node_name.clone(), config.self_preservation, generation);
+    let members = Members::new(config.node_name.clone(), config.self_preservation);
     node.view().set_health(members.health());
 
     let interval = config.gossip.interval;
@@ -136,7 +133,11 @@ async fn start_node(mut config: Config, deps: Deps<Config>) -> Result<Running, S
         inner: Api::new(registry, options, None),
         eureka: Arc::new(Eureka::new(node.clone())),
     };
-    let dns = dns::start(dns::REGISTRY_KEY, &config, node, &host)?;
+    let mut dns = dns::start(dns::REGISTRY_KEY, &config, node, &host)?;
+    if let Some(dns) = &mut dns {
+        // This mode has no service `consul`.
+        dns.try_it = dns.try_it.replace("consul.service", &format!("{}.node", config.node_name));
+    }
     let http =
         opened.stop_after(has_left).serve(&config, bound, Some(Arc::new(api)), readiness.clone(), &host);
     Ok(Running::new([http].into_iter().chain(dns).collect(), readiness, &host.tasks))

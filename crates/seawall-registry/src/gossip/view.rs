@@ -21,7 +21,7 @@ pub(crate) struct Namespace {
 }
 
 pub(crate) struct View {
-    catalog: Arc<State>,
+    pub(super) catalog: Arc<State>,
     pub(crate) listing: Listing,
     /// This node's id.
     me: String,
@@ -32,6 +32,8 @@ pub(crate) struct View {
     /// The check that says whether a gossip node is heard from, by its name.
     health: HashMap<String, CheckSpec>,
     changed: BTreeSet<Key>,
+    /// The claims whose leases `mirror` must look at again.
+    pub(super) touched: BTreeSet<Key>,
     /// This node's claims that have lost.
     pub(super) lost: BTreeSet<Key>,
 }
@@ -48,6 +50,7 @@ impl View {
             slots: HashMap::new(),
             health: HashMap::new(),
             changed: BTreeSet::new(),
+            touched: BTreeSet::new(),
             lost: BTreeSet::new(),
         }
     }
@@ -64,6 +67,16 @@ impl View {
 
     pub(super) fn claims_of(&self, member: &str) -> impl Iterator<Item = (&Key, &Arc<Claim>)> {
         self.namespaces.get(member).into_iter().flat_map(|namespace| &namespace.claims)
+    }
+
+    /// What the catalog has for `key`, and the id of its node.
+    pub(super) fn served(&self, key: &Key) -> Option<(&str, &Body)> {
+        Some((self.winner(key)?.0, self.served.get(key)?.body.as_ref()?))
+    }
+
+    /// Marks all claims of a node as touched.
+    pub(super) fn touch(&mut self, member: &str) {
+        self.touched.extend(self.namespaces.get(member).into_iter().flat_map(|it| it.claims.keys().cloned()));
     }
 
     /// What the catalog has at `slot`.
@@ -160,6 +173,7 @@ impl View {
             });
             self.listing.set(key, entry, now);
         }
+        self.touched.extend(keys);
     }
 
     /// The claim to serve, if any.

@@ -62,7 +62,11 @@ impl Hold {
         if self.evictions.len() >= (self.size * EVICTED_PERCENT_MAX / 100).max(1) {
             return None;
         }
-        self.released.pop_first().inspect(|_| self.evictions.push_back(now))
+        self.released.pop_first().inspect(|_| self.count_eviction(now))
+    }
+
+    pub(super) fn count_eviction(&mut self, now: Mono) {
+        self.evictions.push_back(now);
     }
 
     pub(super) fn is_finished(&self) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use seawall_policy::Mono;
 
 /// The hash of a lease's key or of a group. It saves a copy of every key, and gives a random order.
-pub(super) type Id = u64;
+pub(crate) type Id = u64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
@@ -20,8 +20,18 @@ pub(super) enum State {
     Evicted,
 }
 
+/// Which process receives a lease's heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tracker {
+    Here,
+    Peer,
+    /// A peer that is silent.
+    None,
+}
+
 #[derive(Debug)]
 pub(super) struct Member {
+    pub(super) tracker: Tracker,
     /// By [`Kind`](super::Kind); 0 where it has none.
     pub(super) groups: [Id; 4],
     pub(super) state: State,
@@ -44,8 +54,9 @@ fn millis(duration: Duration) -> u32 {
 }
 
 impl Member {
-    pub(super) fn new(groups: [Id; 4], ttl: Duration, now: Mono) -> Member {
+    pub(super) fn new(groups: [Id; 4], ttl: Duration, tracker: Tracker, now: Mono) -> Member {
         Member {
+            tracker,
             groups,
             state: State::OnTime,
             heard_at: now,
@@ -59,7 +70,8 @@ impl Member {
     }
 
     pub(super) fn is_same_lease(&self, other: &Member) -> bool {
-        (self.groups, self.ttl_ms) == (other.groups, other.ttl_ms)
+        let identity = |it: &Member| (it.groups, it.ttl_ms, it.tracker == Tracker::Here);
+        identity(self) == identity(other)
     }
 
     pub(super) fn group_ids(&self) -> impl Iterator<Item = Id> + use<> {

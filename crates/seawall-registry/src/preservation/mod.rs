@@ -15,6 +15,8 @@ mod tests;
 
 pub use config::{Config, Mode};
 pub use group::{Group, Kind};
+pub(crate) use member::Id;
+pub(crate) use policy::Missing;
 pub use policy::{Decision, Exit, GroupStatus, Key, Policy};
 
 use crate::machine::Check;

@@ -12,10 +12,6 @@
 //! A silent zone also lowers the ratio of every service in it, and the global one. Preserving those too would keep
 //! dead instances everywhere. So only the group that explains the loss best is preserved: the one with the largest
 //! product of missing leases and missing share. The others are then judged without its leases.
-//!
-//! ## A silent peer
-//!
-//! For leases that another process tracked, call [`Policy::insert`] with a TTL of zero and then [`Policy::expire`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{Hash, Hasher};
@@ -26,8 +22,12 @@ use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 
 use super::hold::Hold;
-use super::member::{Id, Member, State};
+use super::member::{Id, Member, State, Tracker};
 use super::{Config, Group, Kind};
+
+mod peers;
+
+pub(crate) use peers::Missing;
 
 /// For this many windows after the registry's own fault, a lease that has not been heard from is not evicted.
 const OWN_FAULT_WINDOWS: u32 = 2;
@@ -102,7 +102,10 @@ pub struct Policy {
     timers: BTreeSet<(Mono, Id)>,
     /// Missing leases that no group has held.
     unexplained: BTreeSet<Id>,
+    /// A peer's lease has an empty key, here and in the holds.
     undecided: BTreeMap<Id, Key>,
+    evicted: BTreeSet<Id>,
+    peer_delay: Option<Duration>,
     holds: BTreeMap<Id, Hold>,
     own_fault_at: Mono,
     /// The last lease that `sample` returned.
@@ -123,6 +126,8 @@ impl Policy {
             timers: BTreeSet::new(),
             unexplained: BTreeSet::new(),
             undecided: BTreeMap::new(),
+            evicted: BTreeSet::new(),
+            peer_delay: None,
             holds: BTreeMap::new(),
             own_fault_at: Mono(0),
             sampled: 0,
@@ -132,12 +137,19 @@ impl Policy {
 
     /// Adds a lease or restarts it. It belongs to the global group and to `groups`, at most one of each kind.
     pub fn insert(&mut self, key: &Key, groups: &[Group], ttl: Duration, now: Mono) {
-        let (id, global) = (self.id(key), Group::new(Kind::Global, ""));
+        let id = self.id(key);
+        self.add(id, groups, ttl, Tracker::Here, now);
+        self.hear(id, now);
+    }
+
+    fn add(&mut self, id: Id, groups: &[Group], ttl: Duration, tracker: Tracker, now: Mono) {
+        let global = Group::new(Kind::Global, "");
         let mut by_kind = [None; 4];
         for group in groups.iter().chain([&global]) {
             by_kind[group.kind as usize] = Some(group);
         }
-        let member = Member::new(by_kind.map(|group| group.map_or(0, |group| self.id(group))), ttl, now);
+        let member =
+            Member::new(by_kind.map(|group| group.map_or(0, |group| self.id(group))), ttl, tracker, now);
         if !self.members.get(&id).is_some_and(|old| old.is_same_lease(&member)) {
             self.forget(id);
             for (group_id, group) in member.group_ids().zip(by_kind.into_iter().flatten()) {
@@ -147,7 +159,6 @@ impl Policy {
             self.timers.insert((member.timer, id));
             self.members.insert(id, member);
         }
-        self.hear(id, now);
     }
 
     /// Records a heartbeat, which also ends a hold. An unknown lease is ignored.
@@ -170,11 +181,7 @@ impl Policy {
     pub fn expire(&mut self, key: &Key) {
         let id = self.id(key);
         match self.members.get(&id).map(|member| member.state) {
-            Some(State::OnTime | State::Late) => {
-                self.set_state(id, State::Expired);
-                self.unexplained.insert(id);
-                self.undecided.insert(id, key.clone());
-            }
+            Some(State::OnTime | State::Late) => self.set_expired(id, key.clone()),
             Some(State::Expired | State::Held(_)) => {}
             Some(State::Evicted) | None => self.decisions.push(Decision::Evict(key.clone())),
         }
@@ -183,19 +190,21 @@ impl Policy {
     /// Reports that the registry itself may have missed renewals: it has started, become leader or been paused.
     pub fn own_fault(&mut self, now: Mono) {
         self.own_fault_at = now;
-        let late: Vec<Id> =
-            self.members.iter().filter(|(_, m)| m.state == State::Late).map(|(id, _)| *id).collect();
-        for id in late {
+        let is_own = |member: &Member| member.tracker == Tracker::Here;
+        let late = self.members.iter().filter(|(_, member)| is_own(member) && member.state == State::Late);
+        for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.hear(id, now);
         }
-        self.members.values_mut().for_each(|member| member.inherit(now));
+        self.members.values_mut().filter(|member| is_own(member)).for_each(|member| member.inherit(now));
     }
 
     /// The next held leases to probe, at most `count`. Repeated calls visit all of them.
     pub fn sample(&mut self, count: usize) -> Vec<Key> {
         let after = (Bound::Excluded(self.sampled), Bound::Unbounded);
         let sets = self.holds.values().map(|hold| &hold.held).chain([&self.undecided]);
-        let mut next: Vec<_> = sets.flat_map(|set| set.range(after).take(count)).collect();
+        let is_own =
+            |(id, _): &(&Id, &Key)| self.members.get(id).is_some_and(|it| it.tracker == Tracker::Here);
+        let mut next: Vec<_> = sets.flat_map(|set| set.range(after).filter(is_own).take(count)).collect();
         next.sort_unstable();
         next.truncate(count);
         self.sampled = next.last().filter(|_| next.len() == count).map_or(0, |(id, _)| **id);
@@ -252,7 +261,11 @@ impl Policy {
     /// Whether a lease has expired and must not be evicted yet.
     #[must_use]
     pub fn is_holding(&self, key: &Key) -> bool {
-        self.members.get(&self.id(key)).is_some_and(|m| matches!(m.state, State::Expired | State::Held(_)))
+        self.holds(self.id(key))
+    }
+
+    pub(crate) fn holds(&self, id: Id) -> bool {
+        self.members.get(&id).is_some_and(|m| matches!(m.state, State::Expired | State::Held(_)))
     }
 
     /// The number of leases for which [`Policy::is_holding`] is true.
@@ -289,7 +302,9 @@ impl Policy {
     fn decide(&mut self, now: Mono) {
         let is_large = self.members.len() >= self.config.instances_min as usize;
         let is_recent_fault = now.since(self.own_fault_at) / OWN_FAULT_WINDOWS < self.config.window;
-        let is_ready = |member: &Member| !is_large || member.evidence_at() <= now;
+        let delay = self.peer_delay.unwrap_or_default();
+        let is_ready =
+            |it: &Member| !is_large || it.tracker != Tracker::Here || it.evidence_at() + delay <= now;
         let ids: Vec<Id> = self.undecided.keys().copied().collect();
         // One group per poll bounds the work. The next poll may find another, so this one evicts nothing.
         let has_entered =
@@ -299,13 +314,14 @@ impl Policy {
             let (Some(member), Some(key)) = (self.members.get_mut(&id), self.undecided.get(&id)) else {
                 continue;
             };
-            let is_spared = member.is_inherited && is_recent_fault && is_large;
+            let is_spared =
+                member.tracker == Tracker::Peer || (member.is_inherited && is_recent_fault && is_large);
             if holder.is_none() && is_ready(member) && !is_spared && !has_entered {
                 let key = key.clone();
                 self.evict(id, key, now);
                 continue;
             }
-            if !std::mem::replace(&mut member.is_marked, true) {
+            if member.tracker == Tracker::Here && !std::mem::replace(&mut member.is_marked, true) {
                 self.decisions.push(Decision::Hold(key.clone()));
             }
             if let Some(kind) = holder
@@ -350,19 +366,19 @@ impl Policy {
     fn evict(&mut self, id: Id, key: Key, now: Mono) {
         self.set_state(id, State::Evicted);
         self.set_timer(id, now + self.config.window);
-        self.decisions.push(Decision::Evict(key));
+        self.evicted.insert(id);
+        if self.members.get(&id).is_some_and(|member| member.tracker == Tracker::Here) {
+            self.decisions.push(Decision::Evict(key));
+        }
     }
 
     fn run_timers(&mut self, now: Mono) {
         while let Some(&(_, id)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
-            match self.members.get(&id).map(|member| (member.state, member.late_at())) {
-                Some((State::OnTime, late_at)) if late_at > now => self.set_timer(id, late_at),
-                Some((State::OnTime, _)) => {
-                    self.set_state(id, State::Late);
-                    self.unexplained.insert(id);
-                }
-                Some((State::Evicted, _)) => self.forget(id),
+            match self.members.get(&id).map(|member| (member.state, member.tracker, member.late_at())) {
+                Some((State::OnTime, Tracker::Here, late_at)) if late_at > now => self.set_timer(id, late_at),
+                Some((State::OnTime, Tracker::Here, _)) => self.set_late(id),
+                Some((State::Evicted, ..)) => self.forget(id),
                 _ => {}
             }
         }
@@ -371,8 +387,9 @@ impl Policy {
 
 /// Bookkeeping.
 impl Policy {
-    fn id(&self, value: &impl Hash) -> Id {
-        let mut hasher = std::hash::DefaultHasher::new();
+    /// The same in every build, because gossip nodes exchange the ids of leases.
+    pub(crate) fn id(&self, value: &impl Hash) -> Id {
+        let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
         (self.seed, value).hash(&mut hasher);
         hasher.finish().max(1)
     }
@@ -388,6 +405,17 @@ impl Policy {
         }
     }
 
+    fn set_late(&mut self, id: Id) {
+        self.set_state(id, State::Late);
+        self.unexplained.insert(id);
+    }
+
+    fn set_expired(&mut self, id: Id, key: Key) {
+        self.set_state(id, State::Expired);
+        self.unexplained.insert(id);
+        self.undecided.insert(id, key);
+    }
+
     fn set_timer(&mut self, id: Id, at: Mono) {
         let Some(member) = self.members.get_mut(&id) else { return };
         self.timers.remove(&(std::mem::replace(&mut member.timer, at), id));
@@ -399,6 +427,7 @@ impl Policy {
         let Some(member) = self.members.get_mut(&id) else { return };
         let old = std::mem::replace(&mut member.state, state);
         self.undecided.remove(&id);
+        self.evicted.remove(&id);
         if let State::Held(kind) = old
             && let Some(hold) = self.holds.get_mut(&member.groups[usize::from(kind)])
         {

@@ -23,7 +23,12 @@ impl Registry {
 
     async fn run_ticks(&self, leader_timeout: Duration) {
         let mut snapshots = 0;
-        let seed = self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
+        // Gossip nodes must agree on the ids of leases, and on the order of evictions.
+        let seed = if self.is_server {
+            self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        } else {
+            0
+        };
         while self.tasks.sleep(TICK).await {
             // Only the leader receives heartbeats, so only it may expire leases.
             let is_leader = self.sync_leadership();

@@ -24,6 +24,8 @@ async fn any_node_takes_the_heartbeat_change_or_deregistration_of_an_instance() 
         .await;
 
     a.put_ok("/v1/agent/service/maintenance/web-1?enable=true", "").await;
+    // The instance moves before it is changed.
+    eventually("b has the change", async || b.count("/v1/health/state/critical").await == 1).await;
     agree(&[&b], &["web-1:80@a"]).await;
     b.register(&web("web-1", 81, "1h")).await;
     agree(&[&a, &b], &["web-1:81@b"]).await;

@@ -1,7 +1,11 @@
 //! Eureka's REST API.
 
+use std::io::Read;
+
 use base64::Engine;
+use flate2::bufread::{GzDecoder, GzEncoder};
 use seawall_net::access::{Token, TokenFile};
+use seawall_net::host::Running;
 use seawall_net::listeners::Listeners;
 use seawall_net::node::Node;
 use seawall_testkit::http::{self, Response};
@@ -145,26 +149,96 @@ async fn bad_registration_changes_nothing() {
         assert_eq!(a.call("POST", "/eureka/apps/WEB", body.as_bytes()).await.status, 400, "{body}");
     }
     assert_eq!(read(&a, "/eureka/apps").await["applications"]["application"], json!([]));
-    assert!(registry().await.get("/eureka/apps").await.text().contains("registry.mode"));
+    assert!(registry().await.get("/eureka/apps").await.text().contains("gossip mode"));
+}
+
+#[tokio::test]
+async fn registration_and_listing_may_be_compressed() {
+    let a = registry_with(config("a", &[])).await;
+    let post = async |encoding: &str, plain: &[u8]| {
+        let (headers, mut body) = (format!("{JSON}Content-Encoding: {encoding}\r\n"), Vec::new());
+        GzEncoder::new(plain, flate2::Compression::fast()).read_to_end(&mut body).unwrap();
+        http::request(a.addr, "POST", "/eureka/apps/WEB", &headers, &body).await.status
+    };
+    let body = json!({"instance": instance()}).to_string();
+    assert_eq!(post("br", body.as_bytes()).await, 415);
+    assert_eq!(post("gzip", &vec![b' '; 1 << 20]).await, 413);
+    assert_eq!(post("gzip", body.as_bytes()).await, 204);
+
+    let get = async |accepted: &str| {
+        http::request(a.addr, "GET", "/eureka/apps", &format!("Accept-Encoding: {accepted}\r\n"), b"").await
+    };
+    let (plain, compressed, mut text) = (get("gzip;q=0").await, get("br, GZIP").await, String::new());
+    assert_eq!(
+        (plain.header("Content-Encoding"), compressed.header("Content-Encoding")),
+        (None, Some("gzip"))
+    );
+    GzDecoder::new(&compressed.body[..]).read_to_string(&mut text).unwrap();
+    assert_eq!(text, plain.text());
+    let encoded = a.metric("responses_encoded_total");
+    assert_eq!((get("gzip").await.body, a.metric("responses_encoded_total")), (compressed.body, encoded));
+}
+
+/// A node without anonymous reads. The secret of each token is `secret-of-the-NAME-token`.
+async fn with_tokens(dir: &std::path::Path, seeds: &[String], tokens: &[(&str, &str)]) -> Running {
+    let mut config = config("b", seeds);
+    (config.listen, config.cluster.listen) = ("127.0.0.1:0".parse().unwrap(), "127.0.0.1:0".parse().unwrap());
+    let (mut deps, mut node) = (deps(dir, config.clone()), Node::default());
+    node.anonymous_reads = false;
+    deps.host.listeners = Listeners::for_node(Default::default(), node);
+    let line = |&(name, scope): &(&str, &str)| {
+        Token::new(name, &format!("secret-of-the-{name}-token"), vec![scope.parse().unwrap()]).to_line()
+    };
+    let lines: Vec<_> = tokens.iter().map(line).collect();
+    deps.host.node().tokens.set_file(TokenFile::parse(&lines.join("\n")).unwrap());
+    seawall_registry::start(config, deps).await.unwrap()
+}
+
+fn basic(secret: &str) -> String {
+    let credentials = base64::engine::general_purpose::STANDARD.encode(format!("eureka:{secret}"));
+    format!("{JSON}Authorization: Basic {credentials}\r\n")
+}
+
+#[tokio::test]
+async fn every_route_needs_a_token_of_its_level() {
+    let dir = tempfile::tempdir().unwrap();
+    let tokens = [("other", "chat:admin"), ("read", "registry:read"), ("write", "registry:write")];
+    let running = with_tokens(dir.path(), &[], &tokens).await;
+    let [other, read, write] = tokens.map(|(name, _)| basic(&format!("secret-of-the-{name}-token")));
+    let cross_site = format!("{write}Origin: http://other.example\r\n");
+    let body = json!({"instance": instance()}).to_string();
+    let requests = "POST apps/WEB,GET apps,GET apps/delta,GET apps/WEB,GET ONE,GET instances/host:web:80,GET vips/web,\
+        GET svips/web-tls,PUT ONE,PUT ONE/metadata?a=b,PUT ONE/status?value=UP,DELETE ONE/status,DELETE ONE";
+    for root in ["/eureka", "/eureka/v2"] {
+        for (method, path) in requests.split(',').filter_map(|request| request.split_once(' ')) {
+            let path = format!("{root}/{}", path.replace("ONE", "apps/WEB/host:web:80"));
+            let call = async |headers: &str| {
+                let body = if method == "POST" { body.as_bytes() } else { b"" };
+                http::request(running.endpoints[0].addr, method, &path, headers, body).await
+            };
+            let anonymous = call("").await;
+            assert_eq!(anonymous.status, 401, "{method} {path}");
+            assert_eq!(anonymous.header("WWW-Authenticate"), Some("Basic realm=\"Eureka\""));
+            let (refused, allowed) = if method == "GET" {
+                (vec![&other], &read)
+            } else {
+                (vec![&other, &read, &cross_site], &write)
+            };
+            for headers in refused {
+                assert_eq!(call(headers).await.status, 403, "{method} {path} {headers}");
+            }
+            assert_eq!(call(allowed).await.status / 100, 2, "{method} {path}");
+        }
+    }
 }
 
 #[tokio::test]
 async fn token_in_basic_credentials_is_limited_to_its_services() {
     let (a, dir) = (registry_with(config("a", &[])).await, tempfile::tempdir().unwrap());
-    let mut config = config("b", &super::seeds(&a).await);
-    (config.listen, config.cluster.listen) = ("127.0.0.1:0".parse().unwrap(), "127.0.0.1:0".parse().unwrap());
-    let mut deps = deps(dir.path(), config.clone());
-    let mut node = Node::default();
-    node.anonymous_reads = false;
-    deps.host.listeners = Listeners::for_node(Default::default(), node);
-    let token =
-        Token::new("web", "secret-of-the-web-token", vec!["registry:write:service:web".parse().unwrap()]);
-    deps.host.node().tokens.set_file(TokenFile::parse(&token.to_line()).unwrap());
-    let running = seawall_registry::start(config, deps).await.unwrap();
+    let running =
+        with_tokens(dir.path(), &super::seeds(&a).await, &[("web", "registry:write:service:web")]).await;
     let call = async |secret: &str, method: &str, path: &str, body: &str| {
-        let credentials = base64::engine::general_purpose::STANDARD.encode(format!("eureka:{secret}"));
-        let headers = format!("{JSON}Authorization: Basic {credentials}\r\n");
-        http::request(running.endpoints[0].addr, method, path, &headers, body.as_bytes()).await
+        http::request(running.endpoints[0].addr, method, path, &basic(secret), body.as_bytes()).await
     };
     let (secret, body) = ("secret-of-the-web-token", json!({"instance": instance()}).to_string());
     a.register(r#"{"Name":"db","ID":"db-1","Address":"127.0.0.1","Check":{"TTL":"1h"}}"#).await;

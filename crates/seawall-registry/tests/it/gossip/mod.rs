@@ -3,6 +3,8 @@
 mod catalog;
 mod eureka;
 mod partition;
+mod preservation;
+mod tools;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -88,21 +88,34 @@ fn both_sides_of_a_partition_take_writes_and_agree_after_it_heals() {
 }
 
 #[test]
-fn silent_node_loses_a_few_instances_but_not_many_and_gets_them_back() {
+fn silent_node_loses_a_few_instances_but_not_a_large_share_and_gets_them_back() {
     let Some((_network, hosts)) = rig(["a", "b"]) else { return };
     let [a, b] = [0, 1].map(|number| Node::start(&hosts[number], &hosts[0], KEY));
     let count = || a.call("GET", "/v1/catalog/service/web", "").json().as_array().unwrap().len();
-    b.put("service/register", &web("one", 80, "1s"));
-    eventually("a has the instance", || count() == 1);
+    (0..9).for_each(|number| a.put("service/register", &web(&format!("here-{number}"), 80, "1h")));
+    let ids = ["one", "two", "three"];
+    let register = |ids: &[&str]| ids.iter().for_each(|id| b.put("service/register", &web(id, 80, "5s")));
+    eventually("a has the instance", || {
+        register(&ids[..1]);
+        count() == 10
+    });
     b.host.silence().unwrap();
-    eventually("a evicts the instance", || count() == 0);
+    eventually("a evicts the instance", || {
+        b.put("check/pass/service:one", "");
+        count() == 9
+    });
     b.host.restore().unwrap();
-    eventually("a serves it again", || count() == 1);
+    eventually("a serves it again, and the others", || {
+        register(&ids);
+        count() == 12
+    });
 
-    (0..10).for_each(|number| b.put("service/register", &web(&format!("web-{number}"), 80, "1s")));
-    eventually("a has all", || count() == 11);
     b.host.silence().unwrap();
-    eventually("a preserves them", || a.registry.metric("gossip_preserved_groups") > 0);
-    assert_eq!((count(), a.registry.metric("gossip_stale_instances")), (11, 11));
+    let status =
+        |method, suffix| a.call(method, &format!("/v1/operator/self-preservation{suffix}"), "").json();
+    eventually("a preserves them", || status("GET", "")["Groups"][0]["Held"] == 3);
+    assert_eq!((count(), a.registry.metric("gossip_stale_instances")), (12, 3));
     eventually("a counts the silent node", || a.registry.metric("gossip_silent_members") == 1);
+    status("PUT", "/release");
+    eventually("a evicts them", || count() == 9);
 }
