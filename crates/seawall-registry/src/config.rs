@@ -259,6 +259,7 @@ impl Config {
             .filter(|(ok, _)| !ok)
             .map(|(_, message)| message.to_owned())
             .chain(self.dns.check())
+            .chain(crate::gossip::unused_keys(self))
             .chain(self.federation.check(&self.datacenter))
             .collect()
     }

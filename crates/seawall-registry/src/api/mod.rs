@@ -120,7 +120,7 @@ impl Exchange for Api {
     fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response<Body> {
         match access::consul_error(&denial).filter(|_| path.starts_with("/v1/")) {
             Some(error) => error_response(&error).into(),
-            None => denial.problem.into_response(),
+            None => crate::eureka::with_challenge(path, denial.problem.into_response()),
         }
     }
 
