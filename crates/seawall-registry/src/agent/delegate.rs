@@ -18,7 +18,9 @@ use super::{Agent, Handle, members, membership};
 use crate::api::Delegate;
 use crate::api::error::ApiError;
 use crate::api::query::Query;
+use crate::api::response::error_response;
 use crate::api::route::SNAPSHOT;
+use crate::gossip::NO_AGENTS;
 
 /// As on the servers.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -48,6 +50,14 @@ impl Delegate for Handle {
             self.0.describe_self(response, head);
         } else if !head.method.is_safe() && !members::takes(head.uri.path()) {
             self.0.flush().await;
+            // Unlike other refusals, this one lasts, so the registration would never reach a catalog.
+            let is_lost =
+                matches!(&*self.0.standing.borrow(), Standing::Refused(why) if why.contains(NO_AGENTS));
+            if is_lost
+                && ["/v1/agent/service/register", "/v1/agent/check/register"].contains(&head.uri.path())
+            {
+                *response = error_response(&ApiError::bad_request(NO_AGENTS));
+            }
         }
     }
 }
