@@ -57,11 +57,13 @@ pub(crate) async fn start(config: Config, deps: Deps<Config>) -> Result<Running,
 }
 
 /// Registers the HTTP API as a service.
-pub(crate) fn register_api(registry: &Registry, addr: SocketAddr, discovery: Settings, host: &Host) {
+pub(crate) fn register_api(registry: &Registry, addr: SocketAddr, mut discovery: Settings, host: &Host) {
     // Otherwise the catalog starts as Consul's does, and `consul` is the only name for the API.
     if host.node().advertise.is_some() || host.node().tls.is_some() {
         let mut registration = Registration::new(NAME, addr, HEARTBEAT_TTL);
         registration.meta.insert(servers::ID.to_owned(), registry.me.id.clone());
+        // Other systems withhold a token that may not be meant for the registry, but these are the registry's own.
+        discovery.token = discovery.token.or_else(|| host.node().tokens.credential());
         Discovery::start(discovery, host).register(registration);
     }
 }
