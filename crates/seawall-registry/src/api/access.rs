@@ -272,7 +272,11 @@ impl Limited<'_> {
             | Call::AgentHealthById { .. } => Ok(()),
             // Clients ask for these before anything else.
             Call::AgentSelf | Call::Datacenters | Call::Leader | Call::Peers => Ok(()),
-            Call::AgentMembers | Call::Agents if self.sees_all_nodes() => Ok(()),
+            Call::AgentMembers | Call::Agents
+                if self.0.scopes.iter().any(|s| s.allows_some_node(SYSTEM, Level::Read)) =>
+            {
+                Ok(())
+            }
             Call::AgentMembers | Call::Agents => self.need(Level::Read, Resource::Whole),
             Call::RaftConfiguration => self.need(Level::Read, Resource::Operator),
             Call::AgentHeartbeat(node) => self.on(machine, &node.name, |node| node.change_node()),
@@ -341,9 +345,14 @@ impl Limited<'_> {
             Operation::Write(WriteOp::Remove { record, .. }) => match &**record {
                 Record::Node(spec) => self.on(machine, &spec.name, |node| node.change_node()),
                 Record::Service { node, spec } => {
-                    self.on(machine, node, |node| node.change_service(&spec.id))
+                    // As in Consul, the writer of a node may remove what is on it.
+                    self.on(machine, node, |node| {
+                        node.change_service(&spec.id).or_else(|error| node.change_node().or(Err(error)))
+                    })
                 }
-                Record::Check { node, spec } => self.on(machine, node, |node| node.change_check(&spec.id)),
+                Record::Check { node, spec } => self.on(machine, node, |node| {
+                    node.change_check(&spec.id).or_else(|error| node.change_node().or(Err(error)))
+                }),
             },
         }
     }

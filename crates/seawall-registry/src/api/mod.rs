@@ -279,6 +279,12 @@ impl Api {
         let filter = access.filter();
         let (registry, me) = (&self.registry, &self.registry.me);
         let bool_response = |success: bool| Ok(json_of(&success, pretty));
+        let members = |mut all: Vec<serde_json::Value>| {
+            all.retain(|one| {
+                filter.is_none_or(|filter| filter.sees_node(one["Name"].as_str().unwrap_or_default()))
+            });
+            json_of(&all, pretty)
+        };
         match call {
             Call::RegisterService { service, checks, replace } => {
                 registry.register_service(service, checks, replace).await?;
@@ -334,7 +340,7 @@ impl Api {
             Call::SelfPreservation { release } => {
                 return Ok(json_of(&registry.self_preservation(release).await?, pretty));
             }
-            Call::Agents => return Ok(json_of(&registry.agent_members(), pretty)),
+            Call::Agents => return Ok(members(registry.agent_members())),
             Call::AgentHeartbeat(node) => return Ok(json_of(&registry.agent_heartbeat(node).await?, pretty)),
             Call::Join(address) => registry.join(&address)?,
             Call::Snapshot { consistency } => {
@@ -367,7 +373,7 @@ impl Api {
                 }
                 return Ok(json_of(&agent, pretty));
             }
-            Call::AgentMembers => return Ok(json_of(&cluster::members(registry), pretty)),
+            Call::AgentMembers => return Ok(members(cluster::members(registry))),
             Call::Datacenters => return Ok(json_of(&[&me.datacenter], pretty)),
             Call::Leader => return Ok(json_of(&cluster::leader(&registry.cluster()), pretty)),
             Call::Peers => return Ok(json_of(&cluster::peers(&registry.cluster()), pretty)),

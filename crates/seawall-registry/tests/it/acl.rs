@@ -131,7 +131,7 @@ async fn token_gets_what_its_rules_say_and_no_more() {
         (403, r#"PUT catalog/deregister {"Node":"n2"}"#),
         (200, "GET operator/raft/configuration"),
         (403, "DELETE operator/raft/peer?id=none"),
-        (403, "GET agent/members"),
+        (200, "GET agent/members"),
         (403, "GET acl/policies"),
     ];
     registry.expect(&secret, &cases).await;
