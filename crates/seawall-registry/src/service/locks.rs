@@ -84,6 +84,11 @@ impl Registry {
             return Ok(self.state.machine().transact_read_only(reads));
         }
         self.validate_writes(&operations)?;
+        // No record has this index. Agents use it to have a write judged, which needs no entry in the log.
+        if let [Operation::Write(WriteOp::Set { cas: Some(u64::MAX), .. }), ..] = operations[..] {
+            let message = "index is stale".to_owned();
+            return Ok(Err(vec![crate::machine::transaction::Failure { operation: 0, message }]));
+        }
         let command = Command::Transaction(operations);
         let reply = match acquisitions(&command).is_empty() {
             true => self.propose(command).await?,
