@@ -47,6 +47,8 @@ pub enum QueryRead {
         name: String,
         limit: usize,
         near: String,
+        /// The node that `_agent` means, if it is not this server's.
+        agent: Option<String>,
     },
 }
 
@@ -74,7 +76,13 @@ pub(super) fn parse(method: &str, rest: Option<String>, query: &Query, body: &[u
             let limit = query.non_empty("limit").map_or(Ok(0), str::parse::<i64>);
             let limit = limit.map_err(|error| ApiError::internal(format!("Bad limit: {error}")))?;
             let near = query.get("near").unwrap_or_default().to_owned();
-            read(QueryRead::Execute { name: name.to_owned(), limit: limit.try_into().unwrap_or(0), near })
+            let agent = query.non_empty("agent").map(str::to_owned);
+            read(QueryRead::Execute {
+                name: name.to_owned(),
+                limit: limit.try_into().unwrap_or(0),
+                near,
+                agent,
+            })
         }
         (_, Some((_, "execute" | "explain"))) => Err(ApiError::method_not_allowed(method, "GET")),
         ("GET", _) => read(QueryRead::Stored { id: Some(id), watch: query.blocking()? }),
@@ -258,14 +266,25 @@ impl Api {
                 meta["Query"] = encode(&query);
                 json_of(&meta, pretty)
             }
-            QueryRead::Execute { name, limit, near } => {
+            QueryRead::Execute { name, limit, near, agent } => {
                 let lookup =
                     self.delegate.as_ref().and_then(|delegate| delegate.lookup()).unwrap_or(registry);
                 let result =
                     lookup.execute("", &name).await.map_err(|error| ApiError::internal(error.to_string()))?;
                 let mut result = result.ok_or_else(not_found)?;
                 filter.map_or(Ok(()), |filter| filter.read_instance(&result.service))?;
-                registry.put_near_first(&mut result, &near);
+                let is_near_agent = |_: &String| {
+                    registry
+                        .resolve_query(&name)
+                        .ok()
+                        .flatten()
+                        .is_some_and(|query| query.service.near == "_agent")
+                };
+                if let Some(near) =
+                    Some(near).filter(|near| !near.is_empty()).or_else(|| agent.filter(is_near_agent))
+                {
+                    registry.order(&mut result, &near);
+                }
                 if limit > 0 {
                     result.instances.truncate(limit);
                 }

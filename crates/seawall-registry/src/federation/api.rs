@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http::request::Parts;
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use seawall_net::access::{Grant, Level, Resource};
 use seawall_net::exchange::InlineResponse;
 use serde::Serialize;
@@ -15,13 +15,14 @@ use super::fallback::Fallback;
 use super::forward::{FORWARDED, rewrite};
 use super::link::{Health, Link, SUMMARY_PATH};
 use super::summary::{Counts, Page, Tally};
-use crate::api::Delegate;
 use crate::api::error::ApiError;
 use crate::api::fields::Fields;
 use crate::api::query::{Query, decode};
-use crate::api::response::json_of;
+use crate::api::response::{KNOWN_LEADER, json, json_of};
 use crate::api::route::route;
+use crate::api::{Delegate, encode};
 use crate::lookup::Lookup;
+use crate::result::ReadResult;
 use crate::service::RegistryError;
 use crate::storage::RaftError;
 
@@ -81,6 +82,20 @@ impl Delegate for Federation {
             NAMES_PATH => {
                 let names = [vec![self.name().to_owned()], self.other_datacenters()].concat();
                 Ok(json_of(&names, query.flag("pretty")))
+            }
+            // For agents' DNS.
+            _ if path.starts_with(HEALTH_PREFIX) && query.get("fallback") == Some("dns") => {
+                if !may_read(grant, &name) {
+                    let message = "Permission denied: the token may not read this service";
+                    return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+                }
+                let found =
+                    self.dns_fallback(&name).await.map_err(|error| ApiError::internal(error.to_string()))?;
+                // A response without this header would tell the agent that there is a leader.
+                let mut response = json(encode::read_result(&ReadResult::HealthService(found), false).body);
+                let has_leader = if self.registry.has_leader() { "true" } else { "false" };
+                response.headers.insert(KNOWN_LEADER, HeaderValue::from_static(has_leader));
+                Ok(response)
             }
             _ if path.starts_with(HEALTH_PREFIX) && query.flag("fallback") => {
                 Fallback { federation: self, head, query: &query, grant, service: &name }.respond().await

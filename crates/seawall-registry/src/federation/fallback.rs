@@ -100,8 +100,10 @@ impl Fallback<'_> {
                 search.insert(Search { candidates: self.candidates(), indexes: Vec::new() });
             for link in candidates.iter() {
                 let (registries, target) = (as_caller(link, self.head, self.grant), self.target(link, ""));
-                let remote =
-                    link.relay(link.call(&registries, Method::GET, &target, Bytes::new(), TIMEOUT).await);
+                let remote = link.relay(match link.require_up() {
+                    Ok(()) => link.call(&registries, Method::GET, &target, Bytes::new(), TIMEOUT).await,
+                    Err(error) => Err(ApiError::internal(error.to_string())),
+                });
                 let index = index_of(&remote.headers);
                 indexes.push(index);
                 if remote.status != StatusCode::OK {
@@ -118,11 +120,11 @@ impl Fallback<'_> {
         Ok(Found { response: failure.unwrap_or(response), local_index, search })
     }
 
-    /// The datacenters whose summaries promise an instance, nearest first.
+    /// The datacenters that may have an instance, nearest first.
     fn candidates(&self) -> Vec<Arc<Link>> {
         let worst = if self.query.flag("passing") { Status::Passing } else { Status::Critical };
         let mut links = self.federation.nearest_first();
-        links.retain(|link| link.has(self.service, worst));
+        links.retain(|link| link.may_have(self.service, worst));
         links
     }
 

@@ -148,6 +148,12 @@ impl Link {
         self.is_up() && self.replica().find(service).any(|counts| counts.up_to(worst) > 0)
     }
 
+    /// Like [`Link::has`], but by the last summary however old, and true before the first.
+    pub(super) fn may_have(&self, service: &str, worst: Status) -> bool {
+        let replica = self.replica();
+        replica.confirmed_at.is_none() || replica.find(service).any(|counts| counts.up_to(worst) > 0)
+    }
+
     /// A number that changes with the summary of `service`.
     pub(super) fn revision(&self, service: &str) -> u64 {
         let (replica, mut hasher) = (self.replica(), DefaultHasher::new());

@@ -68,7 +68,7 @@ impl Link {
         hash((self.revision(service), self.period(REUSE_MAX)))
     }
 
-    fn require_up(&self) -> Result<(), LookupError> {
+    pub(super) fn require_up(&self) -> Result<(), LookupError> {
         if self.is_up() { Ok(()) } else { Err(self.unavailable("it has no current summary")) }
     }
 
@@ -173,33 +173,44 @@ impl Federation {
 /// Adds `dns_fallback`, which prepared queries must not see: they have their own failover.
 pub(super) struct DnsLookup(pub(super) Arc<Federation>);
 
-impl DnsLookup {
-    /// Where a look-up may fall back to, nearest first. `None` if it may not.
-    fn candidates(&self, datacenter: &str, service: &str) -> Option<Vec<Arc<Link>>> {
-        (datacenter.is_empty() && self.0.peers().config.falls_back_in_dns(service)).then(|| {
-            let mut links = self.0.nearest_first();
-            links.retain(|link| link.has(service, self.0.dns_worst));
-            links
-        })
+impl Federation {
+    /// Where a DNS name may fall back to, nearest first.
+    fn dns_candidates(&self, service: &str) -> Vec<Arc<Link>> {
+        if !self.peers().config.falls_back_in_dns(service) {
+            return Vec::new();
+        }
+        let mut links = self.nearest_first();
+        links.retain(|link| link.may_have(service, self.dns_worst));
+        links
+    }
+
+    fn has_usable(&self, instances: &[InstanceView]) -> bool {
+        instances.iter().any(|instance| worst_status(&instance.checks) <= self.dns_worst)
+    }
+
+    /// The instances that a DNS name falls back to, if any.
+    pub(super) async fn dns_fallback(&self, service: &str) -> Result<Vec<InstanceView>, LookupError> {
+        let mut result = Ok(Vec::new());
+        for link in self.dns_candidates(service) {
+            match link.instances(service).await {
+                Ok(remote) if self.has_usable(&remote) => return Ok(remote),
+                Ok(_) => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        result
     }
 }
 
 #[async_trait]
 impl Lookup for DnsLookup {
     async fn instances(&self, datacenter: &str, service: &str) -> Result<Vec<InstanceView>, LookupError> {
-        let is_usable =
-            |all: &[InstanceView]| all.iter().any(|one| worst_status(&one.checks) <= self.0.dns_worst);
-        let mut result = self.0.instances(datacenter, service).await;
-        if result.as_deref().is_ok_and(|local| !is_usable(local)) {
-            for link in self.candidates(datacenter, service).unwrap_or_default() {
-                match link.instances(service).await {
-                    Ok(remote) if is_usable(&remote) => return Ok(remote),
-                    Ok(_) => {}
-                    Err(error) => result = Err(error),
-                }
-            }
+        let instances = self.0.instances(datacenter, service).await?;
+        if !datacenter.is_empty() || self.0.has_usable(&instances) {
+            return Ok(instances);
         }
-        result
+        let remote = self.0.dns_fallback(service).await?;
+        Ok(if remote.is_empty() { instances } else { remote })
     }
 
     async fn node(&self, datacenter: &str, name: &str) -> Result<Option<Shared<Node>>, LookupError> {
@@ -216,8 +227,11 @@ impl Lookup for DnsLookup {
 
     fn service_index(&self, datacenter: &str, service: &str) -> Option<u64> {
         let index = self.0.service_index(datacenter, service)?;
-        let Some(links) = self.candidates(datacenter, service) else { return Some(index) };
-        Some(hash((index, links.iter().map(|link| link.version(service)).collect::<Vec<_>>())))
+        let links = if datacenter.is_empty() { self.0.dns_candidates(service) } else { Vec::new() };
+        Some(hash((
+            index,
+            links.iter().map(|link| (link.is_up(), link.version(service))).collect::<Vec<_>>(),
+        )))
     }
 
     fn other_datacenters(&self) -> Vec<String> {

@@ -80,16 +80,16 @@ impl Registry {
             return Ok(None);
         };
         let mut result = execute(&query, &self.me.datacenter, lookup).await?;
+        self.order(&mut result, &query.service.near);
+        Ok(Some(result))
+    }
+
+    /// Shuffles the instances, and moves those on the node `near` to the front. No distances between nodes are known.
+    pub(crate) fn order(&self, result: &mut Execution, near: &str) {
         let mut rng = Rng::new(self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64());
         for last in (1..result.instances.len()).rev() {
             result.instances.swap(last, rng.below(last as u64 + 1) as usize);
         }
-        self.put_near_first(&mut result, &query.service.near);
-        Ok(Some(result))
-    }
-
-    /// Moves the instances on the node `near` to the front. No distances between nodes are known.
-    pub(crate) fn put_near_first(&self, result: &mut Execution, near: &str) {
         let near = if near == "_agent" { &self.me.node_name } else { near };
         if !near.is_empty() && result.datacenter == self.me.datacenter {
             result.instances.sort_by_key(|instance| !instance.node.name.eq_ignore_ascii_case(near));
