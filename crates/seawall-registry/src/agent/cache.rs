@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -57,11 +58,15 @@ pub(super) struct Snapshot {
     pub(super) body: Bytes,
     /// 0 if the endpoint has no blocking queries.
     pub(super) index: u64,
+    /// Unlike the index, it differs between any two snapshots, also after a restore.
+    pub(super) serial: u64,
     instances: OnceLock<Result<Vec<InstanceView>, String>>,
+    nodes: OnceLock<Result<HashMap<IpAddr, String>, String>>,
 }
 
 impl Snapshot {
     pub(super) fn new(InlineResponse { status, headers, body }: InlineResponse) -> Arc<Snapshot> {
+        static SERIAL: AtomicU64 = AtomicU64::new(0);
         let index = headers.get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok()).unwrap_or(0);
         // Copies, because the originals keep the connection's whole read buffer alive.
         let copy = |value: &http::HeaderValue| http::HeaderValue::from_bytes(value.as_bytes()).ok();
@@ -71,7 +76,9 @@ impl Snapshot {
             headers,
             body: Bytes::copy_from_slice(&body),
             index,
+            serial: SERIAL.fetch_add(1, Ordering::Relaxed),
             instances: OnceLock::new(),
+            nodes: OnceLock::new(),
         })
     }
 
@@ -87,6 +94,15 @@ impl Snapshot {
     /// The body of `/v1/health/service/NAME`, decoded once.
     pub(super) fn instances(&self) -> Result<&[InstanceView], String> {
         self.instances.get_or_init(|| decode::instances(&self.body)).as_deref().map_err(Clone::clone)
+    }
+
+    /// The first node with this address in the body of `/v1/catalog/nodes`, which is decoded once.
+    pub(super) fn node_at(&self, address: IpAddr) -> Result<Option<String>, String> {
+        let nodes = self.nodes.get_or_init(|| {
+            let nodes = decode::nodes(&self.body)?.into_iter().rev();
+            Ok(nodes.filter_map(|node| Some((node.address.parse().ok()?, node.name))).collect())
+        });
+        Ok(nodes.as_ref()?.get(&address).cloned())
     }
 
     fn is_empty(&self) -> bool {

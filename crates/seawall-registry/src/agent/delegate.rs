@@ -12,7 +12,7 @@ use seawall_net::exchange::InlineResponse;
 use serde_json::{Map, Value};
 
 use super::heartbeat::Standing;
-use super::request::{is_local, presented_token, target};
+use super::request::{EVENTS, is_local, presented_token, target};
 use super::upstream::{REQUEST_TIMEOUT, Secret};
 use super::{Agent, Handle, members, membership};
 use crate::api::Delegate;
@@ -29,8 +29,9 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 #[async_trait]
 impl Delegate for Handle {
-    fn takes(&self, _: &Method, path: &str, _: &str) -> bool {
-        path.starts_with("/v1/") && (!path.starts_with("/v1/agent/") || members::takes(path))
+    fn takes(&self, method: &Method, path: &str, _: &str) -> bool {
+        path.starts_with("/v1/")
+            && (!path.starts_with("/v1/agent/") || members::takes(path) || !method.is_safe())
     }
 
     async fn handle(&self, head: &Parts, body: Vec<u8>, grant: &Grant) -> Result<InlineResponse, ApiError> {
@@ -39,6 +40,10 @@ impl Delegate for Handle {
         let token = agent.token_for(head, &query, grant)?;
         match path {
             _ if members::takes(path) => agent.handle_membership(head, &query, &token, grant).await,
+            _ if path.starts_with("/v1/agent/") => {
+                agent.write(head, body, grant, &token, presented_token(head, &query, grant)).await
+            }
+            EVENTS if head.method == Method::GET => agent.list_events(head, &query, &token).await,
             membership::PATH => Err(ApiError::internal("This process is an agent, not a registry server")),
             _ if head.method == Method::GET && path != SNAPSHOT => agent.get(head, &query, &token).await,
             _ => agent.pass_on(head, body, &token).await,
@@ -48,7 +53,7 @@ impl Delegate for Handle {
     async fn finish(&self, head: &Parts, response: &mut InlineResponse) {
         if head.uri.path() == "/v1/agent/self" {
             self.0.describe_self(response, head);
-        } else if !head.method.is_safe() && !members::takes(head.uri.path()) {
+        } else if !head.method.is_safe() && !members::takes(head.uri.path()) && response.status.is_success() {
             self.0.flush().await;
             // Unlike other refusals, this one lasts, so the registration would never reach a catalog.
             let is_lost =
@@ -78,7 +83,7 @@ impl Agent {
         }
     }
 
-    async fn get(
+    pub(super) async fn get(
         self: &Arc<Self>,
         head: &Parts,
         query: &Query,

@@ -19,6 +19,24 @@ pub(super) enum Id {
     Check(String),
 }
 
+impl std::fmt::Display for Id {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Id::Service(id) => write!(f, "service {id:?}"),
+            Id::Check(id) => write!(f, "check {id:?}"),
+        }
+    }
+}
+
+impl Id {
+    /// The service of a check that has one, or else the record itself.
+    pub(super) fn owner(&self, machine: &Machine, node: &str) -> Id {
+        let Id::Check(id) = self else { return self.clone() };
+        let check = machine.check(node, id).filter(|check| !check.service_id.is_empty());
+        check.map_or_else(|| self.clone(), |check| Id::Service(check.service_id.clone()))
+    }
+}
+
 /// Records as a transaction writes them.
 pub(super) type Records = BTreeMap<Id, Value>;
 
@@ -145,19 +163,30 @@ fn batches(groups: Vec<Vec<Write>>, node: &str) -> Vec<Batch> {
 }
 
 fn operation(Write { id, record }: &Write, node: &str) -> String {
-    let verb = if record.is_some() { "set" } else { "delete" };
-    let operation = match id {
+    operation_with(if record.is_some() { "set" } else { "delete" }, id, record.clone(), node).to_string()
+}
+
+/// A transaction that would set `records`, but for an index that no record has.
+pub(super) fn dry_run(records: impl Iterator<Item = (Id, Value)>, node: &str) -> String {
+    let operation = |(id, mut record): (Id, Value)| {
+        record["ModifyIndex"] = u64::MAX.into();
+        operation_with("cas", &id, Some(record), node)
+    };
+    records.map(operation).collect::<Value>().to_string()
+}
+
+fn operation_with(verb: &str, id: &Id, record: Option<Value>, node: &str) -> Value {
+    match id {
         Id::Service(id) => {
-            let service = record.clone().unwrap_or_else(|| json!({ "ID": id }));
+            let service = record.unwrap_or_else(|| json!({ "ID": id }));
             json!({ "Service": { "Verb": verb, "Node": node, "Service": service } })
         }
         Id::Check(id) => {
-            let mut check = record.clone().unwrap_or_else(|| json!({ "CheckID": id }));
+            let mut check = record.unwrap_or_else(|| json!({ "CheckID": id }));
             check["Node"] = node.into();
             json!({ "Check": { "Verb": verb, "Check": check } })
         }
-    };
-    operation.to_string()
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
@@ -15,8 +14,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time to try several silent servers within the node's TTL.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// A small read that takes a quorum. Unlike a heartbeat, a read goes on to the next server if one is silent.
-const PROBE_PATH: &str = "/v1/health/service/seawall-probe?consistent";
 
 /// The response to a heartbeat. See `Registry::agent_heartbeat`.
 #[derive(Clone, Deserialize)]
@@ -48,8 +45,7 @@ impl Agent {
             let has_responded = !matches!(standing, Standing::Unknown);
             self.standing.send_replace(standing);
             if !has_responded {
-                let token = self.upstream.token();
-                drop(self.upstream.send(&token, Method::GET, PROBE_PATH, Bytes::new(), TIMEOUT).await);
+                self.upstream.probe(TIMEOUT).await;
             }
             tokio::time::sleep(if has_responded { INTERVAL } else { RETRY_PAUSE }).await;
         }

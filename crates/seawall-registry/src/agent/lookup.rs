@@ -1,20 +1,29 @@
 //! The catalog for DNS, from the same cache as HTTP reads. Lookups use the agent's own token.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use http::StatusCode;
 
-use super::cache::{Entry, Key, Snapshot};
+use super::cache::{Contents, Entry, Key, Snapshot, elapsed};
 use super::outage::stale_in;
 use super::reads::REFRESH_FOR;
-use super::upstream::{AWAY_AFTER, Secret, success};
+use super::upstream::{Secret, success};
 use super::{Agent, Handle, escape};
 use crate::decode;
 use crate::lookup::{Execution, Lookup, LookupError, Owner};
 use crate::machine::catalog::InstanceView;
-use crate::machine::{Node, Shared};
+use crate::machine::{Node, Shared, Status};
+use crate::result::worst_status;
+
+/// A resolver gives up after 5 s.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// Nothing reports a change to the instances that a name falls back to.
+const FALLBACK_REUSE_MAX: Duration = Duration::from_secs(1);
+/// As many as the servers can list.
+const FALLBACKS_MAX: usize = 64;
 
 impl Agent {
     /// The entry's response, and whether it is current. With `refresh` it is kept current from now on.
@@ -27,11 +36,13 @@ impl Agent {
         let last = entry.contents.borrow().snapshot.clone();
         let fetched = match self.current(entry) {
             Some(snapshot) => Some(snapshot),
-            None if last.is_some() && self.upstream.is_away() => None,
-            // A resolver gives up after 5 s.
-            None => {
-                tokio::time::timeout(AWAY_AFTER, self.fetch(entry, token)).await.ok().and_then(Result::ok)
-            }
+            None => tokio::select! {
+                biased;
+                () = self.upstream.until_away(true), if last.is_some() => None,
+                fetched = self.fetch(entry, token) => fetched.ok(),
+                // The servers are there, and wait for another datacenter.
+                () = tokio::time::sleep(TIMEOUT) => return Err(LookupError::Unavailable("timed out".to_owned())),
+            },
         };
         match (fetched, last) {
             (Some(snapshot), _) if snapshot.is_result() => {
@@ -43,14 +54,14 @@ impl Agent {
             (Some(error), _) if error.body.ends_with(b"No path to datacenter") => {
                 Err(LookupError::UnknownDatacenter)
             }
-            (Some(error), last) if last.is_none() || matches!(error.status.as_u16(), 401 | 403) => {
+            (Some(error), _) => {
                 Err(LookupError::Unavailable(success(Ok(error.response())).err().unwrap_or_default()))
             }
-            (_, Some(last)) => {
+            (None, Some(last)) => {
                 self.metrics.stale_responses.inc();
                 Ok((last, false))
             }
-            (_, None) => Err(LookupError::Unavailable("No known Consul servers".to_owned())),
+            (None, None) => Err(LookupError::Unavailable("No known Consul servers".to_owned())),
         }
     }
 
@@ -62,6 +73,30 @@ impl Agent {
         let token = self.upstream.token();
         let entry = self.cache.entry(Key::new(path, &token), self.local.wall());
         Ok(self.resolve(&entry, &token, refresh).await?.0)
+    }
+
+    fn has_usable(&self, instances: &[InstanceView]) -> bool {
+        let worst = if self.config.dns.only_passing { Status::Passing } else { Status::Warning };
+        instances.iter().any(|instance| worst_status(&instance.checks) <= worst)
+    }
+
+    /// The instances in another datacenter that the servers' `dns_fallback` leads to, if any.
+    async fn fallback_instances(self: &Arc<Self>, service: &str) -> Result<Vec<InstanceView>, LookupError> {
+        let path = format!("/v1/health/service/{}?fallback=dns&stale", escape(&service.to_ascii_lowercase()));
+        let (token, now) = (self.upstream.token(), self.local.wall());
+        let entry = self.cache.entry(Key::new(path, &token), now);
+        let Contents { snapshot, confirmed, .. } = entry.contents.borrow().clone();
+        let snapshot = match snapshot {
+            Some(snapshot) if elapsed(confirmed, now) < FALLBACK_REUSE_MAX => snapshot,
+            None if self.upstream.is_away() => return Ok(Vec::new()),
+            _ => self.resolve(&entry, &token, false).await?.0,
+        };
+        let instances = snapshot.instances().map_err(LookupError::Unavailable)?;
+        let mut fallbacks = self.fallbacks.lock().unwrap_or_else(PoisonError::into_inner);
+        if fallbacks.len() < FALLBACKS_MAX {
+            fallbacks.extend(instances.first().map(|instance| instance.node.datacenter.clone()));
+        }
+        Ok(instances.to_vec())
     }
 
     /// Empty for the local datacenter.
@@ -80,7 +115,26 @@ impl Lookup for Handle {
             true => snapshot.instances().map(<[_]>::to_vec),
             false => agent.with_own_instances(&snapshot, service),
         };
-        instances.map_err(LookupError::Unavailable)
+        let instances = instances.map_err(LookupError::Unavailable)?;
+        if !datacenter.is_empty() || agent.has_usable(&instances) {
+            return Ok(instances);
+        }
+        let remote = agent.fallback_instances(service).await?;
+        Ok(if remote.is_empty() { instances } else { remote })
+    }
+
+    fn service_index(&self, datacenter: &str, service: &str) -> Option<u64> {
+        let (agent, token) = (&self.0, self.0.upstream.token());
+        let entry = agent.service_entry(agent.other(datacenter), service, &token);
+        // Without a usable instance, the result may come from another datacenter.
+        let snapshot =
+            agent.current(&entry).filter(|all| all.instances().is_ok_and(|all| agent.has_usable(all)))?;
+        agent.watch(&entry, &token, REFRESH_FOR);
+        Some(snapshot.serial)
+    }
+
+    fn other_datacenters(&self) -> Vec<String> {
+        self.0.fallbacks.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
     async fn node(&self, datacenter: &str, name: &str) -> Result<Option<Shared<Node>>, LookupError> {
@@ -101,15 +155,15 @@ impl Lookup for Handle {
             return Ok(Some(Owner::Node(agent.node.name.clone())));
         }
         let nodes = agent.resolve_path("/v1/catalog/nodes?stale".to_owned(), true).await?;
-        let nodes = decode::nodes(&nodes.body).map_err(LookupError::Unavailable)?;
-        let node = nodes.into_iter().find(|node| is_it(&node.address)).map(|node| Owner::Node(node.name));
+        let node = nodes.node_at(address).map_err(LookupError::Unavailable)?.map(Owner::Node);
         let machine = agent.local.state.machine();
         let service = machine.services_on(&agent.node.name).find(|service| is_it(&service.address));
         Ok(node.or(service.map(|service| Owner::Service(service.name.clone()))))
     }
 
     async fn execute(&self, datacenter: &str, query: &str) -> Result<Option<Execution>, LookupError> {
-        let path = format!("/v1/query/{}/execute{}", escape(query), stale_in(self.0.other(datacenter)));
+        let (node, stale) = (escape(&self.0.node.name), stale_in(self.0.other(datacenter)));
+        let path = format!("/v1/query/{}/execute?agent={node}&{}", escape(query), &stale[1..]);
         let snapshot = self.0.resolve_path(path, false).await?;
         let found = (snapshot.status == StatusCode::OK).then(|| decode::execution(&snapshot.body));
         found.transpose().map_err(LookupError::Unavailable)

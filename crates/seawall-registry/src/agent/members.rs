@@ -10,9 +10,11 @@ use seawall_net::exchange::InlineResponse;
 use serde_json::{Value, json};
 
 use super::heartbeat::Standing;
+use super::outage::mark_stale;
 use super::request::target;
 use super::upstream::{REQUEST_TIMEOUT, Secret};
 use super::{Agent, membership};
+use crate::api::cluster::member_json;
 use crate::api::encode;
 use crate::api::error::ApiError;
 use crate::api::query::Query;
@@ -73,20 +75,37 @@ impl Agent {
             (Endpoint::Join, _) => {
                 Err(ApiError::internal("An agent does not join: set agent.servers and restart it"))
             }
-            _ => {
-                let servers = self.upstream.get(token, &path).await?;
-                if servers.status != StatusCode::OK || query.get("wan").is_some() {
-                    return Ok(servers);
+            _ => match self.members(&path, query, token).await {
+                Err(_) if query.get("wan").is_none() && self.upstream.is_away() => {
+                    Ok(self.known_members(query))
                 }
-                let agents = self.upstream.get(token, membership::PATH).await?;
-                if agents.status != StatusCode::OK {
-                    return Ok(agents);
-                }
-                let mut all = list(&servers)?;
-                all.retain(|member| member["Tags"]["role"] != "node");
-                Ok(json_of(&[all, list(&agents)?].concat(), query.flag("pretty")))
-            }
+                members => members,
+            },
         }
+    }
+
+    async fn members(&self, path: &str, query: &Query, token: &Secret) -> Result<InlineResponse, ApiError> {
+        let servers = self.upstream.get(token, path).await?;
+        if servers.status != StatusCode::OK || query.get("wan").is_some() {
+            return Ok(servers);
+        }
+        let agents = self.upstream.get(token, membership::PATH).await?;
+        if agents.status != StatusCode::OK {
+            return Ok(agents);
+        }
+        let mut all = list(&servers)?;
+        all.retain(|member| member["Tags"]["role"] != "node");
+        Ok(json_of(&[all, list(&agents)?].concat(), query.flag("pretty")))
+    }
+
+    /// What the agent knows without the servers: that they have failed, and that it is alive.
+    fn known_members(&self, query: &Query) -> InlineResponse {
+        let failed = |server: &String| member_json("", server, server, &self.node.datacenter, false);
+        let own = self.local.state.machine().node(&self.node.name).map(|node| membership::member(node, true));
+        let all: Vec<_> = self.config.servers.iter().map(failed).chain(own).collect();
+        let mut response = json_of(&all, query.flag("pretty"));
+        mark_stale(&mut response, Duration::ZERO);
+        response
     }
 
     /// Removes the node from the catalog and stops the agent.

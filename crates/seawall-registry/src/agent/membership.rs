@@ -79,6 +79,11 @@ fn agent_check<'a>(machine: &'a Machine, node: &str) -> Option<&'a Check> {
     machine.check(node, OWN_CHECK).map(|check| &**check).filter(|check| check.ttl_ms.is_some())
 }
 
+/// Self-preservation keeps a silent agent's check passing.
+fn is_alive(check: &Check) -> bool {
+    check.status == Status::Passing && !check.is_stale()
+}
+
 fn is_registered(stored: &Node, node: &NodeSpec) -> bool {
     (&stored.id, &stored.address, &stored.tagged, &stored.meta)
         == (&node.id, &node.address, &node.tagged, &node.meta)
@@ -169,8 +174,7 @@ impl Registry {
     /// The agents as entries of `/v1/agent/members`.
     pub(crate) fn agent_members(&self) -> Vec<Value> {
         let machine = self.state.machine().clone();
-        let entry =
-            |node: &Node| Some(member(node, agent_check(&machine, &node.name)?.status == Status::Passing));
+        let entry = |node: &Node| Some(member(node, is_alive(agent_check(&machine, &node.name)?)));
         machine.nodes().filter_map(|node| entry(node)).collect()
     }
 
@@ -198,6 +202,15 @@ impl Registry {
 mod tests {
     use super::*;
     use crate::machine::tests::{node, register};
+
+    #[test]
+    fn agent_that_self_preservation_holds_is_not_alive() {
+        for (output, expected) in [(OUTPUT, true), (crate::preservation::STALE_OUTPUT, false)] {
+            let (mut machine, check) = (Machine::new(), alive_check(&node("a")));
+            machine.apply(2, &register(node("a"), None, vec![CheckSpec { output: output.into(), ..check }]));
+            assert_eq!(is_alive(machine.check("a", OWN_CHECK).unwrap()), expected);
+        }
+    }
 
     #[test]
     fn only_an_agent_that_stays_failed_is_removed() {

@@ -1,7 +1,8 @@
 //! The agent: one per machine, so that applications register at `localhost:8500` without an address.
 //!
 //! Its services and checks live in a private registry ([`local`]), which also runs the checks. `heartbeat` keeps its
-//! node alive on the servers (`membership` is their side), and `sync` copies the services and checks there. `delegate` passes
+//! node alive on the servers (`membership` is their side), `writes` lets them judge each change,
+//! and `sync` copies the services and checks there. `delegate` passes
 //! every other request on. `reads` and `lookup` keep the responses in the `cache`, where `watches` keeps them current
 //! and `outage` finds them when no server responds.
 
@@ -21,9 +22,11 @@ mod request;
 mod sync;
 mod upstream;
 mod watches;
+mod writes;
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_cluster::Deps;
@@ -39,6 +42,8 @@ pub use self::config::Config;
 use self::heartbeat::Standing;
 use self::metrics::Metrics;
 use self::upstream::Upstream;
+use crate::api::Api;
+use crate::api::parse::ParseOptions;
 use crate::machine::{Command, NodeSpec, Registration};
 use crate::servers::node_id;
 use crate::service::Registry;
@@ -54,6 +59,10 @@ struct Agent {
     config: Arc<Config>,
     node: NodeSpec,
     local: Arc<Registry>,
+    /// The API of `local`, without this delegate.
+    api: Arc<Api>,
+    /// Read-locked while a client's change and its token are stored.
+    writing: RwLock<()>,
     upstream: Upstream,
     standing: watch::Sender<Standing>,
     /// The result of the last attempt to sync; `None` before the first.
@@ -62,6 +71,8 @@ struct Agent {
     /// Read-locked during each write to the servers, so that none follows the removal of the node.
     has_left: RwLock<bool>,
     cache: Cache,
+    /// The datacenters that DNS has fallen back to.
+    fallbacks: Mutex<BTreeSet<String>>,
     /// Clients' blocking queries.
     waiters: Limit,
     /// The agent's own.
@@ -105,15 +116,25 @@ async fn run(config: Arc<Config>, registry: crate::Config, deps: Deps<Config>) -
     let addr = SocketAddr::new(ip, bound.addr.port());
     let opened = local::open(&registry, LOG_DIR, None, addr, &files, &host).await.map_err(fault)?;
     let node = register_node(&opened.registry, &config).await.map_err(fault)?;
+    if !registry.federation.dns_fallback.is_empty() {
+        tracing::warn!(
+            "registry.federation.dns_fallback has no effect on an agent; the servers' setting applies"
+        );
+    }
+    let options =
+        ParseOptions { datacenter: config.datacenter.clone(), kv_value_max: registry.kv_value_max as usize };
     let agent = Arc::new(Agent {
         node,
         local: opened.registry.clone(),
+        api: Api::new(opened.registry.clone(), options, None),
+        writing: RwLock::default(),
         upstream: Upstream::new(config.servers.clone(), &host),
         standing: watch::Sender::new(Standing::Unknown),
         synced: watch::Sender::new(None),
         rounds: sync::Rounds::default(),
         has_left: RwLock::new(false),
         cache,
+        fallbacks: Mutex::default(),
         waiters: Limit::new(registry.watchers_max),
         watches: Limit::new(watches::WATCHES_MAX),
         tokens: host.node().tokens.clone(),

@@ -3,17 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use seawall_net::exchange::InlineResponse;
 
 use super::cache::{Contents, Entry, Key, Snapshot, elapsed};
+use super::request::target;
 use super::upstream::Secret;
 use super::{Agent, escape};
 use crate::api::encode;
+use crate::api::error::ApiError;
 use crate::api::query::{Query, decode};
-use crate::api::response::{CONSISTENCY, KNOWN_LEADER, LAST_CONTACT};
-use crate::machine::Status;
+use crate::api::response::{CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, json};
 use crate::machine::catalog::InstanceView;
+use crate::machine::{INDEX_EMPTY, Status};
 use crate::result::{ReadResult, worst_status};
 
 /// The parameters with which a [`ServiceRead`] can be evaluated here. `near` only orders the result.
@@ -115,15 +118,48 @@ impl Agent {
             exact.map(|(snapshot, confirmed)| (snapshot.response(), snapshot.index, confirmed))
         })?;
         let age = elapsed(confirmed, self.local.wall());
-        let headers = &mut response.headers;
-        // The server may itself have been behind.
-        let behind =
-            headers.get(LAST_CONTACT).and_then(|ms| ms.to_str().ok()?.parse::<u32>().ok()).unwrap_or(0);
-        headers.insert(LAST_CONTACT, (age.as_millis() as u64 + u64::from(behind)).max(1).into());
-        headers.insert(KNOWN_LEADER, HeaderValue::from_static("false"));
-        headers.insert(CONSISTENCY, HeaderValue::from_static("stale"));
+        mark_stale(&mut response, age);
         Some(Stale { response, index, age })
     }
+
+    /// As in Consul, the list holds the events that have reached this agent, so it needs no server. Its index does not
+    /// grow, so its blocking queries cannot be shared.
+    pub(super) async fn list_events(
+        self: &Arc<Self>,
+        head: &Parts,
+        query: &Query,
+        token: &Secret,
+    ) -> Result<InlineResponse, ApiError> {
+        let key = Key::new(target(head, &["index", "wait"], &[], &self.node.name), token);
+        let (entry, blocking) = (self.cache.entry(key, self.local.wall()), query.blocking()?);
+        match self.get(head, query, token).await {
+            Ok(response) => {
+                let snapshot = Snapshot::new(response);
+                self.cache.store(&entry, &snapshot, false, self.local.wall());
+                Ok(snapshot.response())
+            }
+            Err(error) if !self.upstream.is_away() || query.flag("consistent") => Err(error),
+            Err(_) => Ok(self.stale(&entry, None, token).map_or_else(
+                || {
+                    // With another index, a watch would lose its position.
+                    let mut response = json("[]".into());
+                    response.headers.insert(INDEX, blocking.map_or(INDEX_EMPTY, |(index, _)| index).into());
+                    mark_stale(&mut response, Duration::ZERO);
+                    response
+                },
+                |stale| stale.response,
+            )),
+        }
+    }
+}
+
+pub(super) fn mark_stale(response: &mut InlineResponse, age: Duration) {
+    let headers = &mut response.headers;
+    // The server may itself have been behind.
+    let behind = headers.get(LAST_CONTACT).and_then(|ms| ms.to_str().ok()?.parse::<u32>().ok()).unwrap_or(0);
+    headers.insert(LAST_CONTACT, (age.as_millis() as u64 + u64::from(behind)).max(1).into());
+    headers.insert(KNOWN_LEADER, HeaderValue::from_static("false"));
+    headers.insert(CONSISTENCY, HeaderValue::from_static("stale"));
 }
 
 /// The query of a stale read in `datacenter`, in the order of `request::target`.

@@ -14,7 +14,7 @@ use seawall_policy::Wall;
 use super::Agent;
 use super::cache::{Contents, Entry, Key, Snapshot, Watch, elapsed};
 use super::outage::{ServiceRead, Stale};
-use super::request::{CacheControl, target};
+use super::request::{CacheControl, is_execution, target};
 use super::upstream::Secret;
 use crate::api::error::ApiError;
 use crate::api::query::Query;
@@ -69,7 +69,7 @@ impl Agent {
         token: &Secret,
     ) -> Result<Option<Read>, ApiError> {
         let path = head.uri.path();
-        let is_query = path.starts_with("/v1/query/") && path.ends_with("/execute");
+        let is_query = is_execution(path);
         let is_catalog = is_query || path.starts_with("/v1/catalog/") || path.starts_with("/v1/health/");
         let is_store = path.starts_with("/v1/kv/") || path.starts_with("/v1/session/");
         let max_stale = query.non_empty("max_stale").map(seawall_policy::duration::parse).transpose();

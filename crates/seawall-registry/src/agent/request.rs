@@ -14,6 +14,8 @@ use super::escape;
 use crate::api::error::ApiError;
 use crate::api::query::{Query, decode};
 
+pub(super) const EVENTS: &str = "/v1/event/list";
+
 /// Headers that show that a request comes from a proxy or a web page, even though its connection is local.
 const INDIRECT: [&str; 6] = ["forwarded", "via", "x-forwarded-for", "x-real-ip", "origin", "sec-fetch-site"];
 
@@ -47,15 +49,19 @@ pub(super) fn target(head: &Parts, omitted: &[&str], added: &[&str], own: &str) 
     let parts = head.uri.query().unwrap_or_default().split('&').filter(is_kept).chain(added.iter().copied());
     let mut parts: Vec<_> =
         parts.map(|part| if part == "near=_agent" { near.as_str() } else { part }).collect();
-    // The servers apply an event's filters to this node instead of their own.
+    // The servers apply an event's filters and a query's `Near` to this node instead of their own.
     let recipient = format!("agent={}", escape(own));
-    parts.extend((head.uri.path() == "/v1/event/list").then_some(recipient.as_str()));
+    parts.extend((head.uri.path() == EVENTS || is_execution(head.uri.path())).then_some(recipient.as_str()));
     parts.sort_by_cached_key(|part| name(part));
     if parts.is_empty() {
         head.uri.path().to_owned()
     } else {
         format!("{}?{}", head.uri.path(), parts.join("&"))
     }
+}
+
+pub(super) fn is_execution(path: &str) -> bool {
+    path.starts_with("/v1/query/") && path.ends_with("/execute")
 }
 
 /// The directives of `Cache-Control` that Consul's agent cache knows.

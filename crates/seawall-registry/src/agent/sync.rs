@@ -3,27 +3,30 @@
 //! A local change is sent at once. The servers' entries are read back and compared in full whenever a heartbeat reports
 //! a new version of them, which covers other writers, a restored backup and lost data alike.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Method;
+use http::{Method, StatusCode};
 use seawall_policy::Mono;
 use tokio::sync::watch;
 
 use super::diff::{self, Id, Records, Write};
 use super::heartbeat::{Accepted, Standing};
-use super::upstream::{REQUEST_TIMEOUT, success};
+use super::upstream::{REQUEST_TIMEOUT, Secret, is_refusal, success};
+use super::writes::token_of;
 use super::{Agent, escape};
 use crate::changes::Changes;
 use crate::decode;
 use crate::machine::transaction::{Operation, Record, WriteOp};
-use crate::machine::{Service, ServiceSpec};
+use crate::machine::{Machine, Service, ServiceSpec};
 
 /// The entries are compared at least this often, as in Consul.
 const FULL_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a client's request waits for its change to reach servers that are not known to be away.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Refused records that the status names.
+const REPORTED_MAX: usize = 20;
 
 /// Lets requests wait for a round of the sync that begins after their change.
 #[derive(Default)]
@@ -84,13 +87,14 @@ impl Agent {
                     self.rounds.finished.send_replace(round);
                 }
                 Standing::Refused(reason) => {
+                    self.settled_state().await;
                     mirror.read = None;
                     self.report_sync(Err(reason));
                     self.rounds.finished.send_replace(round);
                 }
                 Standing::Unknown => {
                     // Bounds `pending` in a long outage: the comparison afterwards finds what was removed.
-                    let machine = self.local.state.machine();
+                    let machine = self.settled_state().await;
                     mirror.read = None;
                     mirror.pending.retain(
                         |id| matches!(id, Id::Service(id) if machine.service(&self.node.name, id).is_some()),
@@ -118,33 +122,81 @@ impl Agent {
             self.read_back(mirror, &accepted.node).await?;
             mirror.read = Some((accepted.version, now));
         }
-        let ids = std::mem::take(&mut mirror.pending);
-        let machine = self.local.state.machine().clone();
-        let (token, mut result) = (self.upstream.token(), Ok(()));
-        for batch in diff::plan(&machine, (&self.node.name, &accepted.node), &ids, &mirror.remote) {
-            let sent = match self.upstream.is_away() {
-                true => Err("the servers are away".to_owned()),
-                false => success(
-                    self.upstream
-                        .send(&token, Method::PUT, "/v1/txn", batch.body().into(), REQUEST_TIMEOUT)
-                        .await,
-                ),
+        let (machine, node) = (self.settled_state().await, &self.node.name);
+        let mut by_token = BTreeMap::<Secret, BTreeSet<Id>>::new();
+        for id in std::mem::take(&mut mirror.pending) {
+            // A removed service has no token any more. The agent's may remove anything from its node.
+            let own = match id.owner(&machine, node) {
+                Id::Service(service) => {
+                    machine.service(node, &service).and_then(|_| token_of(&machine, &service))
+                }
+                Id::Check(_) => None,
             };
-            if let Err(reason) = sent {
-                // It may have been applied, or have failed because the mirror is wrong.
+            by_token.entry(own.or(self.upstream.token())).or_default().insert(id);
+        }
+        let mut refused = BTreeMap::new();
+        for (token, ids) in &by_token {
+            if let Err(reason) =
+                self.send_all(mirror, &machine, &accepted.node, token, ids, &mut refused).await
+            {
+                // It may have been applied.
                 mirror.read = None;
-                mirror.pending.extend(batch.writes.into_iter().map(|write| write.id));
-                result = result.and(Err(reason));
-                continue;
-            }
-            for Write { id, record } in batch.writes {
-                match record {
-                    Some(record) => mirror.remote.insert(id, record),
-                    None => mirror.remote.remove(&id),
-                };
+                mirror.pending.extend(by_token.into_values().flatten());
+                return Err(reason);
             }
         }
-        result
+        let mut reasons: Vec<_> =
+            refused.iter().take(REPORTED_MAX).map(|(id, reason)| format!("{id}: {reason}")).collect();
+        reasons
+            .extend((refused.len() > REPORTED_MAX).then(|| format!("{} more", refused.len() - REPORTED_MAX)));
+        if reasons.is_empty() { Ok(()) } else { Err(reasons.join("; ")) }
+    }
+
+    /// Sends the records `ids`. A refused transaction is repeated for each service in it, so that one holds up no other.
+    /// Those that are refused alone stay pending and are added to `refused`.
+    async fn send_all(
+        &self,
+        mirror: &mut Mirror,
+        machine: &Machine,
+        remote_node: &str,
+        token: &Secret,
+        ids: &BTreeSet<Id>,
+        refused: &mut BTreeMap<Id, String>,
+    ) -> Result<(), String> {
+        let node = self.node.name.as_str();
+        let mut batches = VecDeque::from(diff::plan(machine, (node, remote_node), ids, &mirror.remote));
+        while let Some(batch) = batches.pop_front() {
+            let sent =
+                self.upstream.send(token, Method::PUT, "/v1/txn", batch.body().into(), REQUEST_TIMEOUT).await;
+            let refusal =
+                sent.as_ref().ok().filter(|response| is_refusal(response)).map(|response| response.status);
+            let Err(reason) = success(sent) else {
+                for Write { id, record } in batch.writes {
+                    match record {
+                        Some(record) => mirror.remote.insert(id, record),
+                        None => mirror.remote.remove(&id),
+                    };
+                }
+                continue;
+            };
+            let Some(status) = refusal else { return Err(reason) };
+            // A conflict shows that the mirror is wrong.
+            mirror.read = mirror.read.filter(|_| status != StatusCode::CONFLICT);
+            let mut by_owner = BTreeMap::<Id, BTreeSet<Id>>::new();
+            for Write { id, .. } in batch.writes {
+                by_owner.entry(id.owner(machine, node)).or_default().insert(id);
+            }
+            let is_alone = by_owner.len() == 1;
+            for (owner, ids) in by_owner {
+                if is_alone {
+                    mirror.pending.extend(ids);
+                    refused.entry(owner).or_insert_with(|| reason.clone());
+                } else {
+                    batches.extend(diff::plan(machine, (node, remote_node), &ids, &mirror.remote));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Reads the servers' records, and marks them and all local ones for comparison.

@@ -18,13 +18,20 @@ use crate::api::response::KNOWN_LEADER;
 
 /// The servers count as away once a request has waited this long and no other has had a response meanwhile. Failing
 /// over from one silent server takes 2.5 s.
-pub(super) const AWAY_AFTER: Duration = Duration::from_secs(3);
+const AWAY_AFTER: Duration = Duration::from_secs(3);
 /// That time is counted in steps, so that a pause of this process is not taken for silence.
 const AWAY_STEPS: u32 = 6;
 /// Timeout of a request that does not wait for a change. Longer than a server waits for a leader.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Added to the `wait` of a blocking query and the server's jitter.
 const RESPONSE_TIME: Duration = Duration::from_secs(10);
+
+/// A small read that takes a quorum. Unlike a heartbeat, a read goes on to the next server if one is silent.
+const QUORUM_PROBE: &str = "/v1/health/service/seawall-probe?consistent";
+const LIVENESS_PROBE: &str = "/v1/status/leader";
+/// What a server does without a leader, besides stale reads.
+const LEADERLESS_PATHS: [&str; 5] =
+    ["/v1/status/", "/v1/agent/", "/v1/operator/raft/", "/v1/catalog/datacenters", super::membership::PATH];
 
 /// Marks a response from or about another datacenter, whose lack of a leader says nothing about these servers.
 const REMOTE: &str = "x-seawall-remote";
@@ -39,7 +46,10 @@ pub(super) struct Upstream {
     token: Mutex<Secret>,
     /// Counts the responses of servers that have a leader.
     responses: AtomicU64,
+    /// No server with a leader responds.
     pub(super) is_away: watch::Sender<bool>,
+    /// No server responds at all.
+    is_silent: watch::Sender<bool>,
 }
 
 impl Upstream {
@@ -50,6 +60,7 @@ impl Upstream {
             token: Mutex::default(),
             responses: AtomicU64::new(0),
             is_away: watch::Sender::new(false),
+            is_silent: watch::Sender::new(false),
         }
     }
 
@@ -83,11 +94,65 @@ impl Upstream {
         path: &str,
         wait: Duration,
     ) -> Result<InlineResponse, ApiError> {
+        if *self.outage_for(&Method::GET, path).borrow() {
+            return Err(self.away_error());
+        }
         self.exchange(token, Method::GET, path, Bytes::new(), wait + wait / 16 + RESPONSE_TIME).await
     }
 
-    /// Returns a server's response, whatever its status. Fails if no server with a leader has responded.
+    /// Finds out whether the servers are away, or back. `timeout` applies to each server.
+    pub(super) async fn probe(&self, timeout: Duration) {
+        let (token, responses) = (self.token(), self.responses.load(Ordering::Relaxed));
+        let liveness = async {
+            let registries = self.registries.with_token(token.as_deref());
+            let sent = registries.forward(Method::GET, LIVENESS_PROBE, Bytes::new(), timeout);
+            let has_failed = !matches!(tokio::time::timeout(AWAY_AFTER, sent).await, Ok(Ok(_)));
+            self.is_silent.send_replace(has_failed && self.responses.load(Ordering::Relaxed) == responses);
+        };
+        drop(tokio::join!(self.timed(&token, Method::GET, QUORUM_PROBE, Bytes::new(), timeout), liveness));
+    }
+
+    /// The state in which a request cannot succeed.
+    fn outage_for(&self, method: &Method, path: &str) -> &watch::Sender<bool> {
+        let is_stale = |query: &str| query.split('&').any(|part| part.split('=').next() == Some("stale"));
+        let needs_no_leader = method == Method::GET
+            && (is_leaderless(path) || path.split_once('?').is_some_and(|(_, query)| is_stale(query)));
+        if needs_no_leader { &self.is_silent } else { &self.is_away }
+    }
+
+    /// Consul's clients recognise both messages.
+    fn away_error(&self) -> ApiError {
+        ApiError::internal(if *self.is_silent.borrow() {
+            "No known Consul servers"
+        } else {
+            "No cluster leader"
+        })
+    }
+
+    /// Returns a server's response, whatever its status. Fails if no server with a leader has responded, and at once,
+    /// unsent, while that is known. A write that was sent is awaited, because its outcome matters.
     pub(super) async fn send(
+        &self,
+        token: &Secret,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<InlineResponse, ApiError> {
+        let mut outage = self.outage_for(&method, path).subscribe();
+        if *outage.borrow() {
+            return Err(self.away_error());
+        }
+        let is_read = method == Method::GET;
+        tokio::select! {
+            biased;
+            () = async { drop(outage.wait_for(|is_out| *is_out).await) }, if is_read => Err(self.away_error()),
+            result = self.timed(token, method, path, body, timeout) => result,
+        }
+    }
+
+    /// An exchange that takes the servers for away if it lasts [`AWAY_AFTER`].
+    async fn timed(
         &self,
         token: &Secret,
         method: Method,
@@ -118,6 +183,9 @@ impl Upstream {
     ) -> Result<InlineResponse, ApiError> {
         let (is_read, responses) = (method == Method::GET, self.responses.load(Ordering::Relaxed));
         let sent = self.registries.with_token(token.as_deref()).forward(method, path, body, timeout).await;
+        if sent.is_ok() {
+            self.is_silent.send_if_modified(std::mem::take);
+        }
         // Consul's clients recognise both beginnings.
         let message = match sent.map(http::Response::into_parts) {
             Err(reason) if is_read => format!("No known Consul servers: {reason}"),
@@ -132,7 +200,8 @@ impl Upstream {
                 "No cluster leader".to_owned()
             }
             Ok((mut head, body)) => {
-                if head.headers.get(KNOWN_LEADER).is_none_or(|known| known != "false") {
+                let knows_leader = head.headers.get(KNOWN_LEADER).is_none_or(|known| known != "false");
+                if knows_leader && !(is_read && is_leaderless(path)) {
                     self.responses.fetch_add(1, Ordering::Relaxed);
                     self.set_away(None);
                 }
@@ -159,6 +228,19 @@ impl Upstream {
                 None => tracing::info!("servers reachable again"),
             }
         }
+    }
+}
+
+fn is_leaderless(path: &str) -> bool {
+    LEADERLESS_PATHS.iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Whether the servers have rejected what a write contains, rather than failed to handle it.
+pub(super) fn is_refusal(response: &InlineResponse) -> bool {
+    match response.status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => false,
+        StatusCode::SERVICE_UNAVAILABLE => response.body.starts_with(b"the registry has reached its limit"),
+        status => status.is_client_error(),
     }
 }
 

@@ -145,3 +145,29 @@ async fn silent_server_leaves_stale_reads_with_current_local_health() {
     assert!(woken.index() > stale.index());
     server.wait_for_web(&["remote"]).await;
 }
+
+#[tokio::test]
+async fn outage_refuses_writes_unsent_and_keeps_members_and_events() {
+    let mut server = Process::server().await;
+    let agent = server.agent("a").await;
+    agent.put("/v1/event/fire/mine?node=^a$", "").await;
+    agent.put("/v1/event/fire/other?node=^b$", "").await;
+    agent.wait_for("/v1/event/list", "/Name", &["mine"]).await;
+    server.stop().await;
+    agent.wait_for_metric("servers_reachable", 0).await;
+    for path in ["/v1/kv/key", "/v1/session/create"] {
+        let response = agent.call("PUT", path, "", "").await;
+        assert!(response.status == 500 && !response.text().contains("may or may not"), "{}", response.text());
+    }
+    agent.wait_for("/v1/agent/members", "/Name", &[&server.addr.to_string(), "a"]).await;
+    agent.wait_for("/v1/event/list", "/Name", &["mine"]).await;
+    let unread = agent.get("/v1/event/list?name=new&index=7&wait=10ms").await;
+    assert_eq!(
+        (unread.text(), unread.index(), unread.header("X-Consul-KnownLeader")),
+        ("[]", 7, Some("false"))
+    );
+
+    server.start_again().await;
+    agent.wait_for_metric("servers_reachable", 1).await;
+    assert_eq!(server.get("/v1/kv/key").await.status, 404);
+}

@@ -99,7 +99,7 @@ async fn services_return_after_an_old_backup_and_after_lost_data() {
 
 #[tokio::test]
 async fn full_servers_are_reported_and_still_get_changes_of_health() {
-    let server = Process::server().await;
+    let mut server = Process::server().await;
     let agent = server.agent("a").await;
     agent.register_web("web-1").await;
     server.wait_for_web(&["web-1"]).await;
@@ -108,8 +108,14 @@ async fn full_servers_are_reported_and_still_get_changes_of_health() {
         drop(server.put("/v1/agent/service/register", &format!(r#"{{"Name":"s{number}"}}"#)).await)
     };
     futures_util::future::join_all((0..298).map(filler)).await;
+    assert_eq!(agent.call("PUT", "/v1/agent/service/register", "", r#"{"Name":"db"}"#).await.status, 503);
+    assert_eq!(agent.get("/v1/agent/service/db").await.status, 404);
+    server.stop().await;
     agent.register_web("web-2").await;
-    agent.wait_for_state("limit of 300 instances").await;
+    agent.put("/v1/agent/check/register", r#"{"Name":"disk","TTL":"1h","Status":"passing"}"#).await;
+    server.start_again().await;
+    agent.wait_for_state(r#"service "web-2": the servers returned 503"#).await;
+    server.wait_for("/v1/health/node/a", "/CheckID", &["disk", "serfHealth", "service:web-1"]).await;
     agent.put("/v1/agent/check/fail/service:web-1", "").await;
     server.wait_for_web(&[]).await;
     server.put("/v1/agent/service/deregister/s0", "").await;

@@ -12,7 +12,9 @@ fn tokens(is_web_revoked: bool) -> TokenFile {
         |name: &str, scope: &str| Token::new(name, &format!("{name}-secret"), vec![scope.parse().unwrap()]);
     let mut web = token("web", "registry:write:service:web");
     web.revoked = is_web_revoked;
-    let lines = [token("agent", "registry:write").to_line(), web.to_line()];
+    let mut node = token("node", "registry:write:node:a");
+    node.scopes.push("registry:read:service:".parse().unwrap());
+    let lines = [token("agent", "registry:write").to_line(), web.to_line(), node.to_line()];
     TokenFile::parse(&lines.join("\n")).unwrap()
 }
 
@@ -89,4 +91,74 @@ async fn agent_with_tokens_limits_registrations_and_lends_nothing() {
         column(&agent.call("GET", PASSING, AGENT, "").await, "/Service/ID").unwrap() == ["web"]
     })
     .await;
+}
+
+#[tokio::test]
+async fn each_service_is_judged_and_synced_with_its_callers_token() {
+    let mut server = Process::start(closed(), None).await;
+    let token_file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&token_file, "node-secret").unwrap();
+    let config = agent::Config { token_file: token_file.path().into(), ..server.agent_config("a") };
+    let mut agent = Process::start(Node::default(), Some(config)).await;
+    agent.wait_for_metric("in_sync", 1).await;
+    let register = async |agent: &Process, name: &str, id: &str, headers: &str| {
+        let body = format!(r#"{{"Name":"{name}","ID":"{id}","Check":{{"TTL":"1h"}}}}"#);
+        agent.call("PUT", "/v1/agent/service/register", headers, &body).await.status
+    };
+    let wait_for_checks = async |server: &Process, expected: &[&str]| {
+        eventually(&format!("the checks are {expected:?}"), async || {
+            let checks = server.call("GET", "/v1/health/node/a", AGENT, "").await;
+            column(&checks, "/CheckID").is_some_and(|ids| ids == expected)
+        })
+        .await;
+    };
+    let (unknown, maintenance) = ("X-Consul-Token: unknown\r\n", "/v1/agent/maintenance?enable=true");
+    assert_eq!(register(&agent, "web", "web-1", WEB).await, 200);
+    for (name, id, headers) in
+        [("db", "db", WEB), ("db", "web-1", WEB), ("web", "x", ""), ("web", "x", unknown)]
+    {
+        assert_eq!(register(&agent, name, id, headers).await, 403, "{name} {id} {headers}");
+    }
+    let pass = "/v1/agent/check/pass/service:web-1";
+    for (path, headers, status) in [
+        (pass, WEB, 200),
+        (pass, AGENT, 200),
+        (pass, "", 403),
+        ("/v1/agent/service/deregister/web-1", unknown, 403),
+        ("/v1/agent/service/maintenance/web-1?enable=true", "", 403),
+        (maintenance, WEB, 403),
+    ] {
+        assert_eq!(agent.call("PUT", path, headers, "").await.status, status, "{path} {headers}");
+    }
+    assert_eq!(agent.get("/v1/agent/checks").await.json().as_object().unwrap().len(), 1);
+    wait_for_checks(&server, &["serfHealth", "service:web-1"]).await;
+    agent.wait_for("/v1/agent/members", "/Name", &["a"]).await;
+    assert_ne!(agent.get("/v1/kv/token/web-1").await.status, 200);
+
+    // Without the servers, nothing is judged. What they refuse afterwards holds up nothing else.
+    server.stop().await;
+    for (name, id) in [("db", "db-1"), ("web", "web-2"), ("db", "db-2")] {
+        assert_eq!(register(&agent, name, id, WEB).await, 200);
+    }
+    agent.put(maintenance, "").await;
+    agent.stop().await;
+    server.dir = tempfile::tempdir().unwrap();
+    server.start_again().await;
+    agent.start_again().await;
+    wait_for_checks(&server, &["_node_maintenance", "serfHealth", "service:web-1", "service:web-2"]).await;
+    for id in ["db-1", "db-2"] {
+        agent.wait_for_state(&format!(r#"service "{id}": the servers returned 403"#)).await;
+    }
+    assert!(!agent.running.state.borrow().to_string().contains("-secret"));
+
+    // A service can be removed after its token has been revoked.
+    server.listeners.node().tokens.set_file(tokens(true));
+    for id in ["db-1", "db-2", "web-1"] {
+        assert_eq!(
+            agent.call("PUT", &format!("/v1/agent/service/deregister/{id}"), AGENT, "").await.status,
+            200
+        );
+    }
+    wait_for_checks(&server, &["_node_maintenance", "serfHealth", "service:web-2"]).await;
+    agent.wait_for_metric("in_sync", 1).await;
 }

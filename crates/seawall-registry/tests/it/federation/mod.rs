@@ -1,5 +1,6 @@
 //! Several datacenters in one process, each behind a proxy that can delay or silence it.
 
+mod agent;
 mod discovery;
 mod hosts;
 mod lookups;
