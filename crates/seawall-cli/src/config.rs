@@ -69,15 +69,19 @@ pub(crate) struct Config {
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,
     #[serde(skip)]
-    pub(crate) file: LoadedFile,
+    pub(crate) origin: Origin,
 }
 
-/// The file that a configuration came from, if any. It is no setting, so it does not make two configurations differ.
+/// Where a configuration came from. It is no setting, so it does not make two configurations differ.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LoadedFile(Option<PathBuf>);
+pub(crate) struct Origin {
+    file: Option<PathBuf>,
+    /// Whether the file, the environment or an override sets `discovery.registry`.
+    pub(crate) sets_registry: bool,
+}
 
-impl PartialEq for LoadedFile {
-    fn eq(&self, _: &LoadedFile) -> bool {
+impl PartialEq for Origin {
+    fn eq(&self, _: &Origin) -> bool {
         true
     }
 }
@@ -229,7 +233,7 @@ impl Config {
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut table = Table::try_from(self).unwrap_or_default();
         table.remove("backup");
-        let files: BTreeSet<PathBuf> = self.file.0.iter().cloned().chain(paths::files(table)).collect();
+        let files: BTreeSet<PathBuf> = self.origin.file.iter().cloned().chain(paths::files(table)).collect();
         files.into_iter().collect()
     }
 
@@ -307,7 +311,8 @@ impl Config {
         config.warnings = policies::format_problems(&loaded.warnings);
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
-        config.file = LoadedFile(source.map(|source| source.path.clone()));
+        let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());
+        config.origin = Origin { file: source.map(|source| source.path.clone()), sets_registry };
         Ok(config)
     }
 

@@ -16,6 +16,7 @@ mod limits;
 mod logging;
 mod main_pid;
 mod node;
+mod own_registry;
 mod shortcut;
 mod supervise;
 mod system;
@@ -109,6 +110,7 @@ impl Up {
         let shared = Arc::new(Shared {
             storage: storage.map_err(Failure::Failed)?,
             listeners,
+            own_registry: own_registry::settings(&config, &systems, &discovery),
             discovery,
             clock,
             seed,

@@ -44,6 +44,10 @@ pub(super) fn listeners(
     node.trusted_proxies = config.exposure.trusted_proxies.as_slice().into();
     node.advertise = super::advertise::address(config, systems)?;
     config.discovery.apply(&mut node, &config.up.advertise);
+    if !config.origin.sets_registry {
+        // These would take the place of the address in each client's settings, which differ.
+        node.registries.clear();
+    }
     load_tokens(config, &node)?;
     if !node.tokens.is_empty() {
         let (secret, token) =
@@ -75,7 +79,7 @@ pub(super) fn follow_shared_tokens(shared: &Shared) -> Result<(), String> {
         life: RestartHistory::default(),
         plants: Failpoints::default(),
     };
-    seawall_cluster::tokens::follow(shared.discovery.clone(), &host)
+    seawall_cluster::tokens::follow(shared.own_registry.clone(), &host)
 }
 
 /// Reads the files of the start-up configuration again. What is invalid keeps its last valid contents.

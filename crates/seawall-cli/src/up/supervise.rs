@@ -45,6 +45,8 @@ pub(super) struct Shared {
     pub(super) listeners: Listeners,
     pub(super) storage: Storage,
     pub(super) discovery: seawall_cluster::Settings,
+    /// Like `discovery`, for the shared tokens and for the registry itself.
+    pub(super) own_registry: seawall_cluster::Settings,
     pub(super) seed: u64,
     pub(super) failpoints: Failpoints,
     pub(super) workers: usize,

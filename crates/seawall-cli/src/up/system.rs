@@ -142,5 +142,6 @@ fn deps<C: PartialEq + Send + Sync + 'static>(
         }
     });
     let files = shared.storage.for_system(system).clone();
-    Deps { host, files, discovery: shared.discovery.clone(), config }
+    let discovery = if system == System::Registry { &shared.own_registry } else { &shared.discovery };
+    Deps { host, files, discovery: discovery.clone(), config }
 }

@@ -165,11 +165,16 @@ impl Site {
 
     /// Starts `seawall up ARGS`, which runs until the result is dropped.
     pub(crate) fn up(&self, args: &[&str]) -> UpProcess {
+        self.up_with(args, self.settings())
+    }
+
+    /// Like [`Site::up`], with other arguments in place of [`Site::settings`].
+    pub(crate) fn up_with(&self, args: &[&str], settings: Vec<String>) -> UpProcess {
         let data = self.dir.join("data");
         let mut all_args: Vec<OsString> = vec!["up".into()];
         all_args.extend(args.iter().map(Into::into));
         all_args.extend(["--data".into(), data.into_os_string(), "--json".into()]);
-        all_args.extend(self.settings().into_iter().map(Into::into));
+        all_args.extend(settings.into_iter().map(Into::into));
         let spec = Spec {
             name: "up".into(),
             binary: binary(),

@@ -4,7 +4,9 @@ use std::fs;
 
 use seawall_testkit::servers::consul_cli::ConsulCli;
 
-use crate::harness::{Site, assert_contains, assert_exit, eventually, seawall, stdout_of, trimmed_stdout};
+use crate::harness::{
+    Site, assert_contains, assert_exit, eventually, request, seawall, stdout_of, trimmed_stdout,
+};
 
 fn field(output: &str, name: &str) -> String {
     output.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().to_owned()
@@ -71,4 +73,46 @@ fn consul_acl_commands_manage_the_shared_tokens() {
     let listed = acl("token list", &[]);
     assert_contains(&listed, &["admin (all:admin)", "ci (links:read)", "Bootstrap Token"]);
     assert!(!listed.contains(&accessor) && !listed.contains(&copy), "{listed}");
+}
+
+#[test]
+fn registry_on_another_port_uses_itself_unless_told_otherwise() {
+    let site = Site::temporary();
+    let tokens = site.dir.join("tokens").display().to_string();
+    let admin =
+        trimmed_stdout(&seawall(&["token", "create", "admin", "--scope", "all:admin", "--file", &tokens]));
+    let start = |site: &Site, registry: Option<&Site>| {
+        let mut settings = vec![
+            format!("registry.listen={}", site.registry),
+            "registry.cluster.listen=127.0.0.1:0".to_owned(),
+            "up.advertise=127.0.0.1".to_owned(),
+            format!("exposure.token_file={tokens}"),
+            "exposure.anonymous_reads=false".to_owned(),
+            "exposure.shared_tokens=true".to_owned(),
+        ];
+        if let Some(other) = registry {
+            let file = site.dir.join("admin");
+            fs::write(&file, &admin).unwrap();
+            settings.push(format!("discovery.registry=[\"{}\"]", other.registry));
+            settings.push(format!("discovery.token_file={}", file.display()));
+        }
+        let mut up =
+            site.up_with(&["registry"], settings.iter().map(|setting| format!("--set={setting}")).collect());
+        up.wait_ready(&[site.registry]);
+        up
+    };
+    let other = Site::temporary();
+    let _up = (start(&site, None), start(&other, Some(&site)));
+    let call = |site: &Site, secret: &str, method: &str, path: &str| {
+        request(site.registry, method, path, "localhost", &[&format!("X-Consul-Token: {secret}")], b"{}")
+    };
+    let token = call(&site, &admin, "PUT", "/v1/acl/token").json();
+    for site in [&site, &other] {
+        eventually("the token works", || {
+            call(site, token["SecretID"].as_str().unwrap(), "GET", "/v1/status/leader").status == 200
+        });
+    }
+    eventually("both APIs are registered in the first", || {
+        call(&site, &admin, "GET", "/v1/catalog/service/registry").json()[1].is_object()
+    });
 }
