@@ -53,11 +53,14 @@ fn classify(addr: SocketAddr, error: &io::Error) -> Outcome {
 /// Looks the name up on every run: with a cached address, a target that has moved would fail its check.
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, Outcome> {
     static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
-    if let Ok(addr) = address.parse() {
-        return Ok(vec![addr]);
+    let loopback =
+        |port: u16| Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
+    if let Ok(addr) = address.parse::<SocketAddr>() {
+        // Go programs report `[::]` for a listener on all addresses, of either family.
+        return if addr.ip() == Ipv6Addr::UNSPECIFIED { loopback(addr.port()) } else { Ok(vec![addr]) };
     }
-    if let Some(port) = address.strip_prefix("localhost:").and_then(|port| port.parse::<u16>().ok()) {
-        return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
+    if let Some(port) = address.strip_prefix("localhost:").and_then(|port| port.parse().ok()) {
+        return loopback(port);
     }
     let describe = |error: &dyn std::fmt::Display| format!("dial tcp: lookup {address}: {error}");
     let local = |error: &dyn std::fmt::Display| Outcome::inconclusive(describe(error));

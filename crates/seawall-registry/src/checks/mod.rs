@@ -15,6 +15,7 @@ mod reachability;
 mod relay;
 mod run;
 mod scheduler;
+mod tls;
 mod tracker;
 pub(crate) mod url;
 

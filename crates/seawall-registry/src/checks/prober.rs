@@ -8,14 +8,13 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use seawall_net::host::chain;
 use seawall_net::probe::{self, Check, Failure, Io};
-use seawall_net::tls::{ClientOptions, client_config};
 use seawall_policy::Mono;
 use seawall_policy::probe::CheckResult;
 use tokio_rustls::TlsConnector;
 
 use super::connect::connect;
-use super::http;
 use super::outcome::Outcome;
+use super::{http, tls};
 use crate::machine::Status;
 use crate::machine::probe::{Probe, Target, Tls, host_of};
 
@@ -84,7 +83,7 @@ impl Prober {
         let name =
             ServerName::try_from(name.to_owned()).map_err(|e| Outcome::critical(format!("tls: {e}")))?;
         let stream = connector.connect(name, connect(address, timeout).await?).await;
-        Ok(Box::new(stream.map_err(|error| Failure::from_io("tls", &error))?))
+        Ok(Box::new(stream.map_err(|error| tls::failure(&error))?))
     }
 
     /// A failure is not kept, so the next run reads the file again.
@@ -93,16 +92,8 @@ impl Prober {
         if let Some(config) = slot.get() {
             return Ok(config.clone());
         }
-        let options = ClientOptions {
-            ca_file: self.ca_file.clone(),
-            identity: None,
-            insecure_skip_verify: skip_verify,
-            alpn: if is_http2 { vec![b"h2".to_vec()] } else { Vec::new() },
-        };
-        let config = client_config(&options).map_err(|error| Outcome::inconclusive(chain(&error)))?;
-        let mut config = Arc::unwrap_or_clone(config);
-        // A resumed session would hide a certificate that has expired or was replaced.
-        config.resumption = rustls::client::Resumption::disabled();
+        let config = tls::config(self.ca_file.clone(), skip_verify, is_http2);
+        let config = config.map_err(|error| Outcome::inconclusive(chain(&error)))?;
         Ok(slot.get_or_init(|| Arc::new(config)).clone())
     }
 }

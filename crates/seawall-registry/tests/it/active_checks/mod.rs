@@ -1,6 +1,7 @@
 //! HTTP, TCP, gRPC and alias checks against real targets.
 
 mod alias;
+mod certificates;
 mod cluster;
 mod hosts;
 mod http;

@@ -91,6 +91,9 @@ async fn tcp_grpc_and_tls_targets_are_judged() {
     let cases = [
         (json!({"TCP": format!("localhost:{}", plain.port())}), "passing", "TCP connect localhost:"),
         (json!({"TCP": format!("LOCALHOST:{}", plain.port())}), "passing", "Success"),
+        (json!({"TCP": format!("[::]:{}", plain.port())}), "passing", "Success"),
+        (json!({"TCP": format!("0.0.0.0:{}", plain.port())}), "passing", "Success"),
+        (json!({"TCP": format!(":{}", plain.port())}), "passing", "Success"),
         (json!({"TCP": closed}), "critical", "connect: connection refused"),
         (json!({"TCP": tls, "TCPUseTLS": true, "TLSServerName": "app.test"}), "passing", "TCP+TLS connect"),
         (json!({"TCP": plain, "TCPUseTLS": true, "TLSSkipVerify": true}), "critical", "tls: "),
