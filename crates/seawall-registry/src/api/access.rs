@@ -12,14 +12,20 @@ use super::error::ApiError;
 use super::fields::Result;
 use super::parse::{Call, Read};
 use super::tools::ToolCall;
+use crate::machine::probe::{Probe, Target};
 use crate::machine::transaction::{Operation, Outcome, ReadOp, Record, WriteOp};
-use crate::machine::{Check, CheckSpec, Command, Machine, Registration, ServiceSpec};
+use crate::machine::{Check, CheckSpec, Command, Machine, Registration, ServiceSpec, Shared};
 use crate::result::{ReadQuery, ReadResult};
 use crate::service::Registry;
 
 pub(super) const SYSTEM: &str = "registry";
 /// A caller that can change one of these keys can create a token with every scope.
 const TOKENS: &str = seawall_cluster::tokens::PREFIX;
+
+/// A token that may read all names of these kinds may list the sessions.
+pub(super) const SESSION_LIST: [&str; 3] = ["key", "service", "node"];
+/// Of the scopes that are stored with an alias.
+const ALIAS_SCOPES_BYTES_MAX: usize = 4096;
 
 /// Consul's clients recognise a refusal by status 403 and by these two beginnings.
 const DENIED: &str = "Permission denied";
@@ -259,8 +265,9 @@ impl Limited<'_> {
                 ToolCall::Version | ToolCall::ListEvents(_) => Ok(()),
                 ToolCall::FireEvent(event) => self.need(Level::Write, Resource::Event(&event.name)),
                 ToolCall::SetNodeMaintenance { .. } => nodes.try_for_each(Catalog::change_node),
-                ToolCall::WanMembers if self.sees_all_nodes() => Ok(()),
-                ToolCall::WanMembers | ToolCall::Metrics { .. } => self.need(Level::Read, Resource::Whole),
+                ToolCall::WanMembers if self.sees_all("node") => Ok(()),
+                ToolCall::WanMembers => self.need(Level::Read, Resource::Whole),
+                ToolCall::Metrics { .. } => self.need(Level::Metrics, Resource::Whole),
                 ToolCall::AutopilotHealth | ToolCall::AutopilotState | ToolCall::AutopilotConfiguration => {
                     self.need(Level::Read, Resource::Operator)
                 }
@@ -291,6 +298,33 @@ impl Limited<'_> {
         }
     }
 
+    /// Keeps the aliases that `call` registers from following a service that this token may not read.
+    pub(super) fn limit_aliases(self, call: &mut Call) -> Result<()> {
+        let checks = match call {
+            _ if self.sees_all("service") => return Ok(()),
+            Call::RegisterService { checks, .. } => checks.as_mut_slice(),
+            Call::RegisterCheck(check) => std::slice::from_mut(check),
+            _ => return Ok(()),
+        };
+        for stored in
+            checks.iter_mut().filter_map(|check| check.probe.as_mut()).filter(|probe| probe.is_alias())
+        {
+            let all = format!("{SYSTEM}:write:service:").parse::<Scope>().map_err(ApiError::internal)?;
+            let own: Vec<Scope> = self.0.scopes.iter().filter(|scope| all.includes(scope)).cloned().collect();
+            if own.iter().map(|scope| scope.to_string().len()).sum::<usize>() > ALIAS_SCOPES_BYTES_MAX {
+                return Err(denied(
+                    "this token has too many service scopes for an alias; let it read all services",
+                ));
+            }
+            let mut probe = Probe::clone(stored);
+            if let Target::Alias { scopes, .. } = &mut probe.target {
+                *scopes = Some(own);
+            }
+            *stored = Shared::new(probe);
+        }
+        Ok(())
+    }
+
     fn read(self, read: &ReadQuery) -> Result<()> {
         match read {
             ReadQuery::Key(key) => self.read_key(key),
@@ -310,6 +344,12 @@ impl Limited<'_> {
             | ReadQuery::ChecksIn(..)
             | ReadQuery::NoChecks => Ok(()),
             ReadQuery::Nodes(_) if self.0.scopes.iter().any(|s| s.allows_some_node(SYSTEM, Level::Read)) => {
+                Ok(())
+            }
+            // Sessions name their nodes and checks, and the keys show the ids of those that hold locks.
+            ReadQuery::Sessions | ReadQuery::SessionsOn(_)
+                if SESSION_LIST.iter().all(|kind| self.sees_all(kind)) =>
+            {
                 Ok(())
             }
             ReadQuery::Nodes(_) | ReadQuery::Sessions | ReadQuery::SessionsOn(_) => {
@@ -431,8 +471,9 @@ impl Limited<'_> {
         self.0.allows(SYSTEM, Level::Read, Resource::Node(name))
     }
 
-    fn sees_all_nodes(self) -> bool {
-        "registry:read:node:".parse().is_ok_and(|all| self.0.scopes.iter().any(|scope| scope.includes(&all)))
+    fn sees_all(self, kind: &str) -> bool {
+        let all = format!("{SYSTEM}:read:{kind}:").parse();
+        all.is_ok_and(|all| self.0.scopes.iter().any(|scope| scope.includes(&all)))
     }
 
     fn sees_key(self, key: &str) -> bool {
@@ -509,9 +550,10 @@ impl Catalog<'_> {
     }
 
     fn set_check(self, check: &CheckSpec) -> Result<()> {
-        if check.probe.as_ref().is_some_and(|probe| probe.is_alias()) {
+        if let Some(Target::Alias { node, service, .. }) = check.probe.as_ref().map(|probe| &probe.target) {
             // Its output repeats that of other checks.
-            self.token.need(Level::Read, Resource::Whole)?;
+            let node = if node.is_empty() { self.node } else { node };
+            self.token.on(self.machine, node, |node| node.read_checks(service))?;
         }
         if check.service_id.is_empty() {
             // A node's check affects every service on it.
@@ -519,6 +561,14 @@ impl Catalog<'_> {
         }
         self.change_service(&check.service_id)?;
         self.change_check(&check.id)
+    }
+
+    /// The checks of the service with this id, or the node's own if it is empty.
+    fn read_checks(self, id: &str) -> Result<()> {
+        if id.is_empty() {
+            return self.token.need(Level::Read, Resource::Node(self.node));
+        }
+        self.machine.service(self.node, id).map_or(Ok(()), |service| self.token.read_instance(&service.name))
     }
 
     fn change_service(self, id: &str) -> Result<()> {

@@ -134,7 +134,10 @@ impl Fields {
 
     /// A list of strings, distinguishing absent from empty.
     pub fn optional_strings(&mut self, name: &str) -> Result<Option<Vec<String>>> {
-        self.take(name, "a list of strings", |value| serde_json::from_value(value.clone()).map_err(|_| value))
+        self.take(name, "a list of strings", |value| match value {
+            Value::Array(list) => list.into_iter().map(element).collect(),
+            other => Err(other),
+        })
     }
 
     /// Base64-encoded bytes; empty if absent.
@@ -147,8 +150,9 @@ impl Fields {
 
     /// A map of strings; empty if absent.
     pub fn string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>> {
-        let map = self.take(name, "an object of strings", |value| {
-            serde_json::from_value(value.clone()).map_err(|_| value)
+        let map = self.take(name, "an object of strings", |value| match value {
+            Value::Object(map) => map.into_iter().map(|(key, value)| Ok((key, element(value)?))).collect(),
+            other => Err(other),
         });
         map.map(Option::unwrap_or_default)
     }
@@ -192,6 +196,15 @@ impl Fields {
     /// An unparsed JSON object, if present.
     pub fn raw_object(&mut self, name: &str) -> Result<Option<Value>> {
         self.take(name, "an object", |value| if value.is_object() { Ok(value) } else { Err(value) })
+    }
+}
+
+/// A string in a list or a map. As in Go, `null` is the empty string.
+fn element(value: Value) -> std::result::Result<String, Value> {
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Null => Ok(String::new()),
+        other => Err(other),
     }
 }
 

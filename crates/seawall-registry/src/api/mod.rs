@@ -113,12 +113,13 @@ impl Exchange for Api {
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
         match path {
             LOCAL_TOKENS => Requirement::Operator(Level::Admin),
-            _ => Requirement::Part(route::level(method.as_str(), path)),
+            _ => Requirement::Part(route::level(method.as_str(), route::without_extra_slashes(path))),
         }
     }
 
     fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response<Body> {
-        match access::consul_error(&denial).filter(|_| path.starts_with("/v1/")) {
+        match access::consul_error(&denial).filter(|_| route::without_extra_slashes(path).starts_with("/v1/"))
+        {
             Some(error) => error_response(&error).into(),
             None => crate::eureka::with_challenge(path, denial.problem.into_response()),
         }
@@ -222,6 +223,9 @@ async fn dispatch(
     let body = read_body(body, &parts.headers, api.options.body_max(path), timeout).await;
     // A routing error takes precedence over a body error.
     let body = body.map_err(|error| route::route(method, path).err().unwrap_or(error))?;
+    if route::without_extra_slashes(path) != path {
+        return Ok(Dispatched::Done(response::redirect(&parts)));
+    }
     let mut response = match api.delegate(&parts.method, path, query) {
         Some(delegate) => delegate.handle(&parts, body, access.grant).await?,
         None if path.starts_with(acl::PATH) => {
@@ -271,12 +275,13 @@ impl Api {
 
     async fn execute(
         &self,
-        Request { call, pretty }: Request,
+        Request { mut call, pretty }: Request,
         access: &Access<'_>,
         permit: Option<&Admitted>,
     ) -> Result<InlineResponse, ApiError> {
         access.check(&call).await?;
         let filter = access.filter();
+        filter.map_or(Ok(()), |filter| filter.limit_aliases(&mut call))?;
         let (registry, me) = (&self.registry, &self.registry.me);
         let bool_response = |success: bool| Ok(json_of(&success, pretty));
         let members = |mut all: Vec<serde_json::Value>| {

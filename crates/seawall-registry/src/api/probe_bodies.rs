@@ -53,7 +53,7 @@ pub(super) fn probe(fields: &mut Fields, has_ttl: bool) -> Result<Option<(&'stat
         return Err(invalid("TLSServerName must be a host name or an IP address"));
     }
     let (kind, target, uses_tls) = if is_alias {
-        ("alias", Target::Alias { node, service }, false)
+        ("alias", Target::Alias { node, service, scopes: None }, false)
     } else if !http.is_empty() {
         ("http", Target::Http(Box::new(request(fields, &http)?)), true)
     } else if !tcp.is_empty() {

@@ -1,7 +1,8 @@
 //! Builds responses with Consul's headers and content types.
 
 use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE};
+use http::header::{ALLOW, CONTENT_TYPE, LOCATION};
+use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode};
 use seawall_net::exchange::InlineResponse;
 
@@ -40,6 +41,17 @@ pub(crate) fn raw_value(value: Option<Bytes>) -> InlineResponse {
     let mut response = with_content_type("text/plain", value);
     response.headers.insert(NOSNIFF, HeaderValue::from_static("nosniff"));
     response.headers.insert(CSP, HeaderValue::from_static("sandbox"));
+    response
+}
+
+/// Redirects to the path without its extra slashes. After a 301, most clients would repeat a write as a `GET`.
+pub(super) fn redirect(head: &Parts) -> InlineResponse {
+    let status =
+        if head.method.is_safe() { StatusCode::MOVED_PERMANENTLY } else { StatusCode::TEMPORARY_REDIRECT };
+    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+    let mut response = InlineResponse { status, ..InlineResponse::default() };
+    let location = HeaderValue::from_bytes(super::route::without_extra_slashes(target).as_bytes());
+    response.headers.extend(location.map(|location| (LOCATION, location)));
     response
 }
 

@@ -155,6 +155,12 @@ fn find(path: &str) -> Option<&'static (&'static str, &'static str, Endpoint)> {
     exact.or_else(|| TABLE.iter().find(|(pattern, ..)| pattern.ends_with('/') && path.starts_with(pattern)))
 }
 
+/// `/v1/…` for `//v1/…`, which a client sends if its base URL ends with a slash. Any other path is unchanged.
+pub(super) fn without_extra_slashes(path: &str) -> &str {
+    let slashes = path.len() - path.trim_start_matches('/').len();
+    Some(&path[slashes.saturating_sub(1)..]).filter(|rest| rest.starts_with("/v1/")).unwrap_or(path)
+}
+
 /// Every method and path. A path that ends with a slash is a prefix.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
     TABLE.iter().flat_map(|(path, methods, _)| methods.split(',').map(move |method| (method, *path)))

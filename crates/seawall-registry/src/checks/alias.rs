@@ -102,7 +102,7 @@ async fn write(registry: &Registry, has_catalog: bool, aliases: &[Key]) -> Optio
 /// An alias's `AliasNode` and `AliasService`, and the nodes on which to look for that service.
 fn target<'a>(check: &'a Check, servers: &'a [ServerRecord]) -> Option<(&'a str, &'a str, Vec<&'a str>)> {
     let probe = check.probe.as_ref()?;
-    let Target::Alias { node, service } = &probe.target else { return None };
+    let Target::Alias { node, service, .. } = &probe.target else { return None };
     let mut nodes = vec![if node.is_empty() { check.node.as_str() } else { node }];
     // A server's agent API covers its own node and the shared one.
     if let Some(origin) = servers.iter().find(|record| record.server.id == probe.origin) {
@@ -213,7 +213,10 @@ impl View {
             if service.is_empty() {
                 return Ok(machine.node_checks(node).cloned().collect());
             }
-            if let Some(mut instance) = machine.instance(node, service) {
+            let is_visible = |name: &str| alias.probe.as_ref().is_some_and(|probe| probe.may_follow(name));
+            if let Some(mut instance) =
+                machine.instance(node, service).filter(|found| is_visible(&found.service.name))
+            {
                 // Consul evaluates a local alias on the agent, which does not know this check.
                 instance.checks.retain(|check| !named.is_empty() || check.id != OWN_CHECK);
                 return Ok(instance.checks);

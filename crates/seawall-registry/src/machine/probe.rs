@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use seawall_net::access::{Level, Resource, Scope};
 use serde::{Deserialize, Serialize};
 
 use super::{Effects, Machine, Reply, Status};
@@ -45,6 +46,10 @@ pub enum Target {
         node: String,
         /// A service id, or empty for the node's own checks.
         service: String,
+        /// The scopes on services of the token that registered it, unless that may read all. The id can pass to another
+        /// service at any time.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        scopes: Option<Vec<Scope>>,
     },
 }
 
@@ -97,6 +102,13 @@ impl Probe {
     #[must_use]
     pub fn is_alias(&self) -> bool {
         matches!(self.target, Target::Alias { .. })
+    }
+
+    /// Whether an alias may repeat the checks of the service with this name.
+    #[must_use]
+    pub fn may_follow(&self, name: &str) -> bool {
+        let Target::Alias { scopes: Some(scopes), .. } = &self.target else { return true };
+        scopes.iter().any(|scope| scope.allows("registry", Level::Read, Resource::Service(name)))
     }
 
     /// Whether the target is on the machine that runs the check.

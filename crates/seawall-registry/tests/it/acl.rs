@@ -85,6 +85,12 @@ impl Secured {
         text(&self.ok(&format!("PUT acl/policy {}", json!({"Name": name, "Rules": rules}))).await["ID"])
     }
 
+    /// The secret of a new token with these rules.
+    async fn secret(&self, name: &str, rules: &str) -> String {
+        self.policy(name, rules).await;
+        self.token(&[name]).await.1
+    }
+
     /// Returns the accessor id and the secret.
     async fn token(&self, policies: &[&str]) -> (String, String) {
         let token = self.ok(&with_policies("token", policies)).await;
@@ -269,4 +275,76 @@ async fn concurrent_changes_on_two_servers_lose_no_update() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn alias_follows_only_what_its_token_may_read() {
+    let registry = secured(None, false).await;
+    let secret = registry.secret("web", &rule("service web", "write")).await;
+    let register = |name: &str, id: &str, check: Value| {
+        format!("PUT agent/service/register {}", json!({"Name": name, "ID": id, "Check": check}))
+    };
+    let target = async |name: &str, id: &str| {
+        let check = json!({"TTL": "1h", "Status": "warning", "Output": format!("of {name}")});
+        registry.expect(ROOT, &[(200, &register(name, id, check))]).await;
+    };
+    let shows = async |text: &str| {
+        eventually(text, async || {
+            registry.call(&secret, "GET health/checks/web").await.json().as_array().unwrap().iter().any(
+                |check| {
+                    check["CheckID"] == "service:alias" && check["Output"].as_str().unwrap().contains(text)
+                },
+            )
+        })
+        .await;
+    };
+    target("db", "db-1").await;
+    let cases = [
+        (403, &*register("web", "alias", json!({"AliasService": "db-1"}))),
+        (403, &register("web", "alias", json!({"AliasService": "db-1", "AliasNode": "Registry-1"}))),
+        (403, &register("web", "alias", json!({"AliasNode": "registry-1"}))),
+        (200, &register("web", "alias", json!({"AliasService": "later"}))),
+    ];
+    registry.expect(&secret, &cases).await;
+    target("web", "later").await;
+    shows("of web").await;
+    target("db", "later").await;
+    shows("could not be found").await;
+}
+
+#[tokio::test]
+async fn each_rule_opens_its_own_endpoints() {
+    let registry = secured(None, false).await;
+    let reads = ["key_prefix ", "service_prefix ", "node_prefix ", "session_prefix "];
+    let areas = [
+        (rule("query_prefix ", "write"), r#"POST query {"Name":"q","Service":{"Service":"web"}}"#),
+        (r#"operator = "read""#.to_owned(), "GET operator/self-preservation"),
+        (rule("agent_prefix ", "read"), "GET agent/metrics"),
+        (reads.map(|selector| rule(selector, "read")).concat(), "GET session/list"),
+    ];
+    for (own, (rules, _)) in areas.iter().enumerate() {
+        let secret = registry.secret(&format!("p{own}"), rules).await;
+        for (area, (_, request)) in areas.iter().enumerate() {
+            registry.expect(&secret, &[(if area == own { 200 } else { 403 }, request)]).await;
+        }
+        registry
+            .expect(&secret, &[(403, "PUT operator/self-preservation/release"), (403, "GET acl/tokens")])
+            .await;
+    }
+    let operator = registry.secret("operator", r#"operator = "write""#).await;
+    registry.expect(&operator, &[(200, "PUT operator/self-preservation/release")]).await;
+    let delete = format!("DELETE query/{}", text(&registry.ok("GET query").await[0]["ID"]));
+    registry.expect(&operator, &[(403, &delete)]).await;
+    registry.expect(&registry.token(&["p0"]).await.1, &[(200, &delete)]).await;
+}
+
+#[tokio::test]
+async fn node_identity_sends_heartbeats_only_for_its_node() {
+    let registry = secured(None, false).await;
+    let token =
+        registry.ok(r#"PUT acl/token {"NodeIdentities":[{"NodeName":"n1","Datacenter":"dc1"}]}"#).await;
+    let heartbeat =
+        |node: &str| format!("PUT internal/agents {}", json!({"Node": node, "Address": "127.0.0.2"}));
+    let cases = [(200, &*heartbeat("n1")), (403, &heartbeat("n10")), (403, &heartbeat("registry-1"))];
+    registry.expect(&text(&token["SecretID"]), &cases).await;
 }

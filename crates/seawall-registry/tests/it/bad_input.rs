@@ -188,3 +188,27 @@ async fn operational_endpoints_are_served() {
     assert_eq!(r.get("/-/ready").await.status, 200);
     assert!(r.get("/metrics").await.text().contains("seawall_registry_commands_total"));
 }
+
+#[tokio::test]
+async fn null_in_a_list_or_a_map_is_an_empty_string() {
+    let r = registry().await;
+    r.register(r#"{"Name":"a","Tags":["a",null],"Meta":{"b":null}}"#).await;
+    let service = r.get("/v1/agent/service/a").await.json();
+    assert_eq!(format!("{} {}", service["Tags"], service["Meta"]), r#"["a",""] {"b":""}"#);
+    let refused = r.put("/v1/agent/service/register", r#"{"Name":"a","Tags":["a",7]}"#).await;
+    assert!(refused.text().ends_with("a list of strings, got 7"), "{}", refused.text());
+}
+
+#[tokio::test]
+async fn extra_slashes_before_the_api_are_redirected() {
+    let r = registry().await;
+    for (method, path, status, location) in [
+        ("GET", "//v1/status/leader", 301, Some("/v1/status/leader")),
+        ("PUT", "///v1/kv/a//b?cas=0", 307, Some("/v1/kv/a//b?cas=0")),
+        ("GET", "//other.example/v1/", 404, None),
+    ] {
+        let response = r.call(method, path, b"").await;
+        assert_eq!((response.status, response.header("Location")), (status, location), "{path}");
+    }
+    assert_eq!(r.get("/v1/kv/?recurse").await.status, 404);
+}

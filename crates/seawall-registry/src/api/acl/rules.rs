@@ -9,11 +9,14 @@ use std::fmt;
 use seawall_net::access::Scope;
 
 use super::hcl::{self, Assignment};
+use crate::api::access::SESSION_LIST;
 
 /// Rules that take a name, also as `KIND_prefix`.
 const NAMED: [&str; 7] = ["agent", "event", "key", "node", "query", "service", "session"];
 /// Rules without a name. The last three guard features that do not exist here.
 const UNNAMED: [&str; 5] = ["acl", "operator", "keyring", "mesh", "peering"];
+/// What `agent_prefix ""` gives. It admits no request to the API by itself.
+const METRICS: &str = "registry:metrics";
 /// Rules per token. Each request checks the token's scopes one by one.
 const RULES_MAX: usize = 1024;
 
@@ -31,6 +34,12 @@ struct Selector {
     kind: &'static str,
     name: String,
     is_exact: bool,
+}
+
+impl Selector {
+    fn is_all(&self) -> bool {
+        !self.is_exact && self.name.is_empty()
+    }
 }
 
 impl fmt::Display for Selector {
@@ -106,13 +115,13 @@ impl Rules {
                     ));
                 }
                 _ if right == Right::Deny => continue,
-                _ => scopes.extend(scope(selector, right)),
+                _ => scopes.extend(scope(selector, right)?),
             }
             around.extend((!selector.is_exact).then_some((selector, right)));
         }
         if self.is_management && self.rights.values().all(|right| *right != Right::Deny) {
             scopes = vec!["registry:admin".to_owned()];
-        } else if scopes.is_empty() {
+        } else if scopes.iter().all(|scope| scope == METRICS) {
             scopes.push("registry:read:self".to_owned());
         }
         scopes.iter().map(|scope| scope.parse()).collect()
@@ -125,10 +134,15 @@ impl Rules {
             rights.any(|(_, right)| (least..Right::Deny).contains(right))
         };
         let (has_keys, has_services) = (grants("key", Right::Write), grants("service", Right::Read));
+        let reads_all =
+            |kind| self.rights.iter().any(|(s, right)| s.kind == kind && s.is_all() && *right != Right::Deny);
         for (selector, _) in self.rights.iter().filter(|(_, right)| **right == Right::Deny) {
             let reason = match selector.kind {
                 "agent" => "every token may read /v1/agent/self",
                 "session" if has_keys => "a token that may write a key may also create sessions",
+                "session" if SESSION_LIST.into_iter().all(reads_all) => {
+                    "a token that may read all keys, services and nodes may also list sessions"
+                }
                 "node" if has_services => "a token that may read a service also sees its nodes",
                 "query" if has_services => "a token that may read a service also sees its queries",
                 _ => continue,
@@ -139,19 +153,27 @@ impl Rules {
     }
 }
 
-fn scope(Selector { kind, name, is_exact }: &Selector, right: Right) -> Option<String> {
+fn scope(selector: &Selector, right: Right) -> Result<Option<String>, String> {
+    let Selector { kind, name, is_exact } = selector;
     let level = |write| if right == Right::Write { write } else { "read" };
-    match *kind {
+    Ok(match *kind {
         "acl" | "operator" => Some(format!("registry:{}:{kind}", level("admin"))),
-        // Reading a query needs its service, and changing one needs all names.
-        "query" if *is_exact || !name.is_empty() || right != Right::Write => None,
+        "agent" if selector.is_all() => Some(METRICS.to_owned()),
+        // Reading a query needs its service.
+        "query" if right != Right::Write => None,
+        "query" if !selector.is_all() => {
+            return Err(format!(
+                "`{selector}` cannot allow writes, because a query can give any name to any service; use \
+                 `query_prefix \"\"`"
+            ));
+        }
         "key" | "service" | "node" | "event" | "query" => Some(format!(
             "registry:{}:{}{kind}:{name}",
             level("write"),
             if *is_exact { "exact-" } else { "" }
         )),
         _ => None,
-    }
+    })
 }
 
 #[cfg(test)]
@@ -178,7 +200,7 @@ mod tests {
             (
                 r#"{"key_prefix": {"vault/": {"policy": "write"}}, "service": {"vault": {"policy": "write"}},
                     "agent_prefix": {"": {"policy": "read"}}, "session_prefix": {"": {"policy": "write"}}}"#,
-                "write:key:vault/ write:exact-service:vault",
+                "metrics write:key:vault/ write:exact-service:vault",
             ),
             (
                 r#"service_prefix "" { policy = "read", intentions = "read" } service "a" { policy = "read" }
@@ -201,6 +223,12 @@ mod tests {
             (r#"key "a" { policy = "write" } session_prefix "" { policy = "deny" }"#, "create sessions"),
             (r#"service "a" { policy = "read" } node "b" { policy = "deny" }"#, "sees its nodes"),
             (r#"namespace "a" { key "b" { policy = "read" } }"#, "unsupported rule"),
+            (r#"query_prefix "a" { policy = "write" }"#, "cannot allow writes"),
+            (
+                r#"key_prefix "" { policy = "read" } service_prefix "" { policy = "read" }
+                   node_prefix "" { policy = "read" } session "a" { policy = "deny" }"#,
+                "list sessions",
+            ),
             (r#"keys "a" { policy = "read" }"#, "unsupported rule"),
             (r#"node "a" { policy = "list" }"#, "invalid node policy"),
         ] {
