@@ -121,6 +121,13 @@ fn keys_and_services_are_copied_from_consul() {
 
     assert_exit(&import("wrong", ""), 1, &["ACL not found", "--from-token-file"]);
     assert_exit(&import("root", "--dc other"), 1, &["No path to datacenter"]);
+    for part in ["keys", "services"] {
+        assert_exit(&import("", &format!("--only {part}")), 1, &["incomplete"]);
+    }
+    for (prefix, count) in [("/tree/", 150), ("tree//1", 50), ("none/../", 0)] {
+        let output = import("root", &format!("--dry-run --only keys --prefix {prefix}"));
+        assert_contains(&stdout_of(&output), &[&format!("keys: {count} created")]);
+    }
     let planned = stdout_of(&import("root", "--dry-run"));
     assert_eq!((get("/v1/kv/?recurse").status, get("/v1/catalog/node/far").json()), (404, Value::Null));
     let first = import("root", "");
@@ -194,6 +201,7 @@ fn export_file_is_checked_first_and_refused_keys_are_named() {
     ] {
         assert_exit(&import(format!("[{first},\n{rest}").as_bytes()), 1, &[cause]);
     }
+    assert_exit(&import(b"\x1f\x8b\x08\0"), 1, &["Snapshots are not supported"]);
     assert_eq!(http_get(site.registry, "/v1/kv/?recurse").status, 404);
 
     // As PowerShell redirects it: UTF-16.

@@ -66,7 +66,7 @@ fn instances_are_registered_listed_and_deregistered() {
         assert_exit(&run(&site, &format!("register {usage}")), 2, &[]);
     }
     assert_eq!(ok(&site, &format!("deregister --file {file}")), "deregistered web-2\nderegistered db");
-    assert_exit(&run(&site, "deregister db"), 1, &["cannot deregister db", "404"]);
+    assert_exit(&run(&site, "deregister db"), 1, &["cannot deregister db", "404", "--node"]);
     assert_exit(&run(&site, "deregister db --node registry-1"), 1, &["no such instance"]);
     ok(&site, "deregister web-1 --node registry-1");
     for (content, cause) in

@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use bytes::Bytes;
 use clap::{ArgGroup, Args};
+use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
-use super::client::RegistryClient;
+use super::client::{RegistryClient, decode};
 use super::{positive_duration, text};
 use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::escape;
@@ -110,11 +112,22 @@ pub(super) async fn deregister(
     for id in args.ids.iter().map(String::as_str).chain(definitions.iter().map(id_of)) {
         let sent = match &args.node {
             Some(node) => deregister_on(registry, node, id).await,
-            None => registry.put(&format!("/v1/agent/service/deregister/{}", encode_segment(id)), "").await,
+            None => deregister_here(registry, id).await,
         };
         report(registry, "deregister", id, sent)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn deregister_here(registry: &RegistryClient, id: &str) -> Result<Value, Failure> {
+    let path = format!("/v1/agent/service/deregister/{}", encode_segment(id));
+    let response = registry.send(Method::PUT, &path, Bytes::new()).await?;
+    decode(&response).map_err(|failure| match response.status() {
+        StatusCode::NOT_FOUND => Failure::Failed(format!(
+            "{failure}; for an instance that was imported or is on another node, add --node NODE"
+        )),
+        _ => failure,
+    })
 }
 
 /// Looks the instance up first: the catalog accepts an unknown id, and removes the whole node for an empty one.

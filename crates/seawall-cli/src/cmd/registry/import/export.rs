@@ -16,13 +16,21 @@ use crate::input::InputFile;
 
 /// Bytes of one record; several times Consul's default limit on a value.
 const RECORD_BYTES_MAX: usize = 16 << 20;
+const COMPRESSED: &str = "is a Consul snapshot or another gzip file. Snapshots are not supported: restore it into a \
+                          Consul and use --from. Decompress the output of `consul kv export` first";
 
 impl Import<'_> {
     /// Reads the file twice, so that a damaged one changes nothing.
     pub(super) async fn keys_from_file(&mut self, path: &Path) -> Result<(), Failure> {
         let file = InputFile::open(path, &self.args.encoding)?;
-        check(&file)
-            .map_err(|error| Failure::Failed(format!("nothing was imported: {}", file.failure(&error))))?;
+        check(&file).map_err(|error| {
+            let error = if error.to_string().contains("with gzip") {
+                format!("{} {COMPRESSED}", file.name())
+            } else {
+                file.failure(&error).to_string()
+            };
+            Failure::Failed(format!("nothing was imported: {error}"))
+        })?;
         file.print_notes();
         let (mut values, mut batch) = (open(&file).map_err(|error| file.failure(&error))?, Vec::new());
         while let Some((_, entry)) = next(&mut values).map_err(|error| file.failure(&error))? {

@@ -36,13 +36,22 @@ type Entries = HashMap<String, Result<Entry, String>>;
 
 impl Import<'_> {
     pub(super) async fn keys_from_consul(&mut self, consul: &Consul) -> Result<(), Failure> {
-        let names =
-            consul.get(&format!("{}?keys", KeyValue::path(&self.args.prefix)), &mut self.report).await?;
-        for names in list(&names).chunks(BATCH_KEYS) {
-            let names: Vec<&str> = names.iter().map(text).collect();
-            let mut found = self.read(Some(consul), &names).await?;
+        let prefix = &self.args.prefix;
+        let path = KeyValue::path(normal_part(prefix));
+        let listed = consul.get(&format!("{path}?keys"), &mut self.report).await?;
+        let names: Vec<&str> =
+            list(&listed).iter().map(text).filter(|name| name.starts_with(prefix)).collect();
+        if names.is_empty() {
+            // Consul filters a list without saying so, but refuses the read of a single key.
+            let response = consul.send(Method::GET, &format!("{path}any"), String::new()).await?;
+            if response.status() == StatusCode::FORBIDDEN {
+                self.report.incomplete(&path)?;
+            }
+        }
+        for names in names.chunks(BATCH_KEYS) {
+            let mut found = self.read(Some(consul), names).await?;
             let mut entries = Vec::new();
-            for name in names {
+            for &name in names {
                 match found.remove(name).unwrap_or_else(|| Err("Consul did not return it".to_owned())) {
                     Ok(entry) => entries.push(entry),
                     Err(reason) if reason.contains("doesn't exist") => {
@@ -143,6 +152,14 @@ impl Import<'_> {
         }
         Ok(())
     }
+}
+
+/// The start of `prefix`, up to the first segment that could make Consul redirect to a normalised path.
+fn normal_part(prefix: &str) -> &str {
+    let normal = prefix
+        .split_inclusive('/')
+        .take_while(|segment| !matches!(*segment, "/" | "." | "./" | ".." | "../"));
+    &prefix[..normal.map(str::len).sum()]
 }
 
 fn parse(json: &Value) -> (String, Result<Entry, String>) {

@@ -5,6 +5,7 @@ mod keys;
 mod report;
 mod services;
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub(super) struct ImportArgs {
     #[arg(long, value_name = "NAME")]
     dc: Option<String>,
     /// Copy only the keys with this prefix; services are not affected
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, value_parser = prefix)]
     prefix: String,
     /// Copy only keys, or only services
     #[arg(long, value_name = "PART")]
@@ -161,6 +162,11 @@ impl Consul {
     }
 }
 
+/// Drops leading slashes, as `consul kv export` does.
+fn prefix(text: &str) -> Result<String, Infallible> {
+    Ok(text.trim_start_matches('/').to_owned())
+}
+
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
@@ -200,6 +206,9 @@ fn is_refused(response: &Response<Bytes>) -> bool {
 /// The server's reason: a transaction's first error, or the start of the body.
 fn refusal(response: &Response<Bytes>) -> String {
     const CHARS_MAX: usize = 200;
+    if response.status().is_redirection() {
+        return format!("the request was redirected ({})", response.status().as_u16());
+    }
     let body = String::from_utf8_lossy(response.body());
     let parsed: Value = serde_json::from_str(&body).unwrap_or_default();
     let reason: String =

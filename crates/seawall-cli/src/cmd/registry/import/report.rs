@@ -63,7 +63,11 @@ impl Report {
     /// Consul has left results out of its response to `path`.
     pub(super) fn incomplete(&mut self, path: &str) -> Result<(), Failure> {
         self.problems += 1;
-        self.skipped("part of", path, "Consul's token may not read all of it")
+        self.skipped(
+            "part of",
+            path,
+            "Consul's token is missing or may not read all of it; see --from-token-file",
+        )
     }
 
     fn skipped(&self, kind: &str, name: &str, reason: &str) -> Result<(), Failure> {

@@ -49,6 +49,10 @@ struct Plan {
 impl Import<'_> {
     pub(super) async fn services_from_consul(&mut self, consul: &Consul) -> Result<(), Failure> {
         let names = consul.get("/v1/catalog/services", &mut self.report).await?;
+        // Every catalog has the service `consul`.
+        if names.as_object().is_none_or(|names| names.is_empty()) {
+            self.report.incomplete("/v1/catalog/services")?;
+        }
         let nodes = self.registry.get("/v1/catalog/nodes").await?;
         let nodes: HashMap<String, &Value> =
             list(&nodes).iter().map(|node| (node_name(node), node)).collect();
