@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use crate::machine::Effects;
 
-/// Beyond this many unread ids, the reader is told to look at everything instead.
+/// Beyond this many unread ids, the reader gets `everything` instead.
 const IDS_MAX: usize = 500_000;
 
 /// What was registered, updated or removed, by node and id. The state machine has the current values.

@@ -65,7 +65,7 @@ impl Position {
         }
         let heartbeat = state.heartbeat();
         let previous = self.heartbeat.replace(heartbeat);
-        // chitchat zeroes the heartbeat when it copies a namespace anew.
+        // chitchat zeroes the heartbeat when it copies a namespace again.
         let is_set = |heartbeat| heartbeat != Heartbeat::default();
         let has_heartbeat = is_set(heartbeat) && previous.is_some_and(|old| is_set(old) && old != heartbeat);
         let is_complete = state.get_versioned(END_KEY).is_some_and(|end| end.version == state.max_version());

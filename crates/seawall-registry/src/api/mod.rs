@@ -1,8 +1,8 @@
 //! Consul's HTTP API: parse, execute, encode.
 //!
 //! [`mod@parse`] turns a request into a [`Call`] without reading any state, `access` checks it against the token,
-//! [`Registry`] executes it, and [`encode`] writes Consul's JSON. This file connects them and adds the response
-//! headers. Reads that need no waiting take the fast path ([`Exchange`]); everything else goes through the router.
+//! `execute` and `reads` run it on the [`Registry`], and [`encode`] writes Consul's JSON. This file connects them.
+//! Reads that need no waiting take the fast path ([`Exchange`]); everything else goes through the router.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use axum::extract::{Extension, State};
 use axum::response::IntoResponse;
 use http::header::ALLOW;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode};
 use seawall_net::access::{Denial, Grant, Level, Requirement};
 use seawall_net::admission::Admitted;
 use seawall_net::body::{BodyError, read_limited};
@@ -34,12 +34,14 @@ mod embedded;
 pub mod encode;
 pub mod error;
 mod events;
+mod execute;
 pub mod fields;
 mod go_duration;
 pub mod parse;
 pub mod prepared;
 mod probe_bodies;
 pub mod query;
+mod reads;
 pub(crate) mod response;
 pub mod response_cache;
 pub mod route;
@@ -48,20 +50,13 @@ mod stats;
 pub mod tools;
 pub mod transaction;
 
-use access::{Access, Limited};
+use access::Access;
 use error::ApiError;
 use parse::{Call, ParseOptions, Read, Request, parse, too_large};
-use response::{
-    CONSISTENCY, INDEX, KNOWN_LEADER, LAST_CONTACT, error_response, json, json_of, raw_value,
-    with_content_type,
-};
+use response::error_response;
 use response_cache::ResponseCache;
 
-use crate::filter::Record;
-use crate::machine::Topic;
-use crate::machine::transaction::Operation;
-use crate::result::ReadQuery;
-use crate::service::{Registry, RegistryError};
+use crate::service::Registry;
 
 /// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -271,253 +266,6 @@ impl Api {
 
     fn delegate(&self, method: &Method, path: &str, query: &str) -> Option<&dyn Delegate> {
         self.delegate.as_deref().filter(|delegate| delegate.takes(method, path, query))
-    }
-
-    async fn execute(
-        &self,
-        Request { mut call, pretty }: Request,
-        access: &Access<'_>,
-        permit: Option<&Admitted>,
-    ) -> Result<InlineResponse, ApiError> {
-        access.check(&call).await?;
-        let filter = access.filter();
-        filter.map_or(Ok(()), |filter| filter.limit_aliases(&mut call))?;
-        let (registry, me) = (&self.registry, &self.registry.me);
-        let bool_response = |success: bool| Ok(json_of(&success, pretty));
-        let members = |mut all: Vec<serde_json::Value>| {
-            all.retain(|one| {
-                filter.is_none_or(|filter| filter.sees_node(one["Name"].as_str().unwrap_or_default()))
-            });
-            json_of(&all, pretty)
-        };
-        match call {
-            Call::RegisterService { service, checks, replace } => {
-                registry.register_service(service, checks, replace).await?;
-            }
-            Call::DeregisterService(id) => registry.deregister_service(&id).await?,
-            Call::SetMaintenance { id, enable, reason } => {
-                registry.set_maintenance(&id, enable, &reason).await?
-            }
-            Call::RegisterCheck(check) => registry.register_check(check).await?,
-            Call::DeregisterCheck(id) => registry.deregister_check(&id).await?,
-            Call::UpdateCheck { id, status, output } => registry.update_check(&id, status, output).await?,
-            Call::CatalogRegister(registration) => {
-                return bool_response(registry.register(registration).await.map(|()| true)?);
-            }
-            Call::CatalogDeregister(command) => {
-                return bool_response(registry.deregister(command).await.map(|()| true)?);
-            }
-            Call::Put { key, value, flags, cas } => {
-                return bool_response(registry.put(key, value, flags, cas).await?);
-            }
-            Call::Acquire { key, value, flags, session } => {
-                return bool_response(registry.acquire(key, value, flags, session).await?);
-            }
-            Call::Release { key, value, flags, session } => {
-                return bool_response(registry.release(key, value, flags, session).await?);
-            }
-            Call::Delete { key, cas } => return bool_response(registry.delete(key, cas).await?),
-            Call::DeleteTree(prefix) => {
-                return bool_response(registry.delete_tree(prefix).await.map(|()| true)?);
-            }
-            Call::Query(call) => return self.prepared_query(call, pretty, permit, filter).await,
-            Call::CreateSession(spec) => {
-                return Ok(json(session::created(&registry.create_session(spec).await?, pretty)));
-            }
-            Call::DestroySession(id) => {
-                return bool_response(registry.destroy_session(id).await.map(|()| true)?);
-            }
-            Call::RenewSession(id) => {
-                return Ok(json(session::list(&[registry.renew_session(&id).await?], pretty)));
-            }
-            Call::Transact { operations, consistency } => {
-                return self.transact(operations, consistency, pretty, filter).await;
-            }
-            Call::RaftConfiguration => return Ok(json_of(&cluster::configuration(registry), pretty)),
-            Call::RemoveMember(peer) => {
-                let peer = peer.unwrap_or_else(|| registry.cluster().me.to_string());
-                registry.remove_member(&peer).await?;
-            }
-            Call::TransferLeadership(to) => {
-                registry.transfer_leadership(to).await?;
-                return Ok(json_of(&serde_json::json!({ "Success": true }), pretty));
-            }
-            Call::SelfPreservation { release } => {
-                return Ok(json_of(&registry.self_preservation(release).await?, pretty));
-            }
-            Call::Agents => return Ok(members(registry.agent_members())),
-            Call::AgentHeartbeat(node) => return Ok(json_of(&registry.agent_heartbeat(node).await?, pretty)),
-            Call::Join(address) => registry.join(&address)?,
-            Call::Snapshot { consistency } => {
-                self.prepare_read(consistency).await?;
-                // Read the index first, so a blocking query on it misses no later change.
-                let index = registry.index();
-                let backup = with_content_type("application/octet-stream", registry.snapshot().await?);
-                return Ok(self.read_headers(backup, index, consistency));
-            }
-            Call::Restore(backup) => registry.restore(backup).await?,
-            Call::Tool(call) => return self.execute_tool(call, pretty, permit, filter).await,
-            Call::AgentServices(expression) => {
-                registry.catch_up().await?;
-                let mut services = registry.agent_services();
-                services.retain(|service| filter.is_none_or(|filter| filter.sees_service(&service.name)));
-                expression.inspect(|expression| expression.retain(&mut services, Record::service));
-                return Ok(json(encode::agent_services(&services, me, pretty)));
-            }
-            Call::AgentChecks(expression) => {
-                registry.catch_up().await?;
-                let mut checks = registry.agent_checks();
-                checks.retain(|check| filter.is_none_or(|filter| filter.sees_check(check)));
-                expression.inspect(|expression| expression.retain(&mut checks, Record::check));
-                return Ok(json(encode::agent_checks(&checks, pretty)));
-            }
-            Call::AgentSelf => {
-                let mut agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
-                if filter.is_none() {
-                    agent["Stats"] = stats::stats(registry);
-                }
-                return Ok(json_of(&agent, pretty));
-            }
-            Call::AgentMembers => return Ok(members(cluster::members(registry))),
-            Call::Datacenters => return Ok(json_of(&[&me.datacenter], pretty)),
-            Call::Leader => return Ok(json_of(&cluster::leader(&registry.cluster()), pretty)),
-            Call::Peers => return Ok(json_of(&cluster::peers(&registry.cluster()), pretty)),
-            Call::AgentService { id, hash, wait } => {
-                registry.catch_up().await?;
-                return self.agent_service(&id, hash.as_deref(), wait, pretty, permit, filter).await;
-            }
-            Call::AgentHealthByName { name, as_text } => {
-                registry.catch_up().await?;
-                return Ok(self.health_by_name(&name, as_text, pretty));
-            }
-            Call::AgentHealthById { id, as_text } => {
-                registry.catch_up().await?;
-                return self.health_by_id(&id, as_text, pretty, filter);
-            }
-            Call::Read(read) => return self.blocking_read(read, pretty, access, permit).await,
-        }
-        Ok(InlineResponse::default())
-    }
-
-    async fn blocking_read(
-        &self,
-        Read { query, watch, consistency, raw }: Read,
-        pretty: bool,
-        access: &Access<'_>,
-        permit: Option<&Admitted>,
-    ) -> Result<InlineResponse, ApiError> {
-        self.prepare_read(consistency).await?;
-        if let Some((index, wait)) = watch {
-            let is_stale = consistency == "stale";
-            // The client has seen a newer state than this server has; wait briefly rather than return older data.
-            if is_stale && index > self.registry.index() {
-                drop(self.registry.catch_up().await);
-            }
-            self.wait(&query.topic(), index, wait, !is_stale, permit).await?;
-        }
-        Ok(self.read(&query, consistency, raw, pretty, access.filter()))
-    }
-
-    /// Waits until this server's state satisfies the requested consistency mode.
-    async fn prepare_read(&self, consistency: &str) -> Result<(), RegistryError> {
-        match consistency {
-            "stale" if self.registry.can_serve_stale() => Ok(()),
-            "stale" => self.registry.catch_up_briefly().await,
-            _ => self.registry.catch_up().await,
-        }
-    }
-
-    async fn transact(
-        &self,
-        operations: Vec<Operation>,
-        consistency: &'static str,
-        pretty: bool,
-        filter: Option<Limited<'_>>,
-    ) -> Result<InlineResponse, ApiError> {
-        self.prepare_read(consistency).await?;
-        // Read the index first, so a blocking query on it misses no later change.
-        let index = self.registry.index();
-        let mut result = self.registry.transact(operations).await?;
-        if let (Ok(outcomes), Some(filter)) = (&mut result, filter) {
-            outcomes.retain(|outcome| filter.sees_outcome(outcome));
-        }
-        let (status, body) = transaction::result(&result, pretty);
-        Ok(self.read_headers(InlineResponse { status, ..json(body) }, index, consistency))
-    }
-
-    /// Waits until the topic's index exceeds `index`, or for `wait` plus jitter. With `needs_leader` it fails
-    /// when the leader is lost, because a partitioned server cannot know that nothing has changed.
-    async fn wait(
-        &self,
-        topic: &Topic,
-        index: u64,
-        wait: Duration,
-        needs_leader: bool,
-        permit: Option<&Admitted>,
-    ) -> Result<(), ApiError> {
-        let registry = &self.registry;
-        // An index ahead of ours (after a restore, say) returns at once, so the client learns the new one.
-        let is_unchanged = || {
-            let (current, newest) = registry.index_of(topic);
-            current <= index && index <= newest
-        };
-        if !is_unchanged() {
-            return Ok(());
-        }
-        // From here on the request counts against the watcher limit instead.
-        if let Some(permit) = permit {
-            permit.release();
-        }
-        let too_many = |_| {
-            let message = "Too many clients are waiting for changes; try again, or use another registry node";
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
-        };
-        let timeout = registry.jittered(wait);
-        registry.wait_while(topic, timeout, needs_leader, is_unchanged).await.map_err(too_many)?;
-        if needs_leader && registry.has_lost_leader() {
-            registry.catch_up_briefly().await?;
-        }
-        Ok(())
-    }
-
-    fn read(
-        &self,
-        read: &ReadQuery,
-        consistency: &'static str,
-        raw: bool,
-        pretty: bool,
-        filter: Option<Limited<'_>>,
-    ) -> InlineResponse {
-        let (index, response) = if raw {
-            let (index, view) = self.registry.evaluate(read);
-            (index, raw_value(encode::raw(&view)))
-        } else if let Some(filter) = filter.filter(|filter| !filter.covers(read)) {
-            let (index, mut result) = self.registry.evaluate(read);
-            filter.retain(&mut result);
-            let encoded = encode::read_result(&result, pretty);
-            (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
-        } else {
-            let (index, encoded) = self.responses.get(&self.registry, read, pretty);
-            (index, InlineResponse { status: encoded.status, ..json(encoded.body) })
-        };
-        self.read_headers(response, index, consistency)
-    }
-
-    /// Adds the headers that Consul's clients expect on every read.
-    fn read_headers(
-        &self,
-        mut response: InlineResponse,
-        index: u64,
-        consistency: &'static str,
-    ) -> InlineResponse {
-        let (headers, has_leader) = (&mut response.headers, self.registry.has_leader());
-        headers.insert(INDEX, HeaderValue::from(index));
-        // A read that just passed the read barrier is not stale.
-        let contact = if consistency == "stale" { self.registry.last_contact_ms() } else { 0 };
-        headers.insert(LAST_CONTACT, HeaderValue::from(contact));
-        headers.insert(KNOWN_LEADER, HeaderValue::from_static(if has_leader { "true" } else { "false" }));
-        headers.insert(CONSISTENCY, HeaderValue::from_static(consistency));
-        response
     }
 }
 

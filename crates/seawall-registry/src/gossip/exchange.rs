@@ -28,7 +28,7 @@ const PEERS_MAX: usize = 8;
 const SEED_INTERVALS: u32 = 10;
 /// A node that stays alone says so after [`SEED_INTERVALS`], and then every this many intervals.
 const ALONE_WARNING_INTERVALS: u32 = 60;
-/// How many nodes are told about a shutdown, and how long their responses are waited for.
+/// How many nodes are notified of a shutdown, and how long their responses are waited for.
 const LEAVE_FANOUT: usize = 3;
 const LEAVE_DELAY: Duration = Duration::from_millis(300);
 pub(super) const WAITING: Readiness = Readiness::Starting("waiting for the other gossip nodes");
@@ -226,7 +226,7 @@ impl Exchange {
             let others: Vec<_> = addresses.into_iter().filter(|address| *address != self.address).collect();
             alone_for = if is_alone && !others.is_empty() { alone_for + 1 } else { 0 };
             if alone_for % ALONE_WARNING_INTERVALS == SEED_INTERVALS {
-                // A node does not respond to a datagram with the wrong key, so the cause cannot be told from here.
+                // A node does not respond to a datagram with the wrong key, so the cause is unknown here.
                 tracing::warn!(
                     seeds = ?others,
                     "no gossip node responds; check that they run, that UDP reaches them, and that they have the same \

@@ -1,0 +1,273 @@
+//! Checks each call against the scopes of a token that covers only part of the registry.
+
+use seawall_net::access::{Level, Resource, Scope, Token};
+
+use super::catalog::Catalog;
+use super::{SESSION_LIST, SYSTEM, TOKENS, denied, is_read};
+use crate::api::error::ApiError;
+use crate::api::fields::Result;
+use crate::api::parse::Call;
+use crate::api::tools::ToolCall;
+use crate::machine::probe::{Probe, Target};
+use crate::machine::transaction::{Operation, ReadOp, Record, WriteOp};
+use crate::machine::{Command, Machine, Registration, Shared};
+use crate::result::ReadQuery;
+
+/// Of the scopes that are stored with an alias.
+const ALIAS_SCOPES_BYTES_MAX: usize = 4096;
+
+/// A token that covers only some keys or services.
+#[derive(Clone, Copy)]
+pub(crate) struct Limited<'a>(pub(super) &'a Token);
+
+impl Limited<'_> {
+    /// `agent_nodes` are all nodes on which the agent API could find an id.
+    pub(crate) fn check(self, call: &Call, machine: &Machine, agent_nodes: &[String]) -> Result<()> {
+        let mut nodes = agent_nodes.iter().map(|node| Catalog { token: self, machine, node });
+        match call {
+            Call::Put { key, .. }
+            | Call::Delete { key, .. }
+            | Call::Acquire { key, .. }
+            | Call::Release { key, .. } => self.need(Level::Write, Resource::Key(key)),
+            Call::DeleteTree(prefix) => self.need(Level::Write, Resource::Tree(prefix)),
+            Call::Read(read) => self.read(&read.query),
+            Call::Transact { operations, .. } => {
+                operations.iter().try_for_each(|op| self.operation(op, machine))
+            }
+            // Its handler checks the query's service.
+            Call::Query(_) if is_read(call) => Ok(()),
+            // A query can give any name to any service.
+            Call::Query(_) => self.need(Level::Write, Resource::Query("")),
+            Call::CreateSession(_) => self.need_some_key(Level::Write),
+            Call::DestroySession(id) | Call::RenewSession(id) => {
+                self.need_some_key(Level::Write)?;
+                machine.keys_locked_by(id).try_for_each(|key| {
+                    // The message must not name a key that the caller may not read.
+                    self.need(Level::Write, Resource::Key(key))
+                        .or_else(|_| self.need(Level::Write, Resource::Whole))
+                })
+            }
+            Call::RegisterService { service, checks, .. } => {
+                nodes.try_for_each(|node| node.register(Some(service), checks))
+            }
+            Call::DeregisterService(id) | Call::SetMaintenance { id, .. } => {
+                nodes.try_for_each(|node| node.change_service(id))
+            }
+            Call::RegisterCheck(check) => nodes.try_for_each(|node| node.set_check(check)),
+            Call::DeregisterCheck(id) | Call::UpdateCheck { id, .. } => {
+                nodes.try_for_each(|node| node.change_check(id))
+            }
+            Call::CatalogRegister(Registration { node, skip_node_update: true, service, checks, .. }) => {
+                match machine.node_ignoring_case(&node.name) {
+                    Some(node) => {
+                        Catalog { token: self, machine, node: &node.name }.register(service.as_ref(), checks)
+                    }
+                    None => {
+                        self.on(machine, &node.name, |node| node.register_with_node(service.as_ref(), checks))
+                    }
+                }
+            }
+            Call::CatalogRegister(Registration { node, service, checks, .. }) => {
+                self.on(machine, &node.name, |node| node.register_with_node(service.as_ref(), checks))
+            }
+            Call::CatalogDeregister(Command::DeregisterNode { node }) => {
+                self.on(machine, node, |node| node.change_node())
+            }
+            Call::CatalogDeregister(Command::DeregisterService { node, id }) => {
+                self.on(machine, node, |node| node.change_service(id))
+            }
+            Call::CatalogDeregister(Command::DeregisterCheck { node, id }) => {
+                self.on(machine, node, |node| node.change_check(id))
+            }
+            Call::CatalogDeregister(_) => self.need(Level::Write, Resource::Whole),
+            Call::AgentHealthByName { name, .. } => self.read_service(name),
+            Call::Tool(call) => match call {
+                ToolCall::Version | ToolCall::ListEvents(_) => Ok(()),
+                ToolCall::FireEvent(event) => self.need(Level::Write, Resource::Event(&event.name)),
+                ToolCall::SetNodeMaintenance { .. } => nodes.try_for_each(Catalog::change_node),
+                ToolCall::WanMembers if self.sees_all("node") => Ok(()),
+                ToolCall::WanMembers => self.need(Level::Read, Resource::Whole),
+                ToolCall::Metrics { .. } => self.need(Level::Metrics, Resource::Whole),
+                ToolCall::AutopilotHealth | ToolCall::AutopilotState | ToolCall::AutopilotConfiguration => {
+                    self.need(Level::Read, Resource::Operator)
+                }
+            },
+            // Their handlers filter what they find.
+            Call::AgentServices(_)
+            | Call::AgentChecks(_)
+            | Call::AgentService { .. }
+            | Call::AgentHealthById { .. } => Ok(()),
+            // Clients ask for these before anything else.
+            Call::AgentSelf | Call::Datacenters | Call::Leader | Call::Peers => Ok(()),
+            Call::AgentMembers | Call::Agents
+                if self.0.scopes.iter().any(|s| s.allows_some_node(SYSTEM, Level::Read)) =>
+            {
+                Ok(())
+            }
+            Call::AgentMembers | Call::Agents => self.need(Level::Read, Resource::Whole),
+            Call::RaftConfiguration => self.need(Level::Read, Resource::Operator),
+            Call::AgentHeartbeat(node) => self.on(machine, &node.name, |node| node.change_node()),
+            Call::SelfPreservation { release: false } => self.need(Level::Read, Resource::Operator),
+            Call::SelfPreservation { release: true } => self.need(Level::Admin, Resource::Operator),
+            Call::RemoveMember(_) | Call::TransferLeadership(_) => {
+                self.need(Level::Admin, Resource::Operator)
+            }
+            Call::Join(_) | Call::Snapshot { .. } | Call::Restore(_) => {
+                self.need(Level::Admin, Resource::Whole)
+            }
+        }
+    }
+
+    /// Keeps the aliases that `call` registers from following a service that this token may not read.
+    pub(crate) fn limit_aliases(self, call: &mut Call) -> Result<()> {
+        let checks = match call {
+            _ if self.sees_all("service") => return Ok(()),
+            Call::RegisterService { checks, .. } => checks.as_mut_slice(),
+            Call::RegisterCheck(check) => std::slice::from_mut(check),
+            _ => return Ok(()),
+        };
+        for stored in
+            checks.iter_mut().filter_map(|check| check.probe.as_mut()).filter(|probe| probe.is_alias())
+        {
+            let all = format!("{SYSTEM}:write:service:").parse::<Scope>().map_err(ApiError::internal)?;
+            let own: Vec<Scope> = self.0.scopes.iter().filter(|scope| all.includes(scope)).cloned().collect();
+            if own.iter().map(|scope| scope.to_string().len()).sum::<usize>() > ALIAS_SCOPES_BYTES_MAX {
+                return Err(denied(
+                    "this token has too many service scopes for an alias; let it read all services",
+                ));
+            }
+            let mut probe = Probe::clone(stored);
+            if let Target::Alias { scopes, .. } = &mut probe.target {
+                *scopes = Some(own);
+            }
+            *stored = Shared::new(probe);
+        }
+        Ok(())
+    }
+
+    pub(super) fn read(self, read: &ReadQuery) -> Result<()> {
+        match read {
+            ReadQuery::Key(key) => self.read_key(key),
+            ReadQuery::Tree(_) | ReadQuery::Keys(..) | ReadQuery::Session(_) => {
+                self.need_some_key(Level::Read)
+            }
+            ReadQuery::CatalogService(filter) | ReadQuery::HealthService(filter) => {
+                self.read_service(&filter.name)
+            }
+            ReadQuery::ServiceChecks(name, _) => self.read_service(name),
+            ReadQuery::Refined(refined) => self.read(&refined.read),
+            ReadQuery::Services(_)
+            | ReadQuery::Empty
+            | ReadQuery::NodeServices(_)
+            | ReadQuery::CatalogNode(_)
+            | ReadQuery::NodeChecks(_)
+            | ReadQuery::ChecksIn(..)
+            | ReadQuery::NoChecks => Ok(()),
+            ReadQuery::Nodes(_) if self.0.scopes.iter().any(|s| s.allows_some_node(SYSTEM, Level::Read)) => {
+                Ok(())
+            }
+            // Sessions name their nodes and checks, and the keys show the ids of those that hold locks.
+            ReadQuery::Sessions | ReadQuery::SessionsOn(_)
+                if SESSION_LIST.iter().all(|kind| self.sees_all(kind)) =>
+            {
+                Ok(())
+            }
+            ReadQuery::Nodes(_) | ReadQuery::Sessions | ReadQuery::SessionsOn(_) => {
+                self.need(Level::Read, Resource::Whole)
+            }
+        }
+    }
+
+    pub(super) fn operation(self, operation: &Operation, machine: &Machine) -> Result<()> {
+        match operation {
+            Operation::Read(
+                ReadOp::Key { key }
+                | ReadOp::KeyOrEmpty { key }
+                | ReadOp::Modified { key, .. }
+                | ReadOp::Held { key, .. }
+                | ReadOp::Absent { key },
+            ) => self.read_key(key),
+            // Filtered afterwards.
+            Operation::Read(ReadOp::Tree { .. } | ReadOp::Record(_)) => Ok(()),
+            Operation::Write(
+                WriteOp::Put { key, .. } | WriteOp::Lock { key, .. } | WriteOp::Delete { key, .. },
+            ) => self.need(Level::Write, Resource::Key(key)),
+            Operation::Write(WriteOp::DeleteTree { prefix }) => {
+                self.need(Level::Write, Resource::Tree(prefix))
+            }
+            Operation::Write(WriteOp::Set { record, .. }) => match &**record {
+                Record::Node(spec) => self.on(machine, &spec.name, |node| node.change_node()),
+                Record::Service { node, spec } => {
+                    self.on(machine, node, |node| node.register(Some(spec), &[]))
+                }
+                Record::Check { node, spec } => self.on(machine, node, |node| node.set_check(spec)),
+            },
+            Operation::Write(WriteOp::Remove { record, .. }) => match &**record {
+                Record::Node(spec) => self.on(machine, &spec.name, |node| node.change_node()),
+                Record::Service { node, spec } => {
+                    // As in Consul, the writer of a node may remove what is on it.
+                    self.on(machine, node, |node| {
+                        node.change_service(&spec.id).or_else(|error| node.change_node().or(Err(error)))
+                    })
+                }
+                Record::Check { node, spec } => self.on(machine, node, |node| {
+                    node.change_check(&spec.id).or_else(|error| node.change_node().or(Err(error)))
+                }),
+            },
+        }
+    }
+
+    /// Checks both the node with exactly this name and the one that a lookup ignoring case finds.
+    pub(super) fn on(
+        self,
+        machine: &Machine,
+        name: &str,
+        check: impl Fn(Catalog<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let stored = machine.node_ignoring_case(name).map(|node| node.name.as_str());
+        stored.into_iter().chain([name]).try_for_each(|node| check(Catalog { token: self, machine, node }))
+    }
+
+    pub(super) fn read_key(self, key: &str) -> Result<()> {
+        self.need(Level::Read, key_resource(key))
+    }
+
+    pub(super) fn read_service(self, name: &str) -> Result<()> {
+        self.need(Level::Read, Resource::Service(name))
+    }
+
+    /// Refuses an instance that was found by its id, without revealing its service's name.
+    pub(crate) fn read_instance(self, service: &str) -> Result<()> {
+        self.read_service(service).or_else(|_| self.need(Level::Read, Resource::Whole))
+    }
+
+    pub(crate) fn read_all(self) -> Result<()> {
+        self.need(Level::Read, Resource::Whole)
+    }
+
+    pub(super) fn need_some_key(self, level: Level) -> Result<()> {
+        if self.0.scopes.iter().any(|scope| scope.allows_some_key(SYSTEM, level)) {
+            return Ok(());
+        }
+        self.need(level, Resource::Key("PREFIX"))
+    }
+
+    pub(super) fn need(self, level: Level, resource: Resource<'_>) -> Result<()> {
+        if self.0.allows(SYSTEM, level, resource) {
+            return Ok(());
+        }
+        let limit = match resource {
+            Resource::Key(key) | Resource::Tree(key) => format!(":key:{key}"),
+            Resource::Node(name) => format!(":node:{name}"),
+            Resource::Service(name) => format!(":service:{name}"),
+            Resource::Event(name) => format!(":event:{name}"),
+            _ => String::new(),
+        };
+        Err(denied(self.0.lacks(&format!("{SYSTEM}:{}{limit}", level.as_str())).message))
+    }
+}
+
+/// No prefix covers the tokens' keys.
+pub(super) fn key_resource(key: &str) -> Resource<'_> {
+    if key.starts_with(TOKENS) { Resource::Whole } else { Resource::Key(key) }
+}

@@ -1,0 +1,158 @@
+//! Executes a parsed request.
+
+use seawall_net::admission::Admitted;
+use seawall_net::exchange::InlineResponse;
+
+use super::access::{Access, Limited};
+use super::error::ApiError;
+use super::parse::{Call, Request};
+use super::response::{json, json_of, with_content_type};
+use super::{Api, cluster, encode, session, stats, transaction};
+use crate::filter::Record;
+use crate::machine::transaction::Operation;
+
+impl Api {
+    pub(super) async fn execute(
+        &self,
+        Request { mut call, pretty }: Request,
+        access: &Access<'_>,
+        permit: Option<&Admitted>,
+    ) -> Result<InlineResponse, ApiError> {
+        access.check(&call).await?;
+        let filter = access.filter();
+        filter.map_or(Ok(()), |filter| filter.limit_aliases(&mut call))?;
+        let (registry, me) = (&self.registry, &self.registry.me);
+        let bool_response = |success: bool| Ok(json_of(&success, pretty));
+        let members = |mut all: Vec<serde_json::Value>| {
+            all.retain(|one| {
+                filter.is_none_or(|filter| filter.sees_node(one["Name"].as_str().unwrap_or_default()))
+            });
+            json_of(&all, pretty)
+        };
+        match call {
+            Call::RegisterService { service, checks, replace } => {
+                registry.register_service(service, checks, replace).await?;
+            }
+            Call::DeregisterService(id) => registry.deregister_service(&id).await?,
+            Call::SetMaintenance { id, enable, reason } => {
+                registry.set_maintenance(&id, enable, &reason).await?
+            }
+            Call::RegisterCheck(check) => registry.register_check(check).await?,
+            Call::DeregisterCheck(id) => registry.deregister_check(&id).await?,
+            Call::UpdateCheck { id, status, output } => registry.update_check(&id, status, output).await?,
+            Call::CatalogRegister(registration) => {
+                return bool_response(registry.register(registration).await.map(|()| true)?);
+            }
+            Call::CatalogDeregister(command) => {
+                return bool_response(registry.deregister(command).await.map(|()| true)?);
+            }
+            Call::Put { key, value, flags, cas } => {
+                return bool_response(registry.put(key, value, flags, cas).await?);
+            }
+            Call::Acquire { key, value, flags, session } => {
+                return bool_response(registry.acquire(key, value, flags, session).await?);
+            }
+            Call::Release { key, value, flags, session } => {
+                return bool_response(registry.release(key, value, flags, session).await?);
+            }
+            Call::Delete { key, cas } => return bool_response(registry.delete(key, cas).await?),
+            Call::DeleteTree(prefix) => {
+                return bool_response(registry.delete_tree(prefix).await.map(|()| true)?);
+            }
+            Call::Query(call) => return self.prepared_query(call, pretty, permit, filter).await,
+            Call::CreateSession(spec) => {
+                return Ok(json(session::created(&registry.create_session(spec).await?, pretty)));
+            }
+            Call::DestroySession(id) => {
+                return bool_response(registry.destroy_session(id).await.map(|()| true)?);
+            }
+            Call::RenewSession(id) => {
+                return Ok(json(session::list(&[registry.renew_session(&id).await?], pretty)));
+            }
+            Call::Transact { operations, consistency } => {
+                return self.transact(operations, consistency, pretty, filter).await;
+            }
+            Call::RaftConfiguration => return Ok(json_of(&cluster::configuration(registry), pretty)),
+            Call::RemoveMember(peer) => {
+                let peer = peer.unwrap_or_else(|| registry.cluster().me.to_string());
+                registry.remove_member(&peer).await?;
+            }
+            Call::TransferLeadership(to) => {
+                registry.transfer_leadership(to).await?;
+                return Ok(json_of(&serde_json::json!({ "Success": true }), pretty));
+            }
+            Call::SelfPreservation { release } => {
+                return Ok(json_of(&registry.self_preservation(release).await?, pretty));
+            }
+            Call::Agents => return Ok(members(registry.agent_members())),
+            Call::AgentHeartbeat(node) => return Ok(json_of(&registry.agent_heartbeat(node).await?, pretty)),
+            Call::Join(address) => registry.join(&address)?,
+            Call::Snapshot { consistency } => {
+                self.prepare_read(consistency).await?;
+                // Read the index first, so a blocking query on it misses no later change.
+                let index = registry.index();
+                let backup = with_content_type("application/octet-stream", registry.snapshot().await?);
+                return Ok(self.read_headers(backup, index, consistency));
+            }
+            Call::Restore(backup) => registry.restore(backup).await?,
+            Call::Tool(call) => return self.execute_tool(call, pretty, permit, filter).await,
+            Call::AgentServices(expression) => {
+                registry.catch_up().await?;
+                let mut services = registry.agent_services();
+                services.retain(|service| filter.is_none_or(|filter| filter.sees_service(&service.name)));
+                expression.inspect(|expression| expression.retain(&mut services, Record::service));
+                return Ok(json(encode::agent_services(&services, me, pretty)));
+            }
+            Call::AgentChecks(expression) => {
+                registry.catch_up().await?;
+                let mut checks = registry.agent_checks();
+                checks.retain(|check| filter.is_none_or(|filter| filter.sees_check(check)));
+                expression.inspect(|expression| expression.retain(&mut checks, Record::check));
+                return Ok(json(encode::agent_checks(&checks, pretty)));
+            }
+            Call::AgentSelf => {
+                let mut agent = encode::agent_self(me, &registry.own_node(), cluster::member(registry));
+                if filter.is_none() {
+                    agent["Stats"] = stats::stats(registry);
+                }
+                return Ok(json_of(&agent, pretty));
+            }
+            Call::AgentMembers => return Ok(members(cluster::members(registry))),
+            Call::Datacenters => return Ok(json_of(&[&me.datacenter], pretty)),
+            Call::Leader => return Ok(json_of(&cluster::leader(&registry.cluster()), pretty)),
+            Call::Peers => return Ok(json_of(&cluster::peers(&registry.cluster()), pretty)),
+            Call::AgentService { id, hash, wait } => {
+                registry.catch_up().await?;
+                return self.agent_service(&id, hash.as_deref(), wait, pretty, permit, filter).await;
+            }
+            Call::AgentHealthByName { name, as_text } => {
+                registry.catch_up().await?;
+                return Ok(self.health_by_name(&name, as_text, pretty));
+            }
+            Call::AgentHealthById { id, as_text } => {
+                registry.catch_up().await?;
+                return self.health_by_id(&id, as_text, pretty, filter);
+            }
+            Call::Read(read) => return self.blocking_read(read, pretty, access, permit).await,
+        }
+        Ok(InlineResponse::default())
+    }
+
+    async fn transact(
+        &self,
+        operations: Vec<Operation>,
+        consistency: &'static str,
+        pretty: bool,
+        filter: Option<Limited<'_>>,
+    ) -> Result<InlineResponse, ApiError> {
+        self.prepare_read(consistency).await?;
+        // Read the index first, so a blocking query on it misses no later change.
+        let index = self.registry.index();
+        let mut result = self.registry.transact(operations).await?;
+        if let (Ok(outcomes), Some(filter)) = (&mut result, filter) {
+            outcomes.retain(|outcome| filter.sees_outcome(outcome));
+        }
+        let (status, body) = transaction::result(&result, pretty);
+        Ok(self.read_headers(InlineResponse { status, ..json(body) }, index, consistency))
+    }
+}
