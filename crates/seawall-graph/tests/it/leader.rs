@@ -250,7 +250,8 @@ async fn concurrent_cross_shard_writes_keep_inverses_consistent() {
 #[tokio::test]
 async fn cancelled_cross_shard_write_still_completes() {
     let dir = tempdir().unwrap();
-    let leader = TestLeader::new(2, dir.path()).await;
+    // The first repair scan could complete a write that is merely in progress.
+    let leader = idle_leader(2, dir.path()).await;
     for n in 1..=20 {
         let (a, b) = (leader.id(0, n), leader.id(1, n));
         let mut write = Box::pin(leader.try_link(a, FOLLOWS, b, 1));
