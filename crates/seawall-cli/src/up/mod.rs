@@ -287,7 +287,7 @@ impl Up {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(
-                    "configuration reloaded; certificates, tokens, registry.federation and the balancer's routes and \
+                    "configuration reloaded; certificates, tokens, federation, and the balancer's routes and \
                      policies apply now, all other keys at the next start"
                 );
                 shared.file_problems.send_replace(Vec::new());
