@@ -137,7 +137,7 @@ pub struct NodeSpec {
     pub meta: BTreeMap<String, String>,
 }
 
-/// A service registration; the fields are those of [`Service`](super::Service).
+/// A service registration; the fields are those of [`Service`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
     pub id: String,
@@ -185,7 +185,7 @@ impl From<&Service> for ServiceSpec {
     }
 }
 
-/// A check registration; most fields are those of [`Check`](super::Check).
+/// A check registration; most fields are those of [`Check`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckSpec {
     pub id: String,
