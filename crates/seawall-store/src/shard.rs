@@ -379,10 +379,20 @@ impl Shard {
     /// Takes ownership of `scope`: increments its epoch, which fences the previous owner. Not idempotent, but
     /// safe to retry after a lost reply: the epoch just increases again.
     pub async fn claim(&self, scope: &str) -> Result<Epoch, ClaimError> {
-        match self.write_internal(fence::claim(scope)).await {
+        Ok(self.claim_all(&[scope.to_owned()]).await?[0])
+    }
+
+    /// Like [`Shard::claim`] for up to [`limits::BATCH_OPS_MAX`] scopes, in one transaction.
+    pub async fn claim_all(&self, scopes: &[String]) -> Result<Vec<Epoch>, ClaimError> {
+        let ops = scopes.iter().map(|scope| fence::claim(scope)).collect();
+        let batch = Batch { hk: self.hk_min(), key: None, owned: None, ops, tell: Vec::new() };
+        match self.write_unannounced(batch, self.control_deadline()).await {
             WriteOutcome::Committed { rows, .. } => {
-                let epoch = rows.first().and_then(|rows| rows.first()?.int(0).ok());
-                Ok(Epoch(epoch.expect("the statement returns one epoch") as u64))
+                let epoch = |rows: &Rows| rows.first().and_then(|row| row.int(0).ok());
+                Ok(rows
+                    .iter()
+                    .map(|rows| Epoch(epoch(rows).expect("each claim returns one epoch") as u64))
+                    .collect())
             }
             WriteOutcome::Rejected(reason) => Err(ClaimError::Rejected(reason)),
             WriteOutcome::Unknown => Err(ClaimError::Unknown),
