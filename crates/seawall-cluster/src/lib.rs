@@ -12,6 +12,7 @@ pub mod election;
 pub mod forward;
 pub mod leadership;
 pub mod lease;
+pub mod ownership;
 pub mod peers;
 pub mod pool;
 pub mod relay;

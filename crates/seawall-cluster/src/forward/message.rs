@@ -17,7 +17,7 @@ use seawall_net::problem::Problem;
 /// A request body up to this size is kept, so that it can be sent to another leader. A larger one is streamed.
 const BUFFERED_MAX: usize = 1 << 20;
 
-pub(super) async fn buffer(body: Body) -> Result<Payload, Problem> {
+pub(crate) async fn buffer(body: Body) -> Result<Payload, Problem> {
     let (mut rest, mut start) = (body.into_data_stream(), BytesMut::new());
     while let Some(chunk) = rest.next().await {
         let incomplete =
@@ -31,7 +31,7 @@ pub(super) async fn buffer(body: Body) -> Result<Payload, Problem> {
     Ok(Payload::Kept(start.freeze()))
 }
 
-pub(super) fn take(payload: &mut Payload) -> Body {
+pub(crate) fn take(payload: &mut Payload) -> Body {
     match payload {
         Payload::Kept(bytes) => Body::from(bytes.clone()),
         Payload::Stream(body) => body.take().unwrap_or_default(),
@@ -39,14 +39,14 @@ pub(super) fn take(payload: &mut Payload) -> Body {
 }
 
 /// Undoes [`take`] for a body that was not read.
-pub(super) fn put_back(payload: &mut Payload, unread: Body) {
+pub(crate) fn put_back(payload: &mut Payload, unread: Body) {
     if let Payload::Stream(body) = payload {
         *body = Some(unread);
     }
 }
 
 /// The caller's head, without hop-by-hop headers and with the real client in `X-Forwarded-For`.
-pub(super) fn forwarded_head(original: &Parts) -> Parts {
+pub(crate) fn forwarded_head(original: &Parts) -> Parts {
     let mut head = original.clone();
     head.version = Version::HTTP_11;
     head.extensions.clear();
@@ -67,7 +67,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
 }
 
 /// Streams the leader's response. Once `replaced` has completed, a silence of `silence_max` fails the body.
-pub(super) fn relay(
+pub(crate) fn relay(
     response: Response<ResponseBody>,
     replaced: impl Future<Output = ()> + Send + 'static,
     silence_max: Duration,
@@ -90,7 +90,7 @@ pub(super) fn relay(
 }
 
 /// Ends a stream of server-sent events when the future from `end` completes, which makes the client reconnect.
-pub(super) fn end_events_on<F>(response: Response, end: impl FnOnce() -> F) -> Response
+pub(crate) fn end_events_on<F>(response: Response, end: impl FnOnce() -> F) -> Response
 where
     F: Future<Output = ()> + Send + 'static,
 {

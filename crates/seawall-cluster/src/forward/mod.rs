@@ -12,7 +12,7 @@
 //! A leader may close the connection or fall silent after a write was sent, also during an orderly hand-over. The write
 //! can be sent to the next leader only if it is idempotent, so the standby gives it an idempotency key if it has none.
 
-mod message;
+pub(crate) mod message;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

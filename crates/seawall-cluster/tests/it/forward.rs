@@ -34,7 +34,7 @@ fn bind(host: &Host) -> Bound {
     host.listeners.tcp("test", SocketAddr::from(([127, 0, 0, 1], 0)), Purpose::Proxy).unwrap()
 }
 
-fn serve(general: Router, bound: Bound, host: &Host) -> SocketAddr {
+pub(crate) fn serve(general: Router, bound: Bound, host: &Host) -> SocketAddr {
     let (admission, limits) =
         (Admission::new(64, &host.metrics), Limits { deadline: HANG, ..Limits::default() });
     let server = Server { exchange: Arc::new(RouterOnly), general, admission, limits, ops: None };

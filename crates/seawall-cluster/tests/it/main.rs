@@ -4,4 +4,5 @@
 mod election;
 mod failover;
 mod forward;
+mod ownership;
 mod registries;

@@ -1,0 +1,124 @@
+//! Calls between members over HTTP, authorised by the key in the callee's lease.
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{HeaderMap, StatusCode};
+use seawall_net::problem::Problem;
+use subtle::ConstantTimeEq;
+use tokio::time::sleep;
+
+use super::{Member, Ownership};
+
+/// How long a former member may stay silent. One that handed over is still finishing its responses.
+pub(super) const FORMER_OWNER_WAIT: Duration = Duration::from_secs(1);
+/// A call that takes this long makes this process probe the callee.
+const SUSPECT_AFTER: Duration = Duration::from_secs(1);
+
+/// Why a call to a member has no result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The request was not sent, or was refused with a status other than 200. [Wait](Ownership::before_retry), look
+    /// for the owner again and retry.
+    #[error("the request was not processed")]
+    NotProcessed,
+    /// The callee may have processed it.
+    #[error("the owner did not respond")]
+    OutcomeUnknown,
+}
+
+impl Ownership {
+    /// Posts `body` to a [protected](Ownership::protect) route of `member`, and returns the body of a 200 response.
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn call(
+        &self,
+        member: &Member,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+        bytes_max: usize,
+    ) -> Result<Bytes, CallError> {
+        let addr = member.addr(0).ok_or(CallError::NotProcessed)?;
+        let request = http::Request::post(path)
+            .header(HOST, addr.to_string())
+            .header(AUTHORIZATION, format!("Bearer {}", member.key))
+            .header(CONTENT_TYPE, "application/json")
+            .body(body)
+            .map_err(|_| CallError::NotProcessed)?;
+        match self.while_reachable(member, self.0.client.call(addr, request, timeout, bytes_max)).await {
+            Some(Ok(response)) if response.status() == StatusCode::OK => Ok(response.into_body()),
+            Some(Ok(response)) if !is_outcome_unknown(response.status()) => Err(CallError::NotProcessed),
+            Some(Err(error)) => {
+                self.suspect(member);
+                Err(if error.reached { CallError::OutcomeUnknown } else { CallError::NotProcessed })
+            }
+            Some(Ok(_)) | None => Err(CallError::OutcomeUnknown),
+        }
+    }
+
+    /// Runs a call to `member` by any protocol. Returns `None` if the member has lost all its ranges and the call still
+    /// has no response a second later.
+    pub async fn while_reachable<T>(&self, member: &Member, call: impl Future<Output = T>) -> Option<T> {
+        let abandoned = async {
+            sleep(SUSPECT_AFTER).await;
+            self.suspect(member);
+            let owns_nothing = |view: &super::View| {
+                view.ranges
+                    .iter()
+                    .filter_map(|state| state.owner.as_ref())
+                    .all(|owner| owner.holder != member.holder)
+            };
+            drop(self.subscribe().wait_for(owns_nothing).await);
+            sleep(FORMER_OWNER_WAIT).await;
+        };
+        tokio::select! {
+            biased;
+            result = call => Some(result),
+            () = abandoned => None,
+        }
+    }
+
+    /// Reports that a call to `member` got no response. If probes confirm it, one of the two gives up its ranges.
+    pub fn suspect(&self, member: &Member) {
+        self.0.links.suspect(member, self.0.lease.clock.now());
+    }
+
+    /// Whether `presented` is this process's key, which only processes with access to the store know.
+    #[must_use]
+    pub fn is_key(&self, presented: &[u8]) -> bool {
+        presented.ct_eq(self.0.key.as_bytes()).into()
+    }
+
+    /// Whether the request carries this process's key as its bearer token.
+    #[must_use]
+    pub fn is_from_member(&self, headers: &HeaderMap) -> bool {
+        seawall_net::auth::bearer(headers).is_some_and(|presented| self.is_key(presented.as_bytes()))
+    }
+
+    /// Refuses requests to the routes of `router` that are not from a member. Also see [`crate::peers::restrict`].
+    pub fn protect(&self, router: Router) -> Router {
+        let ownership = self.clone();
+        router.route_layer(from_fn(move |request: Request, next: Next| {
+            let is_allowed = ownership.is_from_member(request.headers());
+            async move {
+                if is_allowed {
+                    return next.run(request).await;
+                }
+                let message = "this path accepts only calls from processes that share the store";
+                Problem::new(StatusCode::UNAUTHORIZED, "peers_only", message).into_response()
+            }
+        }))
+    }
+}
+
+/// 503 is the status of admission control, which runs before the handler. After a panic or a missed deadline it has run.
+fn is_outcome_unknown(status: StatusCode) -> bool {
+    status.is_server_error() && status != StatusCode::SERVICE_UNAVAILABLE
+}

@@ -1,0 +1,83 @@
+//! Times other processes' leases on this process's monotonic clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use seawall_policy::{Mono, Wall};
+
+use super::table::Snapshot;
+use crate::lease::{Core, Row};
+
+#[derive(Default)]
+pub(super) struct Expiries {
+    peers: BTreeMap<String, Peer>,
+    /// Whether a snapshot has been observed. A lease that appears later was granted by a live process.
+    has_observed: bool,
+}
+
+struct Peer {
+    core: Core,
+    /// `None` once the lease is revoked.
+    renewal: Option<i64>,
+    /// When it was last seen to write.
+    seen_alive_at: Option<Mono>,
+    revoked_at: Option<Mono>,
+}
+
+impl Expiries {
+    /// `has_stalled`: the store was slow or away, so the others could not renew either.
+    pub(super) fn observe(&mut self, snapshot: &Snapshot, own_holder: &str, now: Mono, has_stalled: bool) {
+        let members =
+            snapshot.layout.members.iter().map(|m| (&m.holder, snapshot.leases.get(&m.holder).copied()));
+        let leader = snapshot.single_leader.iter().map(|(leader, at)| (&leader.holder, Some(at.0)));
+        let mut known = std::mem::take(&mut self.peers);
+        for (holder, renewal) in members.chain(leader).filter(|(holder, _)| *holder != own_holder) {
+            let mut peer = known.remove(holder).unwrap_or_else(|| Peer {
+                core: Core::new(own_holder.to_owned(), String::new()),
+                renewal,
+                seen_alive_at: self.has_observed.then_some(now),
+                revoked_at: None,
+            });
+            if has_stalled {
+                peer.core.restart_wait(now);
+            }
+            peer.core.observe(renewal.map(|n| Row { holder, address: "", renewed_at: Wall(n) }), now);
+            if renewal.is_some() && renewal != peer.renewal {
+                peer.seen_alive_at = Some(now);
+            }
+            peer.revoked_at = renewal.is_none().then(|| peer.revoked_at.unwrap_or(now));
+            peer.renewal = renewal;
+            self.peers.insert(holder.clone(), peer);
+        }
+        self.has_observed = true;
+    }
+
+    /// A lease that had not been renewed for a full TTL at `read_at`, with its last renewal.
+    pub(super) fn expired(&self, read_at: Mono) -> Option<(&str, i64)> {
+        let mut expired =
+            self.peers.iter().filter(|(_, peer)| peer.core.expires_at().is_some_and(|at| at <= read_at));
+        expired.find_map(|(holder, peer)| Some((holder.as_str(), peer.renewal?)))
+    }
+
+    /// Whether the lease of `holder` was revoked at least `delay` ago.
+    pub(super) fn is_revoked(&self, holder: &str, delay: Duration, now: Mono) -> bool {
+        self.peers.get(holder).and_then(|peer| peer.revoked_at).is_some_and(|at| now.since(at) >= delay)
+    }
+
+    pub(super) fn last_renewal(&self, holder: &str) -> Option<Mono> {
+        self.peers.get(holder)?.seen_alive_at
+    }
+
+    /// When the next decision is due.
+    pub(super) fn next(&self, delay: Duration) -> Option<Mono> {
+        self.peers
+            .values()
+            .filter_map(|peer| peer.revoked_at.map(|at| at + delay).or(peer.core.expires_at()))
+            .min()
+    }
+
+    /// Whether every other process was seen to write. Until then, one may be long dead.
+    pub(super) fn are_all_alive(&self) -> bool {
+        self.peers.values().all(|peer| peer.seen_alive_at.is_some())
+    }
+}

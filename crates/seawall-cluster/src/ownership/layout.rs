@@ -1,0 +1,255 @@
+//! The members and the owner of each range: the value that all processes update by compare-and-swap.
+//!
+//! Each range has an *owner*, which may serve it, and a *target*, where the ring wants it. A range changes owner in only
+//! two ways: the owner releases it to the target, or the owner is removed.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::SocketAddr;
+
+use seawall_policy::placement::hash;
+use seawall_policy::placement::ring::{Bound, Ring};
+use serde::{Deserialize, Serialize};
+
+use super::{RANGES, Range};
+
+/// The numbers of live members differ modulo this, so that they can serve as the worker field of a snowflake id.
+pub const NUMBERS_DISTINCT: u32 = 1024;
+/// No member gets more than this times the mean number of ranges.
+const LOAD_BOUND: f64 = 1.05;
+/// The bound evens out the shares, so the ring needs few points.
+const RING_POINTS: u32 = 1_000;
+/// The owner of a range while there is no member.
+const NO_MEMBER: u32 = 0;
+
+/// A process that holds a lease.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    pub(super) number: u32,
+    /// Different for every start. After an `@` it names the network namespace.
+    pub(super) holder: String,
+    pub(super) address: String,
+    /// The secret that other processes present to it.
+    pub(super) key: String,
+    pub(super) is_healthy: bool,
+    /// Whether it is on the ring.
+    pub(super) is_placed: bool,
+    /// The members that it cannot reach.
+    pub(super) unreachable: BTreeSet<u32>,
+}
+
+impl Member {
+    /// Identifies the process until it loses its lease; see [`NUMBERS_DISTINCT`].
+    #[must_use]
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// Whether it runs a release without ranges, and so leads the whole system.
+    #[must_use]
+    pub fn is_single_leader(&self) -> bool {
+        self.number == NO_MEMBER
+    }
+
+    /// The `index`-th of its [addresses](super::Settings::new); 0 is its HTTP port.
+    #[must_use]
+    pub fn addr(&self, index: usize) -> Option<SocketAddr> {
+        self.address.split(' ').nth(index)?.parse().ok()
+    }
+
+    /// The bearer token that its [routes for peers](super::Ownership::protect) require.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Whether `other` has exited, because this member has bound its port. The address alone does not prove that:
+    /// every machine has a 127.0.0.1.
+    pub(super) fn replaces(&self, other: &Member) -> bool {
+        let [ours, theirs] = [self, other].map(|member| member.holder.split_once('@').map(|(_, id)| id));
+        self.address == other.address && ours.is_some() && ours == theirs
+    }
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "member {} at {}", self.number, self.address)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Layout {
+    last_number: u32,
+    pub(super) members: Vec<Member>,
+    owners: Vec<u32>,
+    targets: Vec<u32>,
+}
+
+impl Default for Layout {
+    fn default() -> Layout {
+        let none = vec![NO_MEMBER; RANGES];
+        Layout { last_number: NO_MEMBER, members: Vec::new(), owners: none.clone(), targets: none }
+    }
+}
+
+impl Layout {
+    pub(super) fn parse(text: &str) -> Option<Layout> {
+        let layout: Layout = serde_json::from_str(text).ok()?;
+        (layout.owners.len() == RANGES && layout.targets.len() == RANGES).then_some(layout)
+    }
+
+    pub(super) fn member(&self, number: u32) -> Option<&Member> {
+        self.members.iter().find(|member| member.number == number)
+    }
+
+    pub(super) fn owner(&self, range: Range) -> u32 {
+        self.owners[range.index()]
+    }
+
+    pub(super) fn is_moving(&self, range: Range) -> bool {
+        self.owners[range.index()] != self.targets[range.index()]
+    }
+
+    /// Adds a member and returns its number, or `None` if there is no room. It inherits the ranges of `replaced`, which
+    /// must have stopped serving them.
+    pub(super) fn join(&mut self, mut member: Member, replaced: Option<u32>) -> Option<u32> {
+        let replaced = replaced.and_then(|number| self.member(number)).map(|old| (old.number, old.is_placed));
+        if replaced.is_none() && self.members.len() >= RANGES {
+            return None;
+        }
+        let is_free =
+            |n: &u32| self.members.iter().all(|m| m.number % NUMBERS_DISTINCT != n % NUMBERS_DISTINCT);
+        let number = (self.last_number + 1..).find(is_free)?;
+        (self.last_number, member.number, member.is_placed) = (number, number, member.is_healthy);
+        if let Some((old, was_placed)) = replaced {
+            member.is_placed |= was_placed;
+            self.members.retain(|member| member.number != old);
+            self.owners.iter_mut().chain(&mut self.targets).filter(|n| **n == old).for_each(|n| *n = number);
+        }
+        self.members.push(member);
+        self.rebalance();
+        Some(number)
+    }
+
+    /// Removes a member, which must have stopped serving.
+    pub(super) fn remove(&mut self, number: u32) {
+        self.members.retain(|member| member.number != number);
+        self.members.iter_mut().for_each(|member| _ = member.unreachable.remove(&number));
+        self.rebalance();
+    }
+
+    /// Replaces the member with the same number.
+    pub(super) fn update(&mut self, new: Member) {
+        if let Some(member) = self.members.iter_mut().find(|old| old.number == new.number && **old != new) {
+            *member = new;
+            self.rebalance();
+        }
+    }
+
+    /// Hands a range to its target. The owner must have stopped serving it.
+    pub(super) fn release(&mut self, range: Range) {
+        self.owners[range.index()] = self.targets[range.index()];
+    }
+
+    /// Whether `number` is on the losing side of a partition between members that all reach the store: it has no link
+    /// to a member with ranges that fewer members miss, or as many and it is older.
+    pub(super) fn is_isolated(&self, number: u32) -> bool {
+        let Some(own) = self.member(number) else { return false };
+        let is_cut =
+            |a: &Member, b: &Member| a.unreachable.contains(&b.number) || b.unreachable.contains(&a.number);
+        let rank = |a: &Member| (self.members.iter().filter(|b| is_cut(a, b)).count(), a.number);
+        self.members.iter().any(|other| other.is_placed && is_cut(own, other) && rank(other) < rank(own))
+    }
+
+    fn rebalance(&mut self) {
+        // Any owner is better than none.
+        if !self.members.iter().any(|member| member.is_placed)
+            && let Some(best) = self.members.iter_mut().max_by_key(|m| (m.is_healthy, Reverse(m.number)))
+        {
+            best.is_placed = true;
+        }
+        let placed: BTreeSet<u32> = self.members.iter().filter(|m| m.is_placed).map(|m| m.number).collect();
+        let before: BTreeSet<u32> = self.targets.iter().copied().filter(|n| *n != NO_MEMBER).collect();
+        if placed != before {
+            self.targets = reassign(&self.targets, &before, &placed).unwrap_or(vec![NO_MEMBER; RANGES]);
+        }
+        for range in Range::all() {
+            if self.member(self.owner(range)).is_none() {
+                self.release(range);
+            }
+        }
+    }
+}
+
+fn reassign(targets: &[u32], before: &BTreeSet<u32>, after: &BTreeSet<u32>) -> Option<Vec<u32>> {
+    let ring =
+        |numbers: &BTreeSet<u32>| Ring::new(&Vec::from_iter(numbers.iter().map(|n| (*n, 1))), RING_POINTS);
+    let current: Vec<_> = (0..=u8::MAX).zip(targets).map(|(i, n)| (hash::of(&[i]), Some(n))).collect();
+    let (ring, before) = (ring(after), ring(before));
+    Some(ring.reassign(&before, &current, Bound::new(LOAD_BOUND).ok()?)?.into_iter().copied().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn join(layout: &mut Layout, replaced: Option<u32>) -> u32 {
+        layout.join(Member { is_healthy: true, ..Member::default() }, replaced).unwrap()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(12))]
+
+        #[test]
+        fn joins_and_removals_move_only_the_share_that_must(steps in prop::collection::vec(0..12_usize, 1..14)) {
+            let mut layout = Layout::default();
+            join(&mut layout, None);
+            for step in steps {
+                let before = layout.clone();
+                let moved = |layout: &Layout| Vec::from_iter((0..RANGES).filter(|i| layout.targets[*i] != before.targets[*i]));
+                if let Some(member) = before.members.get(step).filter(|_| before.members.len() > 1) {
+                    layout.remove(member.number);
+                    prop_assert!(moved(&layout).iter().all(|i| before.targets[*i] == member.number));
+                } else {
+                    let number = join(&mut layout, None);
+                    prop_assert_eq!(&layout.owners, &before.owners, "only owners release ranges");
+                    let (share, moved) = (RANGES / layout.members.len(), moved(&layout));
+                    prop_assert!((share..=share + 1).contains(&layout.targets.iter().filter(|n| **n == number).count()));
+                    prop_assert!(moved.len() <= share + layout.members.len());
+                    Range::all().for_each(|range| layout.release(range));
+                }
+                let cap = (RANGES as f64 * LOAD_BOUND / layout.members.len() as f64).ceil() as usize;
+                for member in &layout.members {
+                    prop_assert!(layout.owners.iter().filter(|n| **n == member.number).count() <= cap);
+                }
+                prop_assert!(layout.owners.iter().all(|n| layout.member(*n).is_some()));
+            }
+        }
+    }
+
+    #[test]
+    fn restarted_member_inherits_its_ranges_under_a_number_that_no_other_shares() {
+        let mut layout = Layout::default();
+        let (first, old) = (join(&mut layout, None), join(&mut layout, None));
+        Range::all().for_each(|range| layout.release(range));
+        let before = layout.clone();
+        layout.last_number = NUMBERS_DISTINCT;
+        let new = join(&mut layout, Some(old));
+        assert_eq!(new, NUMBERS_DISTINCT + 3);
+        let expected = |range| if before.owner(range) == old { new } else { first };
+        assert!(Range::all().all(|range| layout.owner(range) == expected(range) && !layout.is_moving(range)));
+    }
+
+    #[test]
+    fn minority_or_younger_side_of_a_partition_is_isolated() {
+        for (cuts, isolated) in [(&[(2, 1), (3, 1)][..], [1]), (&[(1, 2), (1, 3)], [1]), (&[(1, 3)], [3])] {
+            let mut layout = Layout::default();
+            (0..3).for_each(|_| _ = join(&mut layout, None));
+            cuts.iter().for_each(|(from, to)| _ = layout.members[from - 1].unreachable.insert(*to));
+            assert_eq!(Vec::from_iter((1..=3).filter(|n| layout.is_isolated(*n))), isolated);
+        }
+    }
+}

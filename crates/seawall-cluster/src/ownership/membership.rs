@@ -1,0 +1,310 @@
+//! The loop that renews this process's lease and makes its changes to the layout. There is no coordinator: any member
+//! revokes an expired lease, and each decides only for itself whether it is on the ring.
+//!
+//! An idle member costs one transaction a second, which renews the lease and reads the layout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_net::host::chain;
+use seawall_net::tasks::Tasks;
+use seawall_policy::Mono;
+use tokio::time::sleep;
+
+use super::expiry::Expiries;
+use super::layout::Layout;
+use super::table::{Snapshot, Table, TableError};
+use super::view::Slot;
+use super::{Member, Ownership, Range, Resignation};
+use crate::lease::{POLL_INTERVAL, RENEW, TTL, VALIDITY};
+
+/// Minimum time between two polls that waiting requests or moving ranges cause.
+const POLL_GAP: Duration = Duration::from_millis(20);
+/// How long a member is unhealthy beside a healthy one before it gives up its ranges. An outage that all members share
+/// begins and ends for them within a shorter time, so it moves nothing.
+const STEP_DOWN_AFTER: Duration = Duration::from_millis(1_500);
+/// A poll that takes this long was held, as during a switchover of the database.
+const STALL_MIN: Duration = Duration::from_millis(500);
+/// Writes per poll, in case other members keep changing the layout.
+const WRITES_MAX: usize = 8;
+
+pub(super) struct Membership {
+    system: &'static str,
+    ownership: Ownership,
+    table: Table,
+    tasks: Tasks,
+    /// This process as it would join.
+    candidate: Member,
+    expiries: Expiries,
+    /// The holder that had this process's port before it. Known after the first read.
+    predecessor: Option<Option<String>>,
+    /// How long after the revocation of a lease its holder may still serve.
+    takeover_delay: Duration,
+    next_renewal: Mono,
+    next_poll: Mono,
+    /// When the last successful read began, and when it ended.
+    last_read: (Mono, Mono),
+    step_down_since: Option<Mono>,
+    has_stalled: bool,
+    is_failing: bool,
+    /// The failpoint `no-fencing`.
+    pub(super) ignores_expiry: bool,
+}
+
+impl Membership {
+    pub(super) fn new(
+        system: &'static str,
+        ownership: Ownership,
+        table: Table,
+        candidate: Member,
+        tasks: Tasks,
+    ) -> Membership {
+        let takeover_delay =
+            if table.shard.is_local() { super::read_lease::TAKEOVER_DELAY } else { Duration::ZERO };
+        Membership {
+            system,
+            ownership,
+            table,
+            tasks,
+            candidate,
+            expiries: Expiries::default(),
+            predecessor: None,
+            takeover_delay,
+            next_renewal: Mono(0),
+            next_poll: Mono(0),
+            last_read: (Mono(0), Mono(0)),
+            step_down_since: None,
+            has_stalled: false,
+            is_failing: false,
+            ignores_expiry: false,
+        }
+    }
+
+    /// Never returns.
+    pub(super) async fn run(&mut self) {
+        let (mut commits, mut is_stopping) = (self.table.shard.changed(), false);
+        loop {
+            let woken = async {
+                sleep(POLL_GAP).await;
+                self.ownership.0.refresh.notified().await;
+            };
+            // Any commit may be a change of the layout.
+            let committed = async {
+                sleep(POLL_INTERVAL).await;
+                commits.changed().await
+            };
+            tokio::select! {
+                _ = self.tasks.stopping(), if !is_stopping => is_stopping = true,
+                () = woken => {}
+                Ok(()) = committed => {}
+                () = sleep(self.next_poll.since(self.now()).max(POLL_GAP)) => {}
+            }
+            commits.mark_unchanged();
+            self.poll().await;
+        }
+    }
+
+    pub(super) async fn poll(&mut self) {
+        let result = self.try_poll().await;
+        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        if let Err(error) = result {
+            if !was_failing {
+                tracing::warn!(system = self.system, error = chain(&error), "cannot read or renew the lease");
+            }
+            self.next_poll = self.now() + POLL_INTERVAL;
+        }
+        // The lease expires if it could not be deleted.
+        let has_left = self.is_failing || self.ownership.view().own.is_none();
+        if has_left && self.ownership.has_resigned() {
+            self.ownership.advance(Resignation::Done);
+        }
+    }
+
+    async fn try_poll(&mut self) -> Result<(), TableError> {
+        let (started_at, is_member) = (self.now(), self.ownership.view().own.is_some());
+        let renewed = match is_member && started_at >= self.next_renewal {
+            true => self.table.renew(&self.candidate.holder).await,
+            false => Ok(None),
+        };
+        let (mut snapshot, renewal_error) = match renewed {
+            Ok(Some(snapshot)) => {
+                self.renewed(started_at);
+                (snapshot, None)
+            }
+            result => (self.table.read().await.inspect_err(|_| self.has_stalled = true)?, result.err()),
+        };
+        // A busy shard delays every write a little, which the TTL allows for.
+        self.has_stalled |= self.now().since(started_at) >= STALL_MIN || renewal_error.is_some();
+        self.observe(&snapshot, started_at);
+        renewal_error.map_or(Ok(()), Err)?;
+        for _ in 0..WRITES_MAX {
+            let sent_at = self.now();
+            let Some(written) = self.write_next(&snapshot).await? else { break };
+            snapshot = match written {
+                Some(snapshot) => snapshot,
+                None => self.table.read().await?,
+            };
+            self.observe(&snapshot, sent_at);
+        }
+        let is_member = self.ownership.view().own.is_some();
+        let routine = if is_member { self.next_renewal } else { started_at + RENEW };
+        let is_moving = Range::all().any(|range| snapshot.layout.is_moving(range));
+        let soon = (is_moving || !self.expiries.are_all_alive()).then(|| self.now() + POLL_GAP * 5);
+        self.next_poll =
+            [soon, self.expiries.next(self.takeover_delay)].into_iter().flatten().fold(routine, Mono::min);
+        Ok(())
+    }
+
+    /// The holder counts from before it sent the renewal.
+    fn renewed(&mut self, sent_at: Mono) {
+        self.next_renewal = sent_at + RENEW;
+        self.ownership.0.lease.hold_until(if self.ignores_expiry {
+            Mono(u64::MAX)
+        } else {
+            sent_at + VALIDITY
+        });
+    }
+
+    /// Makes the next change that `seen` calls for, if any, and returns the result of the write.
+    async fn write_next(&mut self, seen: &Snapshot) -> Result<Option<Option<Snapshot>>, TableError> {
+        let (has_resigned, own) = (self.ownership.has_resigned(), self.own_in(seen).cloned());
+        if has_resigned && own.is_none() || self.ignores_expiry && own.is_none() && self.is_serving() {
+            return Ok(None);
+        }
+        let mut layout = seen.layout.clone();
+        let expired = self.expiries.expired(self.last_read.1);
+        if let Some((leader, _)) = &seen.single_leader {
+            if expired.is_none() && !self.is_predecessor(leader) {
+                return Ok(None);
+            }
+            // As a member without a lease, it is given the takeover delay like any other.
+            layout.join(leader.clone(), None);
+        } else if let Some((holder, renewals)) = expired {
+            tracing::warn!(system = self.system, holder, "revoking the expired lease of another process");
+            return self.table.revoke(holder, renewals).await.map(Some);
+        }
+        let is_gone =
+            |member: &&Member| self.expiries.is_revoked(&member.holder, self.takeover_delay, self.now());
+        seen.layout.members.iter().filter(is_gone).for_each(|member| layout.remove(member.number));
+        match own {
+            Some(own) if has_resigned && !self.is_serving() => layout.remove(own.number),
+            Some(own) => self.update(own.number, &mut layout),
+            None => return self.join(seen, layout).await,
+        }
+        if layout == seen.layout {
+            return Ok(None);
+        }
+        self.table.swap(seen, &layout, None).await.map(Some)
+    }
+
+    async fn join(
+        &mut self,
+        seen: &Snapshot,
+        mut layout: Layout,
+    ) -> Result<Option<Option<Snapshot>>, TableError> {
+        let is_earlier_self = |m: &&Member| m.holder == self.candidate.holder || self.is_predecessor(m);
+        let replaced = layout.members.iter().find(is_earlier_self).map(|member| member.number);
+        let is_healthy = self.ownership.0.health().is_healthy && !self.tasks.is_stopping();
+        let Some(number) = layout.join(Member { is_healthy, ..self.candidate.clone() }, replaced) else {
+            return Ok(None);
+        };
+        let sent_at = self.now();
+        let written = self.table.swap(seen, &layout, layout.member(number)).await?;
+        if written.is_some() {
+            self.renewed(sent_at);
+        }
+        Ok(Some(written))
+    }
+
+    /// Updates this member's entry, and releases the moving ranges that it no longer serves.
+    fn update(&mut self, number: u32, layout: &mut Layout) {
+        let Some(mut own) = layout.member(number).cloned() else { return };
+        let last_renewal = |other| self.expiries.last_renewal(&layout.member(other)?.holder);
+        own.unreachable = self.ownership.0.links.unreachable(last_renewal);
+        let is_leaving = self.tasks.is_stopping();
+        own.is_healthy = self.ownership.0.health().is_healthy && !layout.is_isolated(number) && !is_leaving;
+        let has_successor = layout.members.iter().any(|m| m.number != number && m.is_placed && m.is_healthy);
+        let should_step_down = !own.is_healthy && has_successor;
+        self.step_down_since = should_step_down.then(|| self.step_down_since.unwrap_or(self.now()));
+        let is_due = |since| is_leaving || self.now().since(since) >= STEP_DOWN_AFTER;
+        own.is_placed = own.is_healthy || own.is_placed && !self.step_down_since.is_some_and(is_due);
+        layout.update(own);
+        let view = self.ownership.view();
+        for (range, state) in Range::all().zip(&view.ranges) {
+            if layout.owner(range) == number && !state.is_wanted && matches!(state.slot, Slot::Idle) {
+                layout.release(range);
+            }
+        }
+    }
+
+    /// Publishes a snapshot that was requested at `asked_at`.
+    fn observe(&mut self, snapshot: &Snapshot, asked_at: Mono) {
+        let now = self.now();
+        // After a pause, this process cannot tell whether the others were able to renew.
+        let has_stalled = std::mem::take(&mut self.has_stalled) || asked_at.since(self.last_read.0) >= TTL;
+        self.last_read = (asked_at, now);
+        self.expiries.observe(snapshot, &self.candidate.holder, now, has_stalled);
+        let leader = snapshot.single_leader.as_ref().map(|(leader, _)| leader);
+        let members = || snapshot.layout.members.iter().chain(leader);
+        // Only once: a process that starts later on the same port cannot do so while this one runs.
+        let find_predecessor = || members().find(|m| self.candidate.replaces(m)).map(|m| m.holder.clone());
+        self.predecessor = Some(self.predecessor.take().unwrap_or_else(find_predecessor));
+        let own = self.own_in(snapshot).map(|own| own.number);
+        if self.ignores_expiry && own.is_none() && self.is_serving() {
+            return;
+        }
+        let shared = &self.ownership.0;
+        let (members, has_resigned) =
+            (Vec::from_iter(members().cloned().map(Arc::new)), self.ownership.has_resigned());
+        let find = |number: u32| members.iter().find(|member| member.number == number).cloned();
+        let is_modified = shared.view.send_if_modified(|view| {
+            if view.own.as_ref().is_some_and(|known| Some(known.number) != own) {
+                shared.lease.give_up();
+                view.terms().for_each(|term| term.end());
+                if !has_resigned {
+                    tracing::warn!(system = self.system, "lease revoked by another process");
+                }
+            }
+            let new_own = own.and_then(find);
+            let mut is_modified = view.members != members || view.own != new_own;
+            (view.own, view.members) = (new_own, members.clone());
+            for (range, state) in Range::all().zip(&mut view.ranges) {
+                let (number, is_moving) = (snapshot.layout.owner(range), snapshot.layout.is_moving(range));
+                let is_wanted = own == Some(number) && !is_moving && !has_resigned;
+                let owner =
+                    find(number).filter(|owner| own.is_some() || owner.holder != self.candidate.holder);
+                let known =
+                    (state.owner.as_ref().map(|owner| owner.number), state.is_moving, state.is_wanted);
+                is_modified |= known != (owner.as_ref().map(|owner| owner.number), is_moving, is_wanted);
+                (state.owner, state.is_moving, state.is_wanted) = (owner, is_moving, is_wanted);
+            }
+            is_modified
+        });
+        if is_modified {
+            shared.lease.terms_changed.notify_one();
+        }
+        let mut health = shared.health();
+        health.confirmed_until = asked_at + TTL;
+        health.has_seen_peers |= self.expiries.are_all_alive();
+        health.is_isolated = own.is_some_and(|own| snapshot.layout.is_isolated(own));
+        health.is_full = own.is_none() && members.len() >= super::RANGES;
+    }
+
+    /// This process in the layout, if it still has its lease.
+    fn own_in<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Member> {
+        let holder = &self.candidate.holder;
+        snapshot.layout.members.iter().find(|m| m.holder == *holder && snapshot.leases.contains_key(holder))
+    }
+
+    fn is_predecessor(&self, member: &Member) -> bool {
+        matches!(&self.predecessor, Some(Some(holder)) if *holder == member.holder)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.ownership.view().ranges.iter().any(|state| state.is_wanted || !matches!(state.slot, Slot::Idle))
+    }
+
+    fn now(&self) -> Mono {
+        self.table.clock.now()
+    }
+}

@@ -1,0 +1,145 @@
+//! Starts the background loops, and defines what a system contributes to them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use seawall_net::host::{Fault, Host};
+use seawall_store::ShardSet;
+use tokio::time::sleep;
+
+use super::membership::Membership;
+use super::table::Table;
+use super::terms::Terms;
+use super::{Member, Ownership, Resignation, Statements, Term, links, read_lease};
+
+/// How long before the end of the shutdown grace period a process that is still draining resigns; at most a quarter
+/// of that period.
+const RESIGN_MARGIN: Duration = Duration::from_millis(500);
+/// How often subscribers are told of a problem that arose only because time passed.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A system's reactions to gaining and losing ranges. The calls never overlap.
+pub trait Hooks: Send + Sync {
+    /// Runs after the previous owners are fenced and before any request is admitted: discard what was cached for these
+    /// ranges. After `false`, the terms end and new ones are tried.
+    fn prepare<'a>(&'a self, terms: &'a [Arc<Term>]) -> BoxFuture<'a, bool>;
+
+    /// Runs once for every term that was passed to [`Hooks::prepare`], after it has ended. `is_lost` is false for a
+    /// hand-over.
+    fn ended(&self, terms: &[Arc<Term>], is_lost: bool);
+}
+
+/// What [`Ownership::start`] needs to know of a system.
+pub struct Settings {
+    system: &'static str,
+    set: ShardSet,
+    statements: &'static Statements,
+    address: String,
+}
+
+impl Settings {
+    /// `address` is this process's HTTP address, and after a space each further address that members need. The process
+    /// must have bound them.
+    #[must_use]
+    pub fn new(
+        system: &'static str,
+        set: &ShardSet,
+        statements: &'static Statements,
+        address: String,
+    ) -> Settings {
+        Settings { system, set: set.clone(), statements, address }
+    }
+}
+
+impl Ownership {
+    /// Joins, and keeps the lease and the view current in the background. If this is the only process and the store
+    /// responds, it owns all ranges on return.
+    ///
+    /// # Errors
+    /// The operating system provides no random bytes.
+    pub fn start(
+        &self,
+        settings: Settings,
+        hooks: Arc<dyn Hooks>,
+        host: &Host,
+    ) -> BoxFuture<'static, Result<(), Fault>> {
+        // Boxed, so that it is compiled once and not in every system.
+        start(self.clone(), settings, hooks, host.clone()).boxed()
+    }
+}
+
+async fn start(
+    ownership: Ownership,
+    settings: Settings,
+    hooks: Arc<dyn Hooks>,
+    host: Host,
+) -> Result<(), Fault> {
+    let Settings { system, set, statements, address } = settings;
+    let namespace = network_namespace().map(|id| format!("@{id}")).unwrap_or_default();
+    let holder = format!("{}{namespace}", seawall_net::random::hex_id()?);
+    let candidate =
+        Member { holder: holder.clone(), address, key: ownership.0.key.clone(), ..Member::default() };
+    let table = Table { shard: set.get(0).clone(), statements, clock: host.clock.clone() };
+    // The previous incarnation saw them a moment ago, and the process should stay ready.
+    ownership.0.health().has_seen_peers = crate::relay::is_relaying(system);
+    let mut membership =
+        Membership::new(system, ownership.clone(), table.clone(), candidate, host.tasks.clone());
+    membership.ignores_expiry = host.plants.has("no-fencing");
+    let begun = host.metrics.counter("range_terms", "Times this process began to serve a range");
+    let terms = Terms { system, ownership: ownership.clone(), set, hooks, begun };
+    membership.poll().await;
+    // A slow start must not cost the lease.
+    tokio::select! {
+        _ = terms.step() => {}
+        () = membership.run() => {}
+    }
+    host.tasks.clone().critical("ownership", async move {
+        let extending = async {
+            if table.shard.is_local() {
+                read_lease::keep_extending(&table, &holder, &ownership.0.lease).await;
+            }
+        };
+        let resigning = async {
+            let grace = host.tasks.stopping().await;
+            sleep(grace - RESIGN_MARGIN.min(grace / 4)).await;
+            ownership.resign().await;
+        };
+        let (probing, reporting) = (links::keep_probing(&ownership), keep_reporting(&ownership, &host));
+        tokio::select! {
+            biased;
+            _ = terms.set.until_outdated() => {}
+            _ = async { tokio::join!(membership.run(), terms.run(), extending, resigning, probing, reporting) } => {}
+        }
+        // The lease stays, so that the next incarnation of this process inherits the ranges.
+        ownership.0.health().is_retired = true;
+        ownership.0.lease.give_up();
+        terms.end_all();
+        ownership.advance(Resignation::Done);
+    });
+    Ok(())
+}
+
+/// Updates the gauges and publishes expiries, also while the other loops wait for a silent store. Never returns.
+async fn keep_reporting(ownership: &Ownership, host: &Host) {
+    let owned = host.metrics.gauge("ranges_owned", "Hash ranges that this process serves, of 256");
+    let members = host.metrics.gauge("members", "Processes that share the ranges");
+    let mut reported = None;
+    loop {
+        let problem = ownership.problem();
+        ownership.0.view.send_if_modified(|view| {
+            owned.set(view.terms().filter(|term| term.is_held()).count() as i64);
+            members.set(view.members.len() as i64);
+            std::mem::replace(&mut reported, problem) != problem
+        });
+        sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Identifies this network namespace among those of all machines and boots.
+fn network_namespace() -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
+    Some(format!("{}/{}", boot.trim(), namespace.display()))
+}
