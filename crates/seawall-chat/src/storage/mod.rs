@@ -54,7 +54,7 @@ pub use placement::{
 pub use retention::{Retention, Subject};
 pub use scan::ReactionKey;
 pub(crate) use scan::{MessageUsers, ScanKey, progress_put};
-pub use schema::{SCHEMA, SET};
+pub use schema::{OWNERSHIP, SCHEMA, SET};
 pub use seawall_cluster::election::Lease;
 pub use sessions::SessionRecord;
 pub use users::{make_token, token_hash, token_user};

@@ -267,4 +267,9 @@ pub const SCHEMA: &[Migration] = &[
             PRIMARY KEY (hk, name)
         );",
     },
+    Migration { version: 4, sql: seawall_cluster::ownership_migration!("chat_owner") },
 ];
+
+/// Where the processes record who owns each range.
+pub const OWNERSHIP: &seawall_cluster::ownership::Statements =
+    seawall_cluster::ownership_table!("chat_owner");

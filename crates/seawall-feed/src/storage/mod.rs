@@ -30,7 +30,7 @@ pub use deletions::StoredDeletion;
 pub use models::{MODELS_MAX, StoredModel};
 pub use notifications::{NOTIFICATIONS_MAX, NotificationKind, StoredNotification};
 pub use queue::{Job, JobOutcome, Priority, Queue, QueueCursor, QueuedJob};
-pub use schema::{SCHEMA, SET};
+pub use schema::{OWNERSHIP, SCHEMA, SET};
 
 /// Timeout of one read. A point read takes microseconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);

@@ -87,4 +87,10 @@ pub const SCHEMA: &[Migration] = &[Migration {
             state TEXT NOT NULL,
             PRIMARY KEY (hk)
         );",
-}];
+},
+    Migration { version: 4, sql: concat!("ALTER TABLE feed_lease ADD COLUMN secret TEXT NOT NULL DEFAULT '';", seawall_cluster::ownership_migration!("feed_lease")) },
+];
+
+/// Where the processes record who owns each range.
+pub const OWNERSHIP: &seawall_cluster::ownership::Statements =
+    seawall_cluster::ownership_table!("feed_lease");

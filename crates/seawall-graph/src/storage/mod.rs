@@ -38,7 +38,7 @@ use tokio::sync::watch;
 pub use error::{ShardError, StorageError};
 pub(crate) use plan::EdgeKey;
 pub use seawall_cluster::election::Lease;
-pub use tables::{OWNER_SCOPE, SCHEMA, SET};
+pub use tables::{OWNER_SCOPE, OWNERSHIP, SCHEMA, SET};
 
 use crate::call::{AssocType, Data, Idempotency, ObjectType, Time, Version};
 use crate::id::{Id, LogicalShard};

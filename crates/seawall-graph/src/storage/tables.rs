@@ -106,4 +106,9 @@ pub const SCHEMA: &[Migration] = &[
             PRIMARY KEY (hk)
         );",
     },
+    Migration { version: 4, sql: concat!("ALTER TABLE graph_leader ADD COLUMN secret TEXT NOT NULL DEFAULT '';", seawall_cluster::ownership_migration!("graph_leader")) },
 ];
+
+/// Where the processes record who owns each range.
+pub const OWNERSHIP: &seawall_cluster::ownership::Statements =
+    seawall_cluster::ownership_table!("graph_leader");
