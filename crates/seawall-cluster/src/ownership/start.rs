@@ -86,9 +86,10 @@ async fn start(
     ownership.0.health().has_seen_peers = crate::relay::is_relaying(system);
     let mut membership =
         Membership::new(system, ownership.clone(), table.clone(), candidate, host.tasks.clone());
-    membership.ignores_expiry = host.plants.has("no-fencing");
+    let skips_fencing = host.plants.has("no-fencing");
+    membership.ignores_expiry = skips_fencing;
     let begun = host.metrics.counter("range_terms", "Times this process began to serve a range");
-    let terms = Terms { system, ownership: ownership.clone(), set, hooks, begun };
+    let terms = Terms { system, ownership: ownership.clone(), set, hooks, begun, skips_fencing };
     membership.poll().await;
     // A slow start must not cost the lease.
     tokio::select! {

@@ -23,6 +23,8 @@ pub(super) struct Terms {
     pub(super) set: ShardSet,
     pub(super) hooks: Arc<dyn Hooks>,
     pub(super) begun: Counter,
+    /// The failpoint `no-fencing`.
+    pub(super) skips_fencing: bool,
 }
 
 impl Terms {
@@ -116,7 +118,9 @@ impl Terms {
         if !lease.is_held() {
             return None;
         }
-        let mut scopes: Vec<String> = ranges.iter().map(|range| format!("{}/{range}", self.system)).collect();
+        let unshared = if self.skips_fencing { format!("/{member}") } else { String::new() };
+        let mut scopes =
+            Vec::from_iter(ranges.iter().map(|range| format!("{}/{range}{unshared}", self.system)));
         // The scope of a leader of a release without ranges.
         scopes.push(self.system.to_owned());
         let claims = try_join_all(self.set.iter().map(|shard| shard.claim_all(&scopes))).await;
