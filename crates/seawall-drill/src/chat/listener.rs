@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::{SinkExt, StreamExt};
 use seawall_policy::{Clock, Mono, Rng};
 use serde_json::{Value as Json, json};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -37,6 +37,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct SessionLog {
     /// Messages in arrival order.
     pub messages: Vec<ChatMessage>,
+    /// When each of them arrived.
+    pub arrived_at: Vec<Mono>,
     /// Number of READY events: one, unless the session was lost.
     pub identified: u32,
     /// Number of RESUMED events.
@@ -51,6 +53,7 @@ pub struct SessionLog {
 pub struct Listener {
     log: Arc<Mutex<SessionLog>>,
     stop: watch::Sender<bool>,
+    reconnect: Arc<Notify>,
     task: JoinSet<()>,
 }
 
@@ -66,8 +69,38 @@ impl Listener {
         let state =
             State { endpoint, server, token, clock, log: log.clone(), session: None, seq: 0, rng, stopped };
         let mut task = JoinSet::new();
-        task.spawn(state.run());
-        Listener { log, stop, task }
+        let reconnect = Arc::<Notify>::default();
+        task.spawn(state.run(reconnect.clone()));
+        Listener { log, stop, reconnect, task }
+    }
+
+    /// Drops the connection without a close frame, and opens another without a delay.
+    pub fn reconnect(&self) {
+        self.reconnect.notify_one();
+    }
+
+    /// Number of RESUMED events so far.
+    #[must_use]
+    pub fn resumes(&self) -> u32 {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner).resumed
+    }
+
+    /// The id of the message that arrived last; 0 before the first.
+    #[must_use]
+    pub fn last_id(&self) -> u64 {
+        self.log
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .messages
+            .last()
+            .map_or(0, |message| message.id)
+    }
+
+    /// The id and the arrival time of each message.
+    #[must_use]
+    pub fn arrivals(&self) -> Vec<(u64, Mono)> {
+        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        log.messages.iter().map(|message| message.id).zip(log.arrived_at.iter().copied()).collect()
     }
 
     /// When the session became live; `None` while disconnected.
@@ -116,12 +149,16 @@ struct State {
 type Socket = WebSocketStream<endpoint::Socket>;
 
 impl State {
-    async fn run(mut self) {
+    async fn run(mut self, reconnect: Arc<Notify>) {
         let mut stopped = self.stopped.clone();
         loop {
             tokio::select! {
                 _ = stopped.wait_for(|stop| *stop) => return,
                 () = self.run_connection() => {}
+                () = reconnect.notified() => {
+                    self.update_log(|log| log.live_since = None);
+                    continue;
+                }
             }
             self.update_log(|log| log.live_since = None);
             let (min, max) = RECONNECT_DELAY_MS;
@@ -213,6 +250,7 @@ impl State {
                 log.gaps += u32::from(!is_consecutive);
                 if name == "MESSAGE_CREATE" {
                     log.messages.extend(ChatMessage::from_json(&frame["d"]));
+                    log.arrived_at.resize(log.messages.len(), now);
                 }
             }),
         }

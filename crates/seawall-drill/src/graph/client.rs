@@ -1,6 +1,6 @@
 //! A graph client with its own connection and read-your-writes ticket. It retries a write with the same
 //! idempotency key until it gets a reply, and presents its ticket again after reconnecting. Given several servers, it
-//! moves to the next when one fails or is a standby.
+//! moves to the next when one fails or is not ready.
 
 use std::io;
 use std::time::Duration;

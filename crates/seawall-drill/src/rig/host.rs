@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -18,6 +19,9 @@ use crate::fault::process::{Process, Spec};
 /// Takes the path of `mount`, the hosts file and a command line. It runs in a mount namespace of that command's
 /// own; entering a shared one would lose the working directory.
 const WITH_HOSTS_FILE: &str = r#""$0" --no-mtab --bind "$1" /etc/hosts && shift && exec "$@""#;
+
+/// The unit of CPU times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
 
 /// A host of a [`Network`](super::Network). Clones refer to the same host.
 #[derive(Debug, Clone)]
@@ -187,6 +191,18 @@ impl Host {
         wait_until(&format!("the processes of {} have stopped", self.name), || {
             Ok(self.state().namespace.signal_all(Signal::STOP)?.into_iter().all(is_stopped))
         })
+    }
+
+    /// The CPU time of its running processes and of their children that have exited.
+    #[must_use]
+    pub fn cpu_time(&self) -> Duration {
+        let ticks = |pid: u32| {
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+            // After the name: utime, stime, cutime and cstime are the 12th to 15th fields.
+            let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(4);
+            fields.filter_map(|field| field.parse::<u32>().ok()).sum::<u32>()
+        };
+        TICK * self.state().namespace.pids().unwrap_or_default().into_iter().map(ticks).sum::<u32>()
     }
 
     /// Ends [`Host::pause`].

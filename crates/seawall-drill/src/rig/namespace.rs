@@ -68,15 +68,24 @@ impl Namespace {
         enter().map_err(RigError::io("enter a network namespace"))
     }
 
-    /// Sends `signal` to every process in the namespace but its holder, and returns their ids. Only commands
-    /// of this namespace and their descendants can be in it.
-    pub(super) fn signal_all(&self, signal: Signal) -> Result<Vec<u32>, RigError> {
-        let identity = fs::read_link(link(self.pid())).map_err(RigError::io("identify a namespace"))?;
-        let is_inside = |pid: u32| fs::read_link(link(pid)).is_ok_and(|other| other == identity);
+    /// Every process in the namespace but its holder. Only commands of this namespace and their descendants can be
+    /// in it.
+    pub(super) fn pids(&self) -> Result<Vec<u32>, RigError> {
         let entries = fs::read_dir("/proc").map_err(RigError::io("list processes"))?;
         let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-        let mut signalled = Vec::new();
-        for pid in pids.filter(|pid| *pid != self.pid() && is_inside(*pid)) {
+        let is_inside = self.membership()?;
+        Ok(pids.filter(|pid| *pid != self.pid() && is_inside(*pid)).collect())
+    }
+
+    fn membership(&self) -> Result<impl Fn(u32) -> bool, RigError> {
+        let identity = fs::read_link(link(self.pid())).map_err(RigError::io("identify a namespace"))?;
+        Ok(move |pid: u32| fs::read_link(link(pid)).is_ok_and(|other| other == identity))
+    }
+
+    /// Sends `signal` to all [`Namespace::pids`], and returns those that got it.
+    pub(super) fn signal_all(&self, signal: Signal) -> Result<Vec<u32>, RigError> {
+        let (is_inside, mut signalled) = (self.membership()?, Vec::new());
+        for pid in self.pids()? {
             let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { continue };
             // The descriptor pins the process, so the second check rules out a reused id.
             let sent = pidfd_open(raw, PidfdFlags::empty())

@@ -360,6 +360,11 @@ pub fn list() -> &'static [Scenario] {
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,
             hosts::agents::SCENARIO,
+            hosts::scale::scale_out::SCENARIO,
+            hosts::scale::chat_loss::SCENARIO,
+            hosts::scale::storm::SCENARIO,
+            hosts::scale::graph_loss::SCENARIO,
+            hosts::scale::feed_loss::SCENARIO,
         ]
     }
 }

@@ -3,10 +3,10 @@
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::members::Members;
-use super::setup::{self, GRAPH_PORT, READY_PORTS, Setup};
+use super::setup::{self, READY_PORTS, Setup};
 use super::{NAMES, NODES, POLL_INTERVAL};
 use crate::Endpoint;
 use crate::fault::process::Process;
@@ -166,29 +166,5 @@ impl<'a> Cluster<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Waits until exactly one node's graph is ready and not a standby, and returns that node.
-    pub(super) async fn graph_leader(&self) -> Result<usize, DrillError> {
-        let mut clients: Vec<_> = self.direct(GRAPH_PORT).into_iter().map(Traffic::connect).collect();
-        let polling = async {
-            loop {
-                let mut leaders = Vec::new();
-                for (node, client) in clients.iter_mut().enumerate() {
-                    let response = client.send(wire::get("/-/ready", "graph"), TIMEOUT).await;
-                    if response.is_ok_and(|r| setup::is_ready(&r) && !setup::is_standby(&r)) {
-                        leaders.push(node);
-                    }
-                }
-                if let [leader] = leaders[..] {
-                    return leader;
-                }
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        let leader = timeout(PROCESS_TIMEOUT, polling).await;
-        leader.map_err(|_| {
-            DrillError::not_serving("the graph did not have exactly one leader", PROCESS_TIMEOUT)
-        })
     }
 }

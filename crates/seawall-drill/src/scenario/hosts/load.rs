@@ -1,7 +1,7 @@
 //! The load on all six systems, at rates that an unoptimised build sustains on two cores.
 //!
 //! Requests go through the balancers on an open-loop schedule. The exception is the graph's RESP port, which has
-//! no balancer in front: its workers look for the leader themselves, and count towards correctness only.
+//! no balancer in front: its workers move to another node themselves, and count towards correctness only.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

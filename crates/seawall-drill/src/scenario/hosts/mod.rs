@@ -22,6 +22,7 @@ pub(super) mod power_loss;
 mod probes;
 mod registers;
 pub(super) mod rolling_restart;
+pub(super) mod scale;
 mod setup;
 mod staleness;
 
@@ -141,10 +142,20 @@ fn run_on(
     hosts: &[&str],
     script: impl AsyncFnOnce(&mut Run<'_>) -> Result<(), DrillError> + Send,
 ) -> Result<Repeat, DrillError> {
+    on_network(ctx, scenario, hosts, async |network| measure(ctx, scenario, network, script).await)
+}
+
+/// Runs `measure` on the fifth of `hosts`, and keeps the logs of a failed run.
+fn on_network(
+    ctx: &RunContext,
+    scenario: &Scenario,
+    hosts: &[&str],
+    measure: impl AsyncFnOnce(&Network) -> Result<Repeat, DrillError> + Send,
+) -> Result<Repeat, DrillError> {
     let dir = logs::unused_dir(&ctx.dir);
     let network = Network::create_in(&dir, hosts)?;
     let client = &network.hosts()[NODES + 1];
-    let result = client.enter(|| crate::block_on(measure(ctx, scenario, &network, script)))?;
+    let result = client.enter(|| crate::block_on(measure(&network)))?;
     let result = result.map_err(DrillError::setup("start a runtime"))?;
     let has_passed = result.as_ref().is_ok_and(|repeat| {
         let measures = judge(scenario.targets, std::slice::from_ref(repeat));

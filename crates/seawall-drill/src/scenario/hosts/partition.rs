@@ -1,38 +1,36 @@
-//! Drill: the graph leader's host is cut off in four ways, while clients can still reach it.
+//! Drill: a host is cut off in four ways, while clients can still reach it.
 
 use std::time::Duration;
 
-use futures_util::future::join3;
-use seawall_policy::Mono;
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
 use super::fencing::Probe;
 use super::journal::System;
-use super::setup::RESP_PORT;
+use super::setup::CHAT_PORT;
 use super::staleness::Readers;
-use super::{FAILED_REQUESTS, Run, audit, outage};
-use crate::Endpoint;
+use super::{FAILED_REQUESTS, NODES, Run, audit, outage};
 use crate::rig::{Host, RigError};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const STALE: &str = "unmarked stale reads";
 const CHECKED: &str = "reads checked";
 const FENCED: &str = "writes by a fenced owner";
-const FAILOVER: &str = "graph failover";
+const FAILOVER: &str = "failover";
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "host-partition",
-    title: "the graph leader's host loses PostgreSQL, is partitioned, is cut off one way, and is paused",
+    title: "a host loses PostgreSQL, is partitioned, is cut off one way, and is paused",
     promise: "no stale read goes unmarked; a fenced owner writes nothing; no acknowledged write is lost (RPO 0)",
     targets: &[
         Target::at_most(STALE, 0.0, "reads", "a node that is cut off fails or marks its responses"),
-        Target::at_most(FENCED, 0.0, "writes", "the database rejects a former leader's writes"),
+        Target::at_most(FENCED, 0.0, "writes", "the database rejects a former owner's writes"),
         audit::LOST,
         audit::DUPLICATED,
         audit::WRONG,
-        Target::informational(FAILOVER, "s", "from the fault until another node acknowledges a write"),
+        Target::informational(FAILOVER, "s", "from the fault until another node has changed 16 guilds"),
         outage(System::Balancer, None),
         outage(System::Registry, None),
         outage(System::Links, None),
@@ -93,15 +91,15 @@ async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     let readers = Readers::start(run.ctx, &run.cluster).await?;
     let mut outcomes = Vec::new();
     let faults: &[Fault] = match run.ctx.options.failpoint {
-        // That leader never steps down, so there can be one fault only. This one leaves it its database.
+        // That owner never steps down, so there can be one fault only. This one leaves it its database.
         Some(_) => &[Fault::Pause],
         None => &[Fault::Database, Fault::Partition, Fault::OneWay, Fault::Pause],
     };
     let injecting = async {
         // Time for the readers to fill the caches.
         sleep(Duration::from_secs(1)).await;
-        for &fault in faults {
-            outcomes.push(inject(run, &readers, fault).await?);
+        for (round, &fault) in faults.iter().enumerate() {
+            outcomes.push(inject(run, &readers, fault, round).await?);
         }
         Ok(())
     };
@@ -116,7 +114,7 @@ async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     };
     let fenced = match outcomes.iter().filter(|outcome| outcome.has_fenced_write == Some(true)).count() {
         0 if outcomes.iter().any(|outcome| outcome.has_fenced_write.is_none()) => {
-            Value::NotMeasured("the graph had no other leader during a fault, or none after it".to_owned())
+            Value::NotMeasured("chat accepted no change during a fault, or no read after it".to_owned())
         }
         count => Value::Measured(count as f64),
     };
@@ -128,40 +126,39 @@ async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     result
 }
 
-async fn inject(run: &mut Run<'_>, readers: &Readers, fault: Fault) -> Result<Outcome, DrillError> {
-    let node = run.cluster.graph_leader().await?;
-    let (victim, graphs) = (&run.cluster.nodes()[node], run.cluster.direct(RESP_PORT));
-    let limit = run.recovery_timeout();
+async fn inject(
+    run: &mut Run<'_>,
+    readers: &Readers,
+    fault: Fault,
+    round: usize,
+) -> Result<Outcome, DrillError> {
+    let (node, chats, clock) = (round % NODES, run.cluster.direct(CHAT_PORT), run.ctx.clock.clone());
+    let (victim, healthy, limit) =
+        (&run.cluster.nodes()[node], &chats[(node + 1) % NODES], run.recovery_timeout());
     // The time for which a stale response would be noticed.
     let observation = run.seconds(1, 20);
-    // The timeout outlasts the fault, so that a paused process sees no closed connection.
-    let probe = Probe::prepare(graphs[node].clone(), 2 * (limit + observation)).await;
-    let mut probe =
-        probe.ok_or_else(|| DrillError::not_serving("the graph's leader accepted no write", limit))?;
-    let start = run.begin(format!("{}, the graph's leader, {}", victim.name(), fault.describe()));
+    let mut probe = Probe::prepare(&chats[node], &format!("fenced-{round}"), limit).await?;
+    let start = run.begin(format!("{} {}", victim.name(), fault.describe()));
     fault.inject(&run.cluster, victim)?;
 
-    let [graph, registry, links] = &readers.watched;
     let mut probing = JoinSet::new();
     let failing_over = async {
-        let written = graph.write(Some(node), limit).await?;
-        probing.spawn(async move {
-            probe.write().await;
-            probe
-        });
-        Some(written)
+        timeout(limit, probe.remove_user(healthy)).await.ok().filter(|is_removed| *is_removed)?;
+        // The timeout outlasts the fault, so that a paused process sees no closed connection.
+        probing.spawn(async move { (probe.post_late(2 * (limit + observation)).await, probe) });
+        Some(clock.now())
     };
-    let written: [Option<Mono>; 3] =
-        join3(failing_over, registry.write(Some(node), limit), links.write(Some(node), limit)).await.into();
+    let writing = join_all(readers.watched.iter().map(|watched| watched.write(Some(node), limit)));
+    let (failed_over, written) = tokio::join!(failing_over, writing);
     let mut end = run.now();
-    for (watched, written) in readers.watched.iter().zip(written) {
+    for (watched, written) in readers.watched.iter().zip(&written) {
         let name = watched.register.system().name();
         match written {
-            Some(at) => end = end.max(at + watched.register.lag_max() + observation),
+            Some(at) => end = end.max(*at + watched.register.lag_max() + observation),
             None => run.note(format!("{name} accepted no write on the other nodes")),
         }
     }
-    run.events.extend(written[0].map(|at| (at, "another node leads the graph".to_owned())));
+    run.events.extend(failed_over.map(|at| (at, "other nodes own its guilds".to_owned())));
     sleep(end.since(run.now())).await;
 
     run.begin(format!("{} is back", victim.name()));
@@ -171,12 +168,14 @@ async fn inject(run: &mut Run<'_>, readers: &Readers, fault: Fault) -> Result<Ou
     run.cluster.wait_ready(node).await?;
     run.wait_until_serving(Duration::from_secs(1)).await;
     let has_fenced_write = match probe {
-        Some(probe) => probe.has_written(Endpoint::any_of(graphs), limit).await,
+        Some((acknowledged, probe)) => {
+            probe.count_stored(healthy).await.map(|stored| acknowledged + stored > 0)
+        }
         None => None,
     };
     if has_fenced_write == Some(true) {
         run.note(format!("  {} wrote after it was replaced", victim.name()));
     }
-    let failover = written[0].map(|at| at.since(start));
+    let failover = failed_over.map(|at| at.since(start));
     Ok(Outcome { failover, has_changed_all: written.iter().all(Option::is_some), has_fenced_write })
 }

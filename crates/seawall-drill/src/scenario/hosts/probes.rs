@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Run;
 use super::journal::System;
-use super::setup::LINKS_PORT;
+use super::setup::{GRAPH_PORT, LINKS_PORT};
 use crate::load::Failure;
 use crate::scenario::DrillError;
 use crate::scenario::traffic::{Api, TIMEOUT, Traffic};
@@ -88,9 +88,10 @@ impl Probes {
             store.wait_serving(&run.cluster, rng).await?;
             let mut client = Traffic::connect(store.endpoint.clone());
             let item = store.traffic.create(rng, &mut client).await.map_err(|_| not_serving())?;
-            // Each links process has a cache of its own; the graph's standbys forward to the leader.
+            // Each process has a cache of its own.
             let caches = match store.system {
                 System::Links => run.cluster.direct(LINKS_PORT),
+                System::Graph => run.cluster.direct(GRAPH_PORT),
                 _ => vec![store.endpoint.clone()],
             };
             for endpoint in caches {

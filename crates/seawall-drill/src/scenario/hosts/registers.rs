@@ -54,7 +54,7 @@ impl Register {
         match self {
             // Its reads are linearizable.
             Register::Registry { .. } => Duration::ZERO,
-            // A leader's lease has ended before its successor writes. This allows for a follower's change stream.
+            // A follower that has not confirmed the change stream for this long marks its responses.
             Register::Graph { .. } => Duration::from_secs(1),
             // Links has no lease, so it needs time to notice that its change stream is silent.
             Register::Links { .. } => Duration::from_secs(5),

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -19,9 +20,10 @@ pub(super) const REGISTRY_PORT: u16 = 8500;
 pub(super) const LINKS_PORT: u16 = 7010;
 pub(super) const CHAT_PORT: u16 = 7020;
 pub(super) const GRAPH_PORT: u16 = 7030;
+pub(super) const FEED_PORT: u16 = 7040;
 pub(super) const RESP_PORT: u16 = 6380;
 /// The port with `/-/ready` of each system.
-pub(super) const READY_PORTS: [u16; 6] = [REGISTRY_PORT, 8081, LINKS_PORT, CHAT_PORT, GRAPH_PORT, 7040];
+pub(super) const READY_PORTS: [u16; 6] = [REGISTRY_PORT, 8081, LINKS_PORT, CHAT_PORT, GRAPH_PORT, FEED_PORT];
 
 /// The whole load comes from one address and one author.
 const SET: &[&str] = &[
@@ -45,29 +47,28 @@ impl Setup {
         database_flags: &[&str],
         redis: &Redis,
     ) -> Result<Setup, DrillError> {
+        let (url, ca_file) = (redis.url(), redis.ca_file().to_string_lossy());
+        Setup::init(ctx, nodes, &[database_flags, &["--redis", &url, "--redis-ca-file", &ca_file]].concat())
+    }
+
+    pub(super) fn init(ctx: &RunContext, nodes: &[Host], flags: &[&str]) -> Result<Setup, DrillError> {
         let dir = nodes[0].dir().with_file_name("cluster");
         let mut init = nodes[0].command(&ctx.options.binary);
-        init.args(["cluster", "init", "--domain", DOMAIN, "--redis", &redis.url()]).args(database_flags);
-        init.arg("--redis-ca-file")
-            .arg(redis.ca_file())
-            .arg("--out")
-            .arg(&dir)
-            .args(nodes.iter().map(Host::name));
-        let output = init.output().map_err(DrillError::setup("run seawall cluster init"))?;
-        if !output.status.success() {
-            let (command, stderr) =
-                ("seawall cluster init".to_owned(), String::from_utf8_lossy(&output.stderr));
-            return Err(RigError::Failed {
-                command,
-                status: output.status,
-                stderr: stderr.trim().to_owned(),
-            }
-            .into());
-        }
+        init.args(["cluster", "init", "--domain", DOMAIN]).args(flags).arg("--out").arg(&dir);
+        run(init.args(nodes.iter().map(Host::name)), "seawall cluster init")?;
         let trust = Trust::from_file(&dir.join("ca.pem")).map_err(DrillError::setup("read ca.pem"))?;
         let token =
             fs::read_to_string(dir.join("admin.token")).map_err(DrillError::setup("read admin.token"))?;
         Ok(Setup { dir, trust, admin_token: token.trim().to_owned() })
+    }
+
+    /// Adds a host before any has started.
+    pub(super) fn add(&self, ctx: &RunContext, node: &Host) -> Result<(), DrillError> {
+        let mut add = node.command(&ctx.options.binary);
+        run(
+            add.args(["cluster", "add", "--offline", node.name(), "--dir"]).arg(&self.dir),
+            "seawall cluster add",
+        )
     }
 
     /// The arguments that run every system on `node`.
@@ -104,11 +105,14 @@ impl Setup {
     }
 }
 
-/// Reads a response of `/-/ready`. A standby is ready too.
-pub(super) fn is_ready(response: &Response<Bytes>) -> bool {
-    response.status().is_success()
+fn run(command: &mut Command, name: &str) -> Result<(), DrillError> {
+    let output = command.output().map_err(DrillError::setup("run seawall cluster"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    let failed = || RigError::Failed { command: name.to_owned(), status: output.status, stderr }.into();
+    output.status.success().then_some(()).ok_or_else(failed)
 }
 
-pub(super) fn is_standby(response: &Response<Bytes>) -> bool {
-    String::from_utf8_lossy(response.body()).contains("standby")
+/// Reads a response of `/-/ready`.
+pub(super) fn is_ready(response: &Response<Bytes>) -> bool {
+    response.status().is_success()
 }

@@ -133,9 +133,8 @@ impl Readers {
     pub(super) async fn start(ctx: &RunContext, cluster: &Cluster<'_>) -> Result<Readers, DrillError> {
         let not_written =
             |name: &str| DrillError::not_serving(format!("{name} accepted no write"), SETUP_TIMEOUT);
-        let mut leader =
-            Traffic::connect(cluster.direct(GRAPH_PORT).swap_remove(cluster.graph_leader().await?));
-        let id = registers::create_object(&mut leader).await.ok_or_else(|| not_written("graph"))?;
+        let mut graph = Traffic::connect(cluster.direct(GRAPH_PORT).swap_remove(0));
+        let id = registers::create_object(&mut graph).await.ok_or_else(|| not_written("graph"))?;
         let reads_stale = ctx.options.without.contains(&Mechanism::Consistency);
         let all = [
             Register::Graph { id },

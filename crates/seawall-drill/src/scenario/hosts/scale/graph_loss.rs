@@ -1,0 +1,200 @@
+//! Drill: graph hosts fail one after another. Each is a follower and the leader of a third of the ranges.
+//!
+//! Writers raise the versions of a few objects through the balancer. Readers poll them at every host's own port, which
+//! keeps them in all caches: half with the last write's ticket, and half without.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use http::Method;
+use seawall_policy::{Clock, Mono};
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::super::api::{self, number};
+use super::faults::Fault;
+use super::pacer::{Caller, Pacer, Work, for_each, with_header};
+use super::site::Site;
+use super::{lock, p99_seconds};
+use crate::Endpoint;
+use crate::scenario::traffic::Traffic;
+use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target, Value, common};
+
+const TICKETS: &str = "tickets violated";
+const STALE: &str = "unmarked stale reads";
+const INVALIDATION: &str = "invalidation p99";
+const WRITE_GAP: &str = "longest write";
+const CHECKED: &str = "reads checked";
+const OBJECTS: usize = 32;
+const WRITES_PER_SECOND: f64 = 64.0;
+/// How long after a write a read without a ticket may still miss it, unmarked.
+const LAG_MAX: Duration = Duration::from_secs(1);
+const READ_GAP: Duration = Duration::from_millis(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
+    name: "graph-host-loss",
+    title: "each of three graph hosts loses power, is killed, frozen or cut off, while all are read",
+    promise: "no acknowledged write is lost (RPO 0); no ticket is violated; no stale read goes unmarked",
+    targets: &[
+        Target::at_most(common::LOST, 0.0, "writes", "acknowledged writes are durable"),
+        Target::at_most(common::DUPLICATED, 0.0, "writes", "a retry with the same key is applied once"),
+        Target::at_most(TICKETS, 0.0, "reads", "a ticket keeps read-your-writes on any host"),
+        Target::at_most(
+            STALE,
+            0.0,
+            "reads",
+            "a follower that is over 1 s behind fails or marks its responses",
+        ),
+        Target::at_most(INVALIDATION, 1.0, "s", "from a write's response until a follower serves it"),
+        Target::informational(WRITE_GAP, "s", "with its retries"),
+        Target::informational(CHECKED, "reads", "responses that claimed to be fresh or had a ticket"),
+    ],
+    controls: &[NegativeControl {
+        control: Control::Failpoint("drop-invalidation"),
+        breaks: &[STALE, INVALIDATION],
+    }],
+    repeats: 1,
+    run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
+};
+
+struct Objects {
+    ids: Vec<u64>,
+    /// The acknowledged writes of each object, oldest first.
+    writes: Vec<Mutex<Vec<Write>>>,
+    clock: Arc<dyn Clock>,
+    findings: Mutex<Findings>,
+}
+
+struct Write {
+    version: u64,
+    ticket: String,
+    acknowledged_at: Mono,
+}
+
+#[derive(Default)]
+struct Findings {
+    violations: u64,
+    stale: u64,
+    checked: u64,
+    invalidations: Vec<Duration>,
+    longest_write: Duration,
+}
+
+pub(super) async fn create_objects(site: &Site<'_>, count: usize) -> Result<Vec<u64>, DrillError> {
+    let create = async |caller: &mut Caller, _| {
+        let body = json!({"type": "user", "fields": {"name": "created"}});
+        let created = caller.require(api::request(Method::POST, "/v1/objects", &body)).await?;
+        Ok(number(&created["id"]).unwrap_or_default())
+    };
+    for_each(&site.direct(0), count, create).await
+}
+
+impl Work for Objects {
+    /// There is one worker for each object.
+    fn call<'a>(&'a self, caller: &'a mut Caller, object: usize, turn: u64, due: Mono) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (key, path) = (format!("drill-{object}-{turn}"), format!("/v1/objects/{}", self.ids[object]));
+            let request = api::request(Method::PATCH, &path, &json!({"set": {"name": key}}));
+            let Some(response) = caller.send(with_header(request, "idempotency-key", &key)).await else {
+                return;
+            };
+            let version =
+                api::parse(&response).ok().and_then(|body| number(&body["version"])).unwrap_or_default();
+            let ticket = response.headers().get("seawall-ticket").and_then(|ticket| ticket.to_str().ok());
+            let (ticket, acknowledged_at) = (ticket.unwrap_or_default().to_owned(), self.clock.now());
+            lock(&self.writes[object]).push(Write { version, ticket, acknowledged_at });
+            let mut findings = lock(&self.findings);
+            findings.longest_write = findings.longest_write.max(acknowledged_at.since(due));
+        })
+    }
+}
+
+impl Objects {
+    /// Never returns.
+    async fn keep_reading(self: Arc<Self>, host: Endpoint) {
+        let mut client = Traffic::connect(host);
+        // The last version of each object that this host served, unless it has failed or marked a response since.
+        let mut served = [None; OBJECTS];
+        for object in (0..OBJECTS).cycle() {
+            sleep(READ_GAP).await;
+            let last = lock(&self.writes[object]).last().map(|write| (write.version, write.ticket.clone()));
+            let (request, with_ticket) =
+                (api::get(&format!("/v1/objects/{}", self.ids[object])), last.filter(|_| object % 2 == 1));
+            let request =
+                with_ticket.iter().fold(request, |r, (_, ticket)| with_header(r, "seawall-ticket", ticket));
+            let start = self.clock.now();
+            let response = client.send(request, READ_TIMEOUT).await.ok();
+            let is_marked =
+                response.as_ref().is_some_and(|response| response.headers().contains_key("seawall-stale"));
+            let version = response.and_then(|response| number(&api::parse(&response).ok()?["version"]));
+            match (version, with_ticket) {
+                (Some(version), Some((written, _))) => {
+                    let mut findings = lock(&self.findings);
+                    findings.violations += u64::from(version < written);
+                    findings.checked += 1;
+                }
+                (Some(version), None) if !is_marked => {
+                    self.observe(object, served[object].replace(version), version, start);
+                }
+                _ => served = [None; OBJECTS],
+            }
+        }
+    }
+
+    fn observe(&self, object: usize, before: Option<u64>, version: u64, start: Mono) {
+        let (writes, now) = (lock(&self.writes[object]), self.clock.now());
+        let first_after = |version: u64| writes.get(writes.partition_point(|write| write.version <= version));
+        let mut findings = lock(&self.findings);
+        findings.checked += 1;
+        findings.stale +=
+            u64::from(first_after(version).is_some_and(|w| start.since(w.acknowledged_at) > LAG_MAX));
+        let newly_served = before.and_then(first_after).filter(|write| write.version <= version);
+        findings.invalidations.extend(newly_served.map(|write| now.since(write.acknowledged_at)));
+    }
+}
+
+async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
+    site.launch(&["graph"], 3, &[]).await?;
+    let ids = create_objects(site, OBJECTS).await?;
+    let writes = ids.iter().map(|_| Mutex::default()).collect();
+    let objects =
+        Arc::new(Objects { ids, writes, clock: site.ctx.clock.clone(), findings: Mutex::default() });
+    let pacer = Pacer::start(site, objects.clone(), OBJECTS, WRITES_PER_SECOND);
+    let readers: JoinSet<()> = (0..3).map(|app| objects.clone().keep_reading(site.direct(app))).collect();
+    sleep(Duration::from_secs(2)).await;
+    for round in 0..site.ctx.options.kills.unwrap_or(site.pick(3, 18)) {
+        let (fault, app) = Fault::of_round(round as usize);
+        fault.inject(site, app)?;
+        sleep(Duration::from_secs(8)).await;
+        fault.heal(site, app).await?;
+    }
+    pacer.stop(site).await;
+    drop(readers);
+
+    // Each object was created at version 1, and each write adds one.
+    let (mut lost, mut duplicated, mut caller) = (0, 0, Caller::new(site.balanced()));
+    for (id, writes) in objects.ids.iter().zip(&objects.writes) {
+        let stored = caller.require(api::get(&format!("/v1/objects/{id}?consistency=critical"))).await?;
+        let (stored, expected) =
+            (number(&stored["version"]).unwrap_or_default(), lock(writes).len() as u64 + 1);
+        lost += expected.saturating_sub(stored);
+        duplicated += stored.saturating_sub(expected);
+    }
+    let found = std::mem::take(&mut *lock(&objects.findings));
+    let counts = [
+        (common::LOST, lost),
+        (common::DUPLICATED, duplicated),
+        (TICKETS, found.violations),
+        (STALE, found.stale),
+    ];
+    counts
+        .into_iter()
+        .chain([(CHECKED, found.checked)])
+        .for_each(|(measure, count)| site.count(measure, count));
+    site.record(INVALIDATION, p99_seconds(found.invalidations));
+    site.record(WRITE_GAP, Value::seconds(Some(found.longest_write)));
+    Ok(())
+}

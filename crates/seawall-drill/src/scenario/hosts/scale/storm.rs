@@ -1,0 +1,105 @@
+//! Drill: 5,000 sessions lose their connections and reconnect at the same instant, while others stay and time messages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use seawall_policy::Mono;
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::sleep;
+
+use super::chat::{self, Guilds, MEMBERS, Sessions};
+use super::pacer::Pacer;
+use super::site::Site;
+use super::{lock, p99};
+use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
+
+const RATIO: &str = "message p99, storm / calm";
+const CALM: &str = "message p99, calm";
+const STORM: &str = "message p99, storm";
+const DURATION: &str = "until all have resumed";
+/// With one member of each staying connected, 5,004 reconnect.
+const GUILDS: usize = 556;
+const MESSAGES_PER_SECOND: f64 = 200.0;
+const LOWEST_PRIORITY: i32 = 19;
+
+pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
+    name: "chat-reconnect-storm",
+    title: "5,000 sessions on three chat hosts reconnect at once, at 200 messages/s",
+    promise: "all resume and miss nothing; the message p99 of the other sessions at most doubles",
+    targets: &[
+        Target::at_most(RATIO, 2.0, "times", "live delivery has priority over resuming"),
+        chat::SESSIONS_LOST,
+        chat::LOST,
+        chat::WRONG,
+        Target::informational(CALM, "ms", "from when a send was due until its delivery"),
+        Target::informational(STORM, "ms", "until the last session has resumed"),
+        Target::informational(DURATION, "s", "from the loss of the connections"),
+        chat::DELIVERIES,
+    ],
+    controls: &[NegativeControl {
+        control: Control::Without(Mechanism::Journal),
+        breaks: &[chat::LOST.name, chat::SESSIONS_LOST.name],
+    }],
+    repeats: 1,
+    run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
+};
+
+/// The reconnecting clients stand for other machines, so their handshakes get only the CPU time that is left over.
+struct Crowd(Option<Runtime>);
+
+impl Crowd {
+    fn new() -> Result<Crowd, DrillError> {
+        let yield_cpu =
+            || _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), LOWEST_PRIORITY);
+        let runtime =
+            Builder::new_multi_thread().worker_threads(1).on_thread_start(yield_cpu).enable_all().build();
+        Ok(Crowd(Some(runtime.map_err(DrillError::setup("start a runtime"))?)))
+    }
+}
+
+impl Drop for Crowd {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
+    site.launch(&["chat"], 3, &[]).await?;
+    let guilds = Guilds::create(site, GUILDS).await?;
+    let runtime = Crowd::new()?;
+    let observers = guilds.connect(site, 0..1, None).await?;
+    let crowd = guilds.connect(site, 1..MEMBERS, runtime.0.as_ref().map(Runtime::handle)).await?;
+    let pacer = Pacer::start(site, guilds.clone(), GUILDS, MESSAGES_PER_SECOND);
+    // Every writer has opened its connection by then.
+    sleep(Duration::from_secs(5)).await;
+    let calm_start = site.now();
+    sleep(Duration::from_secs(site.pick(10, 30))).await;
+
+    let storm_start = site.now();
+    site.note("the sessions reconnect".to_owned());
+    crowd.by_guild.iter().flatten().for_each(|listener| listener.reconnect());
+    let storm_end = crowd.wait_for(|_, listener| listener.live_since() > Some(storm_start)).await;
+    site.record(DURATION, Value::seconds(storm_end.map(|end| end.since(storm_start))));
+    let storm_end = storm_end.unwrap_or(site.now());
+    observers.wait_for_delivery(&guilds, storm_end).await;
+    pacer.stop(site).await;
+
+    let latency = |from, to| p99(latencies(&guilds, &observers, from..to)).map(|p99| p99.as_secs_f64() * 1e3);
+    if let Some((calm, storm)) = latency(calm_start, storm_start).zip(latency(storm_start, storm_end)) {
+        for (measure, value) in [(CALM, calm), (STORM, storm), (RATIO, storm / calm)] {
+            site.record(measure, Value::Measured(value));
+        }
+    }
+    crowd.check(site, &guilds).await
+}
+
+/// The delivery time of each message that was due in `period`. One that never arrived counts as the longest wait.
+fn latencies(guilds: &Guilds, observers: &Sessions, period: std::ops::Range<Mono>) -> Vec<Duration> {
+    let mut samples = Vec::new();
+    for (guild, listeners) in guilds.all.iter().zip(&observers.by_guild) {
+        let arrivals: BTreeMap<u64, Mono> = listeners[0].arrivals().into_iter().collect();
+        let latency = |(id, due): &(u64, Mono)| arrivals.get(id).map_or(chat::WAIT_MAX, |at| at.since(*due));
+        samples.extend(lock(&guild.sent).iter().filter(|(_, due)| period.contains(due)).map(latency));
+    }
+    samples
+}
