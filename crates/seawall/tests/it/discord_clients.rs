@@ -5,7 +5,7 @@ use crate::harness::{CHAT_NO_SHEDDING, Site};
 use crate::python;
 
 /// The release from PyPI, unmodified.
-const PACKAGE: &str = "discord.py==2.7.1";
+pub(crate) const PACKAGE: &str = "discord.py==2.7.1";
 
 #[test]
 fn discord_py_misses_nothing_across_four_disconnect_modes() {

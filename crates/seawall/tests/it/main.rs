@@ -15,6 +15,7 @@ mod balancer_hosts;
 mod balancer_up;
 mod chat_cli;
 mod chat_crash;
+mod chat_hosts;
 mod chat_page;
 mod chat_reopened;
 mod chat_server;
