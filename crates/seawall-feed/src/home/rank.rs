@@ -1,6 +1,6 @@
 //! Ranker client, and the fallback ordering used when the ranker is unavailable.
 //!
-//! The fallback chain is: fresh model scores, cached scores, chronological order. Old scores match the
+//! The fallback chain is: the heavy model, the light model, cached scores, chronological order. Old scores match the
 //! reader's interests better than time alone.
 
 use std::collections::HashMap;
@@ -25,10 +25,11 @@ use tokio::sync::watch;
 
 use super::candidates::Candidate;
 use crate::cache::message::{Entry, Order};
+use crate::degradation::Degradation;
 use crate::id::Id;
 use crate::lock;
 use crate::rank::rules::{self, ScoredPost};
-use crate::rank::server::MEDIA_TYPE;
+use crate::rank::server::{HEAVY_QUERY, MEDIA_TYPE, VersionedModel};
 use crate::rank::wire::{RankRequest, RankResponse};
 
 /// Registry name of the ranker.
@@ -51,6 +52,8 @@ pub struct RankerClient {
     timeout: Duration,
     clock: Arc<dyn Clock>,
     latency_window: Mutex<Latency>,
+    /// What decides whether the heavy model is requested.
+    heavy: Option<(watch::Receiver<Arc<VersionedModel>>, Degradation)>,
 }
 
 impl RankerClient {
@@ -74,7 +77,18 @@ impl RankerClient {
             timeout,
             clock: host.clock.clone(),
             latency_window: Mutex::new(Latency::ranking_p95()),
+            heavy: None,
         }
+    }
+
+    /// Requests the heavy model while the active model has one and nothing is degraded.
+    #[must_use]
+    pub fn with_heavy(
+        self,
+        models: watch::Receiver<Arc<VersionedModel>>,
+        degradation: Degradation,
+    ) -> RankerClient {
+        RankerClient { heavy: Some((models, degradation)), ..self }
     }
 
     /// Returns the p95 latency in seconds, or `None` with too few samples.
@@ -89,11 +103,27 @@ impl RankerClient {
         lock(&self.breaker).state(now).as_str()
     }
 
-    /// Calls the ranker. Returns `None` if the call fails or times out, or the breaker is open.
+    /// Calls the ranker, and again for the light model if a call for the heavy one fails. Returns `None` if that fails
+    /// or times out too, or the breaker is open.
     pub async fn rank(&self, rank_request: &RankRequest, deadline: Deadline) -> Option<RankResponse> {
+        let wants_heavy = self.heavy.as_ref().is_some_and(|(models, degradation)| {
+            degradation.effects().level == 0 && models.borrow().model.heavy_gain().is_some()
+        });
+        if wants_heavy && let Some(ranking) = self.try_rank(rank_request, true, deadline).await {
+            return Some(ranking);
+        }
+        self.try_rank(rank_request, false, deadline).await
+    }
+
+    async fn try_rank(
+        &self,
+        rank_request: &RankRequest,
+        is_heavy: bool,
+        deadline: Deadline,
+    ) -> Option<RankResponse> {
         let breaker = lock(&self.breaker).clone();
         let permit = breaker.admit(self.clock.now()).ok()?;
-        let (outcome, ranking) = self.call(rank_request, deadline).await;
+        let (outcome, ranking) = self.call(rank_request, is_heavy, deadline).await;
         if let Some(change) = breaker.report(permit, outcome, self.clock.now()) {
             tracing::warn!(
                 from = change.from.as_str(),
@@ -110,7 +140,7 @@ impl RankerClient {
         let mut is_healthy = true;
         for _ in 0..count {
             let deadline = Deadline::after(self.clock.now(), self.timeout.saturating_mul(2));
-            is_healthy &= self.call(rank_request, deadline).await.0 == Outcome::Success;
+            is_healthy &= self.call(rank_request, false, deadline).await.0 == Outcome::Success;
         }
         let mut breaker = lock(&self.breaker);
         if is_healthy && breaker.state(self.clock.now()) != breaker::State::Closed {
@@ -119,7 +149,12 @@ impl RankerClient {
         }
     }
 
-    async fn call(&self, rank_request: &RankRequest, deadline: Deadline) -> (Outcome, Option<RankResponse>) {
+    async fn call(
+        &self,
+        rank_request: &RankRequest,
+        is_heavy: bool,
+        deadline: Deadline,
+    ) -> (Outcome, Option<RankResponse>) {
         let start = self.clock.now();
         let time_limit = self.timeout.min(deadline.remaining(start));
         let mut request = Request::builder();
@@ -131,7 +166,7 @@ impl RankerClient {
         }
         let request = request
             .method(Method::POST)
-            .uri("/v1/rank")
+            .uri(if is_heavy { format!("/v1/rank?{HEAVY_QUERY}") } else { "/v1/rank".to_owned() })
             .header("host", "feed-ranker")
             .header(CONTENT_TYPE, MEDIA_TYPE)
             .header(deadline::HEADER, time_limit.as_millis().max(1) as u64)

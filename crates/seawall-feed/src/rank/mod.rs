@@ -1,9 +1,9 @@
-//! Feed ranking: features, a linear model, ordering rules and training.
+//! Feed ranking: features, a light and a heavy model, ordering rules and training.
 //!
 //! [`CandidateSignals`] holds the raw data of each candidate, [`Features`] turns it into numbers, a [`Model`]
-//! scores them, and [`rules`] adjust the final order. All of these are pure functions that take the time as
-//! an argument. [`server`] exposes scoring over HTTP, [`wire`] defines its encoding, and [`train`] fits the
-//! weights.
+//! scores them, its trees (if it has any) reorder the best, and [`rules`] adjust the final order. All of these
+//! are pure functions that take the time as an argument. [`server`] exposes scoring over HTTP, [`wire`] defines its
+//! encoding, and [`train`] fits the models.
 //!
 //! ## Training data versus serving
 //!
@@ -25,6 +25,7 @@
 
 mod decay;
 mod features;
+mod heavy;
 mod model;
 pub mod rules;
 pub mod server;

@@ -1,4 +1,4 @@
-//! The linear ranking model: a candidate's score is the weighted sum of its features.
+//! The ranking model. A candidate's light score is the weighted sum of its features; [`heavy`] trees are optional.
 //!
 //! Scores are log-odds: a candidate one point above another is opened e times as often. Only differences
 //! within one list are meaningful. A model is stored as short, readable JSON:
@@ -16,11 +16,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::features::{FEATURE_COUNT, Feature, Features, Reason, Row};
+use super::heavy::{self, Heavy};
 use super::train::Estimate;
 
-/// The model format that this build reads and writes. It changes when a feature's meaning changes.
+/// The format of a model without trees. It changes when a feature's meaning changes.
 pub const FORMAT: u32 = 1;
-/// Maximum size of a model file in bytes, well above what a model needs.
+/// The format of a model with trees, so that an older build names the reason when it refuses one.
+const FORMAT_HEAVY: u32 = 2;
+/// Maximum size of a model file in bytes. One with trees has up to 40 KB.
 pub const TEXT_MAX: usize = 64 << 10;
 /// Maximum absolute weight. A larger one would dominate, and the other features would be lost to rounding.
 const WEIGHT_MAX: f32 = 1_000.0;
@@ -30,6 +33,7 @@ const WEIGHT_MAX: f32 = 1_000.0;
 pub struct Model {
     weights: Row,
     trained: Option<TrainingInfo>,
+    heavy: Option<Heavy>,
 }
 
 /// A model's training data range and evaluation result, for operators.
@@ -55,13 +59,17 @@ pub enum ModelError {
     #[error("a model has at most {TEXT_MAX} bytes, not {0}")]
     TooLong(usize),
     /// The model has a newer format, or an older one with different feature meanings.
-    #[error("the model has format {0}; this build reads {FORMAT}")]
+    #[error("the model has format {0}; this build reads {FORMAT} and {FORMAT_HEAVY}")]
     Format(u32),
     /// The text is not JSON or has the wrong structure.
     #[error("not a valid model file")]
     Json(#[from] serde_json::Error),
     #[error("the weight of {0:?} is not between -{WEIGHT_MAX} and {WEIGHT_MAX}")]
     Weight(Feature),
+    #[error("a tree has an infinite threshold, or a leaf that is not between -{WEIGHT_MAX} and {WEIGHT_MAX}")]
+    Tree,
+    #[error("format {FORMAT_HEAVY} requires `heavy`, and format {FORMAT} does not allow it")]
+    HeavyFormat,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,6 +78,8 @@ struct ModelFile {
     format: u32,
     weights: BTreeMap<Feature, f32>,
     trained: Option<TrainingInfo>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    heavy: Option<Heavy>,
 }
 
 /// Parsed first, because other formats may have different fields.
@@ -105,11 +115,15 @@ impl Model {
         for (feature, weight) in weights {
             row[*feature as usize] = *weight;
         }
-        Model { weights: row, trained: None }
+        Model { weights: row, trained: None, heavy: None }
     }
 
     pub(super) fn new(weights: Row, trained: Option<TrainingInfo>) -> Model {
-        Model { weights, trained }
+        Model { weights, trained, heavy: None }
+    }
+
+    pub(super) fn with_heavy(self, heavy: Option<Heavy>) -> Model {
+        Model { heavy, ..self }
     }
 
     /// Parses the output of [`Model::to_json`].
@@ -121,24 +135,49 @@ impl Model {
             return Err(ModelError::TooLong(text.len()));
         }
         let FormatHeader { format } = serde_json::from_slice(text)?;
-        if format != FORMAT {
+        if format != FORMAT && format != FORMAT_HEAVY {
             return Err(ModelError::Format(format));
         }
-        let ModelFile { weights, trained, .. } = serde_json::from_slice(text)?;
+        let ModelFile { weights, trained, heavy, .. } = serde_json::from_slice(text)?;
+        if heavy.is_some() != (format == FORMAT_HEAVY) {
+            return Err(ModelError::HeavyFormat);
+        }
+        if !heavy.iter().flat_map(|heavy| &heavy.trees).all(|tree| tree.is_within(WEIGHT_MAX)) {
+            return Err(ModelError::Tree);
+        }
         if let Some((feature, _)) = weights.iter().find(|(_, weight)| weight.abs() > WEIGHT_MAX) {
             return Err(ModelError::Weight(*feature));
         }
         let weights: Vec<_> = weights.into_iter().collect();
-        Ok(Model { trained, ..Model::from_weights(&weights) })
+        Ok(Model { trained, heavy, ..Model::from_weights(&weights) })
     }
 
     /// Serialises the model for a file or [`Model::parse`].
     #[must_use]
     pub fn to_json(&self) -> String {
         let weights = Feature::ALL.into_iter().zip(self.weights).filter(|(_, weight)| *weight != 0.0);
-        let file = ModelFile { format: FORMAT, weights: weights.collect(), trained: self.trained };
+        let file =
+            ModelFile { format: FORMAT, weights: weights.collect(), trained: self.trained, heavy: None };
+        let text = match self.heavy.clone() {
+            None => serde_json::to_string_pretty(&file),
+            // Indented trees would exceed `TEXT_MAX`.
+            heavy => serde_json::to_string(&ModelFile { format: FORMAT_HEAVY, heavy, ..file }),
+        };
         // Serialising names and finite numbers cannot fail.
-        serde_json::to_string_pretty(&file).unwrap_or_default()
+        text.unwrap_or_default()
+    }
+
+    /// Returns the trees' NDCG@10 gain over the light scores on held-out queries; `None` without trees.
+    #[must_use]
+    pub fn heavy_gain(&self) -> Option<Estimate> {
+        self.heavy.as_ref().map(|heavy| heavy.gain)
+    }
+
+    /// Lets the trees reorder the best of the light [`Model::scores`]. Does nothing without trees.
+    pub fn rerank(&self, features: &Features, scores: &mut [f32]) {
+        if let Some(heavy) = &self.heavy {
+            heavy::rerank(&heavy.trees, features.rows(), scores);
+        }
     }
 
     /// Returns the training metadata; `None` for [`Model::built_in`].
@@ -151,13 +190,13 @@ impl Model {
         &self.weights
     }
 
-    /// Returns one finite score per candidate, in input order.
+    /// Returns one finite light score per candidate, in input order.
     #[must_use]
     pub fn scores(&self, features: &Features) -> Vec<f32> {
         features.rows().iter().map(|row| self.score(row)).collect()
     }
 
-    fn score(&self, row: &Row) -> f32 {
+    pub(super) fn score(&self, row: &Row) -> f32 {
         row.iter().zip(&self.weights).map(|(value, weight)| value * weight).sum()
     }
 
@@ -260,7 +299,16 @@ mod tests {
     #[test]
     fn invalid_models_return_specific_errors() {
         let parse_error = |text: &str| Model::parse(text.as_bytes()).unwrap_err();
-        assert!(matches!(parse_error(r#"{"format":2,"wisdom":[]}"#), ModelError::Format(2)));
+        assert!(matches!(parse_error(r#"{"format":3,"wisdom":[]}"#), ModelError::Format(3)));
+        let with_tree = |format: u32, tree: &str| {
+            let heavy = format!(r#"{{"gain":{{"value":1,"low":1,"high":1}},"trees":[{tree}]}}"#);
+            parse_error(&format!(r#"{{"format":{format},"weights":{{}},"heavy":{heavy}}}"#))
+        };
+        assert!(matches!(with_tree(1, "0"), ModelError::HeavyFormat));
+        assert!(matches!(with_tree(2, r#"["likes",1,0,1e30]"#), ModelError::Tree));
+        assert!(matches!(with_tree(2, r#"["luck",1,0,0]"#), ModelError::Json(_)));
+        let deep = format!("{}0{}", r#"["likes",1,0,"#.repeat(1_000), "]".repeat(1_000));
+        assert!(matches!(with_tree(2, &deep), ModelError::Json(_)));
         assert!(matches!(
             parse_error(r#"{"format":1,"weights":{"newness":1e30}}"#),
             ModelError::Weight(Feature::Newness)

@@ -1,6 +1,8 @@
 //! The ranker's HTTP server. `POST /v1/rank` takes a [`RankRequest`] and returns a [`RankResponse`], both in
 //! the [`wire`](super::wire) encoding. It is stateless and sees no ids, so any instance can serve any
 //! request.
+//!
+//! With the query [`HEAVY_QUERY`], the model's trees reorder the best candidates. An older ranker ignores it.
 
 use std::sync::Arc;
 
@@ -20,6 +22,9 @@ use super::wire::{REQUEST_MAX, RankRequest, RankResponse};
 
 /// The media type of requests and responses.
 pub const MEDIA_TYPE: &str = "application/octet-stream";
+
+/// The query that requests the heavy model.
+pub const HEAVY_QUERY: &str = "model=heavy";
 
 /// A model with its version. Responses carry the version because scores of different models are not
 /// comparable.
@@ -45,17 +50,21 @@ async fn rank(
     let rank_request = RankRequest::decode(&bytes)
         .map_err(|error| Problem::new(StatusCode::BAD_REQUEST, "bad_question", error.to_string()))?;
     let current = Arc::clone(&models.borrow());
-    let response = score(&current, &rank_request);
+    let response = score(&current, &rank_request, parts.uri.query() == Some(HEAVY_QUERY));
     Ok(([(CONTENT_TYPE, MEDIA_TYPE)], response.encode()).into_response())
 }
 
 /// Scores a request. In-process callers can use it directly.
 #[must_use]
-pub fn score(current: &VersionedModel, rank_request: &RankRequest) -> RankResponse {
+pub fn score(current: &VersionedModel, rank_request: &RankRequest, is_heavy: bool) -> RankResponse {
     let features = Features::extract(&rank_request.candidates, rank_request.now);
+    let mut scores = current.model.scores(&features);
+    if is_heavy {
+        current.model.rerank(&features, &mut scores);
+    }
     RankResponse {
         model: current.version,
-        scores: current.model.scores(&features),
+        scores,
         reasons: rank_request.explain.map(|index| current.model.reasons(&features, index as usize)),
     }
 }

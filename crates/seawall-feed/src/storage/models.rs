@@ -25,6 +25,11 @@ const LIST: Sql = Sql {
            FROM feed_models AS m LEFT JOIN feed_model_in_use AS u ON u.hk = m.hk
            WHERE m.hk = $1 ORDER BY m.version DESC",
 };
+const ACTIVE: Sql = Sql {
+    name: "the active model",
+    text: "SELECT m.version, m.created_at, m.text, TRUE
+           FROM feed_models AS m JOIN feed_model_in_use AS u ON u.hk = m.hk AND u.version = m.version WHERE m.hk = $1",
+};
 
 /// Versions retained for rollback.
 pub const MODELS_MAX: i64 = 20;
@@ -68,8 +73,17 @@ impl Storage {
 
     /// Lists the stored models, newest first.
     pub async fn models(&self) -> Result<Vec<StoredModel>, StorageError> {
+        self.read_models(&LIST).await
+    }
+
+    /// Reads only the active model; `None` is the built-in one.
+    pub async fn active_model(&self) -> Result<Option<StoredModel>, StorageError> {
+        Ok(self.read_models(&ACTIVE).await?.pop())
+    }
+
+    async fn read_models(&self, sql: &'static Sql) -> Result<Vec<StoredModel>, StorageError> {
         let shard = self.shards.get(0);
-        let rows = read_shard(shard, &LIST, vec![shard.hk_min().into()]).await?;
+        let rows = read_shard(shard, sql, vec![shard.hk_min().into()]).await?;
         let stored = rows.iter().map(|row| {
             Ok(StoredModel {
                 version: row.int(0)?.cast_unsigned(),

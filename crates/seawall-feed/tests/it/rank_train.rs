@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use seawall_feed::rank::train::{Interaction, TrainingResult, train};
-use seawall_feed::rank::{CandidateSignals, Features, Model};
+use seawall_feed::rank::{CandidateSignals, DecayedCounts, Features, Model};
 use seawall_policy::Rng;
 
 const USERS: u64 = 60;
@@ -19,6 +19,9 @@ enum Behaviour {
     /// Always the last user that contacted them.
     Reply,
     Random,
+    /// Replies if the last message arrived within ten hours, and otherwise contacts one favourite. No weighted sum
+    /// expresses this step.
+    ReplyOrFavourite,
 }
 
 /// Generates interactions that are half an hour apart on average.
@@ -33,15 +36,18 @@ fn generate_log(behaviour: Behaviour, interactions: u64) -> Vec<Interaction> {
             let step = 1 + rng.below(NEIGHBOURS);
             let random_contact = if rng.below(2) == 0 { from + step } else { from + USERS - step } % USERS;
             let favourite = (from + 1 + rng.below(2)) % USERS;
-            let last = last_sender.get(&from).copied().unwrap_or(random_contact);
+            let (last, last_at) = last_sender.get(&from).copied().unwrap_or((random_contact, 0));
             let to = match (behaviour, rng.below(10)) {
                 (Behaviour::Random, _) => random_contact,
+                (Behaviour::ReplyOrFavourite, 0) => random_contact,
+                (Behaviour::ReplyOrFavourite, _) if at - last_at < 36_000 => last,
+                (Behaviour::ReplyOrFavourite, _) => (from + 1) % USERS,
                 (Behaviour::Reply, _) if i < interactions / 4 => random_contact,
                 (Behaviour::Reply, _) | (Behaviour::Favourites, 0..3) => last,
                 (Behaviour::Favourites, 3..8) => favourite,
                 (Behaviour::Favourites, _) => random_contact,
             };
-            last_sender.insert(to, from);
+            last_sender.insert(to, (from, at));
             Interaction { from, to, at }
         })
         .collect()
@@ -65,6 +71,36 @@ fn model_beats_chronological_order_when_users_have_favourites() {
     let posts = ages.map(|age| CandidateSignals { posted: now - age, ..CandidateSignals::default() });
     let scores = model.scores(&Features::extract(&posts, now));
     assert!(scores.is_sorted_by(|newer, older| newer >= older), "{scores:?}");
+}
+
+#[test]
+fn heavy_model_is_included_only_if_it_beats_the_light_one() {
+    let TrainingResult { report, model } = train(&generate_log(Behaviour::Favourites, 3_000), true).unwrap();
+    assert!(report.to_string().contains("heavy model left out"), "{report}");
+    assert!(report.held_out.heavy_gain.is_some() && report.test.unwrap().heavy_gain.is_none());
+    assert!(model.unwrap().to_json().contains(r#""format": 1"#), "older builds can read it");
+
+    let TrainingResult { report, model } =
+        train(&generate_log(Behaviour::ReplyOrFavourite, 8_000), true).unwrap();
+    assert!(report.to_string().contains("heavy model included"), "{report}");
+    assert!(report.test.unwrap().heavy_gain.unwrap().ndcg10.low > 0.0);
+    let model = model.unwrap();
+    assert_eq!(model.heavy_gain(), report.held_out.heavy_gain.map(|gain| gain.ndcg10));
+    assert_eq!(Model::parse(model.to_json().as_bytes()).unwrap(), model);
+
+    // The trees, too, never rank the older of two otherwise equal posts first.
+    let (now, mut rng) = (START + 10_000_000, Rng::new(1));
+    for _ in 0..200 {
+        let mut counts =
+            || DecayedCounts::default().add(now - (1 << rng.below(22)), 1.0 + rng.below(20) as f32);
+        let author = CandidateSignals { given: counts(), received: counts(), ..CandidateSignals::default() };
+        let posts: Vec<_> =
+            (4..24).map(|age| CandidateSignals { posted: now - (1 << age), ..author }).collect();
+        let features = Features::extract(&posts, now);
+        let mut scores = model.scores(&features);
+        model.rerank(&features, &mut scores);
+        assert!(scores.is_sorted_by(|newer, older| newer >= older), "{scores:?}");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 
 use super::history::Query;
 use super::{TooFewUsers, USERS_MIN};
+use crate::rank::heavy::{self, Tree};
 use crate::rank::model::Model;
 
 /// Bootstrap resamples. With this many, the interval bounds are accurate to about a tenth of the width.
@@ -43,10 +44,13 @@ pub enum Ranker {
     MostFrequent,
     /// By the linear [`Model`].
     Light,
+    /// By the light model, with its best candidates reordered by boosted trees.
+    Heavy,
 }
 
 impl Ranker {
-    const ALL: [Ranker; 4] = [Ranker::Random, Ranker::Chronological, Ranker::MostFrequent, Ranker::Light];
+    const ALL: [Ranker; 5] =
+        [Ranker::Random, Ranker::Chronological, Ranker::MostFrequent, Ranker::Light, Ranker::Heavy];
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -71,8 +75,17 @@ pub struct Comparison {
     #[serde(rename = "people")]
     pub users: u64,
     pub rankers: Vec<RankerMetrics>,
-    /// The model's NDCG@10 gain over chronological order.
+    /// The light model's NDCG@10 gain over chronological order.
     pub gain: Estimate,
+    /// The heavy model's gain over the light one, if it was evaluated.
+    pub heavy_gain: Option<HeavyGain>,
+}
+
+/// Paired differences: both models are scored on the same queries and the same resamples.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct HeavyGain {
+    pub mrr: Estimate,
+    pub ndcg10: Estimate,
 }
 
 impl fmt::Display for Estimate {
@@ -88,6 +101,7 @@ impl fmt::Display for Ranker {
             Ranker::Chronological => "chronological",
             Ranker::MostFrequent => "most frequent",
             Ranker::Light => "light",
+            Ranker::Heavy => "heavy",
         })
     }
 }
@@ -95,7 +109,7 @@ impl fmt::Display for Ranker {
 /// Prints a table.
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Comparison { queries, rows, users, rankers, gain } = self;
+        let Comparison { queries, rows, users, rankers, gain, heavy_gain } = self;
         writeln!(
             f,
             "{queries} queries from {users} users, {rows} candidates; 95 % intervals in parentheses"
@@ -104,7 +118,9 @@ impl fmt::Display for Comparison {
         for RankerMetrics { ranker, mrr, hit1, hit3, ndcg10 } in rankers {
             writeln!(f, "{ranker:14} {mrr} {hit1} {hit3} {ndcg10}")?;
         }
-        writeln!(f, "light minus chronological, NDCG@10: {gain}")
+        writeln!(f, "light minus chronological, NDCG@10: {gain}")?;
+        let Some(HeavyGain { mrr, ndcg10 }) = heavy_gain else { return Ok(()) };
+        writeln!(f, "heavy minus light, NDCG@10: {ndcg10}, MRR: {mrr}")
     }
 }
 
@@ -114,6 +130,8 @@ type Sums = [[f64; 4]; Ranker::ALL.len()];
 /// Accumulates metrics over queries.
 pub(super) struct Evaluator<'a> {
     model: &'a Model,
+    /// Empty if there is no heavy model.
+    trees: &'a [Tree],
     rng: Rng,
     rows: u64,
     /// Query count and sums per user.
@@ -121,8 +139,8 @@ pub(super) struct Evaluator<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    pub(super) fn new(model: &'a Model) -> Evaluator<'a> {
-        Evaluator { model, rng: Rng::new(SEED), rows: 0, users: BTreeMap::new() }
+    pub(super) fn new(model: &'a Model, trees: &'a [Tree]) -> Evaluator<'a> {
+        Evaluator { model, trees, rng: Rng::new(SEED), rows: 0, users: BTreeMap::new() }
     }
 
     pub(super) fn add_query(&mut self, query: &Query) {
@@ -130,6 +148,8 @@ impl<'a> Evaluator<'a> {
         self.rows += candidates.len() as u64;
         let (query_count, sums) = self.users.entry(*reader).or_default();
         *query_count += 1.0;
+        let features = query.features();
+        let mut model_scores = self.model.scores(&features);
         for (ranker, sums) in Ranker::ALL.into_iter().zip(sums) {
             let scores: Vec<f32> = match ranker {
                 Ranker::Random => candidates.iter().map(|_| self.rng.unit() as f32).collect(),
@@ -140,7 +160,11 @@ impl<'a> Evaluator<'a> {
                 Ranker::MostFrequent => {
                     candidates.iter().map(|candidate| candidate.given.at(*now)[1]).collect()
                 }
-                Ranker::Light => self.model.scores(&query.features()),
+                Ranker::Light => model_scores.clone(),
+                Ranker::Heavy => {
+                    heavy::rerank(self.trees, features.rows(), &mut model_scores);
+                    model_scores.clone()
+                }
             };
             let rank = rank_of(&scores, *chosen);
             let values = [
@@ -176,11 +200,19 @@ impl<'a> Evaluator<'a> {
                 [0, 1, 2, 3].map(|measure| estimate(&|sums| sums[ranker as usize][measure]));
             RankerMetrics { ranker, mrr, hit1, hit3, ndcg10 }
         });
+        let [mrr, ndcg10] = [0, 3].map(|measure| {
+            estimate(&|sums| sums[Ranker::Heavy as usize][measure] - sums[Ranker::Light as usize][measure])
+        });
+        let has_heavy = !self.trees.is_empty();
         Ok(Comparison {
+            heavy_gain: has_heavy.then_some(HeavyGain { mrr, ndcg10 }),
             queries: users.iter().map(|(query_count, _)| *query_count as u64).sum(),
             rows: self.rows,
             users: n,
-            rankers: rankers.to_vec(),
+            rankers: rankers
+                .into_iter()
+                .filter(|metrics| has_heavy || metrics.ranker != Ranker::Heavy)
+                .collect(),
             gain: estimate(&|sums| sums[Ranker::Light as usize][3] - sums[Ranker::Chronological as usize][3]),
         })
     }
@@ -222,7 +254,7 @@ mod tests {
     #[test]
     fn metrics_match_known_values() {
         let model = Model::built_in();
-        let mut evaluator = Evaluator::new(&model);
+        let mut evaluator = Evaluator::new(&model, &[]);
         let post =
             |age: u32| CandidateSignals { posted: 100_000 - 3_600 * age, ..CandidateSignals::default() };
         for (reader, chosen) in (0..USERS_MIN).zip([0, 2, 9, 10].into_iter().cycle()) {

@@ -43,7 +43,7 @@ impl TrainingLists {
     }
 
     /// Yields each list and its chosen row.
-    fn iter(&self) -> impl Iterator<Item = (&[Row], &Row)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[Row], &Row)> {
         let mut start = 0;
         self.ends.iter().map(move |(end, chosen)| {
             let list = &self.rows[start..*end];

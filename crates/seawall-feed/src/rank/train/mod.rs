@@ -12,12 +12,11 @@
 //! queries.
 //!
 //! Weights are fitted on the first part. A model that is not significantly better than chronological order on
-//! the held-out part is rejected. An accepted model is refitted on both parts and published. The test part is
-//! evaluated only on request ([`train`]'s `is_final`), because tuning against it would invalidate it.
-//!
-//! On CollegeMsg (SNAP: 59,835 messages between 1,899 students), test MRR is 0.796 for the model, 0.762 for
-//! chronological order, 0.500 for most frequent contact and 0.160 for random order.
+//! the held-out part is rejected, and the heavy model is left out unless it is significantly better than the light
+//! one there. What is accepted is refitted on both parts and published. The test part is evaluated only on request
+//! ([`train`]'s `is_final`), because tuning against it would invalidate it.
 
+mod boost;
 mod evaluate;
 mod fit;
 mod history;
@@ -27,12 +26,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use self::boost::boost;
 use self::evaluate::Evaluator;
 use self::fit::{TrainingLists, fit};
 use self::history::History;
+use super::heavy::Heavy;
 use super::model::{Model, TrainingInfo};
 
-pub use evaluate::{Comparison, Estimate, Ranker, RankerMetrics};
+pub use evaluate::{Comparison, Estimate, HeavyGain, Ranker, RankerMetrics};
 pub use interaction::{INTERACTIONS_MAX, Interaction};
 
 /// Only this many of the newest interactions in each of the first two parts are trained on. Their lists take
@@ -58,6 +59,11 @@ impl TrainingReport {
     pub fn is_accepted(&self) -> bool {
         self.held_out.gain.low > 0.0
     }
+
+    /// The heavy model's NDCG@10 gain over the light one, if it is significant.
+    fn accepted_heavy_gain(&self) -> Option<Estimate> {
+        self.held_out.heavy_gain.map(|gain| gain.ndcg10).filter(|gain| gain.low > 0.0)
+    }
 }
 
 /// Prints the result tables and the decision.
@@ -68,10 +74,16 @@ impl fmt::Display for TrainingReport {
         if let Some(test) = &self.test {
             write!(f, "\ntest: {test}")?;
         }
-        f.write_str(if self.is_accepted() {
-            "\naccepted: significantly better than chronological order\n"
-        } else {
-            "\nREFUSED: not significantly better than chronological order; there is no model to publish\n"
+        if !self.is_accepted() {
+            return writeln!(
+                f,
+                "\nREFUSED: not significantly better than chronological order; there is no model to publish"
+            );
+        }
+        writeln!(f, "\naccepted: significantly better than chronological order")?;
+        f.write_str(match self.accepted_heavy_gain() {
+            Some(_) => "heavy model included: significantly better than the light one\n",
+            None => "heavy model left out: not significantly better than the light one\n",
         })
     }
 }
@@ -111,8 +123,9 @@ pub fn train(log: &[Interaction], is_final: bool) -> Result<TrainingResult, TooF
     history.replay(older, |_| {});
     history.replay(recent, |query| lists.push(&query.features(), query.chosen));
     let candidate = Model::new(fit(&lists, built_in.weights()), None);
+    let trees = boost(&lists, &candidate);
 
-    let mut evaluator = Evaluator::new(&candidate);
+    let mut evaluator = Evaluator::new(&candidate, &trees);
     let (older, recent) = split_newest(held_out);
     history.replay(older, |query| evaluator.add_query(&query));
     history.replay(recent, |query| {
@@ -133,12 +146,13 @@ pub fn train(log: &[Interaction], is_final: bool) -> Result<TrainingResult, TooF
         gain: report.held_out.gain,
     };
     let model = Model::new(fit(&lists, built_in.weights()), Some(info));
+    let heavy = report.accepted_heavy_gain().map(|gain| Heavy { gain, trees: boost(&lists, &model) });
     if is_final {
-        let mut evaluator = Evaluator::new(&model);
+        let mut evaluator = Evaluator::new(&model, heavy.as_ref().map_or(&[], |heavy| &heavy.trees));
         history.replay(test, |query| evaluator.add_query(&query));
         report.test = Some(evaluator.compare()?);
     }
-    Ok(TrainingResult { report, model: Some(model) })
+    Ok(TrainingResult { report, model: Some(model.with_heavy(heavy)) })
 }
 
 /// Splits off the newest [`TRAIN_MAX`] interactions, returning `(older, newest)`.
