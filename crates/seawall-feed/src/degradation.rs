@@ -188,7 +188,7 @@ impl Degradation {
         Report::from(&lock(&self.0.core).0)
     }
 
-    /// Returns the `/-/ready` state for a process that holds the lease.
+    /// Returns the `/-/ready` state for a process that is otherwise ready.
     #[must_use]
     pub fn state(&self) -> State {
         let guard = lock(&self.0.core);

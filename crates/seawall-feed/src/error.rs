@@ -39,9 +39,6 @@ pub enum FeedError {
     Unavailable { retry_after: Duration },
     #[error("the server is overloaded")]
     Overloaded,
-    /// Another process holds the lease. This one takes over when that one stops.
-    #[error("this process is on standby; another process serves the feed")]
-    Standby,
     /// The write may or may not have been applied.
     #[error("the outcome is unknown; retry the request with the same Idempotency-Key")]
     OutcomeUnknown,

@@ -20,7 +20,7 @@ use seawall_store::Position;
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use crate::cache::{CacheNode, CacheStats, FeedCache};
+use crate::cache::{CacheStats, FeedCache};
 use crate::degradation::{Degradation, Signals};
 use crate::graph::{Graph, Link};
 use crate::home::HomeFeeds;
@@ -177,7 +177,7 @@ impl HealthMonitor {
         };
         self.degradation.step(now, signals);
         let effects = self.degradation.effects();
-        self.cache.nodes().for_each(|node: &CacheNode| node.set_ttl_multiplier(effects.ttl_multiplier));
+        self.cache.set_ttl_multiplier(effects.ttl_multiplier);
 
         self.metrics.record_cache_stats(stats);
         self.metrics.level.set(i64::from(effects.level));

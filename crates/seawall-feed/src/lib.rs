@@ -14,9 +14,8 @@
 //!
 //! ## Roles
 //!
-//! The API, worker, ranker and feed cache run in one process but communicate as if they did not. The ranker
-//! is called over its socket, the worker gets work only from the queue, and the cache takes serialisable
-//! messages, routed by a hash ring of readers. The graph is called like any other server.
+//! Every process serves the users of its own hash ranges ([`cluster`]): their requests, cached feeds and jobs. The ranker
+//! is called over its socket, the worker gets work only from the queue, and the graph is called like any other server.
 //!
 //! ## What is absent
 //!
@@ -24,9 +23,9 @@
 
 pub mod api;
 pub mod cache;
+pub mod cluster;
 mod config;
 pub mod degradation;
-mod election;
 mod erasure;
 pub mod error;
 pub mod fanout;
@@ -46,9 +45,7 @@ pub mod time;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall_cluster::election::{Election, Lease};
-use seawall_cluster::forward::Forwarder;
-use seawall_cluster::leadership::{Leadership, Role};
+use seawall_cluster::ownership::{Ownership, Settings};
 use seawall_cluster::relay::{self, Relay};
 use seawall_cluster::{Deps, Discovery, Registration, peers};
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
@@ -61,8 +58,9 @@ use tokio::time::timeout;
 
 use crate::api::Api;
 use crate::cache::{FeedCache, Ttls};
+use crate::cluster::readers::Readers;
+use crate::cluster::{RangeHooks, broadcast};
 use crate::degradation::Degradation;
-use crate::election::Candidate;
 use crate::fanout::Worker;
 use crate::graph::Graph;
 use crate::health::HealthMonitor;
@@ -72,7 +70,7 @@ use crate::metrics::Metrics;
 use crate::rank::Model;
 use crate::rank::server::VersionedModel;
 use crate::service::Service;
-use crate::storage::Storage;
+use crate::storage::{OWNERSHIP, Storage};
 
 pub use config::Config;
 
@@ -143,11 +141,21 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             builds_max: config.pulls_max,
         },
     );
+    let ownership = Ownership::new(&host)?;
+    let readers = Readers::new(
+        ownership.clone(),
+        cache.clone(),
+        home_feeds.clone(),
+        metrics.clone(),
+        host.tasks.clone(),
+    );
     let service = Service::new(
         service::ServiceDeps {
             storage: storage.clone(),
             graph: graph.clone(),
+            ownership: ownership.clone(),
             cache: cache.clone(),
+            readers: readers.clone(),
             home_feeds: home_feeds.clone(),
             degradation: degradation.clone(),
             clock: clock.clone(),
@@ -157,22 +165,21 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         host.seed,
     );
 
-    let leadership = Leadership::new(clock.clone());
-    let candidate = Candidate { storage: storage.clone(), cache: cache.clone(), graph: graph.clone() };
-    let mut election =
-        Election::new(NAME, candidate, Lease::new(addr.to_string())?, leadership.clone(), &host);
-    election.poll().await;
-    host.tasks.critical("feed-lease", election.run());
     if relay::is_relaying(NAME) {
         drop(timeout(GRAPH_WAIT_MAX, graph.has_been_usable().wait_for(|is_found| *is_found)).await);
     }
-    let state = publish_state(leadership.clone(), graph.clone(), degradation.clone(), &host);
+    ownership.set_healthy(graph.is_connected());
+    let settings = Settings::new(NAME, &storage.shards, OWNERSHIP, addr.to_string());
+    ownership.start(settings, Arc::new(RangeHooks(service.clone())), &host).await?;
+    host.tasks.critical("feed-pins", broadcast::adopt_pins(service.clone(), host.tasks.clone()));
+    let state = publish_state(ownership.clone(), graph.clone(), degradation.clone(), &host);
     let (discovery, state) = discovery.for_store(NAME, addr, &storage.shards, state).await?;
 
     let worker = Arc::new(Worker {
         storage: storage.clone(),
         graph: graph.clone(),
-        cache: cache.clone(),
+        ownership: ownership.clone(),
+        readers,
         home_feeds: home_feeds.clone(),
         metrics: metrics.clone(),
         clock,
@@ -180,9 +187,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         drop_fanout: host.plants.has("drop-fanout"),
     });
     for shard in 0..storage.shards() {
-        host.tasks.critical("feed-worker", run_worker(worker.clone(), shard, leadership.clone()));
+        host.tasks.critical("feed-worker", worker.clone().run(shard));
     }
-    erasure::start(service.clone(), config.listener.deadline, &leadership, &discovery, &host);
+    erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
     let monitored = (degradation, ranker, cache, storage);
     let monitor =
         HealthMonitor::new(monitored, home_feeds, metrics.clone(), graph.clone(), &discovery, &host);
@@ -196,23 +203,20 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),
     });
-    let forwarder = Forwarder::new(leadership.clone(), &host)
-        .with_instances(discovery.watch(NAME), addr)
-        .with_generated_keys(accepts_key);
-    let election = leadership.clone();
+    let checked = ownership.clone();
     let server = Server {
         exchange: Arc::new(stack::PortHandler),
-        general: forwarder.wrap(stack::router(&api, &config, metrics.request_queue_depth.clone(), &host)),
+        general: stack::router(&api, &config, metrics.request_queue_depth.clone(), &host),
         admission,
         limits: config.listener.limits(),
-        ops: Some(Ops::new(NAME, state.clone(), &host).with_check(move || condition(&election, &graph))),
+        ops: Some(Ops::new(NAME, state.clone(), &host).with_check(move || condition(&checked, &graph))),
     };
     let (api_relay, tasks) = (relay.clone().with_generated_keys(accepts_key), host.tasks.clone());
     host.tasks.critical("feed-serve", async move {
         let (api_drain, ranker_drain) =
             tokio::join!(api_relay.serve(server, bound), relay.serve(ranker_server, ranker_bound));
-        // Without a standby to hand over to, the lease was kept until now.
-        leadership.resign().await;
+        // Without another member to hand over to, the ranges were kept until now.
+        ownership.resign().await;
         tasks.finish(End::Stopped(Drained { left: api_drain.left + ranker_drain.left }));
     });
 
@@ -236,18 +240,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 /// Whether a write to `path` may be repeated with the same idempotency key. Tokens and models would be added twice.
 fn accepts_key(path: &str) -> bool {
     !path.ends_with("/token") && !path.starts_with("/api/v1/operator/")
-}
-
-/// Runs the worker on one shard's queue whenever this process holds the lease.
-async fn run_worker(worker: Arc<Worker>, shard: u32, leadership: Leadership) {
-    let mut statuses = leadership.subscribe();
-    while statuses.wait_for(|status| status.role == Role::Leader).await.is_ok() {
-        tokio::select! {
-            () = worker.clone().run(shard) => {}
-            // Any change, because the next term may have begun by the time this task runs.
-            _ = statuses.changed() => {}
-        }
-    }
 }
 
 /// Watches the active ranking model until the system stops.
@@ -296,33 +288,32 @@ async fn load_model(storage: &Storage) -> Option<Arc<VersionedModel>> {
     }
 }
 
-/// What `/-/ready` reports unless this process leads and can use the graph.
-fn condition(leadership: &Leadership, graph: &Graph) -> Option<Condition> {
-    let status = leadership.status();
-    match graph.problem().filter(|_| status.problem.is_none()) {
-        Some(problem) => Some(Condition::NotReady(format!("cannot use the graph: {problem}"))),
-        None => status.condition(),
-    }
+/// Why this process is not ready, if it is not.
+fn condition(ownership: &Ownership, graph: &Graph) -> Option<Condition> {
+    let cannot_use_graph = |problem| Condition::NotReady(format!("cannot use the graph: {problem}"));
+    ownership.condition().or_else(|| graph.problem().map(cannot_use_graph))
 }
 
-/// Publishes the state of the graph, else of the election, else of the degradation policy.
+/// Publishes the state of the graph, else of the lease, else of the degradation policy. A process that cannot reach the
+/// graph offers its ranges to those that can.
 fn publish_state(
-    leadership: Leadership,
+    ownership: Ownership,
     graph: Graph,
     degradation: Degradation,
     host: &Host,
 ) -> watch::Receiver<State> {
-    let (mut statuses, mut graph_changes) = (leadership.subscribe(), graph.subscribe());
-    let current_state = move || match graph.problem() {
-        Some(_) => State::Starting("waiting for the graph"),
-        None => leadership.status().state().unwrap_or_else(|| degradation.state()),
+    let (mut views, mut graph_changes) = (ownership.subscribe(), graph.subscribe());
+    let current_state = move || {
+        ownership.set_healthy(graph.is_connected());
+        let problem = graph.problem().map(|_| "waiting for the graph").or_else(|| ownership.problem());
+        problem.map_or_else(|| degradation.state(), State::Starting)
     };
     let (sender, state) = watch::channel(current_state());
     let tasks = host.tasks.clone();
     host.tasks.critical("feed-state", async move {
         loop {
             tokio::select! {
-                Ok(()) = statuses.changed() => {}
+                Ok(()) = views.changed() => {}
                 Ok(()) = graph_changes.changed() => {}
                 is_running = tasks.sleep(REFRESH_INTERVAL) => if !is_running { return },
             }

@@ -81,10 +81,9 @@ impl Metrics {
         self.home_requests.get_or_create(&SourceLabel { how: source.name() }).inc();
     }
 
-    /// Records the latency and reach of one fan-out.
-    pub fn record_fanout(&self, latency: Duration, feeds: u32) {
+    /// Records the latency of one fan-out.
+    pub fn record_fanout(&self, latency: Duration) {
         self.freshness_seconds.observe(latency.as_secs_f64());
-        self.deliveries.inc_by(u64::from(feeds));
     }
 
     /// Publishes cache statistics, advancing the counters to the cache's totals.

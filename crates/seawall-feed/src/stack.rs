@@ -3,10 +3,11 @@
 //! 1. The server: connection and header limits, the operational endpoints (`/-/ready` responds even when
 //!    everything else is shed), authorization ([`requirement`]), and admission control, so
 //!    a shed request costs almost nothing. `api::priority` decides what is shed first.
-//! 2. The in-flight gauge, for autoscaling. This layer also renders errors from all inner layers as HTML for
+//! 2. Forwarding to the owner of the user's range ([`cluster::route`]).
+//! 3. The in-flight gauge, for autoscaling. This layer also renders errors from all inner layers as HTML for
 //!    browsers.
-//! 3. The deadline: work stops once the caller has given up. Writes already started still complete.
-//! 4. The API and the web pages, which call the same service. Sign-ups are rate limited per address.
+//! 4. The deadline: work stops once the caller has given up. Writes already started still complete.
+//! 5. The API and the web pages, which call the same service. Sign-ups are rate limited per address.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
 
 use crate::api::{self, Api};
+use crate::cluster::{self, broadcast};
 use crate::config::Config;
 use crate::page;
 
@@ -35,6 +37,8 @@ fn requirement(path: &str) -> Requirement {
     let first_segment = path.split('/').nth(1).unwrap_or_default();
     match first_segment {
         _ if path.starts_with("/api/v1/operator/") => Requirement::Operator(Level::Admin),
+        _ if path == cluster::REPORT_PATH => Requirement::Operator(Level::Admin),
+        _ if path.starts_with(cluster::PEER_PATHS) => Requirement::Internal,
         _ if path == "/v1/rank" => Requirement::Level(Level::Read),
         "login" | "signup" | "assets" | "openapi.json" => Requirement::Public,
         // The handlers show public posts and profiles to anyone, and ask for a user's token for the rest.
@@ -89,14 +93,18 @@ impl Exchange for PortHandler {
 pub(crate) fn router(api: &Arc<Api>, config: &Config, depth: Gauge, host: &Host) -> Router {
     // The API and the form share one limiter, or a script could use both to double its limit.
     let sign_ups = RateLimitLayer::new("sign_ups", &config.sign_up_rate, host);
-    api::router(sign_ups.clone())
+    let deps = api.service.deps();
+    let levels = seawall_net::degradation::router(Box::new(deps.degradation.clone()), host)
+        .route_layer(from_fn_with_state(api.service.clone(), broadcast::spread_pin));
+    let routes = api::router(sign_ups.clone())
         .merge(page::router(sign_ups))
         .fallback(api::not_found)
         .method_not_allowed_fallback(api::method_not_allowed)
         .with_state(api.clone())
-        .merge(seawall_net::degradation::router(Box::new(api.service.deps().degradation.clone()), host))
+        .merge(levels)
         .layer(DeadlineLayer::new(host.clock.clone()))
-        .layer(from_fn_with_state(depth, track_request))
+        .layer(from_fn_with_state(depth, track_request));
+    cluster::router(api, host).merge(cluster::route::wrap(routes, &deps.ownership, host))
 }
 
 /// Counts the request as in flight until it completes or is dropped, and renders errors as HTML for browsers.

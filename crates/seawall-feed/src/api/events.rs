@@ -89,7 +89,7 @@ pub(crate) fn event_stream(call: &ApiCall, user: Id, last: Option<&str>) -> Resp
     let state = EventStream {
         api: call.api.clone(),
         user,
-        updates: deps.cache.node_for(user).subscribe(user),
+        updates: deps.cache.subscribe(user),
         position: last.unwrap_or(StreamPosition {
             since: u32::try_from(now / 1000).unwrap_or(u32::MAX),
             // The high bits of a notification id are its time in milliseconds.
@@ -136,7 +136,7 @@ impl EventStream {
     async fn pending_events(&mut self) -> String {
         let deps = self.api.service.deps();
         let mut text = String::new();
-        let new_posts = deps.cache.node_for(self.user).count_newer(self.user, self.position.since);
+        let new_posts = deps.cache.count_newer(self.user, self.position.since);
         // A rebuilt feed already includes them, so the count can drop.
         self.sent_post_count = self.sent_post_count.min(new_posts);
         if new_posts > self.sent_post_count {

@@ -74,6 +74,7 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     match path {
         degradation::PATH => Priority::P0,
+        _ if path.starts_with(crate::cluster::PEER_PATHS) => Priority::P0,
         _ if path.ends_with("/why") => Priority::P2,
         _ if path.starts_with("/api/v1/operator/") => Priority::P0,
         _ if is_read => Priority::P0,

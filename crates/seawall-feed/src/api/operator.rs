@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use super::problems::bad_request;
 use super::{ApiCall, created, ok};
+use crate::cluster::broadcast::{self, Message};
 use crate::error::FeedError;
 use crate::rank::{Model, TrainingInfo};
 
@@ -65,14 +66,13 @@ pub(super) async fn pin(mut call: ApiCall) -> Result<Response, Problem> {
     let pinned = deps.degradation.pin(level, deps.clock.now());
     pinned.map_err(|unknown| bad_request("invalid", format!("level: {unknown}")))?;
     tracing::info!(level, "operator set the degradation pin");
+    broadcast::send(call.service(), Message::Pin(level)).await?;
     Ok(ok(LadderReport::from(deps.degradation.report())))
 }
 
-/// Clears the feed cache. The resulting misses do not count towards degradation.
+/// Clears the feed cache of every process.
 pub(super) async fn clear_cache(call: ApiCall) -> Result<StatusCode, Problem> {
-    let deps = call.service().deps();
-    deps.degradation.restart_grace(deps.clock.now());
-    deps.cache.nodes().for_each(crate::cache::CacheNode::clear);
+    broadcast::send(call.service(), Message::ClearCache).await?;
     tracing::info!("operator cleared the feed cache");
     Ok(StatusCode::NO_CONTENT)
 }

@@ -27,19 +27,14 @@
 //! | 503 | `read_only` | writes are temporarily disabled; reads still work |
 //! | 503 | `unavailable` | the graph is temporarily unavailable |
 //! | 503 | `overloaded` | the server is overloaded |
-//! | 503 | `standby` | another process serves the feed; this one takes over when that one stops |
+//! | 503 | `standby` | the user's owner could not be reached before the deadline; nothing was written |
 //! | 503 | `unknown_outcome` | the write may have been applied; retry with the same `Idempotency-Key` |
 //! | 504 | `deadline_exceeded` | the deadline passed before the request completed |
-
-use std::time::Duration;
 
 use http::StatusCode;
 use seawall_net::problem::Problem;
 
 use crate::error::FeedError;
-
-/// `Retry-After` on a standby: one lease duration.
-const STANDBY_RETRY_AFTER: Duration = Duration::from_secs(3);
 
 pub(crate) fn problem(error: FeedError) -> Problem {
     let message = error.to_string();
@@ -60,9 +55,6 @@ pub(crate) fn problem(error: FeedError) -> Problem {
         FeedError::ReadOnly { retry_after } => Problem::read_only(message).retry_in(retry_after),
         FeedError::Unavailable { retry_after } => Problem::unavailable(message).retry_in(retry_after),
         FeedError::Overloaded => Problem::overloaded(message),
-        FeedError::Standby => {
-            Problem::unavailable(message).with_code("standby").retry_in(STANDBY_RETRY_AFTER)
-        }
         FeedError::OutcomeUnknown => Problem::outcome_unknown(message).with_code("unknown_outcome"),
         FeedError::DeadlineExceeded => Problem::deadline_exceeded(message),
         FeedError::Internal(reason) => Problem::internal(&reason).with_code("failed"),
@@ -81,6 +73,8 @@ pub(super) fn bad_request(code: &'static str, message: impl Into<String>) -> Pro
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -100,7 +94,6 @@ mod tests {
             FeedError::ReadOnly { retry_after },
             FeedError::Unavailable { retry_after },
             FeedError::Overloaded,
-            FeedError::Standby,
             FeedError::OutcomeUnknown,
             FeedError::DeadlineExceeded,
             FeedError::Internal("a page of it".to_owned()),

@@ -155,7 +155,7 @@ fn add_operator(routes: &mut Routes<Arc<Api>>) {
     routes.add(op.returns::<LadderReport>(200, "The state."), operator::degradation);
 
     let op = new("put", path, "pinLadder", "Pin or unpin the degradation level")
-        .description("Lasts until the process exits. `PUT /-/degradation` does the same on every system.");
+        .description("Applies to all processes, until the last one exits. `PUT /-/degradation` does the same on every system.");
     routes.add(op.body::<PinRequest>().returns::<LadderReport>(200, "The new state."), operator::pin);
 
     let op = new("delete", "/api/v1/operator/cache", "clearCache", "Clear the feed cache");

@@ -55,6 +55,11 @@ impl CachedFeed {
         self.read_at
     }
 
+    /// Counts the reader as active.
+    pub(super) fn touch(&mut self, now: Mono) {
+        self.read_at = now;
+    }
+
     pub(super) fn follows(&self) -> u32 {
         self.built.as_ref().map_or(0, |built| built.follows)
     }

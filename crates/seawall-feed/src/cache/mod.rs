@@ -3,13 +3,13 @@
 //! The cache can be lost at any time, because a missing feed is rebuilt from the graph. The fan-out worker
 //! delivers posts only to feeds that are cached; a reader inactive for a week has none.
 //!
-//! A hash ring assigns each reader to a node. There is currently one node, but its [`message`] types are
-//! serialisable.
+//! Each process caches the readers of its own ranges: see [`crate::cluster`].
 
 mod feed;
 pub mod message;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,6 @@ use std::time::Duration;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use seawall_policy::placement::hash;
-use seawall_policy::placement::ring::Ring;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::watch;
 
@@ -31,8 +30,6 @@ use crate::lock;
 const ONLINE_WINDOW: Duration = Duration::from_secs(15 * 60);
 /// Fixed overhead per feed: the struct, its lock and its table entry.
 const FEED_OVERHEAD_BYTES: u64 = 256;
-/// Virtual nodes per cache node on the ring. With one node, any number works.
-const VIRTUAL_NODES: u32 = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
@@ -79,7 +76,7 @@ impl Weighter<Id, WeightedFeed> for FeedWeighter {
     }
 }
 
-pub struct CacheNode {
+pub struct FeedCache {
     feeds: Cache<Id, WeightedFeed, FeedWeighter>,
     options: Options,
     clock: Arc<dyn Clock>,
@@ -92,11 +89,12 @@ pub struct CacheNode {
     subscribers: Mutex<HashMap<Id, watch::Sender<()>>>,
 }
 
-impl CacheNode {
-    fn new(options: Options, clock: Arc<dyn Clock>) -> CacheNode {
+impl FeedCache {
+    #[must_use]
+    pub fn new(options: Options, clock: Arc<dyn Clock>) -> Arc<FeedCache> {
         // A feed with four authors takes about 2 KiB.
         let expected = usize::try_from(options.budget / 2_048).unwrap_or(usize::MAX).clamp(64, 1 << 20);
-        CacheNode {
+        Arc::new(FeedCache {
             feeds: Cache::with_weighter(expected, options.budget, FeedWeighter),
             options,
             clock,
@@ -105,7 +103,7 @@ impl CacheNode {
             misses: AtomicU64::new(0),
             ttl_multiplier: AtomicU64::new(1),
             subscribers: Mutex::default(),
-        }
+        })
     }
 
     /// Returns a page of a reader's feed, or `None` on a miss.
@@ -144,12 +142,13 @@ impl CacheNode {
     #[must_use]
     pub fn begin_build(&self, reader: Id) -> BuildContext {
         let build_id = self.last_build_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let cached = self.feeds.get(&reader).unwrap_or_else(|| {
-            let cached = WeightedFeed::new(Arc::default());
-            self.feeds.insert(reader, cached.clone());
-            cached
-        });
-        lock(&cached.feed).begin_build(build_id, self.clock.now())
+        lock(&self.get_or_insert(reader).feed).begin_build(build_id, self.clock.now())
+    }
+
+    fn get_or_insert(&self, reader: Id) -> WeightedFeed {
+        let empty = || Ok::<_, Infallible>(WeightedFeed::new(Arc::default()));
+        let Ok(cached) = self.feeds.get_or_insert_with(&reader, empty);
+        cached
     }
 
     /// Stores a built feed. Returns false if the build was superseded or invalidated while it ran.
@@ -241,6 +240,11 @@ impl CacheNode {
         self.feeds.clear();
     }
 
+    /// Drops the feeds of some readers.
+    pub fn forget(&self, is_affected: &dyn Fn(Id) -> bool) {
+        self.feeds.retain(|reader, _| !is_affected(*reader));
+    }
+
     /// Counts the posts delivered to a reader after `since`, in Unix seconds.
     #[must_use]
     pub fn count_newer(&self, reader: Id, since: u32) -> u32 {
@@ -250,6 +254,8 @@ impl CacheNode {
     /// Returns a channel that is notified when a post or notification arrives for a reader.
     #[must_use]
     pub fn subscribe(&self, reader: Id) -> watch::Receiver<()> {
+        // A stream that has moved here finds no feed, and posts are counted only in one.
+        lock(&self.get_or_insert(reader).feed).touch(self.clock.now());
         let mut subscribers = lock(&self.subscribers);
         // Occasionally prune channels without receivers.
         if subscribers.len() > 64 && subscribers.len().is_power_of_two() {
@@ -269,69 +275,13 @@ impl CacheNode {
         self.ttl_multiplier.store(u64::from(multiplier.max(1)), Ordering::Relaxed);
     }
 
-    fn stats(&self) -> CacheStats {
+    #[must_use]
+    pub fn stats(&self) -> CacheStats {
         CacheStats {
             feeds: self.feeds.len() as u64,
             bytes: self.feeds.weight(),
             hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses.load(Ordering::Relaxed),
         }
-    }
-}
-
-/// All cache nodes, and the ring that assigns readers to them.
-pub struct FeedCache {
-    ring: Ring<usize>,
-    nodes: Box<[CacheNode]>,
-}
-
-impl FeedCache {
-    /// Creates a cache with one in-process node.
-    #[must_use]
-    pub fn new(options: Options, clock: Arc<dyn Clock>) -> Arc<FeedCache> {
-        Arc::new(FeedCache {
-            ring: Ring::new(&[(0, 1)], VIRTUAL_NODES),
-            nodes: [CacheNode::new(options, clock)].into(),
-        })
-    }
-
-    #[must_use]
-    pub fn node_for(&self, reader: Id) -> &CacheNode {
-        &self.nodes[self.node_index(reader)]
-    }
-
-    fn node_index(&self, reader: Id) -> usize {
-        self.ring.owner(hash::of(&reader.get().to_le_bytes())).copied().unwrap_or(0)
-    }
-
-    /// Delivers a post, sending each node only its own readers.
-    #[must_use]
-    pub fn push(&self, push: Push) -> PushResult {
-        if let [only] = &*self.nodes {
-            return only.push(&push);
-        }
-        let mut by_node = vec![Vec::new(); self.nodes.len()];
-        push.readers.iter().for_each(|reader| by_node[self.node_index(*reader)].push(*reader));
-        let results =
-            self.nodes().zip(by_node).map(|(node, readers)| node.push(&Push { readers, ..push.clone() }));
-        results.fold(PushResult::default(), |sum, next| PushResult {
-            delivered: sum.delivered + next.delivered,
-            deferred: sum.deferred + next.deferred,
-        })
-    }
-
-    pub fn nodes(&self) -> impl Iterator<Item = &CacheNode> {
-        self.nodes.iter()
-    }
-
-    /// Sums the statistics of all nodes.
-    #[must_use]
-    pub fn stats(&self) -> CacheStats {
-        self.nodes().map(CacheNode::stats).fold(CacheStats::default(), |sum, next| CacheStats {
-            feeds: sum.feeds + next.feeds,
-            bytes: sum.bytes + next.bytes,
-            hits: sum.hits + next.hits,
-            misses: sum.misses + next.misses,
-        })
     }
 }

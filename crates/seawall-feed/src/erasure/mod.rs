@@ -1,8 +1,8 @@
-//! Erases the data of deleted accounts, in the process that holds the lease.
+//! Erases the data of deleted accounts, in the process that owns the first range.
 //!
 //! One pass serves up to [`ACCOUNTS_MAX`] accounts, in three stages: their lists in the graph (`lists`), their comments
 //! (`objects`), and the notifications that they caused. Every step may be repeated, and the progress is saved, so the
-//! next leader continues a pass.
+//! next such process continues a pass.
 
 mod lists;
 mod objects;
@@ -14,13 +14,13 @@ use std::time::Duration;
 use futures_util::stream::iter;
 use futures_util::{StreamExt, TryStreamExt};
 use seawall_cluster::Discovery;
-use seawall_cluster::leadership::{Leadership, Role};
 use seawall_net::host::Host;
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
 use self::lists::{CONCURRENCY, Lists, USER_LISTS};
 use self::objects::ObjectScanner;
+use crate::cluster::until_first;
 use crate::error::FeedError;
 use crate::fanout::JOB_TIMEOUT;
 use crate::id::Id;
@@ -67,23 +67,18 @@ struct Eraser {
     saved_at: Option<Mono>,
 }
 
-/// Runs the erasure whenever this process holds the lease.
-pub(crate) fn start(
-    service: Arc<Service>,
-    request_timeout: Duration,
-    leadership: &Leadership,
-    discovery: &Discovery,
-    host: &Host,
-) {
+/// Runs the erasure whenever this process owns the first range.
+pub(crate) fn start(service: Arc<Service>, request_timeout: Duration, discovery: &Discovery, host: &Host) {
+    let ownership = service.deps().ownership.clone();
     let scanner = ObjectScanner::new(discovery, host);
     let settle = request_timeout.max(JOB_TIMEOUT);
     let mut eraser = Eraser { service, scanner, settle, step_started: host.clock.now(), saved_at: None };
-    let mut statuses = leadership.subscribe();
     host.tasks.critical("feed-erasure", async move {
-        while statuses.wait_for(|status| status.role == Role::Leader).await.is_ok() {
+        loop {
+            until_first(&ownership, true).await;
             tokio::select! {
                 () = eraser.run() => {}
-                _ = statuses.changed() => {}
+                () = until_first(&ownership, false) => {}
             }
         }
     });

@@ -10,6 +10,9 @@
 //! All work comes from the durable queue, so acknowledged writes survive a crash. Jobs run at least once and
 //! are idempotent: a feed ignores a post it already has, and a notification takes the id of its job.
 //!
+//! Every process runs the jobs of its own ranges, and sends each follower's owner its share of the deliveries. A job stays
+//! in the queue until all of these owners have confirmed.
+//!
 //! ## Recipients
 //!
 //! Posts go to followers with a cached feed, meaning those active within a week. Other feeds are built from
@@ -22,12 +25,15 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
+use seawall_cluster::ownership::Ownership;
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
+use tokio::time::{Instant, sleep_until};
 
-use crate::cache::FeedCache;
-use crate::cache::message::{Audience, Entry, Push, PushResult};
+use crate::cache::message::{Audience, Entry};
+use crate::cluster::is_local;
+use crate::cluster::readers::{Readers, Receipt, Update};
 use crate::error::FeedError;
 use crate::graph::{Edge, Graph, RequestKey, edges, interaction_counts, number, query};
 use crate::home::HomeFeeds;
@@ -35,8 +41,8 @@ use crate::id::Id;
 use crate::metrics::Metrics;
 use crate::rank::DecayedCounts;
 use crate::storage::{
-    Job, JobOutcome, NotificationKind, Priority, Queue, QueueCursor, QueuedJob, Storage, StorageError,
-    StoredNotification,
+    Job, JobOutcome, NotificationKind, Priority, Queue, QueueCursor, QueuedJob, RangeFilter, Storage,
+    StorageError, StoredNotification,
 };
 use crate::time::Timestamp;
 
@@ -48,20 +54,26 @@ const CONCURRENCY: usize = 32;
 const FOLLOWER_PAGE_SIZE: u64 = 6_000;
 /// Overlap between follower pages, because a concurrent unfollow shifts later entries forward.
 const OVERLAP: u64 = 50;
-/// Readers per push message.
-const READERS_PER_PUSH: usize = 1_000;
 /// Fan-out continues up to this multiple of the celebrity threshold, because feeds built before the author
 /// crossed it do not fetch their posts yet.
 const CELEBRITY_MARGIN: f64 = 1.1;
 pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay before the queue is read again after a failure. Otherwise only a commit wakes the worker.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay before the queue is read again after a failure. Otherwise only a commit or a move wakes the worker.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The failure of a job that has not reached the owners of all its readers.
+const UNREACHED: FeedError = FeedError::Unavailable { retry_after: RETRY_DELAY };
+
+fn completed(receipt: Receipt) -> Result<JobOutcome, FeedError> {
+    if receipt.is_incomplete { Err(UNREACHED) } else { Ok(JobOutcome::Completed) }
+}
 
 pub struct Worker {
     pub storage: Storage,
     /// Source of follower lists.
     pub graph: Graph,
-    pub cache: Arc<FeedCache>,
+    pub ownership: Ownership,
+    pub readers: Arc<Readers>,
     /// Builds feeds for warming jobs.
     pub home_feeds: Arc<HomeFeeds>,
     pub metrics: Metrics,
@@ -79,14 +91,21 @@ impl Worker {
     }
 
     async fn follow_queue(&self, shard: u32) {
-        let mut changed = self.storage.changed(shard);
+        let (mut changed, mut views) = (self.storage.changed(shard), self.ownership.subscribe());
+        // Failed jobs are skipped until `retry_at`, or every commit would run them all again.
+        let (mut cursor, mut retry_at) = (QueueCursor::default(), None);
         loop {
             changed.borrow_and_update();
-            let has_failed = !self.run_pass(shard, self.storage.queue(shard)).await;
-            tokio::select! {
-                _ = changed.changed() => {}
-                () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
+            if !self.run_pass(shard, self.storage.queue(shard), &mut cursor).await {
+                retry_at = retry_at.or(Some(Instant::now() + RETRY_DELAY));
             }
+            tokio::select! {
+                biased;
+                _ = views.changed() => {}
+                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
+                _ = changed.changed() => continue,
+            }
+            (cursor, retry_at) = (QueueCursor::default(), None);
         }
     }
 
@@ -97,21 +116,20 @@ impl Worker {
                     return;
                 }
                 for queue in queues {
-                    self.run_pass(shard, queue).await;
+                    self.run_pass(shard, queue, &mut QueueCursor::default()).await;
                 }
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Runs all jobs of a queue. Returns false if some failed, which the next pass retries.
-    async fn run_pass(&self, shard: u32, queue: Queue) -> bool {
-        let mut cursor = QueueCursor::default();
+    /// Runs this process's jobs of a queue. Returns false if some have failed, which the cursor then skips.
+    async fn run_pass(&self, shard: u32, queue: Queue, cursor: &mut QueueCursor) -> bool {
         let mut progress = Ok(true);
         while progress == Ok(true) {
-            progress = self.run_batch(shard, queue, &mut cursor).await;
+            progress = self.run_batch(shard, queue, cursor).await;
         }
-        progress.is_ok() && cursor == QueueCursor::default()
+        progress.is_ok() && *cursor == QueueCursor::default()
     }
 
     /// Runs one batch of the most urgent jobs. Returns false if the queue is empty.
@@ -121,7 +139,8 @@ impl Worker {
         queue: Queue,
         cursor: &mut QueueCursor,
     ) -> Result<bool, StorageError> {
-        let jobs = self.storage.next_jobs(queue, *cursor, BATCH_SIZE).await;
+        let Some(ranges) = RangeFilter::held(&self.ownership.view()) else { return Ok(false) };
+        let jobs = self.storage.next_jobs(queue, &ranges, *cursor, BATCH_SIZE).await;
         let jobs =
             jobs.inspect_err(|error| tracing::warn!(shard, %error, "cannot read the job queue; will retry"))?;
         if jobs.is_empty() {
@@ -166,17 +185,26 @@ impl Worker {
                     (Priority::Online, true) => Audience::Online,
                     _ => Audience::All,
                 };
-                self.fan_out(entry, audience, at_ms, deadline).await
+                match self.fan_out(entry, audience, at_ms, deadline).await {
+                    // New posts must not wait behind those that an unreachable owner keeps in the queue.
+                    Err(UNREACHED) if priority == Priority::Online => {
+                        Ok(JobOutcome::Deferred(Priority::Active))
+                    }
+                    result => result,
+                }
             }
             Job::Notify { from, to, kind, at } => {
                 self.notify(id, to, StoredNotification { id, from, at, kind }, deadline).await
             }
             Job::Warm { reader, until_ms } => {
                 // An expired job is complete: the reader's own request has built the feed by now.
-                if self.clock.wall().0 < until_ms {
+                if self.clock.wall().0 < until_ms && is_local(&self.ownership, reader) {
                     drop(self.home_feeds.get_or_build(reader, deadline).await);
                 }
                 Ok(JobOutcome::Completed)
+            }
+            Job::Invalidate { reader } => {
+                completed(self.readers.update(Update::Invalidate, vec![reader]).await)
             }
         };
         match result {
@@ -201,7 +229,7 @@ impl Worker {
         deadline: Deadline,
     ) -> Result<JobOutcome, FeedError> {
         let source = entry.shared_by.unwrap_or(entry.author);
-        let mut total = PushResult::default();
+        let mut total = Receipt::default();
         let mut pos = 0;
         loop {
             let mut pipeline = Pipeline::new();
@@ -214,21 +242,19 @@ impl Worker {
                 return Ok(JobOutcome::Completed);
             }
             let followers: Vec<Edge> = edges(replies)?;
-            for chunk in followers.chunks(READERS_PER_PUSH) {
-                let readers = chunk.iter().map(|edge| edge.to).collect();
-                let result = self.cache.push(Push { entry, readers, to: audience });
-                total.delivered += result.delivered;
-                total.deferred += result.deferred;
-            }
+            let readers = followers.iter().map(|edge| edge.to).collect();
+            let receipt = self.readers.update(Update::Push(entry, audience), readers).await;
+            total.is_incomplete |= receipt.is_incomplete;
+            total.has_deferred |= receipt.has_deferred;
             if followers.len() < FOLLOWER_PAGE_SIZE as usize {
                 break;
             }
             pos += FOLLOWER_PAGE_SIZE - OVERLAP;
         }
+        completed(total)?;
         let latency = Duration::from_millis(self.clock.wall().0.saturating_sub(at_ms).max(0).cast_unsigned());
-        self.metrics.record_fanout(latency, total.delivered);
-        let has_deferred = audience == Audience::Online && total.deferred > 0;
-        Ok(if has_deferred { JobOutcome::Deferred(Priority::Active) } else { JobOutcome::Completed })
+        self.metrics.record_fanout(latency);
+        Ok(if total.has_deferred { JobOutcome::Deferred(Priority::Active) } else { JobOutcome::Completed })
     }
 
     /// Stores a notification and counts the interaction for ranking.
@@ -252,10 +278,10 @@ impl Worker {
             }
         }
         let is_new = self.storage.add_notification(to, &notification).await?;
-        self.cache.node_for(to).wake(to);
+        let woken = completed(self.readers.update(Update::Wake, vec![to]).await);
         if !is_new {
             // Undoing and redoing an action must not raise its weight in the ranking either.
-            return Ok(JobOutcome::Completed);
+            return woken;
         }
         // Best effort: the count is only a ranking signal, so a failure does not retry the job.
         if let Err(error) =
@@ -263,7 +289,7 @@ impl Worker {
         {
             tracing::debug!(%error, "cannot record the interaction");
         }
-        Ok(JobOutcome::Completed)
+        woken
     }
 
     async fn record_interaction(

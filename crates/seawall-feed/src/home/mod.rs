@@ -29,8 +29,8 @@ use self::candidates::{CandidateLimits, gather_candidates};
 use self::cursor::Cursor;
 use self::hydrate::{Celebrities, HydratedPage, Hydrator};
 use self::rank::{RankerClient, order_candidates};
+use crate::cache::FeedCache;
 use crate::cache::message::{Audience, BuiltFeed, CachePage, Entry, PageQuery, Push};
-use crate::cache::{CacheNode, FeedCache};
 use crate::degradation::Degradation;
 use crate::error::FeedError;
 use crate::graph::{Graph, RETRY_AFTER};
@@ -132,9 +132,16 @@ impl HomeFeeds {
     pub fn clear(&self) {
         // First, so that no later request joins a build that began earlier.
         lock(&self.builds).clear();
-        self.deps.cache.nodes().for_each(CacheNode::clear);
+        self.deps.cache.clear();
         self.last_pages.clear();
         self.hydrator.clear();
+    }
+
+    /// Forgets the feeds of readers whose range changes hands.
+    pub fn forget_readers(&self, is_affected: &dyn Fn(Id) -> bool) {
+        lock(&self.builds).retain(|reader, _| !is_affected(*reader));
+        self.deps.cache.forget(is_affected);
+        self.last_pages.retain(|reader, _| !is_affected(*reader));
     }
 
     /// Returns a page of a reader's feed. Never fails.
@@ -240,8 +247,8 @@ impl HomeFeeds {
         record_metrics: bool,
         deadline: Deadline,
     ) -> Result<CachePage, FeedError> {
-        let node = self.deps.cache.node_for(query.reader);
-        if let Some(page) = node.get_page(query) {
+        let cache = &self.deps.cache;
+        if let Some(page) = cache.get_page(query) {
             if page.needs_rebuild {
                 self.rebuild_in_background(query.reader);
             }
@@ -254,7 +261,7 @@ impl HomeFeeds {
         if record_metrics {
             self.deps.metrics.record_home_request(FeedSource::Built);
         }
-        Ok(node.page_from_build(&built, query))
+        Ok(cache.page_from_build(&built, query))
     }
 
     /// Replaces or removes invalid shares in the reader's feed. Returns true if any post stays under another
@@ -269,17 +276,17 @@ impl HomeFeeds {
             return Ok(false);
         }
         let fallbacks = shares::fallbacks(&self.deps.graph, reader, invalid, deadline).await?;
-        let node = self.deps.cache.node_for(reader);
+        let cache = &self.deps.cache;
         for (share, fallback) in invalid.iter().zip(&fallbacks) {
-            node.replace_share(reader, share, *fallback);
+            cache.replace_share(reader, share, *fallback);
         }
         Ok(fallbacks.iter().any(Option::is_some))
     }
 
     /// Pushes newer celebrity posts into the reader's feed. Returns true if any was new.
     fn push_newer(&self, reader: Id, newer: Vec<Entry>) -> bool {
-        let node = self.deps.cache.node_for(reader);
-        let push = |entry| node.push(&Push { entry, readers: vec![reader], to: Audience::All }).delivered;
+        let cache = &self.deps.cache;
+        let push = |entry| cache.push(&Push { entry, readers: vec![reader], to: Audience::All }).delivered;
         newer.into_iter().rev().map(push).sum::<u32>() > 0
     }
 
@@ -333,8 +340,8 @@ impl HomeFeeds {
         let now = self.deps.clock.now();
         let acquired = tokio::time::timeout(deadline.remaining(now), self.build_permits.acquire()).await;
         let Ok(Ok(_permit)) = acquired else { return Err(FeedError::Overloaded) };
-        let node = self.deps.cache.node_for(reader);
-        let context = node.begin_build(reader);
+        let cache = &self.deps.cache;
+        let context = cache.begin_build(reader);
         let effects = self.deps.degradation.effects();
         let now = unix_seconds(self.deps.clock.wall());
         let len = if effects.half_candidates { self.options.len / 2 } else { self.options.len };
@@ -361,20 +368,20 @@ impl HomeFeeds {
         };
         // The cache rejects the feed if a follow or block happened meanwhile. It still serves this request;
         // the next one rebuilds.
-        node.finish_build(reader, context.build, built.clone());
+        cache.finish_build(reader, context.build, built.clone());
         Ok(Arc::new(built))
     }
 
     /// Invalidates a reader's feed after their follow list changed. The next read rebuilds it.
     pub fn invalidate(&self, reader: Id) {
         lock(&self.builds).remove(&reader);
-        self.deps.cache.node_for(reader).invalidate(reader);
+        self.deps.cache.invalidate(reader);
     }
 
     pub fn remove_author(&self, reader: Id, author: Id) {
         lock(&self.builds).remove(&reader);
         self.last_pages.remove(&reader);
-        self.deps.cache.node_for(reader).remove_author(reader, author);
+        self.deps.cache.remove_author(reader, author);
     }
 
     /// Drops the cached copies of a deleted user's posts and shares, which would be served while the graph is down.

@@ -204,7 +204,7 @@ impl FromRequest<Arc<Api>> for Form {
         let fields: Vec<(String, String)> = form_urlencoded::parse(&body).into_owned().collect();
         let idempotency_key = match fields.iter().find(|(name, _)| name == "once") {
             Some((_, idempotency_key)) if !idempotency_key.is_empty() => idempotency_key.clone(),
-            // A standby that forwards the form adds the header.
+            // A process that forwards the form adds the header.
             _ => match ctx.call.idempotency_key()? {
                 Some(key) => String::from_utf8_lossy(key).into_owned(),
                 None => random_key()?,

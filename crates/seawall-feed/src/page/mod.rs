@@ -33,6 +33,7 @@ use seawall_net::problem::Problem;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::context::{PageContext, PageError};
+pub(crate) use self::session::token;
 use crate::api::{self, Api};
 
 /// Static assets, served under `/assets/`.

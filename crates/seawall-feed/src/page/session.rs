@@ -17,7 +17,7 @@ const COOKIE_NAME: &str = "seawall_feed";
 /// The longest cookie lifetime that browsers accept.
 const COOKIE_MAX_AGE_DAYS: u32 = 400;
 
-pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     let cookie_headers = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     let mut pairs = cookie_headers
         .flat_map(|cookies| cookies.split(';'))

@@ -1,11 +1,11 @@
 //! Deleting an account: the part that happens before the response. [`crate::erasure`] does the rest.
 
-use std::sync::atomic::Ordering;
-
 use seawall_policy::deadline::Deadline;
 
 use super::Service;
+use crate::cluster::broadcast::{self, Message};
 use crate::error::FeedError;
+use crate::graph::RETRY_AFTER;
 use crate::id::Id;
 use crate::storage::StoredDeletion;
 
@@ -43,14 +43,15 @@ impl Service {
         deadline: Deadline,
     ) -> Result<(), FeedError> {
         self.deps.storage.delete_account_rows(deletion).await?;
-        self.end_sessions(deletion.user);
-        self.deps.graph.delete(deletion.user, deadline).await?;
-        self.deps.home_feeds.forget_user(deletion.user);
-        Ok(())
+        let deleted = self.deps.graph.delete(deletion.user, deadline).await;
+        // The sessions end even if the graph is unavailable.
+        let forgotten = broadcast::send(self, Message::ForgetUser(deletion.user)).await;
+        deleted?;
+        forgotten.map_err(|_| FeedError::Unavailable { retry_after: RETRY_AFTER })
     }
 
-    fn end_sessions(&self, user: Id) {
-        self.token_generation.fetch_add(1, Ordering::AcqRel);
-        self.deps.cache.node_for(user).remove_reader(user);
+    pub(crate) fn end_sessions(&self, user: Id) {
+        self.forget_tokens();
+        self.deps.cache.remove_reader(user);
     }
 }

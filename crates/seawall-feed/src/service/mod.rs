@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quick_cache::sync::Cache;
+use seawall_cluster::ownership::Ownership;
 use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::rate::{self, Keyed};
@@ -22,6 +23,7 @@ use seawall_policy::{Clock, Mono, Rng};
 use tokio::sync::Notify;
 
 use crate::cache::FeedCache;
+use crate::cluster::readers::Readers;
 use crate::degradation::Degradation;
 use crate::error::FeedError;
 use crate::graph::{Edge, Graph, Object, RequestKey, edges, objects, query};
@@ -50,7 +52,10 @@ pub struct ServiceDeps {
     /// Accounts, jobs, notifications and models.
     pub storage: Storage,
     pub graph: Graph,
+    pub ownership: Ownership,
+    /// The feeds of this process's users. `readers` reaches those of all users.
     pub cache: Arc<FeedCache>,
+    pub readers: Arc<Readers>,
     pub home_feeds: Arc<HomeFeeds>,
     pub degradation: Degradation,
     pub clock: Arc<dyn Clock>,
@@ -110,6 +115,11 @@ impl Service {
         let user = self.deps.storage.verify_token(token).await?;
         self.tokens.insert(token.to_owned(), (user, now + TOKEN_TTL, generation));
         user.ok_or(FeedError::Unauthenticated)
+    }
+
+    /// Invalidates all cached token lookups.
+    pub(crate) fn forget_tokens(&self) {
+        self.token_generation.fetch_add(1, Ordering::AcqRel);
     }
 
     pub async fn home(&self, reader: Id, query: FeedQuery, deadline: Deadline) -> FeedPage {

@@ -72,7 +72,7 @@ impl Service {
     /// Pushes an entry to the user's own feed immediately (read-your-writes).
     fn push_to_own_feed(&self, user: Id, entry: Entry) {
         let push = Push { entry, readers: vec![user], to: Audience::All };
-        let _ = self.deps.cache.push(push);
+        let _ = self.deps.cache.push(&push);
     }
 
     /// The job that delivers an entry to followers.

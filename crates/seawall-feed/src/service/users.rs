@@ -4,6 +4,7 @@ use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 
 use super::{ListCursor, Service, after_write};
+use crate::cluster::readers::Update;
 use crate::error::FeedError;
 use crate::graph::{Object, RequestKey, interaction_counts, number, objects, query};
 use crate::id::Id;
@@ -117,7 +118,7 @@ impl Service {
         }
         tracing::warn!(user = %account.id, "the graph has lost this user; releasing the handle");
         self.deps.storage.remove_lost_account(handle, account.id, deadline).await?;
-        self.token_generation.fetch_add(1, std::sync::atomic::Ordering::AcqRel);
+        self.forget_tokens();
         Ok(None)
     }
 
@@ -132,7 +133,7 @@ impl Service {
         let token = format_token(user, &secret);
         self.deps.storage.add_token(user, &token, revoke_others, deadline).await?;
         if revoke_others {
-            self.token_generation.fetch_add(1, std::sync::atomic::Ordering::AcqRel);
+            self.forget_tokens();
         }
         Ok(token)
     }
@@ -261,8 +262,16 @@ impl Service {
         after_write(graph.unlink(user, "follows", other, deadline).await)?;
         after_write(graph.unlink(other, "follows", user, deadline).await)?;
         self.deps.home_feeds.remove_author(user, other);
-        self.deps.home_feeds.remove_author(other, user);
-        Ok(())
+        self.update_feed(other, Update::RemoveAuthor(user), deadline).await
+    }
+
+    /// Changes another user's cached feed. If its owner is not reached, a job discards that feed later.
+    async fn update_feed(&self, reader: Id, update: Update, deadline: Deadline) -> Result<(), FeedError> {
+        if !self.deps.readers.update(update, vec![reader]).await.is_incomplete {
+            return Ok(());
+        }
+        let job = [(Priority::Online, Job::Invalidate { reader })];
+        after_write(self.deps.storage.enqueue(&job, None, deadline).await.map_err(FeedError::from))
     }
 
     /// Removes the user's block. The two stay hidden from each other while the other user also blocks.
@@ -273,7 +282,7 @@ impl Service {
         if was_blocking {
             // Both cached feeds lack the other's posts, and may hold shares from before the block.
             self.deps.home_feeds.invalidate(user);
-            self.deps.home_feeds.invalidate(other);
+            self.update_feed(other, Update::Invalidate, deadline).await?;
         }
         result
     }

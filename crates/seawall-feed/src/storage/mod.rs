@@ -3,7 +3,6 @@
 
 mod accounts;
 mod deletions;
-mod lease;
 mod models;
 mod notifications;
 mod queue;
@@ -29,7 +28,7 @@ pub(crate) use deletions::NotificationKey;
 pub use deletions::StoredDeletion;
 pub use models::{MODELS_MAX, StoredModel};
 pub use notifications::{NOTIFICATIONS_MAX, NotificationKind, StoredNotification};
-pub use queue::{Job, JobOutcome, Priority, Queue, QueueCursor, QueuedJob};
+pub use queue::{Job, JobOutcome, Priority, Queue, QueueCursor, QueuedJob, RangeFilter};
 pub use schema::{OWNERSHIP, SCHEMA, SET};
 
 /// Timeout of one read. A point read takes microseconds.
@@ -170,7 +169,7 @@ async fn read_shard(shard: &Shard, sql: &'static Sql, args: Vec<Value>) -> Resul
 }
 
 /// The shard-key hash of a user's rows.
-fn hk_user(user: Id) -> i64 {
+pub(crate) fn hk_user(user: Id) -> i64 {
     seawall_store::hk(&user.get().to_be_bytes())
 }
 

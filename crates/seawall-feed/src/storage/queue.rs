@@ -2,12 +2,18 @@
 //!
 //! A shard's queue is the rows at its first shard-key hash (`hk`). A split leaves it to the lower half. The rollback of
 //! a split brings the upper half's queue back, so a shard can have further queues, which only shrink.
+//!
+//! All processes share the queues. The low byte of a job's id is a [`Range`], whose owner runs the job. That is the range
+//! of the user who caused it, so the process that commits a job normally runs it too and needs no wake-up from another.
+//! In the id of an earlier release, the byte is arbitrary.
 
+use seawall_cluster::ownership::{Range, View};
 use seawall_policy::deadline::Deadline;
 use seawall_store::{IdempotencyKey, Sql};
 use serde::{Deserialize, Serialize};
 
 use super::{Storage, StorageError, batch, expect_any, read_shard};
+use crate::cluster::range_of;
 use crate::graph::RequestKey;
 use crate::id::Id;
 
@@ -17,7 +23,7 @@ const NEXT: Sql = Sql {
     name: "the next jobs",
     text: "SELECT priority, id, body FROM feed_jobs WHERE hk = $1 AND priority BETWEEN 0 AND 2
            AND (priority <> 0 OR id > $2) AND (priority <> 1 OR id > $3) AND (priority <> 2 OR id > $4)
-           ORDER BY priority, id LIMIT $5",
+           AND substr($6, CAST(id % 256 AS INTEGER) + 1, 1) = '1' ORDER BY priority, id LIMIT $5",
 };
 const DELETE: Sql =
     Sql { name: "delete a job", text: "DELETE FROM feed_jobs WHERE hk = $1 AND priority = $2 AND id = $3" };
@@ -33,6 +39,23 @@ const OTHER_QUEUES: Sql =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Queue {
     hk: i64,
+}
+
+/// Selects the jobs of some ranges: a `1` or a `0` for each range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RangeFilter(String);
+
+impl RangeFilter {
+    /// The ranges that this process holds; `None` if there are none.
+    #[must_use]
+    pub fn held(view: &View) -> Option<RangeFilter> {
+        RangeFilter::new(&|range| view.term(range).is_some_and(|term| term.is_held()))
+    }
+
+    fn new(is_selected: &dyn Fn(Range) -> bool) -> Option<RangeFilter> {
+        let flags: String = Range::all().map(|range| if is_selected(range) { '1' } else { '0' }).collect();
+        flags.contains('1').then_some(RangeFilter(flags))
+    }
 }
 
 /// Job priority, most urgent first. Within a priority, the oldest job runs first.
@@ -92,6 +115,8 @@ pub enum Job {
         /// When the job expires, in Unix milliseconds.
         until_ms: i64,
     },
+    /// Discards a reader's cached feed, because its owner could not be told of a block or its removal.
+    Invalidate { reader: Id },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +162,8 @@ impl Storage {
         let add = |(priority, job): &(Priority, Job)| {
             // Serialising our own types cannot fail.
             let body = serde_json::to_string(job).unwrap_or_default();
-            let row = vec![hk.into(), (*priority as i64).into(), self.next_job_id().into(), body.into()];
+            let id = self.next_job_id(range_of(job.user()));
+            let row = vec![hk.into(), (*priority as i64).into(), id.into(), body.into()];
             expect_any(&ADD, row)
         };
         // The same key always means the same jobs. Their times can differ between attempts, so the
@@ -163,12 +189,13 @@ impl Storage {
     pub async fn next_jobs(
         &self,
         queue: Queue,
+        ranges: &RangeFilter,
         after: QueueCursor,
         max: usize,
     ) -> Result<Vec<QueuedJob>, StorageError> {
         let max = i64::try_from(max).unwrap_or(i64::MAX);
         let QueueCursor([login, online, active]) = after;
-        let args = vec![login.into(), online.into(), active.into(), max.into()];
+        let args = vec![login.into(), online.into(), active.into(), max.into(), ranges.0.as_str().into()];
         let rows = self.read(&NEXT, queue.hk, args).await?;
         let queued = rows.iter().map(|row| {
             let job = serde_json::from_str(row.text(2)?);
@@ -207,23 +234,35 @@ impl Storage {
         Ok(rows.first().map_or(Ok(0), |row| row.int(0))?.cast_unsigned())
     }
 
-    /// Increases with time and is unique within this process. Processes share 2^20 ids per millisecond.
-    fn next_job_id(&self) -> i64 {
+    /// 44 bits of milliseconds, a 12-bit sequence and the range. The sequence starts at random, because a process can
+    /// also add a job for a range that it does not own.
+    fn next_job_id(&self, range: Range) -> i64 {
         use std::sync::atomic::{AtomicI64, Ordering};
         static LAST: AtomicI64 = AtomicI64::new(0);
-        let now = self.clock.wall().0 << 20 | i64::from(std::process::id() & 0xFFFFF);
-        let next = |last: i64| Some(now.max(last + 1));
-        LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).map_or(now, |last| now.max(last + 1))
+        let start = seawall_net::random::bytes().map_or(0, u16::from_le_bytes) & 0x7FF;
+        let now = self.clock.wall().0 << 12 | i64::from(start);
+        let next = |last: i64| now.max(last + 1);
+        let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        last.map_or(now, next) << 8 | range.index() as i64
     }
 }
 
 impl Job {
+    /// The user whose owner runs the job.
+    fn user(&self) -> Id {
+        match *self {
+            Job::FanOut { author, shared_by, .. } => shared_by.unwrap_or(author),
+            Job::Notify { from, .. } => from,
+            Job::Warm { reader, .. } | Job::Invalidate { reader } => reader,
+        }
+    }
+
     /// The value that selects the job's shard.
     fn shard_key(&self) -> u64 {
         match self {
             Job::FanOut { post, .. } => post.get(),
             Job::Notify { to, .. } => to.get(),
-            Job::Warm { reader, .. } => reader.get(),
+            Job::Warm { reader, .. } | Job::Invalidate { reader } => reader.get(),
         }
     }
 }
@@ -248,6 +287,10 @@ mod tests {
         Storage { shards: Arc::new(Files::new(options).open(SET, 1, SCHEMA).unwrap()), clock }
     }
 
+    fn all() -> RangeFilter {
+        RangeFilter::new(&|_| true).unwrap()
+    }
+
     fn job(n: u64) -> Job {
         Job::Warm { reader: Id::try_from(n).unwrap(), until_ms: 0 }
     }
@@ -259,7 +302,7 @@ mod tests {
 
     async fn waiting(storage: &Storage, cursor: QueueCursor) -> Vec<Job> {
         storage
-            .next_jobs(storage.queue(0), cursor, 10)
+            .next_jobs(storage.queue(0), &all(), cursor, 10)
             .await
             .unwrap()
             .into_iter()
@@ -273,7 +316,7 @@ mod tests {
         let storage = open(data.path());
         add(&storage, &[(Online, job(1)), (Active, job(2)), (Online, job(3)), (Login, job(4))]).await;
         assert_eq!(waiting(&storage, QueueCursor::default()).await, [4, 1, 3, 2].map(job));
-        let first = storage.next_jobs(storage.queue(0), QueueCursor::default(), 2).await.unwrap();
+        let first = storage.next_jobs(storage.queue(0), &all(), QueueCursor::default(), 2).await.unwrap();
         let outcomes = [
             (Login, first[0].id, JobOutcome::Completed),
             (Online, first[1].id, JobOutcome::Deferred(Active)),
@@ -289,7 +332,7 @@ mod tests {
         let storage = open(data.path());
         add(&storage, &[(Online, job(1)), (Active, job(2)), (Active, job(3))]).await;
         let mut cursor = QueueCursor::default();
-        for failed in storage.next_jobs(storage.queue(0), cursor, 2).await.unwrap() {
+        for failed in storage.next_jobs(storage.queue(0), &all(), cursor, 2).await.unwrap() {
             cursor.skip(failed.priority, failed.id);
         }
         add(&storage, &[(Online, job(4)), (Login, job(5))]).await;

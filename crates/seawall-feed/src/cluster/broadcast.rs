@@ -1,0 +1,146 @@
+//! Changes that every process must apply: an operator's commands, and the deletion of an account.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use futures_util::future::join_all;
+use http::Method;
+use seawall_cluster::ownership::{CallError, Member, View};
+use seawall_net::body;
+use seawall_net::problem::Problem;
+use seawall_net::tasks::Tasks;
+use serde::{Deserialize, Serialize};
+
+use crate::id::Id;
+use crate::service::Service;
+
+pub(super) const PATH: &str = "/-/owner/broadcast";
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+const BODY_MAX: usize = 1_024;
+/// Pause before a process that has joined asks for the pinned level again.
+const ADOPT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Each is safe to apply twice. The response is the process's pinned level.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Message {
+    ClearCache,
+    Pin(Option<u8>),
+    /// Changes nothing.
+    GetPin,
+    /// Ends a deleted user's sessions, and drops the cached copies of their posts.
+    ForgetUser(Id),
+}
+
+/// Some process has not confirmed the change.
+#[derive(Debug)]
+pub(crate) struct Incomplete;
+
+impl From<Incomplete> for Problem {
+    fn from(_: Incomplete) -> Problem {
+        let message = "some of the feed's processes did not confirm the change; repeat the request";
+        Problem::outcome_unknown(message).with_code("unknown_outcome")
+    }
+}
+
+/// Applies a change here and in every other process.
+pub(crate) async fn send(service: &Service, message: Message) -> Result<(), Incomplete> {
+    apply(service, message);
+    let others = others(&service.deps().ownership.view());
+    let results = join_all(others.iter().map(|member| call(service, member, message))).await;
+    if results.iter().all(Result::is_ok) { Ok(()) } else { Err(Incomplete) }
+}
+
+fn others(view: &View) -> Vec<Arc<Member>> {
+    view.members()
+        .iter()
+        .filter(|member| !view.is_own(member) && !member.is_single_leader())
+        .cloned()
+        .collect()
+}
+
+async fn call(service: &Service, member: &Member, message: Message) -> Result<Option<u8>, CallError> {
+    // Serialising our own types cannot fail.
+    let body = serde_json::to_vec(&message).unwrap_or_default().into();
+    let response = service.deps().ownership.call(member, PATH, body, CALL_TIMEOUT, BODY_MAX).await?;
+    serde_json::from_slice(&response).map_err(|_| CallError::OutcomeUnknown)
+}
+
+pub(super) async fn receive(
+    State(service): State<Arc<Service>>,
+    request: Request,
+) -> Result<Json<Option<u8>>, Problem> {
+    let (head, body) = request.into_parts();
+    apply(&service, body::parse(&body::read(&head.headers, body, BODY_MAX).await?)?);
+    Ok(Json(service.deps().degradation.report().pinned))
+}
+
+fn apply(service: &Service, message: Message) {
+    let deps = service.deps();
+    match message {
+        Message::ClearCache => {
+            // The resulting misses do not count towards degradation.
+            deps.degradation.restart_grace(deps.clock.now());
+            deps.cache.clear();
+        }
+        Message::Pin(level) => {
+            if let Err(error) = deps.degradation.pin(level, deps.clock.now()) {
+                tracing::warn!(%error, "cannot pin the level of the other processes; the policies differ");
+            }
+        }
+        Message::GetPin => {}
+        Message::ForgetUser(user) => {
+            service.end_sessions(user);
+            deps.home_feeds.forget_user(user);
+            service.deletion_queued.notify_one();
+        }
+    }
+}
+
+/// A layer for `/-/degradation` that passes a new pin on to the other processes.
+pub(crate) async fn spread_pin(
+    State(service): State<Arc<Service>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let is_pin = request.method() == Method::PUT;
+    let response = next.run(request).await;
+    if is_pin && response.status().is_success() {
+        send(&service, Message::Pin(service.deps().degradation.report().pinned)).await?;
+    }
+    Ok(response)
+}
+
+/// Takes over the pin of the oldest member whenever this process joins, because it has missed the broadcasts until then.
+pub(crate) async fn adopt_pins(service: Arc<Service>, tasks: Tasks) {
+    let (mut views, mut adopted_as) = (service.deps().ownership.subscribe(), None);
+    let own_number = |view: &View| view.own().map(|own| own.number());
+    loop {
+        let Ok((own, others)) = views
+            .wait_for(|view| own_number(view) != adopted_as)
+            .await
+            .map(|view| (own_number(&view), others(&view)))
+        else {
+            return;
+        };
+        let oldest =
+            others.iter().filter(|other| Some(other.number()) < own).min_by_key(|other| other.number());
+        if let Some(oldest) = oldest {
+            let before = service.deps().degradation.report().pinned;
+            match call(&service, oldest, Message::GetPin).await {
+                // Unless a newer broadcast has overtaken the response.
+                Ok(level) if service.deps().degradation.report().pinned == before => {
+                    apply(&service, Message::Pin(level));
+                }
+                Ok(_) => {}
+                Err(_) if tasks.sleep(ADOPT_RETRY_DELAY).await => continue,
+                Err(_) => return,
+            }
+        }
+        adopted_as = own;
+    }
+}

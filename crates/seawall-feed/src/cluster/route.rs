@@ -1,0 +1,48 @@
+//! Sends each request to the process that must serve it.
+//!
+//! A user's requests go to one process as a whole. That makes their rate limits, their token's revocation and their event
+//! streams a local matter, and each of their pages is hydrated and cached in one place.
+
+use std::net::IpAddr;
+
+use axum::Router;
+use axum::extract::Request;
+use http::Method;
+use seawall_cluster::ownership::forward::Forwarder;
+use seawall_cluster::ownership::{Ownership, Range};
+use seawall_net::access::ClientAddr;
+use seawall_net::host::Host;
+
+use super::range_of;
+use crate::storage::token_user;
+use crate::{accepts_key, page};
+
+/// Wraps the routes for clients.
+pub(crate) fn wrap(router: Router, ownership: &Ownership, host: &Host) -> Router {
+    let known = ownership.clone();
+    let find = Box::new(move |request: &Request| {
+        let has_single_leader = || known.view().owner(Range::FIRST).is_some_and(|o| o.is_single_leader());
+        request_range(request).or_else(|| has_single_leader().then_some(Range::FIRST))
+    });
+    Forwarder::new(ownership.clone(), find, host).with_generated_keys(accepts_key).wrap(router)
+}
+
+/// `None` if any process can serve the request. The owner verifies the token.
+fn request_range(request: &Request) -> Option<Range> {
+    let (path, headers) = (request.uri().path(), request.headers());
+    if request.method() == Method::POST && matches!(path, "/api/v1/users" | "/signup") {
+        return Some(request.extensions().get::<ClientAddr>().map_or(Range::FIRST, |c| address_range(c.ip)));
+    }
+    // Only the token that the handler will use counts, or a second one could choose another process's rate limit.
+    let token =
+        if path.starts_with("/api/") { seawall_net::auth::bearer(headers) } else { page::token(headers) };
+    token.and_then(token_user).map(range_of)
+}
+
+/// One process counts the sign-ups of an address, or with IPv6 of a /64.
+fn address_range(ip: IpAddr) -> Range {
+    Range::of(match ip.to_canonical() {
+        IpAddr::V4(ip) => seawall_store::hk(&ip.octets()),
+        IpAddr::V6(ip) => seawall_store::hk(&ip.octets()[..8]),
+    })
+}
