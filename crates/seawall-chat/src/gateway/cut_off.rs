@@ -1,4 +1,4 @@
-//! Sends clients to other gateways while this one cannot reach the store or the owner.
+//! Sends clients to other gateways while this one cannot reach the store or the other processes.
 //!
 //! Such a gateway still acknowledges heartbeats, so its clients would wait for events until it is back. It does not
 //! disconnect them merely because it is not ready: while the store is down for all gateways nothing is committed,
@@ -67,7 +67,9 @@ pub(super) async fn run(tasks: Tasks, log: Arc<Log>, others: OtherGateways, is_r
         let is_cut_off = !is_ready() && others.may_serve().await && !is_ready();
         checks = if is_cut_off { checks.saturating_add(1) } else { 0 };
         if checks == CHECKS_MIN {
-            tracing::warn!("cut off from the store or the owner; sending clients to the other gateways");
+            tracing::warn!(
+                "cut off from the store or the other processes; sending clients to the other gateways"
+            );
         }
         if checks >= CHECKS_MIN {
             reconnect_in_waves(&log, RECONNECT_PERIOD).await;

@@ -1,6 +1,6 @@
-//! Caches the merged per-user presences that the owner process publishes.
+//! Caches the merged per-user presences that the users' owners publish.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ const CONFIRM_TIMEOUT: Duration = GATEWAY_TIMEOUT.saturating_mul(3);
 pub(super) struct Presences {
     /// The users that are not offline.
     online: Mutex<HashMap<Id, Presence>>,
-    /// A deadline, and the users published by a previous owner but not yet by the current one.
-    unconfirmed: Mutex<Option<(Mono, HashSet<Id>)>>,
+    /// The users published by a previous owner but not yet by the current one, each with a deadline.
+    unconfirmed: Mutex<HashMap<Id, Mono>>,
 }
 
 impl Presences {
@@ -32,40 +32,44 @@ impl Presences {
         self.online.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unconfirmed(&self) -> MutexGuard<'_, Option<(Mono, HashSet<Id>)>> {
+    fn unconfirmed(&self) -> MutexGuard<'_, HashMap<Id, Mono>> {
         self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Handles an owner change: cached presences stay valid until the new owner process replaces them or the
-    /// deadline passes.
-    pub(super) fn mark_unconfirmed(&self, now: Mono) {
-        let all: HashSet<Id> = self.online().keys().copied().collect();
-        *self.unconfirmed() = (!all.is_empty()).then_some((now + CONFIRM_TIMEOUT, all));
+    /// Handles a change of some users' owner: their cached presences stay valid until the new owner replaces them or
+    /// the deadline passes.
+    pub(super) fn mark_unconfirmed(&self, is_affected: impl Fn(Id) -> bool, now: Mono) {
+        let mut unconfirmed = self.unconfirmed();
+        let online = self.online();
+        unconfirmed.extend(
+            online.keys().filter(|user| is_affected(**user)).map(|user| (*user, now + CONFIRM_TIMEOUT)),
+        );
     }
 
-    /// After the deadline, removes and returns the users that the owner process has not confirmed.
+    /// Removes and returns the users whose owners have not confirmed them by the deadline.
     pub(super) fn expire_unconfirmed(&self, now: Mono) -> Vec<Id> {
         let mut unconfirmed = self.unconfirmed();
-        let expired = unconfirmed.take_if(|(deadline, _)| now >= *deadline);
-        let expired: Vec<Id> = expired.into_iter().flat_map(|(_, users)| users).collect();
+        let expired =
+            Vec::from_iter(unconfirmed.extract_if(|_, deadline| now >= *deadline).map(|(user, _)| user));
         let mut online = self.online();
         expired.iter().for_each(|user| _ = online.remove(user));
         expired
     }
 
-    /// Stores a presence that the owner process published.
-    pub(super) fn update(&self, presence: &Presence) {
+    /// Stores a presence that an owner published. Returns whether it differs from the cached one.
+    pub(super) fn update(&self, presence: &Presence) -> bool {
         // Hold this lock throughout, so that the update cannot race with expiry.
         let mut unconfirmed = self.unconfirmed();
-        if let Some((_, users)) = &mut *unconfirmed {
-            users.remove(&presence.user);
-        }
+        unconfirmed.remove(&presence.user);
         let mut online = self.online();
         if presence.status == "offline" {
-            online.remove(&presence.user);
-        } else {
-            online.insert(presence.user, presence.clone());
+            return online.remove(&presence.user).is_some();
         }
+        online.insert(presence.user, presence.clone()).is_none_or(|known| {
+            let activities = presence.activities.iter().map(|activity| activity.get());
+            known.status != presence.status
+                || activities.ne(known.activities.iter().map(|activity| activity.get()))
+        })
     }
 
     pub(super) fn get(&self, user: Id) -> Presence {
@@ -130,7 +134,7 @@ mod tests {
         for user in 1..=4 {
             presences.update(&presence(user, "online"));
         }
-        presences.mark_unconfirmed(start);
+        presences.mark_unconfirmed(|_| true, start);
         presences.update(&presence(1, "idle"));
         presences.update(&presence(2, "offline"));
         presences.update(&presence(5, "online"));
@@ -151,8 +155,8 @@ mod tests {
     fn second_owner_change_restarts_the_deadline() {
         let (presences, start) = (Presences::default(), Mono(0));
         presences.update(&presence(1, "online"));
-        presences.mark_unconfirmed(start);
-        presences.mark_unconfirmed(start + CONFIRM_TIMEOUT / 2);
+        presences.mark_unconfirmed(|_| true, start);
+        presences.mark_unconfirmed(|_| true, start + CONFIRM_TIMEOUT / 2);
         assert!(presences.expire_unconfirmed(start + CONFIRM_TIMEOUT).is_empty());
         assert_eq!(presences.expire_unconfirmed(start + CONFIRM_TIMEOUT + CONFIRM_TIMEOUT / 2), [Id(1)]);
     }

@@ -12,8 +12,10 @@ use std::time::Duration;
 use seawall_store::Position;
 use tokio::sync::watch;
 
-use crate::event::Event;
+use super::visibility;
+use crate::event::{Event, EventKind};
 use crate::id::Id;
+use crate::owner::Interest;
 use crate::state::GuildState;
 use crate::storage::{Storage, StorageError};
 
@@ -28,6 +30,8 @@ pub type SharedGuild = Arc<RwLock<GuildState>>;
 pub struct Replica {
     storage: Arc<Storage>,
     guilds: Mutex<HashMap<Id, CacheEntry>>,
+    /// Covers the cached guilds, their members and the local users.
+    pub(super) interest: Arc<Interest>,
     /// Per shard, the newest write acknowledged to this process.
     last_write: Box<[AtomicU64]>,
     /// Per shard, the position up to which events have been applied.
@@ -63,6 +67,7 @@ impl Replica {
         Replica {
             storage,
             guilds: Mutex::default(),
+            interest: Arc::new(Interest::none()),
             last_write: positions.iter().map(|p| AtomicU64::new(p.0)).collect(),
             applied: watch::Sender::new(positions.into()),
             lru_clock: AtomicU64::new(0),
@@ -76,7 +81,12 @@ impl Replica {
     /// The load fails, or events do not arrive in time.
     pub async fn guild(&self, id: Id) -> Result<Option<SharedGuild>, StorageError> {
         let shard = self.storage.shard_of_guild(id);
+        let was_cached = self.contains(id);
         let Some((state, loaded_at)) = self.load(id).await? else { return Ok(None) };
+        if !was_cached {
+            // The caller may count the members that are online.
+            self.interest.until_confirmed().await;
+        }
         let target =
             Position(self.last_write(shard).map_or(0, |last_write| last_write.load(Ordering::Acquire)));
         if loaded_at >= target {
@@ -118,6 +128,30 @@ impl Replica {
         }
     }
 
+    /// Whether a guild is cached or being loaded. A load that begins later contains all events that have arrived.
+    pub(super) fn contains(&self, id: Id) -> bool {
+        self.lock().contains_key(&id)
+    }
+
+    /// Subscribes to the typing in a user's DMs, and waits briefly for the presences in the cached guilds.
+    pub(super) async fn subscribe(&self, user: Id) {
+        self.interest.add([user]);
+        self.interest.until_confirmed().await;
+    }
+
+    /// Drops from the interest what is no longer cached, unless it was added since the last call.
+    pub(super) fn renew_interest(&self) {
+        let ids: Vec<Id> = self.lock().keys().copied().collect();
+        ids.into_iter()
+            .filter_map(|id| self.cached(id))
+            .for_each(|state| self.add_interest(&read_lock(&state)));
+        self.interest.expire();
+    }
+
+    fn add_interest(&self, state: &GuildState) {
+        self.interest.add(state.members.keys().copied().chain([state.guild.id]));
+    }
+
     /// Applies an event unless the state already contains it. Returns the resulting state if the guild is
     /// cached.
     pub(super) fn apply(&self, id: Id, at: Position, event: &Event) -> Option<SharedGuild> {
@@ -135,6 +169,9 @@ impl Replica {
                 let is_new = at > cached.loaded_at;
                 drop(guilds);
                 if is_new {
+                    if event.t == EventKind::MemberAdd {
+                        self.interest.add(visibility::member_of(event));
+                    }
                     apply_event(&mut state.write().unwrap_or_else(PoisonError::into_inner), event);
                 }
                 Some(state)
@@ -251,6 +288,7 @@ impl LoadGuard<'_> {
         for (_, event) in events.iter().filter(|(at, _)| *at > loaded_at) {
             apply_event(&mut state, event);
         }
+        self.replica.add_interest(&state);
         let state = Arc::new(RwLock::new(state));
         let last_used = self.replica.lru_clock.fetch_add(1, Ordering::Relaxed);
         guilds.insert(self.id, CacheEntry::Ready(CachedGuild { state: state.clone(), loaded_at, last_used }));

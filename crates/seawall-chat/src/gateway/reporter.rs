@@ -1,8 +1,15 @@
-//! Reports each session's presence to the owner process.
+//! Reports each session's presence to its user's owner.
+//!
+//! Each range has its own queue with one report in flight. That keeps a session's reports in order, and an owner that
+//! does not respond delays only its own users.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use seawall_cluster::ownership::Range;
 use seawall_policy::Rng;
 use tokio::sync::Notify;
 
@@ -10,7 +17,10 @@ use super::env::Env;
 use super::session::Session;
 use crate::command::{Command, CommandRequest};
 use crate::owner::Client;
+use crate::storage::hk_user;
 
+/// Reports in flight to one owner. Few, so that a reconnect storm does not crowd out messages.
+const IN_FLIGHT_MAX: usize = 4;
 /// Timeout of one report. A failed report is retried.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -20,7 +30,7 @@ pub(super) struct PresenceReporter {
     env: Arc<Env>,
     owner: Client,
     /// Sessions whose presence must be reported. Each appears at most once.
-    pending: Mutex<Vec<Arc<Session>>>,
+    pending: Mutex<BTreeMap<Range, VecDeque<Arc<Session>>>>,
     wake: Notify,
 }
 
@@ -36,32 +46,61 @@ impl PresenceReporter {
             return;
         }
         drop(state);
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).push(session.clone());
+        self.pending().entry(Range::of(hk_user(session.user))).or_default().push_back(session.clone());
         self.wake.notify_one();
     }
 
     /// Reports presences until the system stops.
     pub(super) async fn run(self: Arc<Self>, mut rng: Rng) {
+        // The owner of each range that has a report in flight.
+        let (mut busy, mut reports) = (HashMap::new(), FuturesUnordered::new());
         loop {
-            let pending = std::mem::take(&mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner));
-            for session in &pending {
-                if self.report_one(session, &mut rng).await.is_err() {
-                    self.queue_report(session);
-                    if !self.env.tasks.sleep(RETRY_DELAY).await {
+            for (range, session) in self.take_due(&mut busy) {
+                let (reporter, key) = (&self, u128::from(rng.next_u64()).to_le_bytes());
+                reports.push(async move {
+                    if reporter.report_one(&session, key).await.is_err() {
+                        reporter.queue_report(&session);
+                        reporter.env.tasks.sleep(RETRY_DELAY).await;
+                        return (range, false);
+                    }
+                    (range, true)
+                });
+            }
+            tokio::select! {
+                biased;
+                Some((range, is_reported)) = reports.next() => {
+                    busy.remove(&range);
+                    if !is_reported && self.env.tasks.is_stopping() {
                         return;
                     }
                 }
-            }
-            if pending.is_empty() {
-                tokio::select! {
-                    () = self.wake.notified() => {}
-                    _ = self.env.tasks.stopping() => return,
-                }
+                () = self.wake.notified() => {}
+                _ = self.env.tasks.stopping(), if busy.is_empty() => return,
             }
         }
     }
 
-    async fn report_one(&self, session: &Session, rng: &mut Rng) -> Result<(), crate::error::ApiError> {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<Range, VecDeque<Arc<Session>>>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the reports that may start now, and adds their ranges to `busy`.
+    fn take_due(&self, busy: &mut HashMap<Range, Option<u32>>) -> Vec<(Range, Arc<Session>)> {
+        let (view, mut due) = (self.owner.ownership().view(), Vec::new());
+        self.pending().retain(|range, queue| {
+            let owner = view.owner(*range).map(|owner| owner.number());
+            if !busy.contains_key(range)
+                && busy.values().filter(|other| **other == owner).count() < IN_FLIGHT_MAX
+            {
+                busy.insert(*range, owner);
+                due.extend(queue.pop_front().map(|session| (*range, session)));
+            }
+            !queue.is_empty()
+        });
+        due
+    }
+
+    async fn report_one(&self, session: &Session, key: [u8; 16]) -> Result<(), crate::error::ApiError> {
         let (status, activities) = {
             let mut state = session.lock();
             state.is_report_queued = false;
@@ -77,9 +116,6 @@ impl PresenceReporter {
             status: status.to_owned(),
             activities,
         };
-        let mut key = [0; 16];
-        key[..8].copy_from_slice(&rng.next_u64().to_le_bytes());
-        key[8..].copy_from_slice(&rng.next_u64().to_le_bytes());
         let timeout_ms = REPORT_TIMEOUT.as_millis() as u64;
         let request = CommandRequest { requester: Some(session.user), command, key, timeout_ms };
         self.owner.submit(request).await.map(|_| ())

@@ -1,13 +1,15 @@
-//! The sequencer: the single task that turns the owner process's event feed into log entries.
+//! The sequencer: the single task that turns the event feed into log entries.
 //!
 //! It takes all available feed items, applies them to the cached guilds, builds entries for the local
 //! sessions and appends them as one batch. Then it flushes the dirty sessions. Events of guilds without local
-//! members only advance the change stream position.
+//! members only advance the change stream position, and most are not even decoded. That is decided here, in
+//! stream order, so a guild that gains its first local session misses no later event.
 
 use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use seawall_cluster::ownership::{RANGES, Range};
 use seawall_store::Position;
 use serde_json::json;
 
@@ -28,6 +30,7 @@ use super::visibility::{self, HiddenChannels};
 use crate::event::{Audience, Event, EventKind, Presence, intents};
 use crate::id::Id;
 use crate::owner::{FeedItem, Subscription};
+use crate::storage::hk_user;
 
 /// Maximum feed items per batch.
 const BATCH_ITEMS_MAX: usize = 512;
@@ -36,6 +39,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Attempts to load a guild that a local user joins. After that, the user gets the guild with its next
 /// session. The whole gateway waits during the attempts.
 const LOAD_ATTEMPTS_MAX: u32 = 5;
+/// How often the gateway unsubscribes from the guilds and users that it no longer needs.
+const INTEREST_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The only reader of the event feed.
 pub(super) struct Sequencer {
@@ -53,11 +58,12 @@ impl Sequencer {
     /// Processes the event feed until the system stops.
     pub(super) async fn run(self: Arc<Self>, mut feed: Subscription) {
         let mut effects = self.shedder.degradation().subscribe();
+        let mut renewals = tokio::time::interval(INTEREST_INTERVAL);
         loop {
             let due = self.shedder.next_due().into_iter().chain(self.log.flush_deadline()).min();
             let due = due.map(|at| at.since(self.env.clock.now()));
             tokio::select! {
-                first = feed.next() => {
+                first = feed.next_encoded() => {
                     let mut batch = vec![first];
                     while batch.len() < BATCH_ITEMS_MAX
                         && let Some(next) = try_next(&mut feed).await
@@ -68,6 +74,7 @@ impl Sequencer {
                 }
                 () = self.log.dirty.wake.notified() => {}
                 () = sleep_or_pending(due) => self.release_delayed().await,
+                _ = renewals.tick() => self.renew_interest(),
                 _ = effects.changed() => self.flusher.on_degradation_change(),
             }
             self.flusher.flush().await;
@@ -76,6 +83,12 @@ impl Sequencer {
 
     /// Appends the entries for a batch of feed items.
     pub(super) async fn process_batch(&self, batch: Vec<FeedItem>) {
+        // An event for a whole guild may add a local user to it.
+        let decode_if_needed = |item: FeedItem| match &item {
+            FeedItem::Encoded { change, .. } if change.audience().is_some() => item,
+            _ => item.decode(),
+        };
+        let batch: Vec<FeedItem> = batch.into_iter().map(decode_if_needed).collect();
         // Hold joined guilds until they have subscribers, or they could be evicted.
         let mut pinned = Vec::new();
         for item in &batch {
@@ -175,15 +188,22 @@ impl Sequencer {
                 *position = at;
                 has_advanced = true;
             }
-            match item {
+            if let FeedItem::Encoded { change, .. } = &item
+                && change.audience().is_some_and(|to| !self.is_needed(&log_state, &to))
+            {
+                self.env.metrics.events_skipped.inc();
+                continue;
+            }
+            match item.decode() {
                 FeedItem::Durable { shard, at, event } => {
+                    self.env.metrics.events_applied.inc();
                     self.shedder.cancel_typing(&event);
                     let left = self.translate_durable(&mut log_state, (shard, at), event, &mut bodies);
                     departures.extend(left);
                 }
                 FeedItem::SessionMoved { session_move, .. } => session_moves.push(session_move),
                 FeedItem::TokenReset { reset, .. } => token_resets.push(reset),
-                FeedItem::Progress { .. } => {}
+                FeedItem::Progress { .. } | FeedItem::Encoded { .. } => {}
                 FeedItem::Gap { shard, resume_at } => gaps.push((shard, resume_at)),
                 FeedItem::Ephemeral(event) => {
                     if has_recipients(&log_state, &event)
@@ -193,17 +213,15 @@ impl Sequencer {
                     }
                 }
                 FeedItem::Presence(presence) => {
-                    self.presences.update(&presence);
-                    if self.shedder.admit_presence(presence.user, now) {
+                    if self.presences.update(&presence) && self.shedder.admit_presence(presence.user, now) {
                         self.fan_out_presence(&log_state, &presence, &mut bodies);
                     }
                 }
-                FeedItem::Owner { epoch } => {
-                    tracing::info!(epoch, "subscribed to the owner's event feed");
-                    self.presences.mark_unconfirmed(now);
-                    // A new owner process starts without presences.
-                    log_state.index.sessions.values().for_each(|session| self.reporter.queue_report(session));
+                FeedItem::Ranges(ranges) => {
+                    self.on_new_owner(&log_state, ranges.iter().map(|(range, _)| *range))
                 }
+                FeedItem::Owner { .. } => self.on_new_owner(&log_state, 0..RANGES),
+                FeedItem::Subscribed { owner, version } => self.replica.interest.confirm(owner, version),
             }
         }
         if has_advanced {
@@ -214,6 +232,30 @@ impl Sequencer {
         token_resets.iter().for_each(|reset| self.sessions.on_token_reset(reset));
         gaps.into_iter().for_each(|(shard, resume_at)| self.on_gap(shard, resume_at));
         (bodies, departures)
+    }
+
+    /// Whether an event could change a cached guild or reach a local session.
+    fn is_needed(&self, log_state: &LogState, to: &Audience) -> bool {
+        match to {
+            Audience::Guild(guild) | Audience::Channel { guild, .. } => self.replica.contains(*guild),
+            Audience::Users(users) => users.iter().any(|user| log_state.index.has_user(*user)),
+        }
+    }
+
+    /// A new owner starts without presences.
+    fn on_new_owner(&self, log_state: &LogState, ranges: impl Iterator<Item = usize>) {
+        let mut has_moved = [false; RANGES];
+        ranges.for_each(|range| has_moved[range] = true);
+        let is_affected = |user: Id| has_moved[Range::of(hk_user(user)).index()];
+        self.presences.mark_unconfirmed(is_affected, self.env.clock.now());
+        let sessions = log_state.index.sessions.values().filter(|session| is_affected(session.user));
+        sessions.for_each(|session| self.reporter.queue_report(session));
+    }
+
+    /// Keeps the owners sending typing and presence only for the cached guilds and the local users.
+    fn renew_interest(&self) {
+        self.replica.interest.add(self.log.lock().index.by_user.keys().copied());
+        self.replica.renew_interest();
     }
 
     fn translate_durable(
@@ -342,7 +384,7 @@ async fn sleep_or_pending(delay: Option<Duration>) {
 }
 
 async fn try_next(feed: &mut Subscription) -> Option<FeedItem> {
-    let mut next = std::pin::pin!(feed.next());
+    let mut next = std::pin::pin!(feed.next_encoded());
     std::future::poll_fn(|cx| match next.as_mut().poll(cx) {
         Poll::Ready(item) => Poll::Ready(Some(item)),
         Poll::Pending => Poll::Ready(None),

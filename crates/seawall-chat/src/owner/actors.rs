@@ -7,12 +7,15 @@
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use seawall_cluster::ownership::Range;
 use seawall_net::tasks::panic_text;
 use seawall_policy::Mono;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use super::guild_actor::GuildActor;
@@ -22,25 +25,47 @@ use super::user_actor;
 use crate::command::{CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::id::Id;
+use crate::storage::{hk_direct, hk_guild, hk_user};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// An actor. It runs on the owner of its key's range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum ActorKey {
     /// A guild and everything in it.
     Guild(Id),
     Direct(Id),
     /// A user. The older of two users handles opening their DM.
     User(Id),
-    /// User creation, serialized because usernames are unique.
-    UserCreation,
+    /// A username, by its shard-key hash. It serializes the claims of the name with the creation of its user, so that a
+    /// claim in progress is not mistaken for an abandoned one.
+    Name(i64),
+    /// The clean-up jobs, which have no mailbox.
+    Cleanup,
 }
 
 impl ActorKey {
+    pub(super) fn hk(self) -> i64 {
+        match self {
+            ActorKey::Guild(guild) => hk_guild(guild),
+            ActorKey::Direct(channel) => hk_direct(channel),
+            ActorKey::User(user) => hk_user(user),
+            ActorKey::Name(hk) => hk,
+            ActorKey::Cleanup => Range::FIRST.bounds().0,
+        }
+    }
+
+    pub(super) fn range(self) -> Range {
+        Range::of(self.hk())
+    }
+
     /// How long the actor lives without a request. Stateless actors exit sooner, since they cost nothing to
     /// start.
     fn idle_timeout(self) -> Duration {
         match self {
             ActorKey::Guild(_) | ActorKey::Direct(_) => ACTOR_IDLE_TIMEOUT,
-            ActorKey::User(_) | ActorKey::UserCreation => ACTOR_IDLE_TIMEOUT / 60,
+            ActorKey::User(_) => ACTOR_IDLE_TIMEOUT / 60,
+            // A name is rarely asked for twice, and an import creates many.
+            ActorKey::Name(_) | ActorKey::Cleanup => Duration::ZERO,
         }
     }
 }
@@ -119,7 +144,7 @@ impl Actors {
                 Err(mpsc::error::TrySendError::Closed(_)) => return Err(AttemptError::NotOwner),
             }
         }
-        if actors.len() >= ACTORS_MAX {
+        if term.actor_count.load(Ordering::Relaxed) >= ACTORS_MAX {
             return Err(ApiError::Overloaded.into());
         }
         let (sender, mailbox) = mpsc::channel(MAILBOX_CAPACITY);
@@ -129,12 +154,12 @@ impl Actors {
         actors.insert(actor_key, sender);
         drop(actors);
         let term = term.clone();
-        term.tasks.clone().critical("chat-actor", async move { supervise(term, actor_key, mailbox).await });
+        term.actor_count.fetch_add(1, Ordering::Relaxed);
+        term.tasks.clone().critical("chat-actor", async move {
+            supervise(&term, actor_key, mailbox).await;
+            term.actor_count.fetch_sub(1, Ordering::Relaxed);
+        });
         Ok(())
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.lock().len()
     }
 
     /// Removes an actor, unless a request has arrived in the meantime.
@@ -153,13 +178,13 @@ impl Actors {
 }
 
 /// Runs an actor until it is idle or the term ends. The mailbox lives here, so that it survives a panic.
-async fn supervise(term: Arc<OwnershipTerm>, actor_key: ActorKey, mut mailbox: mpsc::Receiver<Envelope>) {
+async fn supervise(term: &Arc<OwnershipTerm>, actor_key: ActorKey, mut mailbox: mpsc::Receiver<Envelope>) {
     let mut is_first = true;
     loop {
         if term.is_lost() {
             return;
         }
-        let run = CatchUnwind(Box::pin(run(&term, actor_key, &mut mailbox, is_first)));
+        let run = CatchUnwind(Box::pin(run(term, actor_key, &mut mailbox, is_first)));
         is_first = false;
         match run.await {
             Ok(Exit::Stop) => {
@@ -185,7 +210,7 @@ async fn run(
 ) -> Exit {
     match actor_key {
         ActorKey::Guild(_) | ActorKey::Direct(_) => GuildActor::run(term, actor_key, mailbox, is_first).await,
-        ActorKey::User(_) | ActorKey::UserCreation => {
+        ActorKey::User(_) | ActorKey::Name(_) | ActorKey::Cleanup => {
             while let Some(envelope) = recv(term, actor_key, mailbox).await {
                 user_actor::serve(term, envelope).await;
             }

@@ -1,5 +1,5 @@
 //! Message creation: validated immediately, written in order, and deduplicated across retries. `self.term` is
-//! this process's term as the guilds' owner. `hk` is the shard-key hash.
+//! this process's term as the owner. `hk` is the shard-key hash.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Decides whether this process's copy of the guilds is current. That takes the store, which says who the owner is,
-//! and the owner's event feed.
+//! Decides whether this process's copy of the guilds is current. That takes only the store, from which it reads the
+//! events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,12 +16,11 @@ use seawall_policy::{Clock, Mono};
 
 use super::Client;
 
-/// A process that has not heard the owner for this long is not ready. A failover is shorter, or it would take all
-/// gateways out of the balancers at once.
+/// A process that has not been able to read any change stream for this long is not ready.
 const SILENCE_MAX: Duration = TTL.saturating_mul(2);
 const NOT_SILENT: u64 = u64::MAX;
 
-/// Since when this process has been waiting for the owner's event feed, which has a heartbeat.
+/// Since when this process has been trying to read a shard's change stream.
 pub(super) struct Silence {
     clock: Arc<dyn Clock>,
     since: AtomicU64,
@@ -49,12 +48,13 @@ impl Silence {
 impl Client {
     /// Why this process is not ready, if it is not.
     pub(crate) fn condition(&self) -> Option<Condition> {
-        let unheard = self.0.silence.exceeds(SILENCE_MAX).then_some("cannot reach the owner");
-        self.0.leadership.status().problem.or(unheard).map(|reason| Condition::NotReady(reason.to_owned()))
+        let is_silent = self.0.silences.iter().all(|silence| silence.exceeds(SILENCE_MAX));
+        let silent = || is_silent.then(|| Condition::NotReady("cannot read the change stream".to_owned()));
+        self.0.ownership.condition().or_else(silent)
     }
 
     fn may_be_stale(&self) -> bool {
-        self.0.leadership.status().problem.is_some() || self.0.silence.exceeds(TTL)
+        self.0.ownership.problem().is_some() || self.0.silences.iter().any(|silence| silence.exceeds(TTL))
     }
 }
 

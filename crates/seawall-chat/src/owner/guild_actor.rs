@@ -107,7 +107,7 @@ impl GuildActor {
                 let found = term.storage.direct(id).await.map_err(ApiError::from)?;
                 found.map(|channel| ActorState::Direct(Box::new(channel)))
             }
-            ActorKey::User(_) | ActorKey::UserCreation => None,
+            ActorKey::User(_) | ActorKey::Name(_) | ActorKey::Cleanup => None,
         };
         let Some(state) = state else { return Ok(None) };
         let newest = match &state {
@@ -178,18 +178,14 @@ impl GuildActor {
     /// Completes a plan without rows by publishing its ephemeral events, if any.
     fn publish_ephemeral(&self, plan: Plan) -> CommandResponse {
         for event in plan.events {
-            // Having no subscribers is not an error.
-            drop(self.term.ephemerals.send(event));
+            self.term.publisher.publish(event);
         }
         CommandResponse { body: plan.reply, at: None, replayed: false }
     }
 
     /// Handles any request but a new message: plan, write, then apply to memory.
     async fn handle_change(&mut self, envelope: Envelope) -> Option<Exit> {
-        let fingerprint = match &envelope.request.command {
-            Command::SyncProfile(user) => serde_json::to_vec(user),
-            command => serde_json::to_vec(command),
-        };
+        let fingerprint = serde_json::to_vec(&envelope.request.command);
         let key =
             storage::idempotency_key(self.target.hk, envelope.request.key, &fingerprint.unwrap_or_default());
         if let Command::DeleteChannel { .. } = envelope.request.command {
@@ -341,7 +337,7 @@ impl GuildActor {
 /// The error for a request whose guild or DM does not exist.
 fn not_found_error(command: &Command) -> ApiError {
     match command {
-        Command::SyncProfile(_) => ApiError::UnknownMember,
+        Command::SyncProfile => ApiError::UnknownMember,
         Command::UpdateGuild { .. }
         | Command::DeleteGuild { .. }
         | Command::SetRetention { .. }

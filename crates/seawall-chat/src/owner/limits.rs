@@ -37,7 +37,7 @@ impl Default for Limits {
 pub const MAILBOX_CAPACITY: usize = 1024;
 /// Concurrent message writes per guild: one full group commit of the store's writer.
 pub const IN_FLIGHT_MAX: usize = 256;
-/// Live actors. A guild's actor takes a few kilobytes plus its members.
+/// Live actors in a process. A guild's actor takes a few kilobytes plus its members.
 pub const ACTORS_MAX: usize = 65_536;
 /// An actor exits and frees its state after this long without a request.
 pub const ACTOR_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -49,8 +49,6 @@ pub const ACTOR_LOSSES_MAX: u32 = 3;
 pub const CONFLICTS_MAX: u32 = 10;
 /// Initial delay before a retry.
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long a former owner may take to respond. One that handed over is still finishing its commands.
-pub const FORMER_OWNER_WAIT: Duration = Duration::from_millis(250);
 /// How long actors keep running after their shard set has become outdated.
 pub const OUTDATED_TERM_WAIT: Duration = Duration::from_secs(5);
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -74,6 +72,12 @@ pub const FEED_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 pub const FEED_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum length of a feed line: the largest event that the store accepts, escaped.
 pub const FEED_LINE_BYTES_MAX: usize = 2 << 20;
+
+/// Delay before a gateway connects again to an owner.
+pub const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// How long a gateway waits for the owners to send the presences of a guild that it has loaded. Later ones reach its
+/// sessions as updates.
+pub const SUBSCRIBE_WAIT: Duration = Duration::from_millis(250);
 
 /// A gateway's presences expire after this long without a subscription.
 pub const GATEWAY_TIMEOUT: Duration = Duration::from_secs(10);

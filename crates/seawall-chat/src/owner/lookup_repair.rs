@@ -7,11 +7,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use seawall_cluster::ownership::Range;
 use seawall_net::host::chain;
 
 use super::Client;
 use super::actors::AttemptError;
-use super::lease::OwnerState;
 use super::limits::WRITE_TIMEOUT;
 use super::term::OwnershipTerm;
 use crate::error::ApiError;
@@ -22,14 +22,15 @@ const MARKER: &str = "lookups-verified";
 /// Delay before a failed step is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Scans if necessary, once this process is the owner. Histories change only with a restart, so once is enough.
+/// Scans if necessary, once this process owns the first range. Histories change only with a restart, so once is
+/// enough.
 pub(crate) async fn repair_lookups(client: Client, data_dir: PathBuf) {
-    let (tasks, marker) = (&client.0.host.tasks, data_dir.join(crate::NAME).join(MARKER));
+    let (tasks, marker) = (&client.0.tasks, data_dir.join(crate::NAME).join(MARKER));
     let (mut scan, mut restored) = (LookupScan::default(), 0);
-    let history = client.0.shards.topology().history();
+    let history = client.0.storage.shards.topology().history();
     let text = format!("{history:016x}\n");
     // A single shard loses a lookup row only together with its target, which is written later.
-    if history == 0 || client.0.shards.len() == 1 {
+    if history == 0 || client.0.storage.shards.len() == 1 {
         return;
     }
     let reading = marker.clone();
@@ -39,9 +40,9 @@ pub(crate) async fn repair_lookups(client: Client, data_dir: PathBuf) {
     }
     loop {
         client.wait_for_ownership(true).await;
-        let step = match client.owner_state() {
-            OwnerState::Local(term) => repair_page(&term, &scan, &mut restored).await,
-            OwnerState::NoOwner | OwnerState::Remote(_) => Err(AttemptError::NotOwner),
+        let step = match client.term(Range::FIRST) {
+            Some(term) => repair_page(&term, &scan, &mut restored).await,
+            None => Err(AttemptError::NotOwner),
         };
         match step {
             Ok(Some(next)) => scan = next,

@@ -1,13 +1,15 @@
-//! The owner: the single writer of guild state. One process per data directory, one actor per guild.
+//! Owners: the single writer of each guild, DM and user. Their keys are spread over the processes by hash range
+//! ([`seawall_cluster::ownership`]), and the owner of a range runs one actor per key.
 //!
-//! Other modules reach the owner only through [`Client`], with serializable messages.
+//! Other modules reach the owners only through [`Client`], with serializable messages.
 //!
 //! ## Where to start reading
 //!
-//! Follow a message: [`Client::submit`] finds the owner (`lease`), `term` routes to the guild's actor
-//! (`actors`, `guild_actor`, `create_message`), [`decide::messages::create`] validates it, `writes` builds
-//! the batch and `pipeline` tracks it to disk. Then `event_feed` reads it from the change stream and sends it
-//! to subscribers, locally or through `remote`.
+//! Follow a message: [`Client::submit`] finds its actor (`routing`) and that actor's owner (`submit`, `remote`). There,
+//! `term` queues it for the actor (`actors`, `guild_actor`, `create_message`), [`decide::messages::create`] validates
+//! it, `writes` builds the batch and `pipeline` tracks it to disk. Every gateway's `feed` then reads it from the change
+//! stream. Only typing and presence come from the owners (`ephemeral`, `links`), to the gateways that have an
+//! [`Interest`] in them.
 //!
 //! ## Acknowledgements
 //!
@@ -18,139 +20,82 @@ mod actors;
 mod cleanup;
 mod create_message;
 pub mod decide;
-mod event_feed;
+mod ephemeral;
+mod feed;
 mod freshness;
 mod guild_actor;
-pub mod lease;
+mod interest;
 pub mod limits;
+mod links;
 mod lookup_repair;
 mod pipeline;
 mod planning;
 pub mod presences;
 pub mod remote;
+mod routing;
+mod submit;
 mod term;
+mod terms;
 mod user_actor;
 mod writes;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
-use seawall_cluster::election::Election;
-use seawall_cluster::leadership::Leadership;
+use seawall_cluster::ownership::{Ownership, Range, Route, Settings};
 use seawall_net::client::Client as Http;
 use seawall_net::host::{Fault, Host};
-use seawall_policy::retry::{self, Backoff};
-use seawall_policy::{Mono, Outcome, Rng};
-use seawall_store::{Position, ShardSet};
+use seawall_net::tasks::Tasks;
+use seawall_policy::Clock;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
+use tokio::sync::watch;
 
-use self::actors::{AttemptError, AttemptResult};
 pub(crate) use self::cleanup::deletion_json;
-use self::event_feed::EventFeed;
-pub(crate) use self::event_feed::any as any_changed;
+use self::ephemeral::Publisher;
+pub(crate) use self::feed::any as any_changed;
+pub use self::feed::{FeedItem, Subscription};
 use self::freshness::Silence;
 pub(crate) use self::freshness::mark_stale;
-use self::lease::{Candidate, OwnerState, reachable};
-use self::limits::{
-    ACTOR_LOSSES_MAX, CONFLICTS_MAX, FEED_CAPACITY, FORMER_OWNER_WAIT, Limits, REQUEST_TIMEOUT_MAX,
-    RETRY_DELAY,
-};
+pub use self::interest::Interest;
+use self::limits::Limits;
 pub(crate) use self::lookup_repair::repair_lookups;
 use self::term::Metrics;
-use crate::command::{CommandRequest, CommandResponse};
-use crate::error::ApiError;
-use crate::event::{Event, Presence};
-use crate::storage::{Lease, SessionMove, Storage, TokenReset};
+use self::terms::Terms;
+use crate::id::IdGenerator;
+use crate::storage::{OWNERSHIP, Storage};
 
-/// An item of the owner's event feed. `Owner` comes first. Then, per shard, every durable event after the
-/// requested position follows in commit order without gaps, interleaved with ephemeral events.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum FeedItem {
-    /// The feed of an owner begins. A new owner knows no presences, so each gateway reports those of its
-    /// sessions again.
-    Owner {
-        epoch: u64,
-    },
-    Durable {
-        shard: u32,
-        at: Position,
-        event: Event,
-    },
-    /// Another gateway has taken over a session.
-    #[serde(rename = "moved")]
-    SessionMoved {
-        shard: u32,
-        at: Position,
-        #[serde(rename = "moved")]
-        session_move: SessionMove,
-    },
-    /// A user's token was reset; earlier tokens are revoked.
-    #[serde(rename = "renewed")]
-    TokenReset {
-        shard: u32,
-        at: Position,
-        /// The user and the valid token's hash.
-        #[serde(rename = "renewed")]
-        reset: TokenReset,
-    },
-    /// A commit without an event, or with one that this build does not know. It only advances the position.
-    #[serde(rename = "passed")]
-    Progress {
-        shard: u32,
-        at: Position,
-    },
-    /// The requested changes are past retention and were deleted. The subscriber must discard its state for
-    /// this shard; the feed continues after `resume_at`.
-    #[serde(rename = "missed")]
-    Gap {
-        shard: u32,
-        /// The position after which the feed continues.
-        #[serde(rename = "now")]
-        resume_at: Position,
-    },
-    /// An event that is not stored (typing).
-    Ephemeral(Event),
-    Presence(Presence),
-}
-
-impl FeedItem {
-    /// The shard and position that a subscriber has reached after this item.
-    #[must_use]
-    pub fn position(&self) -> Option<(u32, Position)> {
-        match self {
-            FeedItem::Durable { shard, at, .. }
-            | FeedItem::SessionMoved { shard, at, .. }
-            | FeedItem::TokenReset { shard, at, .. }
-            | FeedItem::Progress { shard, at }
-            | FeedItem::Gap { shard, resume_at: at } => Some((*shard, *at)),
-            FeedItem::Owner { .. } | FeedItem::Ephemeral(_) | FeedItem::Presence(_) => None,
-        }
-    }
-}
-
-/// A handle to the owner, whether local or remote.
+/// A handle to the owners, whether local or remote.
 #[derive(Clone)]
 pub struct Client(Arc<Shared>);
 
+/// What all terms of this process share.
 struct Shared {
-    host: Host,
+    storage: Arc<Storage>,
+    ownership: Ownership,
+    /// Weak, because each term holds a [`Client`].
+    terms: Weak<Terms>,
+    clock: Arc<dyn Clock>,
+    tasks: Tasks,
     http: Http,
-    owner_state: watch::Receiver<OwnerState>,
-    leadership: Leadership,
-    silence: Silence,
-    /// The shards that this process's positions refer to.
-    shards: ShardSet,
+    seed: u64,
+    limits: Limits,
+    metrics: Metrics,
+    panic_failpoint: bool,
+    id_generator: Mutex<IdGenerator>,
+    actor_count: AtomicUsize,
+    publisher: Publisher,
+    /// Wakes the clean-up jobs.
+    cleanup_wake: watch::Sender<()>,
+    /// One for each shard.
+    silences: Vec<Silence>,
 }
 
-/// Starts the lease task: it acquires the lease when free, runs actors while holding it, and otherwise tracks
-/// the holder. `own_address` is where other processes reach [`remote::routes`]. Returns after the first lease
-/// check, by which time the owner is usually known.
+/// Joins the processes that share the store, and runs actors for the ranges that this one is given. `own_address` is
+/// where the others reach [`remote::routes`]. The only process owns all ranges on return.
 ///
 /// # Errors
 /// The operating system provides no random bytes.
@@ -160,199 +105,60 @@ pub async fn start(
     host: &Host,
     own_address: SocketAddr,
 ) -> Result<Client, Fault> {
-    let key = seawall_net::random::hex_id()?;
-    let ours = Lease { key: key.clone(), ..Lease::new(reachable(own_address).to_string())? };
-    let (owner_state, state_rx) = watch::channel(OwnerState::NoOwner);
-    let leadership = Leadership::new(host.clock.clone());
-    let shards = storage.shards.clone();
-    let candidate = Candidate {
-        storage,
-        host: host.clone(),
-        limits,
-        metrics: Metrics::new(&host.metrics),
-        key,
-        owner_state,
-    };
-    let mut election = Election::new(crate::NAME, candidate, ours, leadership.clone(), host);
-    election.poll().await;
-    host.tasks.critical("chat-lease", election.run());
-    let silence = Silence::new(host.clock.clone());
-    let http = Http::for_peers(host);
-    let shared = Shared { host: host.clone(), http, owner_state: state_rx, leadership, silence, shards };
-    Ok(Client(Arc::new(shared)))
+    let ownership = Ownership::new(host)?;
+    let settings = Settings::new(crate::NAME, &storage.shards, OWNERSHIP, reachable(own_address).to_string());
+    let terms = Arc::new_cyclic(|terms| {
+        Terms::new(Client(Arc::new(Shared {
+            silences: (0..storage.shards()).map(|_| Silence::new(host.clock.clone())).collect(),
+            storage,
+            ownership: ownership.clone(),
+            terms: terms.clone(),
+            clock: host.clock.clone(),
+            tasks: host.tasks.clone(),
+            http: Http::for_peers(host),
+            seed: host.seed,
+            limits,
+            metrics: Metrics::new(&host.metrics),
+            panic_failpoint: host.plants.has("panic"),
+            id_generator: Mutex::new(IdGenerator::new(0)),
+            actor_count: AtomicUsize::new(0),
+            publisher: Publisher::new(),
+            cleanup_wake: watch::Sender::new(()),
+        })))
+    });
+    let client = terms.client.clone();
+    ownership.start(settings, terms, host).await?;
+    host.tasks.critical("chat-owner-presences", ephemeral::keep_publishing(client.clone()));
+    Ok(client)
 }
 
 impl Client {
-    /// Executes a command. While the owner changes or an actor restarts, retries with the same key until the
-    /// request's timeout.
-    ///
-    /// # Errors
-    /// The command was not applied, except with [`ApiError::OutcomeUnknown`], where it may have been.
-    pub async fn submit(&self, request: CommandRequest) -> Result<CommandResponse, ApiError> {
-        let time_limit = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
-        let deadline = self.now() + time_limit;
-        let mut is_outcome_unknown = false;
-        let (mut attempts, mut actor_losses, mut conflicts) = (0, 0, 0);
-        let mut rng = Rng::new(self.0.host.seed ^ u128::from_be_bytes(request.key) as u64);
-        loop {
-            let mut state_rx = self.0.owner_state.clone();
-            state_rx.mark_unchanged();
-            let owner_state = self.owner_state();
-            let error = match self.submit_to(&owner_state, &request, is_outcome_unknown, deadline).await {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
-            let is_owner_changing = error == AttemptError::NotOwner;
-            match error {
-                // These errors do not resolve an earlier attempt whose outcome is unknown.
-                AttemptError::Rejected(ApiError::Overloaded | ApiError::Internal) if is_outcome_unknown => {
-                    return Err(ApiError::OutcomeUnknown);
-                }
-                AttemptError::Rejected(error) => return Err(error),
-                AttemptError::OutcomeUnknown => is_outcome_unknown = true,
-                AttemptError::ActorLost => {
-                    is_outcome_unknown = true;
-                    actor_losses += 1;
-                }
-                AttemptError::Retry => conflicts += 1,
-                AttemptError::NotOwner => {}
-            }
-            if actor_losses >= ACTOR_LOSSES_MAX {
-                return Err(ApiError::OutcomeUnknown);
-            }
-            if conflicts >= CONFLICTS_MAX {
-                tracing::error!(
-                    "in-memory guild state still conflicts with the store after repeated reloads"
-                );
-                return Err(if is_outcome_unknown { ApiError::OutcomeUnknown } else { ApiError::Internal });
-            }
-            attempts += 1;
-            // On an outdated set this incarnation never learns of another owner.
-            let delay = retry_delay(attempts, deadline.since(self.now()), &mut rng);
-            let Some(delay) = delay.filter(|_| self.0.shards.outdated().is_none()) else {
-                return Err(if is_outcome_unknown { ApiError::OutcomeUnknown } else { ApiError::Overloaded });
-            };
-            if is_owner_changing {
-                // Retry as soon as a new owner is known.
-                drop(timeout(delay, state_rx.changed()).await);
-            } else {
-                tokio::time::sleep(delay).await;
-            }
-        }
-    }
-
-    async fn submit_to(
-        &self,
-        owner_state: &OwnerState,
-        request: &CommandRequest,
-        is_retry: bool,
-        deadline: Mono,
-    ) -> AttemptResult {
-        match owner_state {
-            OwnerState::NoOwner => Err(AttemptError::NotOwner),
-            OwnerState::Local(term) => {
-                let _permit = self.0.leadership.admit().ok_or(AttemptError::NotOwner)?;
-                term.submit(request.clone(), deadline, is_retry).await
-            }
-            OwnerState::Remote(lease) => {
-                let submit = remote::submit(&self.0.http, lease, request, is_retry, deadline, self.now());
-                self.while_owner(lease, submit).await.unwrap_or(Err(AttemptError::OutcomeUnknown))
-            }
-        }
-    }
-
-    /// Runs a call to the holder of `lease`. Returns `None` if another process has become the owner and the call
-    /// still has no response after [`FORMER_OWNER_WAIT`].
-    async fn while_owner<T>(&self, lease: &Lease, call: impl Future<Output = T>) -> Option<T> {
-        let mut state_rx = self.0.owner_state.clone();
-        let abandoned = async {
-            let is_replaced =
-                |state: &OwnerState| !matches!(state, OwnerState::Remote(now) if now.holder == lease.holder);
-            drop(state_rx.wait_for(is_replaced).await);
-            tokio::time::sleep(FORMER_OWNER_WAIT).await;
-        };
-        tokio::select! {
-            result = call => Some(result),
-            () = abandoned => None,
-        }
-    }
-
-    /// Subscribes to the event feed, after position `from[i]` in shard i. The presences of `gateway` expire
-    /// once it unsubscribes. The subscription never ends: after a change of owner it resubscribes from its
-    /// last position and yields [`FeedItem::Owner`] again.
+    /// The processes and their ranges. A guild's range is `Range::of(hk_guild(guild))`.
     #[must_use]
-    pub fn subscribe(&self, gateway: String, from: Vec<Position>) -> Subscription {
-        let (sender, receiver) = mpsc::channel(FEED_CAPACITY);
-        let client = self.clone();
-        self.0
-            .host
-            .tasks
-            .critical("chat-events", async move { client.run_subscription(gateway, from, sender).await });
-        Subscription(receiver)
+    pub fn ownership(&self) -> &Ownership {
+        &self.0.ownership
     }
 
-    async fn run_subscription(
-        self,
-        gateway: String,
-        mut from: Vec<Position>,
-        sender: mpsc::Sender<FeedItem>,
-    ) {
-        let mut state_rx = self.0.owner_state.clone();
-        loop {
-            let owner_state = state_rx.borrow_and_update().clone();
-            let silence = &self.0.silence;
-            silence.begin();
-            let result = match &owner_state {
-                OwnerState::NoOwner => Ok(()),
-                OwnerState::Local(term) => {
-                    silence.end();
-                    EventFeed::new(term, gateway.clone(), sender.clone(), &mut from).run().await
-                }
-                OwnerState::Remote(lease) => {
-                    let subscriber = (gateway.as_str(), &self.0.shards.topology());
-                    let listen =
-                        remote::subscribe(&self.0.http, lease, subscriber, &mut from, &sender, silence);
-                    tokio::select! {
-                        result = listen => result,
-                        _ = state_rx.changed() => continue,
-                    }
-                }
-            };
-            if result.is_err() || self.0.shards.outdated().is_some() {
-                return;
-            }
-            tokio::select! {
-                () = sender.closed() => return,
-                _ = timeout(RETRY_DELAY, state_rx.changed()) => {}
-            }
-        }
-    }
-
-    /// Releases the lease, if held, so that another process need not wait for it to expire. Call it after the
-    /// last connection has drained; it also happens automatically before the grace period ends.
+    /// Gives up this process's lease, so that no other need wait for it to expire. Call it after the last connection
+    /// has drained; it also happens automatically before the grace period ends.
     pub async fn release(&self) {
-        self.0.leadership.resign().await;
+        self.0.ownership.resign().await;
     }
 
+    /// Whether this process owns [`Range::FIRST`], and so does the work that only one process may do.
     #[must_use]
     pub fn is_owner(&self) -> bool {
-        matches!(&*self.0.owner_state.borrow(), OwnerState::Local(_))
+        self.0.ownership.view().term(Range::FIRST).is_some()
     }
 
     /// Waits until [`Client::is_owner`] equals `owner`.
     pub async fn wait_for_ownership(&self, owner: bool) {
-        let mut owner_state = self.0.owner_state.clone();
-        if owner_state
-            .wait_for(|owner_state| matches!(owner_state, OwnerState::Local(_)) == owner)
-            .await
-            .is_err()
-        {
-            // The lease task has ended, so the runtime is shutting down.
-            std::future::pending::<()>().await;
-        }
+        let mut view = self.0.ownership.subscribe();
+        drop(view.wait_for(|view| view.term(Range::FIRST).is_some() == owner).await);
     }
 
-    /// Posts a request to a route of a remote owner. `None` if there is no remote owner or no valid response.
+    /// Posts a request to the owner of [`Range::FIRST`]. `None` if that is not another process, or without a valid
+    /// response.
     pub(crate) async fn call_remote<A: Serialize, B: DeserializeOwned>(
         &self,
         path: &str,
@@ -360,65 +166,46 @@ impl Client {
         timeout: Duration,
         bytes_max: usize,
     ) -> Option<B> {
-        let OwnerState::Remote(lease) = self.owner_state() else { return None };
-        self.while_owner(&lease, remote::call(&self.0.http, &lease, path, request, timeout, bytes_max))
-            .await?
+        let Route::Remote(owner) = self.0.ownership.route(Range::FIRST)? else { return None };
+        let body = serde_json::to_vec(request).ok()?.into();
+        serde_json::from_slice(&self.0.ownership.call(&owner, path, body, timeout, bytes_max).await.ok()?)
+            .ok()
     }
 
-    /// Authorizes an inter-process request: this process must be the owner, and the request must carry its
-    /// key.
+    /// Authorizes a request from [`Client::call_remote`].
     pub(crate) fn authorize(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
-        let OwnerState::Local(term) = self.owner_state() else { return Err(StatusCode::CONFLICT) };
-        if remote::has_key(headers, &term.key) { Ok(()) } else { Err(StatusCode::UNAUTHORIZED) }
+        if !self.0.ownership.is_from_member(headers) {
+            return Err(StatusCode::UNAUTHORIZED);
+        }
+        if self.is_owner() { Ok(()) } else { Err(StatusCode::CONFLICT) }
     }
 
-    /// Whether this process knows of any owner.
+    /// Whether this process knows an owner for every range.
     #[must_use]
     pub fn has_owner(&self) -> bool {
-        !matches!(&*self.0.owner_state.borrow(), OwnerState::NoOwner)
-    }
-
-    /// The owner to send a request to. A term whose lease has lapsed takes none.
-    fn owner_state(&self) -> OwnerState {
-        match self.0.owner_state.borrow().clone() {
-            OwnerState::Local(_) if !self.0.leadership.is_held() => {
-                self.0.leadership.refresh();
-                OwnerState::NoOwner
-            }
-            state => state,
-        }
-    }
-
-    fn now(&self) -> Mono {
-        self.0.host.clock.now()
+        let view = self.0.ownership.view();
+        Range::all().all(|range| view.owner(range).is_some())
     }
 }
 
-/// The delay before the next attempt; `None` if it would pass the deadline. Starts at 20 ms and doubles up to
-/// 160 ms, where it stays. Full jitter keeps the callers of a lost owner or actor from retrying together.
-fn retry_delay(attempts: u32, remaining: Duration, rng: &mut Rng) -> Option<Duration> {
-    const STEPS: u32 = 4;
-    let policy = retry::Policy {
-        attempts: STEPS + 1,
-        backoff: Backoff { base: RETRY_DELAY, max: RETRY_DELAY * 8, ..Backoff::default() },
-        within: Duration::MAX,
-        ..retry::Policy::default()
+/// An address at which other processes on this machine can connect.
+fn reachable(own: SocketAddr) -> SocketAddr {
+    let ip = match own.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
     };
-    match policy.next(attempts.clamp(1, STEPS), Outcome::Unreachable, true, Duration::ZERO, remaining, rng) {
-        retry::Next::Again { after, .. } | retry::Next::Elsewhere { after, .. } => Some(after),
-        retry::Next::Stop(_) => None,
-    }
+    SocketAddr::new(ip, own.port())
 }
 
-pub struct Subscription(mpsc::Receiver<FeedItem>);
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Subscription {
-    /// Returns the next item. Cancel safe.
-    pub async fn next(&mut self) -> FeedItem {
-        match self.0.recv().await {
-            Some(item) => item,
-            // The feed task ends only with its runtime.
-            None => std::future::pending().await,
-        }
+    #[test]
+    fn unspecified_address_maps_to_loopback() {
+        assert_eq!(reachable("0.0.0.0:7020".parse().unwrap()), "127.0.0.1:7020".parse().unwrap());
+        assert_eq!(reachable("[::]:7020".parse().unwrap()), "[::1]:7020".parse().unwrap());
+        assert_eq!(reachable("127.0.0.9:1".parse().unwrap()), "127.0.0.9:1".parse().unwrap());
     }
 }

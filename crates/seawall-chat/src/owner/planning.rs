@@ -13,7 +13,7 @@ use super::limits::WRITE_TIMEOUT;
 use crate::command::{Command, CommandRequest};
 use crate::error::ApiError;
 use crate::id::Id;
-use crate::model::{Ban, Channel, Message, User};
+use crate::model::{Ban, Channel, Message};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 use crate::storage::{self, ops};
@@ -29,7 +29,7 @@ impl GuildActor {
     /// Plans any request other than creating a message.
     pub(super) async fn plan(&self, request: &CommandRequest) -> PlanResult {
         match (&request.command, &self.state) {
-            (Command::SyncProfile(user), _) => self.plan_profile_update(user),
+            (Command::SyncProfile, _) => self.plan_profile_update(request.requester).await,
             (Command::Purge(purge), _) => self.plan_purge(purge).await,
             (Command::SetRetention { days, .. }, _) => self.plan_retention(request.requester, *days),
             (_, ActorState::Guild(state)) => self.plan_guild_command(state, request).await,
@@ -41,7 +41,10 @@ impl GuildActor {
         Caller { user, now: self.term.clock.wall() }
     }
 
-    fn plan_profile_update(&self, user: &User) -> PlanResult {
+    /// Reads the profile itself, so that a request that arrives late cannot restore an older one.
+    async fn plan_profile_update(&self, user: Option<Id>) -> PlanResult {
+        let found = self.term.storage.user(user.ok_or(ApiError::Unauthorized)?).await?;
+        let user = &found.ok_or(ApiError::UnknownMember)?;
         match &self.state {
             ActorState::Guild(state) => {
                 self.decide(Some(user.id), |cx| members::update_profile(state, cx, user.clone()))

@@ -1,7 +1,7 @@
 //! Presence tracking: merges the presences of each user's sessions.
 //!
-//! The state lives only in the owner's memory, for one term. A new owner announces itself
-//! ([`super::FeedItem::Owner`]), and every gateway reports its sessions again.
+//! A user's state lives only in its owner's memory, for one term. A new owner announces its ranges
+//! ([`super::FeedItem::Ranges`]), and every gateway reports those users' sessions again.
 //!
 //! A lagging subscriber must not miss a user going offline, so changes are versioned instead of queued: each
 //! user has the version of its last change, and a subscriber reads all users after the last version it has
@@ -207,14 +207,26 @@ impl Presences {
     #[must_use]
     pub fn since(&self, from: u64, max: usize) -> Vec<(u64, Presence)> {
         let changed = self.changes.range(from + 1..).take(max);
-        changed
-            .filter_map(|(version, user)| {
-                let published = &self.users.get(user)?.published;
-                let status = published.status.name().to_owned();
-                let activities = published.activities.clone();
-                Some((*version, Presence { user: *user, status, activities }))
-            })
-            .collect()
+        changed.filter_map(|(version, user)| Some((*version, self.published(*user)?))).collect()
+    }
+
+    /// The last published presence of each user that `filter` accepts.
+    pub fn matching(&self, filter: impl Fn(Id) -> bool) -> Vec<Presence> {
+        self.changes.values().filter(|user| filter(**user)).filter_map(|user| self.published(*user)).collect()
+    }
+
+    fn published(&self, user: Id) -> Option<Presence> {
+        let PresenceState { status, activities } = &self.users.get(&user)?.published;
+        Some(Presence { user, status: status.name().to_owned(), activities: activities.clone() })
+    }
+
+    /// Forgets users without publishing a change.
+    pub fn forget(&mut self, filter: impl Fn(Id) -> bool) {
+        for (_, entry) in self.users.extract_if(|user, _| filter(*user)) {
+            if self.changes.remove(&entry.version).is_some() && entry.published.status == Status::Offline {
+                self.offline -= 1;
+            }
+        }
     }
 }
 

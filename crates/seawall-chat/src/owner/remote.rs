@@ -1,48 +1,41 @@
-//! The owner's HTTP protocol: commands as JSON, the event feed as newline-delimited JSON.
+//! The owners' HTTP protocol: commands as JSON, ephemeral events as newline-delimited JSON. `links` is the other end of
+//! the latter. Processes find each other's addresses and keys in the store.
 //!
-//! Other processes on the same data directory find the address and key in the lease. A subscriber resumes
-//! from its last positions, so a broken connection loses only ephemeral events. Processes reopen the store at
-//! slightly different times after a split or a new history, so the owner refuses positions of another shard topology.
+//! A process of a release without ranges sends all its commands to one member, and expects durable events in that
+//! member's feed too.
 
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Query, State};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use bytes::{Bytes, BytesMut};
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderMap, Request, Response, StatusCode};
+use axum::{Json, Router};
+use bytes::Bytes;
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
 use http_body::Frame;
-use http_body_util::BodyExt;
-use seawall_net::client::{Client as Http, Payload};
+use seawall_cluster::ownership::{CallError, Member};
 use seawall_policy::Mono;
-use seawall_store::{Position, Topology};
-use serde::de::DeserializeOwned;
+use seawall_store::Position;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::actors::{AttemptError, AttemptResult};
-use super::event_feed::{EventFeed, SubscriberGone};
-use super::freshness::Silence;
-use super::lease::OwnerState;
-use super::limits::{
-    FEED_CAPACITY, FEED_HEARTBEAT_INTERVAL, FEED_IDLE_TIMEOUT, FEED_LINE_BYTES_MAX, REQUEST_BYTES_MAX,
-    REQUEST_TIMEOUT_MAX,
-};
+use super::actors::{ActorKey, AttemptError, AttemptResult};
+use super::interest::Filter;
+use super::limits::{FEED_HEARTBEAT_INTERVAL, REQUEST_BYTES_MAX};
 use super::term::time_remaining;
-use super::{Client, FeedItem};
+use super::{Client, FeedItem, Subscription, ephemeral, routing};
 use crate::command::{CommandRequest, CommandResponse};
 use crate::error::ApiError;
-use crate::storage::Lease;
 
+/// Reports the processes and their ranges. Needs the admin token.
+pub const OWNERSHIP_PATH: &str = "/-/ownership";
 const SUBMIT_PATH: &str = "/-/owner/submit";
-const FEED_PATH: &str = "/-/owner/news";
+pub(super) const FEED_PATH: &str = "/-/owner/news";
+pub(super) const INTEREST_PATH: &str = "/-/owner/interest";
 /// Maximum size of a command's response.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Lines buffered for a slow connection before the feed blocks.
@@ -54,6 +47,9 @@ struct SubmitRequest {
     request: CommandRequest,
     /// Whether an earlier attempt may have applied the command.
     is_retry: bool,
+    /// A release without ranges names none.
+    #[serde(default)]
+    actor: Option<ActorKey>,
 }
 
 /// The wire form of an [`AttemptResult`].
@@ -98,215 +94,146 @@ impl From<SubmitResponse> for AttemptResult {
     }
 }
 
-/// Sends a command to the lease holder.
+/// Sends a command to its actor's owner.
 pub(super) async fn submit(
-    http: &Http,
-    lease: &Lease,
-    command: &CommandRequest,
-    is_retry: bool,
+    client: &Client,
+    owner: &Member,
+    actor_key: ActorKey,
+    request: &CommandRequest,
     deadline: Mono,
-    now: Mono,
+    is_retry: bool,
 ) -> AttemptResult {
-    let Some(time_limit) = time_remaining(deadline, now) else { return Err(AttemptError::Retry) };
-    let Ok(addr) = lease.address.parse::<SocketAddr>() else { return Err(AttemptError::NotOwner) };
+    let Some(time_limit) = time_remaining(deadline, client.0.clock.now()) else {
+        return Err(AttemptError::Retry);
+    };
     let timeout_ms = u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX);
-    let submit = SubmitRequest { request: CommandRequest { timeout_ms, ..command.clone() }, is_retry };
-    let body = serde_json::to_vec(&submit).map_err(|_| ApiError::Internal)?;
-    let request = Request::post(SUBMIT_PATH)
-        .header(http::header::HOST, lease.address.as_str())
-        .header(AUTHORIZATION, format!("Bearer {}", lease.key))
-        .header(CONTENT_TYPE, "application/json")
-        .body(Bytes::from(body))
-        .map_err(|_| ApiError::Internal)?;
-    match http.call(addr, request, time_limit, RESPONSE_BYTES_MAX).await {
-        Ok(response) if response.status() == StatusCode::OK => {
-            let wire = serde_json::from_slice::<SubmitResponse>(response.body());
-            wire.map_or(Err(AttemptError::OutcomeUnknown), AttemptResult::from)
-        }
-        // The key was rejected or the route is unknown, so the peer is not the owner named in the lease.
-        Ok(_) => Err(AttemptError::NotOwner),
-        Err(error) if error.reached => Err(AttemptError::OutcomeUnknown),
-        Err(_) => Err(AttemptError::NotOwner),
+    let request = CommandRequest { timeout_ms, ..request.clone() };
+    let body = serde_json::to_vec(&SubmitRequest { request, is_retry, actor: Some(actor_key) });
+    let body = body.map_err(|_| ApiError::Internal)?.into();
+    match client.0.ownership.call(owner, SUBMIT_PATH, body, time_limit, RESPONSE_BYTES_MAX).await {
+        Ok(body) => serde_json::from_slice::<SubmitResponse>(&body)
+            .map_or(Err(AttemptError::OutcomeUnknown), Into::into),
+        Err(CallError::NotProcessed) => Err(AttemptError::NotOwner),
+        Err(CallError::OutcomeUnknown) => Err(AttemptError::OutcomeUnknown),
     }
 }
 
-/// Reads the lease holder's event feed until the connection or the term ends. Durable items advance `from`.
-pub(super) async fn subscribe(
-    http: &Http,
-    lease: &Lease,
-    (gateway, topology): (&str, &Topology),
-    from: &mut [Position],
-    sender: &mpsc::Sender<FeedItem>,
-    silence: &Silence,
-) -> Result<(), SubscriberGone> {
-    let Ok(addr) = lease.address.parse::<SocketAddr>() else { return Ok(()) };
-    let topology = topology.id();
-    let positions = from.iter().map(|p| p.0.to_string()).collect::<Vec<_>>().join(",");
-    let request = Request::get(format!("{FEED_PATH}?gateway={gateway}&topology={topology}&from={positions}"))
-        .header(http::header::HOST, lease.address.as_str())
-        .header(AUTHORIZATION, format!("Bearer {}", lease.key))
-        .body(());
-    let Ok(request) = request else { return Ok(()) };
-    let (head, ()) = request.into_parts();
-    let mut payload = Payload::Kept(Bytes::new());
-    let response = http.send(addr, head, &mut payload, FEED_IDLE_TIMEOUT, FEED_IDLE_TIMEOUT).await;
-    let Ok(response) = response else { return Ok(()) };
-    if response.status() != StatusCode::OK {
-        return Ok(());
-    }
-    let mut body = response.into_body();
-    let mut line = BytesMut::new();
-    loop {
-        silence.begin();
-        let frame = tokio::select! {
-            frame = timeout(FEED_IDLE_TIMEOUT, body.frame()) => frame,
-            () = sender.closed() => return Err(SubscriberGone),
-        };
-        let Ok(Some(Ok(frame))) = frame else { return Ok(()) };
-        silence.end();
-        let Ok(data) = frame.into_data() else { continue };
-        line.extend_from_slice(&data);
-        while let Some(end) = line.iter().position(|b| *b == b'\n') {
-            let full_line = line.split_to(end + 1);
-            let text = &full_line[..end];
-            if text.is_empty() {
-                continue;
-            }
-            let Ok(item) = serde_json::from_slice::<FeedItem>(text) else {
-                tracing::warn!("cannot parse an item of the owner's event feed; resubscribing");
-                return Ok(());
-            };
-            let reached = item.position();
-            sender.send(item).await.map_err(|_| SubscriberGone)?;
-            if let Some((shard, at)) = reached
-                && let Some(position) = from.get_mut(shard as usize)
-            {
-                *position = at;
-            }
-        }
-        if line.len() > FEED_LINE_BYTES_MAX {
-            return Ok(());
-        }
-    }
-}
-
-/// Posts JSON to a route of the owner. `None` if there is no valid response.
-pub(super) async fn call<A: Serialize, B: DeserializeOwned>(
-    http: &Http,
-    lease: &Lease,
-    path: &str,
-    payload: &A,
-    time_limit: Duration,
-    bytes_max: usize,
-) -> Option<B> {
-    let addr = lease.address.parse::<SocketAddr>().ok()?;
-    let request = Request::post(path)
-        .header(http::header::HOST, lease.address.as_str())
-        .header(AUTHORIZATION, format!("Bearer {}", lease.key))
-        .header(CONTENT_TYPE, "application/json")
-        .body(Bytes::from(serde_json::to_vec(payload).ok()?))
-        .ok()?;
-    let response = http.call(addr, request, time_limit, bytes_max).await.ok()?;
-    if response.status() == StatusCode::OK { serde_json::from_slice(response.body()).ok() } else { None }
-}
-
-/// The two routes that other processes use. Mount them at the root of the chat port.
+/// The routes that other processes use, which need this process's key, and [`OWNERSHIP_PATH`]. Mount them at the root
+/// of the chat port.
 pub fn routes(client: &Client) -> Router {
-    Router::new()
+    let internal = Router::new()
         .route(SUBMIT_PATH, post(handle_submit))
         .route(FEED_PATH, get(handle_subscribe))
+        .route(INTEREST_PATH, post(handle_interest))
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
-        .with_state(client.clone())
+        .with_state(client.clone());
+    let ownership = client.0.ownership.clone();
+    let report = async move || Json(ownership.view().report());
+    client.0.ownership.protect(internal).route(OWNERSHIP_PATH, get(report))
 }
 
-/// Whether the request carries this term's key. Compares hashes to avoid a timing side channel.
-pub(super) fn has_key(headers: &HeaderMap, key: &str) -> bool {
-    seawall_net::auth::bearer(headers)
-        .is_some_and(|presented| Sha256::digest(presented) == Sha256::digest(key.as_bytes()))
-}
-
-fn empty_response(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = status;
-    response
-}
-
-async fn handle_submit(State(client): State<Client>, headers: HeaderMap, body: Bytes) -> Response<Body> {
-    let OwnerState::Local(term) = client.owner_state() else { return empty_response(StatusCode::CONFLICT) };
-    if !has_key(&headers, &term.key) {
-        return empty_response(StatusCode::UNAUTHORIZED);
-    }
-    let Ok(submit) = serde_json::from_slice::<SubmitRequest>(&body) else {
-        return empty_response(StatusCode::BAD_REQUEST);
+async fn handle_submit(
+    State(client): State<Client>,
+    body: Bytes,
+) -> Result<Json<SubmitResponse>, StatusCode> {
+    let SubmitRequest { request, is_retry, actor } =
+        serde_json::from_slice(&body).map_err(|_| StatusCode::BAD_REQUEST)?;
+    let deadline = client.deadline_of(&request);
+    let result = match actor {
+        Some(actor_key) => match client.0.ownership.admit_forwarded(actor_key.range()).await {
+            Some(permit) => client.execute(permit, actor_key, request, deadline, is_retry).await,
+            None => Err(AttemptError::NotOwner),
+        },
+        None => match routing::actor_of(&client.0.storage, &request).await {
+            Ok(actor_key) => client.attempt(actor_key, &request, deadline, is_retry).await,
+            Err(error) => Err(error.into()),
+        },
     };
-    let time_limit = std::time::Duration::from_millis(submit.request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
-    let deadline = term.clock.now() + time_limit;
-    let Some(_permit) = client.0.leadership.admit() else { return empty_response(StatusCode::CONFLICT) };
-    let wire = SubmitResponse::from(term.submit(submit.request, deadline, submit.is_retry).await);
-    match serde_json::to_vec(&wire) {
-        Ok(json) => {
-            let mut response = Response::new(Body::from(json));
-            response.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
-            response
-        }
-        Err(_) => empty_response(StatusCode::INTERNAL_SERVER_ERROR),
-    }
+    Ok(Json(result.into()))
 }
 
 #[derive(Deserialize)]
-struct SubscribeQuery {
+struct FeedQuery {
     gateway: String,
+    /// The positions after which a release without ranges wants the durable events.
+    from: Option<String>,
     /// The id of the topology that `from` refers to. Earlier builds send none.
     topology: Option<String>,
-    from: String,
+}
+
+async fn handle_interest(
+    State(client): State<Client>,
+    Query(query): Query<FeedQuery>,
+    body: Bytes,
+) -> StatusCode {
+    let Some(filter) = Filter::decode(body) else { return StatusCode::BAD_REQUEST };
+    if client.0.publisher.set_filter(&query.gateway, filter) { StatusCode::OK } else { StatusCode::CONFLICT }
 }
 
 async fn handle_subscribe(
     State(client): State<Client>,
-    Query(query): Query<SubscribeQuery>,
-    headers: HeaderMap,
-) -> Response<Body> {
-    let OwnerState::Local(term) = client.owner_state() else { return empty_response(StatusCode::CONFLICT) };
-    if !has_key(&headers, &term.key) {
-        return empty_response(StatusCode::UNAUTHORIZED);
-    }
-    let from = query.from.split(',').map(|p| p.parse().map(Position)).collect::<Result<Vec<_>, _>>();
-    let Ok(mut from) = from else { return empty_response(StatusCode::BAD_REQUEST) };
-    let is_other_topology = query.topology.is_some_and(|topology| topology != term.storage.topology().id());
-    if is_other_topology || from.len() != term.storage.shards() as usize {
-        return empty_response(StatusCode::CONFLICT);
-    }
-    let (sender, mut receiver) = mpsc::channel(FEED_CAPACITY);
+    Query(query): Query<FeedQuery>,
+) -> Result<Response, StatusCode> {
+    let is_whole = query.from.is_some();
+    let mut view = client.0.ownership.subscribe();
+    let mut feed = match &query.from {
+        Some(from) => {
+            let from = positions(&client, from, query.topology.as_deref())?;
+            client.subscribe(query.gateway, from)
+        }
+        None => {
+            let (sender, feed) = Subscription::channel();
+            let (owner, filter) = (client.clone(), client.0.publisher.register(&query.gateway));
+            client.0.tasks.critical("chat-event-stream", async move {
+                drop(ephemeral::serve(&owner, &query.gateway, filter, &sender).await);
+            });
+            feed
+        }
+    };
     let (lines, body) = mpsc::channel::<Bytes>(LINES_MAX);
-    let (tasks, guard) = (term.tasks.clone(), term.track_remote_subscriber());
-    tasks.critical("chat-event-stream", async move {
-        client.0.leadership.set_has_standby(true);
-        // Ends with the term, or when the task below stops reading.
-        drop(EventFeed::new(&term, query.gateway, sender, &mut from).run().await);
-        drop(guard);
-        client.0.leadership.set_has_standby(term.remote_subscriber_count() > 0);
-    });
-    tasks.critical("chat-event-writer", async move {
-        loop {
-            let line = match timeout(FEED_HEARTBEAT_INTERVAL, receiver.recv()).await {
-                Ok(Some(item)) => match serde_json::to_vec(&item) {
-                    Ok(mut line) => {
-                        line.push(b'\n');
-                        Bytes::from(line)
-                    }
-                    Err(_) => return,
-                },
-                Ok(None) => return,
-                Err(_) => Bytes::from_static(b"\n"),
-            };
-            if lines.send(line).await.is_err() {
-                return;
+    client.0.tasks.clone().critical("chat-event-writer", async move {
+        let is_over = async {
+            if is_whole {
+                // Such a subscriber reports its presences again only when a feed begins.
+                drop(view.changed().await);
+            } else {
+                client.0.tasks.stopping().await;
+                drop(view.wait_for(|view| view.terms().next().is_none()).await);
             }
+        };
+        tokio::select! {
+            _ = write_lines(&mut feed, is_whole, &lines) => {}
+            _ = client.0.storage.shards.until_outdated() => {}
+            () = is_over => {}
         }
     });
-    let mut response = Response::new(Body::new(Lines(body)));
-    response.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/x-ndjson"));
-    response
+    Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::new(Lines(body))).into_response())
+}
+
+/// Processes reopen the store at slightly different times after a split or a new history, so positions of another
+/// topology are refused.
+fn positions(client: &Client, from: &str, topology: Option<&str>) -> Result<Vec<Position>, StatusCode> {
+    let from = from.split(',').map(|p| p.parse().map(Position)).collect::<Result<Vec<_>, _>>();
+    let (from, storage) = (from.map_err(|_| StatusCode::BAD_REQUEST)?, &client.0.storage);
+    let is_other_topology = topology.is_some_and(|topology| topology != storage.topology().id());
+    if is_other_topology || from.len() != storage.shards() as usize {
+        Err(StatusCode::CONFLICT)
+    } else {
+        Ok(from)
+    }
+}
+
+/// Runs until the connection ends. `is_whole` selects the items that a release without ranges knows.
+async fn write_lines(feed: &mut Subscription, is_whole: bool, lines: &mpsc::Sender<Bytes>) -> Option<()> {
+    let mut item = is_whole.then_some(FeedItem::Owner { epoch: 0 });
+    loop {
+        let mut line = item.map_or(Ok(Vec::new()), |item| serde_json::to_vec(&item)).ok()?;
+        line.push(b'\n');
+        lines.send(line.into()).await.ok()?;
+        let next = timeout(FEED_HEARTBEAT_INTERVAL, feed.next()).await.ok();
+        item = next
+            .filter(|item| !is_whole || !matches!(item, FeedItem::Ranges(_) | FeedItem::Subscribed { .. }));
+    }
 }
 
 /// A streaming body that ends when its sender is dropped.

@@ -1,32 +1,24 @@
-//! An ownership term: the state that exists only while this process is the owner.
+//! An ownership term: the state that exists only while this process owns a range.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Deref;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall_net::host::Host;
-use seawall_net::tasks::Tasks;
+use seawall_cluster::ownership::Term;
 use seawall_net::telemetry::{Counter, Gauge, Scope};
+use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Clock, Mono};
-use seawall_store::{Batch, Epoch, Op, OwnerEpoch, RejectReason, WriteOutcome};
-use tokio::sync::{broadcast, oneshot, watch};
+use seawall_store::{Batch, Op, OwnerEpoch, RejectReason, WriteOutcome};
+use tokio::sync::{oneshot, watch};
 
 use super::actors::{ActorKey, Actors, AttemptError, AttemptResult, Envelope};
-use super::cleanup;
-use super::limits::{EPHEMERALS_MAX, Limits, PRESENCE_INTERVAL, RETRY_DELAY, WRITE_TIMEOUT};
-use super::presences::Presences;
+use super::limits::{RETRY_DELAY, WRITE_TIMEOUT};
 use super::writes::{self, WriteTarget};
+use super::{Client, Shared, cleanup};
 use crate::command::{Command, CommandRequest, CommandResponse};
 use crate::error::ApiError;
-use crate::event::Event;
 use crate::id::{Id, IdGenerator};
-use crate::storage::{
-    ChannelLocation, Committed, Storage, StorageError, Subject, hk_direct, hk_guild, hk_user,
-};
-
-/// The fencing scope claimed on every shard.
-pub(super) const SCOPE: &str = "chat";
+use crate::storage::{ChannelLocation, Committed, StorageError};
 
 #[derive(Clone)]
 pub(super) struct Metrics {
@@ -34,6 +26,7 @@ pub(super) struct Metrics {
     pub(super) terms: Counter,
     pub(super) terms_lost: Counter,
     pub(super) actors: Gauge,
+    commands: Counter,
 }
 
 impl Metrics {
@@ -42,98 +35,52 @@ impl Metrics {
             panics: scope.counter("owner_actor_panics", "Actors restarted after a panic"),
             terms: scope
                 .alias("owner_terms", "owner_reigns")
-                .counter("owner_terms", "Times this process became the owner"),
+                .counter("owner_terms", "Times this process gained its first range"),
             terms_lost: scope
                 .alias("owner_terms_lost", "owner_reigns_lost")
-                .counter("owner_terms_lost", "Times another process took over"),
+                .counter("owner_terms_lost", "Times this process lost ranges without handing them over"),
             actors: scope.gauge("owner_actors", "Guilds, direct messages and users with an actor"),
+            commands: scope.counter("owner_commands", "Commands that this process executed as their owner"),
         }
     }
 }
 
-/// State shared by all actors during one ownership term.
-pub(super) struct OwnershipTerm {
-    pub(super) storage: Arc<Storage>,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) tasks: Tasks,
-    pub(super) limits: Limits,
-    pub(super) metrics: Metrics,
-    pub(super) panic_failpoint: bool,
-    /// The bearer key that remote callers must present.
-    pub(super) key: String,
-    pub(super) actors: Actors,
-    /// Held from claiming a username until its user exists, so that the claim is not mistaken for abandoned.
-    pub(super) username_lock: tokio::sync::Mutex<()>,
-    pub(super) ephemerals: broadcast::Sender<Event>,
-    pub(super) presences: Mutex<Presences>,
-    /// The version of the latest presence change.
-    pub(super) presence_version: watch::Sender<u64>,
-    /// Wakes the clean-up jobs.
-    pub(super) cleanup_wake: watch::Sender<()>,
-    /// One for each shard.
-    epochs: Vec<Epoch>,
-    id_generator: Mutex<IdGenerator>,
-    lost: watch::Sender<bool>,
-    /// Number of event feeds to other processes.
-    remote_subscribers: AtomicUsize,
+impl Shared {
+    pub(super) fn id_generator(&self) -> MutexGuard<'_, IdGenerator> {
+        self.id_generator.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-/// Counts an event feed to another process until dropped.
-pub(super) struct RemoteSubscriberGuard(Arc<OwnershipTerm>);
+/// The actors of one range during one term. All their writes, to any shard, are fenced with that term.
+pub(super) struct OwnershipTerm {
+    pub(super) client: Client,
+    pub(super) actors: Actors,
+    term: Arc<Term>,
+    lost: watch::Sender<bool>,
+}
 
-impl Drop for RemoteSubscriberGuard {
-    fn drop(&mut self) {
-        self.0.remote_subscribers.fetch_sub(1, Ordering::Relaxed);
+impl Deref for OwnershipTerm {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.client.0
     }
 }
 
 impl OwnershipTerm {
-    /// Starts a term with the claimed epochs.
-    pub(super) fn new(
-        storage: Arc<Storage>,
-        host: &Host,
-        limits: Limits,
-        metrics: Metrics,
-        key: String,
-        epochs: Vec<Epoch>,
-    ) -> Arc<OwnershipTerm> {
-        metrics.terms.inc();
-        // A new history reuses the epochs that it lost.
-        let epoch = epochs.first().copied().unwrap_or_default();
-        let id_generator = IdGenerator::new(Epoch(epoch.0.wrapping_add(storage.topology().history())));
-        let term = Arc::new(OwnershipTerm {
-            storage,
-            clock: host.clock.clone(),
-            tasks: host.tasks.clone(),
-            limits,
-            metrics,
-            panic_failpoint: host.plants.has("panic"),
-            key,
-            actors: Actors::default(),
-            username_lock: tokio::sync::Mutex::default(),
-            ephemerals: broadcast::Sender::new(EPHEMERALS_MAX),
-            presences: Mutex::default(),
-            presence_version: watch::Sender::new(0),
-            cleanup_wake: watch::Sender::new(()),
-            epochs,
-            id_generator: Mutex::new(id_generator),
-            lost: watch::Sender::new(false),
-            remote_subscribers: AtomicUsize::new(0),
-        });
-        let ticking = term.clone();
-        term.tasks.critical("chat-owner-presences", async move { ticking.tick().await });
-        cleanup::start(&term);
-        term
-    }
-
-    /// The term's epoch, which increases with every change of owner.
-    pub(super) fn epoch(&self) -> Epoch {
-        self.epochs.first().copied().unwrap_or_default()
+    pub(super) fn new(client: Client, term: Arc<Term>) -> OwnershipTerm {
+        OwnershipTerm { client, actors: Actors::default(), term, lost: watch::Sender::new(false) }
     }
 
     /// Ends the term. Every actor exits and drops its queued requests.
     pub(super) fn lose(&self) {
+        self.term.end();
         self.lost.send_if_modified(|lost| !std::mem::replace(lost, true));
+    }
+
+    /// Whether no other process can own the range at this instant.
+    pub(super) fn is_held(&self) -> bool {
+        self.term.is_held()
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -146,33 +93,6 @@ impl OwnershipTerm {
         drop(lost.wait_for(|lost| *lost).await);
     }
 
-    pub(super) fn track_remote_subscriber(self: &Arc<OwnershipTerm>) -> RemoteSubscriberGuard {
-        self.remote_subscribers.fetch_add(1, Ordering::Relaxed);
-        RemoteSubscriberGuard(self.clone())
-    }
-
-    pub(super) fn remote_subscriber_count(&self) -> usize {
-        self.remote_subscribers.load(Ordering::Relaxed)
-    }
-
-    async fn tick(&self) {
-        loop {
-            tokio::select! {
-                () = self.lost() => return,
-                () = tokio::time::sleep(PRESENCE_INTERVAL / 2) => {}
-            }
-            let newest = self.presences().tick(self.clock.now());
-            if let Some(version) = newest {
-                self.presence_version.send_replace(version);
-            }
-            self.metrics.actors.set(i64::try_from(self.actors.len()).unwrap_or(i64::MAX));
-        }
-    }
-
-    pub(super) fn presences(&self) -> std::sync::MutexGuard<'_, Presences> {
-        self.presences.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A new id, greater than any that this process has generated or seen.
     pub(super) fn next_id(&self) -> Id {
         self.id_generator().next(self.clock.wall())
@@ -181,10 +101,6 @@ impl OwnershipTerm {
     /// Keeps new ids above `id`, since an earlier owner's clock may have been faster.
     pub(super) fn advance_ids_past(&self, id: Id) {
         self.id_generator().advance_past(id);
-    }
-
-    fn id_generator(&self) -> std::sync::MutexGuard<'_, IdGenerator> {
-        self.id_generator.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Random bytes from the operating system.
@@ -197,17 +113,16 @@ impl OwnershipTerm {
 
     /// The fencing token for the shard of `hk`, a shard-key hash.
     pub(super) fn fence(&self, hk: i64) -> OwnerEpoch {
-        let shard = self.storage.shard_of(hk) as usize;
-        OwnerEpoch { scope: SCOPE.to_owned(), epoch: self.epochs.get(shard).copied().unwrap_or_default() }
+        self.term.fence(self.storage.shard_of(hk))
     }
 
     pub(super) fn target(&self, actor_key: ActorKey) -> WriteTarget {
-        let (location, hk, subject_id) = match actor_key {
-            ActorKey::Guild(guild) => (ChannelLocation::Guild(guild), hk_guild(guild), guild),
-            ActorKey::Direct(channel) => (ChannelLocation::Direct, hk_direct(channel), channel),
-            ActorKey::User(user) => (ChannelLocation::Direct, hk_user(user), user),
-            ActorKey::UserCreation => (ChannelLocation::Direct, hk_user(Id(0)), Id(0)),
+        let (location, subject_id) = match actor_key {
+            ActorKey::Guild(guild) => (ChannelLocation::Guild(guild), guild),
+            ActorKey::Direct(id) | ActorKey::User(id) => (ChannelLocation::Direct, id),
+            ActorKey::Name(_) | ActorKey::Cleanup => (ChannelLocation::Direct, Id(0)),
         };
+        let hk = actor_key.hk();
         WriteTarget { location, hk, subject_id, fence: self.fence(hk) }
     }
 
@@ -225,7 +140,7 @@ impl OwnershipTerm {
             && !self.is_lost()
         {
             tracing::warn!(
-                ours = self.epoch().0,
+                range = %self.term.range(),
                 current = current.0,
                 "write fenced: another process is now the owner"
             );
@@ -279,30 +194,45 @@ impl OwnershipTerm {
         self.write_resolved(batch, deadline).await.map(|(committed, _)| committed)
     }
 
-    /// Routes a command to its actor in this process.
-    pub(super) async fn submit(
+    /// Executes a command whose actor is in this term's range.
+    pub(super) async fn execute(
         self: &Arc<OwnershipTerm>,
+        actor_key: ActorKey,
         request: CommandRequest,
         deadline: Mono,
         is_retry: bool,
     ) -> AttemptResult {
-        if let Command::Presence { gateway, session, status, activities } = request.command {
-            let user = request.requester.ok_or(ApiError::Unauthorized)?;
-            let now = self.clock.now();
-            self.presences().set(user, &gateway, &session, &status, activities, now);
-            return Ok(empty_response());
+        self.metrics.commands.inc();
+        match request.command {
+            Command::Presence { gateway, session, status, activities } => {
+                let user = request.requester.ok_or(ApiError::Unauthorized)?;
+                self.publisher.presences().set(
+                    user,
+                    &gateway,
+                    &session,
+                    &status,
+                    activities,
+                    self.clock.now(),
+                );
+                Ok(empty_response())
+            }
+            Command::WakeCleanup => {
+                self.cleanup_wake.send_replace(());
+                Ok(empty_response())
+            }
+            _ => {
+                let adds_work = cleanup::adds_work(&request.command);
+                let result = self.call_actor(actor_key, request, deadline, is_retry).await;
+                if adds_work && !matches!(result, Err(AttemptError::Rejected(_))) {
+                    cleanup::wake(&self.client);
+                }
+                result
+            }
         }
-        let actor_key = self.route(&request).await?;
-        let adds_work = cleanup::adds_work(&request.command);
-        let result = self.call_actor(actor_key, request, deadline, is_retry).await;
-        if adds_work {
-            self.cleanup_wake.send_replace(());
-        }
-        result
     }
 
     /// Queues a request and waits for its result.
-    pub(super) async fn call_actor(
+    async fn call_actor(
         self: &Arc<OwnershipTerm>,
         actor_key: ActorKey,
         request: CommandRequest,
@@ -319,62 +249,6 @@ impl OwnershipTerm {
             }
             Err(_) => Err(AttemptError::OutcomeUnknown),
         }
-    }
-
-    async fn route(&self, request: &CommandRequest) -> Result<ActorKey, ApiError> {
-        Ok(match &request.command {
-            Command::CreateUser { .. } => ActorKey::UserCreation,
-            Command::ResetToken { user }
-            | Command::DeleteUser { user, .. }
-            | Command::SetRetention { subject: Subject::User(user), .. } => ActorKey::User(*user),
-            Command::UpdateUser { .. } | Command::Presence { .. } => {
-                ActorKey::User(request.requester.ok_or(ApiError::Unauthorized)?)
-            }
-            Command::OpenDirect { recipient } => {
-                ActorKey::User(request.requester.ok_or(ApiError::Unauthorized)?.min(*recipient))
-            }
-            Command::CreateGuild { owner, .. } => {
-                ActorKey::User(request.requester.or(*owner).ok_or(ApiError::UnknownUser)?)
-            }
-            Command::UpdateGuild { guild, .. }
-            | Command::DeleteGuild { guild }
-            | Command::SetRetention { subject: Subject::Guild(guild), .. }
-            | Command::CreateChannel { guild, .. }
-            | Command::ArrangeChannels { guild, .. }
-            | Command::ArrangeRoles { guild, .. }
-            | Command::CreateRole { guild, .. }
-            | Command::UpdateRole { guild, .. }
-            | Command::DeleteRole { guild, .. }
-            | Command::AddMember { guild, .. }
-            | Command::UpdateMember { guild, .. }
-            | Command::SetMemberRole { guild, .. }
-            | Command::RemoveMember { guild, .. }
-            | Command::Ban { guild, .. }
-            | Command::Unban { guild, .. } => ActorKey::Guild(*guild),
-            Command::UpdateChannel { channel, .. }
-            | Command::DeleteChannel { channel }
-            | Command::SetOverwrite { channel, .. }
-            | Command::DeleteOverwrite { channel, .. }
-            | Command::CreateInvite { channel, .. }
-            | Command::CreateMessage { channel, .. }
-            | Command::UpdateMessage { channel, .. }
-            | Command::DeleteMessage { channel, .. }
-            | Command::DeleteMessages { channel, .. }
-            | Command::Pin { channel, .. }
-            | Command::AddReaction { channel, .. }
-            | Command::RemoveReactions { channel, .. }
-            | Command::Typing { channel } => match self.storage.channel_location(*channel).await? {
-                Some(ChannelLocation::Guild(guild)) => ActorKey::Guild(guild),
-                Some(ChannelLocation::Direct) => ActorKey::Direct(*channel),
-                None => return Err(ApiError::UnknownChannel),
-            },
-            Command::DeleteInvite { code } | Command::UseInvite { code } => {
-                let invite = self.storage.invite(code).await?.ok_or(ApiError::UnknownInvite)?;
-                ActorKey::Guild(invite.guild_id)
-            }
-            // Sent straight to their actors, never routed.
-            Command::SyncProfile(_) | Command::Purge(_) => return Err(ApiError::Internal),
-        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! User actors: profiles, tokens, opening DMs and creating guilds.
+//! The actors of users and of usernames: accounts, profiles, tokens, opening DMs and creating guilds.
 //!
 //! These operations span shards, so each takes several batches. The first carries the idempotency key and
 //! fixes every id that the others use, so a retry continues where the previous attempt stopped.
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::actors::{ActorKey, AttemptError, AttemptResult, Envelope};
 use super::decide::{self, Context, Plan, guilds, users};
-use super::term::OwnershipTerm;
+use super::term::{OwnershipTerm, empty_response};
 use super::{cleanup, writes};
 use crate::command::{Command, CommandRequest, CommandResponse, Patch};
 use crate::error::ApiError;
@@ -42,6 +42,10 @@ impl Handler<'_> {
             Command::CreateUser { username, global_name, bot } => {
                 users::require_operator(requester)?;
                 self.create_user(key, username, global_name, bot).await
+            }
+            Command::ClaimName { username } => {
+                self.claim_name(key, &username, requester.ok_or(ApiError::Unauthorized)?).await?;
+                Ok(empty_response())
             }
             Command::ResetToken { user } => {
                 users::require_operator(requester)?;
@@ -83,7 +87,6 @@ impl Handler<'_> {
         global_name: Option<String>,
         bot: bool,
     ) -> AttemptResult {
-        let guard = self.term.username_lock.lock().await;
         let id = self.claim_name(key, &username, self.term.next_id()).await?;
         self.check_name_held(&username, id).await?;
         let user = users::create(id, username, global_name, bot);
@@ -95,7 +98,6 @@ impl Handler<'_> {
         batch.key = Some(idempotency_key(hk, key, b"create user"));
         batch.owned = Some(self.term.fence(hk));
         let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
-        drop(guard);
         let at = (self.term.storage.shard_of(hk), committed.at);
         if !committed.replayed {
             return Ok(response(&json!({ "user": user, "token": token }), at, false));
@@ -115,13 +117,14 @@ impl Handler<'_> {
         if is_lost { Err(users::username_taken().into()) } else { Ok(()) }
     }
 
-    /// Claims a username; the caller holds `username_lock`. On a retry, returns the id from the earlier
+    /// Claims a username; only the name's actor may. On a retry, returns the id from the earlier
     /// attempt.
     async fn claim_name(&self, key: [u8; 16], username: &str, id: Id) -> Result<Id, AttemptError> {
         let hk = hk_name(username);
         let claim = |op| {
             let mut batch = writes::plain(hk, vec![op, writes::save_response(&json!(id).to_string())]);
             batch.key = Some(idempotency_key(hk, key, b"claim a name"));
+            batch.owned = Some(self.term.fence(hk));
             batch
         };
         let first = self.term.write_resolved(claim(ops::name_claim(username, id)), self.deadline).await;
@@ -170,8 +173,12 @@ impl Handler<'_> {
         let user = users::update(&before, username, global_name);
         let is_renamed = fold_case(&user.username) != fold_case(&before.username);
         if is_renamed {
-            let _guard = self.term.username_lock.lock().await;
-            self.claim_name(request.key, &user.username, id).await?;
+            let claim = CommandRequest {
+                command: Command::ClaimName { username: user.username.clone() },
+                ..*request
+            };
+            let actor_key = ActorKey::Name(hk_name(&user.username));
+            self.term.client.attempt(actor_key, &claim, self.deadline, self.is_retry).await?;
         }
         let hk = hk_user(id);
         let fingerprint = serde_json::to_vec(&request.command).unwrap_or_default();
@@ -187,7 +194,8 @@ impl Handler<'_> {
         let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
         if is_renamed {
             let release = ops::name_release(&before.username, id);
-            self.term.write_lookup(hk_name(&before.username), release, self.deadline).await?;
+            let released = self.term.write_lookup(hk_name(&before.username), release, self.deadline).await;
+            released.map_err(|_| AttemptError::OutcomeUnknown)?;
         }
         if user != before || self.is_retry {
             self.propagate_profile(&user, request).await?;
@@ -203,18 +211,13 @@ impl Handler<'_> {
         let directs = store.directs_of(user.id).await.map_err(ApiError::from)?;
         let actor_keys = guilds.into_iter().map(ActorKey::Guild);
         for actor_key in actor_keys.chain(directs.iter().map(|c| ActorKey::Direct(c.id))) {
-            let request =
-                CommandRequest { command: Command::SyncProfile(Box::new(user.clone())), ..*request };
-            match self.term.call_actor(actor_key, request, self.deadline, self.is_retry).await {
+            let request = CommandRequest { command: Command::SyncProfile, ..*request };
+            match self.term.client.attempt(actor_key, &request, self.deadline, self.is_retry).await {
                 // A stale lookup row: the user has left, or the guild was deleted.
                 Ok(_) | Err(AttemptError::Rejected(ApiError::UnknownMember)) => {}
-                Err(error) => {
-                    return Err(if error == AttemptError::ActorLost {
-                        AttemptError::OutcomeUnknown
-                    } else {
-                        error
-                    });
-                }
+                Err(error @ AttemptError::Rejected(_)) => return Err(error),
+                // The profile has changed already, so only an attempt that is marked as a retry gets this far again.
+                Err(_) => return Err(AttemptError::OutcomeUnknown),
             }
         }
         Ok(())

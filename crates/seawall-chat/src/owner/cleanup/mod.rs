@@ -1,4 +1,4 @@
-//! Message retention and the erasure of deleted accounts: background jobs that run while this process is the owner.
+//! Message retention and the erasure of deleted accounts: background jobs that run on the owner of the first range.
 //!
 //! ```text
 //! requests ─► policy or deletion row ─► job: scan ─► Purge ─► the guild's or DM's actor ─► commit with events
@@ -21,6 +21,7 @@ use seawall_store::Op;
 
 pub(crate) use self::erasure::deletion_json;
 pub(super) use self::requests::{delete_user, set_user_retention};
+use super::Client;
 use super::actors::{ActorKey, AttemptError};
 use super::limits::{REQUEST_TIMEOUT_MAX, WRITE_TIMEOUT};
 use super::term::OwnershipTerm;
@@ -76,6 +77,16 @@ pub(super) fn adds_work(command: &Command) -> bool {
     matches!(command, Command::DeleteUser { .. } | Command::SetRetention { .. })
 }
 
+/// Tells the jobs that there is work. If that fails, they find it within [`IDLE_INTERVAL`].
+pub(super) fn wake(client: &Client) {
+    let request =
+        CommandRequest { requester: None, command: Command::WakeCleanup, key: [0; 16], timeout_ms: 0 };
+    let (caller, deadline) = (client.clone(), client.0.clock.now() + WRITE_TIMEOUT);
+    client.0.tasks.critical("chat-cleanup-wake", async move {
+        drop(caller.submit_to(ActorKey::Cleanup, &request, deadline).await);
+    });
+}
+
 struct Job {
     term: Arc<OwnershipTerm>,
     /// The end of the last pause.
@@ -124,10 +135,14 @@ impl Job {
         let (command, key) = (Command::Purge(purge), self.term.random()?);
         let request = CommandRequest { requester: None, command, key, timeout_ms: 0 };
         let deadline = self.term.clock.now() + REQUEST_TIMEOUT_MAX;
-        let result = match self.term.call_actor(actor_key, request, deadline, false).await {
+        // The actor's write is fenced with its own term, not with this one.
+        if !self.term.is_held() {
+            return Err(AttemptError::NotOwner);
+        }
+        let result = match self.term.client.submit_to(actor_key, &request, deadline).await {
             Ok(response) => Some(response.at.is_some()),
-            Err(AttemptError::Rejected(ApiError::UnknownChannel)) => None,
-            Err(error) => return Err(error),
+            Err(ApiError::UnknownChannel) => None,
+            Err(error) => return Err(error.into()),
         };
         self.throttle(items).await;
         Ok(result)
