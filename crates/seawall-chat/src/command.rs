@@ -1,5 +1,4 @@
-//! Commands sent to the owner process, which runs all guilds. They are serializable, because it may be
-//! remote.
+//! Commands sent to the owner of a guild, DM or user. They are serializable, because it may be another process.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -8,7 +7,7 @@ use serde_json::value::RawValue;
 use seawall_store::Position;
 
 use crate::id::Id;
-use crate::model::{Overwrite, User};
+use crate::model::Overwrite;
 use crate::permissions::Permissions;
 use crate::storage::{ReactionKey, Subject};
 
@@ -279,17 +278,21 @@ pub enum Command {
         status: String,
         activities: Vec<Box<RawValue>>,
     },
-    /// Copies a changed profile into a guild or DM. Only the user's actor sends it, within the owner
-    /// process's process, so it has no wire form.
-    #[serde(skip)]
-    SyncProfile(Box<User>),
-    /// Only the owner's clean-up jobs send it, so it has no wire form either.
-    #[serde(skip)]
+    /// Copies the requester's profile into a guild or DM. Only the user's actor sends it.
+    SyncProfile,
+    /// Claims a username for the requester. Only the user's actor sends it.
+    ClaimName {
+        username: String,
+    },
+    /// Tells the clean-up jobs that there is work.
+    WakeCleanup,
+    /// Only the clean-up jobs send it.
     Purge(Purge),
 }
 
 /// What a clean-up job has found to delete in a guild or DM.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Purge {
     Messages {
         channel: Id,

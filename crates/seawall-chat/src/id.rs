@@ -2,17 +2,16 @@
 //!
 //! ```text
 //! 63                      22 21          12 11         0
-//! [ milliseconds since 2015 | owner's epoch | increment ]
+//! [ milliseconds since 2015 |    worker    | increment ]
 //! ```
-//! The owner process's epoch replaces Discord's worker (5 bits) and process (5 bits) ids, so successive
-//! owners never generate the same id, regardless of their clocks. No stored counter is involved, so a restore cannot
-//! bring back an id that was issued and lost.
+//! The worker field replaces Discord's worker (5 bits) and process (5 bits) ids. It differs among the live processes and
+//! changes with every lease, so two owners never generate the same id, regardless of their clocks. No stored counter is
+//! involved, so a restore cannot bring back an id that was issued and lost.
 
 use std::fmt;
 use std::str::FromStr;
 
 use seawall_policy::Wall;
-use seawall_store::Epoch;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -21,7 +20,7 @@ pub const EPOCH_MS: u64 = 1_420_070_400_000;
 
 /// Bits of the increment within a millisecond.
 const INCREMENT_BITS: u32 = 12;
-/// Bits of the owner process's epoch.
+/// Bits of the worker field.
 const OWNER_BITS: u32 = 10;
 /// Bits below the time.
 const TIME_SHIFT: u32 = INCREMENT_BITS + OWNER_BITS;
@@ -52,7 +51,7 @@ impl Id {
     }
 }
 
-/// Generates ids for one owner. They increase monotonically, even when the clock steps back.
+/// Generates ids for one process. They increase monotonically, even when the clock steps back.
 #[derive(Debug)]
 pub struct IdGenerator {
     owner: u64,
@@ -60,10 +59,15 @@ pub struct IdGenerator {
 }
 
 impl IdGenerator {
-    /// A generator for the owner process that claimed `epoch`.
+    /// A generator whose ids carry the low bits of `worker`.
     #[must_use]
-    pub fn new(epoch: Epoch) -> IdGenerator {
-        IdGenerator { owner: (epoch.0 % (1 << OWNER_BITS)) << INCREMENT_BITS, last: 0 }
+    pub fn new(worker: u64) -> IdGenerator {
+        IdGenerator { owner: (worker % (1 << OWNER_BITS)) << INCREMENT_BITS, last: 0 }
+    }
+
+    /// Changes the worker field. The ids keep increasing.
+    pub fn set_worker(&mut self, worker: u64) {
+        self.owner = IdGenerator::new(worker).owner;
     }
 
     /// Makes all further ids greater than `id`, which an earlier owner with a faster clock may have
@@ -147,12 +151,12 @@ mod tests {
 
     #[test]
     fn id_contains_its_creation_time() {
-        assert_eq!(IdGenerator::new(Epoch(3)).next(wall(41_944_705_796)).time(), wall(41_944_705_796));
+        assert_eq!(IdGenerator::new(3).next(wall(41_944_705_796)).time(), wall(41_944_705_796));
     }
 
     #[test]
     fn ids_increase_despite_clock_steps_and_increment_overflow() {
-        let mut generator = IdGenerator::new(Epoch(1023));
+        let mut generator = IdGenerator::new(1023);
         let mut last = generator.next(wall(5000));
         for ms in std::iter::repeat_n(5000, 10_000).chain([1, 4999, 5001, 9000]) {
             let next = generator.next(wall(ms));
@@ -164,8 +168,8 @@ mod tests {
 
     #[test]
     fn successive_owners_generate_distinct_ids() {
-        let mut first = IdGenerator::new(Epoch(1));
-        let mut second = IdGenerator::new(Epoch(2));
+        let mut first = IdGenerator::new(1);
+        let mut second = IdGenerator::new(2);
         let ids = (0..5000).map(|_| first.next(wall(7))).collect::<Vec<_>>();
         second.advance_past(ids[4999]);
         for _ in 0..5000 {

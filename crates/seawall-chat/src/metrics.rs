@@ -79,6 +79,9 @@ pub struct Metrics {
     pub guilds: Gauge,
     /// Entries sequenced.
     pub entries: Counter,
+    /// Durable events that were decoded, and those that were not.
+    pub events_applied: Counter,
+    pub events_skipped: Counter,
     /// Dispatches written to sessions.
     pub dispatches: Counter,
     /// Sessions opened.
@@ -100,6 +103,9 @@ impl Metrics {
             connections: scope.gauge("connections", "Gateway connections"),
             guilds: scope.gauge("guilds", "Guilds held in memory"),
             entries: scope.counter("entries", "Events and visibility changes appended to the gateway log"),
+            events_applied: scope.counter("events_applied", "Committed events that this gateway decoded"),
+            events_skipped: scope
+                .counter("events_skipped", "Committed events that this gateway had no use for"),
             dispatches: scope.counter("dispatches", "Dispatches written to sessions"),
             identifies: scope.counter("identifies", "Sessions opened"),
             journal_bytes: scope.counter("journal_bytes", "Bytes written to the journal"),

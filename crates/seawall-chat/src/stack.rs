@@ -46,7 +46,7 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
 /// What a route requires of its caller.
 fn requirement(path: &str) -> Requirement {
     match path {
-        _ if admin::is_path(path) => Requirement::Operator(Level::Admin),
+        _ if admin::is_path(path) || path == remote::OWNERSHIP_PATH => Requirement::Operator(Level::Admin),
         _ if path.starts_with("/api/") || is_gateway(path) => Requirement::UserToken,
         _ if path == "/app" || path.starts_with("/app/") => Requirement::Public,
         _ if path.starts_with("/-/owner/") => Requirement::Internal,

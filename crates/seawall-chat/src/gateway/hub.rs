@@ -77,7 +77,7 @@ impl Hub {
         let (owner, positions) = (parts.owner.clone(), parts.positions.to_vec());
         let hub = Hub::new(parts, host)?;
         let Housekeeping { env, log, reporter, limiter, .. } = &*hub.housekeeping;
-        let feed = owner.subscribe(env.gateway.clone(), positions);
+        let feed = owner.subscribe_to(hub.replica.interest.clone(), env.gateway.clone(), positions);
         host.tasks.critical("chat-sequencer", hub.sequencer.clone().run(feed));
         host.tasks.critical("chat-gateway-presences", reporter.clone().run(Rng::new(host.seed)));
         host.tasks.critical("chat-sessions", hub.housekeeping.clone().run());

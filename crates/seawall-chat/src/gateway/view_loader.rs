@@ -44,10 +44,10 @@ impl ViewLoader {
         for guild in guilds {
             pinned.push((guild, self.replica.get_or_load(guild).await?));
         }
+        self.replica.subscribe(user).await;
         for shard in shards {
             let newest = self.env.storage.position(shard).await?;
-            // Ignore a timeout: without an owner process no events arrive, and the loaded state is the best
-            // available.
+            // Ignore a timeout: the loaded state is then the best available.
             self.replica.wait_applied(shard, newest).await;
         }
         Ok(pinned)

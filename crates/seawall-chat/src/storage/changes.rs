@@ -48,7 +48,7 @@ pub enum Change {
 #[must_use]
 pub fn event(event: &Event, key: Id) -> seawall_store::Event {
     let body = serde_json::to_vec(event).expect("an event serialises");
-    seawall_store::Event::new(TOPIC, &key.0.to_be_bytes(), body)
+    seawall_store::Event::new(TOPIC, &super::encoded::key(event, key), body)
 }
 
 pub(super) fn session_move_event(session_move: &SessionMove) -> seawall_store::Event {
@@ -106,14 +106,23 @@ impl Storage {
         from: Position,
         max: usize,
     ) -> Result<Vec<(Position, Option<Change>)>, ChangeStreamError> {
-        let read = self.shards.get(shard).changes(from, max);
-        let events = timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)?;
-        let events = events.map_err(|error| match error {
-            ChangesError::TooOld { oldest } => ChangeStreamError::TooOld { oldest },
-            ChangesError::Read(error) => ChangeStreamError::Read(error.into()),
-        })?;
+        let events = self.read_changes(shard, from, max).await?;
         let parsed = events.iter().map(|(at, event)| Ok((*at, parse_event(event)?)));
         parsed.collect::<Result<_, StorageError>>().map_err(ChangeStreamError::Read)
+    }
+
+    pub(super) async fn read_changes(
+        &self,
+        shard: u32,
+        from: Position,
+        max: usize,
+    ) -> Result<Vec<(Position, seawall_store::Event)>, ChangeStreamError> {
+        let read = self.shards.get(shard).changes(from, max);
+        let events = timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)?;
+        events.map_err(|error| match error {
+            ChangesError::TooOld { oldest } => ChangeStreamError::TooOld { oldest },
+            ChangesError::Read(error) => ChangeStreamError::Read(error.into()),
+        })
     }
 
     /// At most `max` events after `from`, in commit order, skipping other changes; empty only if no event is

@@ -8,6 +8,7 @@
 mod changes;
 mod deletions;
 mod directs;
+mod encoded;
 mod error;
 mod guilds;
 mod invites;
@@ -43,6 +44,7 @@ pub use changes::{Change, SessionMove, TOPIC, TokenReset, event, parse_event};
 pub use deletions::Deletion;
 pub(crate) use deletions::{direct_delete, direct_lookup_delete};
 pub use directs::DIRECTS_MAX;
+pub use encoded::EncodedChange;
 pub use error::{ChangeStreamError, Committed, StorageError};
 pub use invites::INVITES_MAX;
 pub(crate) use lookups::LookupScan;

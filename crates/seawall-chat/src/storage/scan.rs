@@ -71,7 +71,7 @@ pub(crate) struct MessageUsers {
     pub(crate) mentions: Vec<Id>,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ReactionKey {
     pub message: Id,
     pub emoji: String,
