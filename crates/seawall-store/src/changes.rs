@@ -4,6 +4,7 @@
 //! `PRAGMA data_version` (a counter in shared memory) every [`limits::WATCH_EVERY`], on a thread that sleeps
 //! while there are no subscribers. On PostgreSQL, `postgres::monitor` detects them for all shards at once.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,10 +15,22 @@ use crate::history;
 use crate::limits;
 use crate::moving::forward;
 use crate::reader::ReadError;
-use crate::shard::Core;
+use crate::shard::{Core, Shard};
 use crate::sql::sqlite::{self, Failure};
 use crate::sql::{postgres, statements};
-use crate::types::{Event, Position};
+use crate::types::{Event, Freshness, Position, ReadResponse, Sql};
+
+/// How many positions [`Shard::changes_of`] looks back. Events have no index by key, so it scans them all.
+const SCAN_MAX: u64 = 4096;
+/// The most events that it returns.
+const KEY_EVENTS_MAX: usize = 64;
+
+const EVENTS_OF_KEYS: Sql = Sql {
+    name: "changes of some keys",
+    text: "SELECT s.trimmed, l.topic, l.key, l.body FROM sw_shard AS s
+           LEFT JOIN sw_log AS l ON l.seq > $1 AND l.seq <= $2 AND l.key >= $3 AND l.key < $4
+           ORDER BY l.seq LIMIT $5",
+};
 
 /// Why the change stream could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +45,36 @@ pub enum ChangesError {
     /// The read itself failed.
     #[error(transparent)]
     Read(#[from] ReadError),
+}
+
+impl Shard {
+    /// All events after `from` whose key is in `keys`, including every one that any process has acknowledged by now. It
+    /// takes one read on the primary, and tells whether something that was read at `from` is still current.
+    ///
+    /// `None` means unknown: `from` is thousands of positions back or no longer retained, or dozens of events match.
+    pub async fn changes_of(
+        &self,
+        keys: Range<&[u8]>,
+        from: Position,
+    ) -> Result<Option<ReadResponse<Vec<Event>>>, ReadError> {
+        let last = Position(from.0.saturating_add(SCAN_MAX));
+        let mut args = vec![from.to_sql().into(), last.to_sql().into()];
+        args.extend([keys.start.to_vec().into(), keys.end.to_vec().into(), (KEY_EVENTS_MAX as i64).into()]);
+        let ReadResponse { rows, at } = match self.read(Freshness::Primary, &EVENTS_OF_KEYS, args).await {
+            Err(ReadError::TooMany) => return Ok(None),
+            found => found?,
+        };
+        let is_retained =
+            rows.first().is_some_and(|row| row.int(0).is_ok_and(|trimmed| trimmed <= from.to_sql()));
+        if !is_retained || !(from..=last).contains(&at) || rows.len() == KEY_EVENTS_MAX {
+            return Ok(None);
+        }
+        let events = rows
+            .iter()
+            .filter(|row| !row.is_null(1))
+            .map(|row| Some(Event::new(row.text(1).ok()?, row.blob(2).ok()?, row.blob(3).ok()?.to_vec())));
+        Ok(events.collect::<Option<_>>().map(|rows| ReadResponse { rows, at }))
+    }
 }
 
 /// The newest committed position in the current snapshot.

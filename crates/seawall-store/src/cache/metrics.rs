@@ -36,6 +36,11 @@ pub(super) struct Metrics {
     pub(super) evictions: Counter,
     pub(super) joined: Counter,
     pub(super) renewed: Counter,
+    pub(super) redis: RedisMetrics,
+}
+
+#[derive(Clone)]
+pub(super) struct RedisMetrics {
     pub(super) redis_seconds: Histogram,
     redis_calls: Family<Labels, Counter>,
 }
@@ -48,6 +53,14 @@ impl Metrics {
             evictions: scope.counter("cache_evictions", "Entries evicted for capacity"),
             joined: scope.counter("cache_joined", "Requests that joined an in-flight load"),
             renewed: scope.counter("cache_renewed", "Entries refreshed before they expired"),
+            redis: RedisMetrics::new(scope),
+        }
+    }
+}
+
+impl RedisMetrics {
+    pub(super) fn new(scope: &Scope) -> RedisMetrics {
+        RedisMetrics {
             redis_seconds: scope.seconds("cache_redis_seconds", "Duration of calls to the shared cache"),
             redis_calls: scope
                 .counters("cache_redis_calls", "Calls to the shared cache, including skipped ones"),

@@ -24,6 +24,7 @@ mod follow;
 mod local;
 mod metrics;
 mod shared;
+mod tier;
 
 use std::fmt;
 use std::io;
@@ -48,6 +49,7 @@ use metrics::Metrics;
 use shared::SharedCache;
 
 pub use shared::Config as Redis;
+pub use tier::{KeyOf, RedisTier};
 
 /// Number of hot keys tracked. Any key with more than 1/64 of the requests is among them.
 pub const HOTTEST_MAX: usize = 64;
@@ -138,7 +140,7 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
         let mut shared = None;
         if !redis.url.is_empty() {
             let names = shards.iter().map(|shard| key_prefix(&name, shard, shards)).collect();
-            let tier = Arc::new(SharedCache::new(&redis, names, host.clock.clone(), metrics.clone())?);
+            let tier = Arc::new(SharedCache::new(&redis, names, host.clock.clone(), metrics.redis.clone())?);
             host.tasks.critical("cache-redis", tier.clone().keep_connected(host.tasks.clone()));
             shared = Some(tier);
         }

@@ -52,7 +52,7 @@ use seawall_policy::{Clock, Outcome, Rng, cache};
 use self::link::{Link, Observer, needs_reconnect};
 use self::url::Topology;
 use super::CacheError;
-use super::metrics::{CallOutcome, Metrics};
+use super::metrics::{CallOutcome, RedisMetrics};
 use crate::types::Position;
 
 pub use config::Config;
@@ -119,7 +119,7 @@ pub(super) struct SharedCache {
     link: Link,
     admission: Chain,
     clock: Arc<dyn Clock>,
-    metrics: Metrics,
+    metrics: RedisMetrics,
     ttl: Duration,
     timeout: Duration,
     /// The key prefix of each shard.
@@ -149,7 +149,7 @@ impl SharedCache {
         config: &Config,
         prefixes: Box<[String]>,
         clock: Arc<dyn Clock>,
-        metrics: Metrics,
+        metrics: RedisMetrics,
     ) -> Result<SharedCache, CacheError> {
         let url = config.parse_url().map_err(CacheError::Url)?;
         connect::read_password(&config.password_file).map_err(CacheError::Password)?;
@@ -199,6 +199,19 @@ impl SharedCache {
         }
     }
 
+    /// Like [`SharedCache::find`], without a load marker.
+    pub(super) async fn get(
+        &self,
+        shard: u32,
+        key: &str,
+        floor: Position,
+    ) -> Option<(Option<Bytes>, Position)> {
+        let mut command = redis::cmd("MGET");
+        command.arg(&self.keys(shard, key)[..2]);
+        let (redis_floor, entry): (Option<String>, Option<Vec<u8>>) = self.call(&command).await.ok()?;
+        validate_entry(redis_floor, entry?, floor)
+    }
+
     /// Releases the load marker after the source failed. Returns the cached value only if it is valid up to
     /// `floor`: an older one may be a value that this process knows to be deleted.
     pub(super) async fn abort_load(&self, shard: u32, key: &str, floor: Position) -> Option<Bytes> {
@@ -228,6 +241,17 @@ impl SharedCache {
         absent_ttl: Duration,
     ) {
         let ttl = if value.is_some() { self.ttl } else { absent_ttl };
+        self.fill_for(shard, key, value, at, ttl).await;
+    }
+
+    pub(super) async fn fill_for(
+        &self,
+        shard: u32,
+        key: &str,
+        value: Option<&Bytes>,
+        at: Position,
+        ttl: Duration,
+    ) {
         // Jitter the TTL by key and time, so that entries filled together do not expire together.
         let mut rng = Rng::new(hash::hk(key.as_bytes()) as u64 ^ self.clock.now().0);
         let ttl = cache::jitter_ttl(ttl, &mut rng).as_millis().max(1) as u64;
