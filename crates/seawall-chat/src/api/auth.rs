@@ -1,17 +1,17 @@
 //! Authenticates the token in `Authorization`, with a short-lived cache of lookups.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::HeaderMap;
 use quick_cache::sync::Cache;
 use seawall_net::auth::credentials;
+use seawall_policy::Mono;
 use seawall_policy::placement::hash;
-use seawall_policy::{Clock, Mono};
 
 use crate::model::User;
-use crate::storage::{Storage, StorageError};
+use crate::storage::{HOT_TTL, Storage, StorageError};
 
 /// How long a lookup is cached, including "no such token". A revoked token keeps working for up to this
 /// long only while this process is cut off from the owner's event feed.
@@ -33,50 +33,56 @@ pub(super) struct Caller {
 struct Entry {
     caller: Option<Arc<Caller>>,
     expires_at: Mono,
-    /// The cache generation when the lookup started.
+    /// The count of revocations when the lookup started, so that one in flight cannot cache a stale result.
     generation: u64,
 }
 
 /// In-process cache of token lookups.
 pub(super) struct TokenCache {
     cache: Cache<String, Entry>,
-    /// Incremented by `invalidate_all`, so that a lookup still in flight cannot cache a stale result.
-    generation: AtomicU64,
+    storage: Arc<Storage>,
 }
 
 impl TokenCache {
-    pub(super) fn new() -> TokenCache {
-        TokenCache { cache: Cache::new(TOKENS_MAX), generation: AtomicU64::new(0) }
+    pub(super) fn new(storage: Arc<Storage>) -> TokenCache {
+        TokenCache { cache: Cache::new(TOKENS_MAX), storage }
     }
 
     /// Returns the caller, or `None` if the request has no valid token.
     pub(super) async fn authenticate(
         &self,
         headers: &HeaderMap,
-        storage: &Storage,
-        clock: &dyn Clock,
+        now: Mono,
     ) -> Result<Option<Arc<Caller>>, StorageError> {
         let Some(token) = extract_token(headers) else { return Ok(None) };
-        let now = clock.now();
-        let generation =
-            self.generation.load(Ordering::Acquire) + storage.revocations.load(Ordering::Acquire);
+        let generation = self.generation();
         if let Some(entry) =
             self.cache.get(token).filter(|e| now < e.expires_at && e.generation == generation)
         {
             return Ok(entry.caller);
         }
-        let found = storage.user_of_token(token).await?;
+        let (found, as_of) = self.storage.shared_user_of_token(token).await?;
         let caller = found.map(|(user, token_hash)| Arc::new(Caller { user, key: hash::of(&token_hash) }));
         self.cache
-            .insert(token.to_owned(), Entry { caller: caller.clone(), expires_at: now + TTL, generation });
+            .insert(token.to_owned(), Entry { caller: caller.clone(), expires_at: as_of + TTL, generation });
         Ok(caller)
+    }
+
+    /// The caller of an expired lookup, for as long as a page that it has read may be cached. Only for stale history.
+    pub(super) fn last_known(&self, headers: &HeaderMap, now: Mono) -> Option<Arc<Caller>> {
+        let entry = self.cache.get(extract_token(headers)?)?;
+        entry.caller.filter(|_| now < entry.expires_at + HOT_TTL && entry.generation == self.generation())
     }
 
     /// Clears the cache after a token reset or a profile change. Both are rare, and finding the one affected
     /// entry would need a second index.
     pub(super) fn invalidate_all(&self) {
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.storage.revocations.fetch_add(1, Ordering::AcqRel);
         self.cache.clear();
+    }
+
+    fn generation(&self) -> u64 {
+        self.storage.revocations.load(Ordering::Acquire)
     }
 }
 

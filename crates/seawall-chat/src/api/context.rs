@@ -9,8 +9,9 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts, Query, RawPathParams};
 use axum::response::Response;
 use http::request::Parts;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use percent_encoding::percent_decode;
+use seawall_cluster::forward::STALE;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use serde::Serialize;
@@ -47,9 +48,15 @@ pub(super) enum Reply {
     Raw(Box<RawValue>),
     /// 204.
     Empty,
+    /// The same, marked as possibly out of date.
+    Stale(Box<Reply>),
 }
 
 impl Reply {
+    pub(super) fn stale_if(self, is_stale: bool) -> Reply {
+        if is_stale { Reply::Stale(Box::new(self)) } else { self }
+    }
+
     /// 200 with `document` as JSON.
     pub(super) fn json(document: &impl Serialize) -> Result<Reply, ApiError> {
         serde_json::value::to_raw_value(document).map(Reply::Raw).map_err(|e| {
@@ -66,6 +73,11 @@ impl From<Reply> for Response {
             Reply::Raw(raw) => errors::json_bytes(StatusCode::OK, String::from(Box::<str>::from(raw))),
             Reply::Created(raw) => {
                 errors::json_bytes(StatusCode::CREATED, String::from(Box::<str>::from(raw)))
+            }
+            Reply::Stale(reply) => {
+                let mut response = Response::from(*reply);
+                response.headers_mut().insert(STALE, HeaderValue::from_static("true"));
+                response
             }
             Reply::Empty => {
                 let mut response = Response::new(Body::empty());

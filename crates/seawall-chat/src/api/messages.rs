@@ -1,5 +1,7 @@
 //! Message endpoints: history, create, edit, delete and pins.
 
+use http::Method;
+use http::request::Parts;
 use seawall_policy::Wall;
 use serde::ser::Error;
 use serde::{Serialize, Serializer};
@@ -68,13 +70,26 @@ async fn list(ctx: RequestContext) -> HandlerResult {
             return Err(ApiError::field(second, "PARAMETERS_MUTUALLY_EXCLUSIVE", text));
         }
     };
-    let access = ctx.channel().await?;
-    if !access.can_read_history() {
-        return Ok(Reply::Json(Value::Array(Vec::new())));
-    }
+    let (storage, me) = (&ctx.api.storage, ctx.me.id);
     let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-    let page = ctx.api.storage.messages(access.location(), channel, page, limit, ctx.me.id).await?;
-    Reply::json(&page.iter().map(MessageView).collect::<Vec<_>>())
+    let (messages, is_stale) = match (ctx.channel().await, page) {
+        (Ok(access), _) if !access.can_read_history() => (Vec::new(), false),
+        (Ok(access), Page::Newest) => storage.newest_messages(access.location(), channel, limit, me).await?,
+        (Ok(access), _) => (storage.messages(access.location(), channel, page, limit, me).await?, false),
+        (Err(ApiError::Overloaded), Page::Newest) => {
+            (storage.stale_direct_messages(channel, limit, me).ok_or(ApiError::Overloaded)?, true)
+        }
+        (Err(error), _) => return Err(error),
+    };
+    Ok(Reply::json(&messages.iter().map(MessageView).collect::<Vec<_>>())?.stale_if(is_stale))
+}
+
+/// Whether a request is for the page of history that can be served without the store.
+pub(super) fn is_newest_page(head: &Parts) -> bool {
+    let mut parameters = head.uri.query().unwrap_or_default().split('&');
+    head.method == Method::GET
+        && head.uri.path().ends_with("/messages")
+        && parameters.all(|parameter| parameter.is_empty() || parameter.starts_with("limit="))
 }
 
 async fn get(ctx: RequestContext) -> HandlerResult {

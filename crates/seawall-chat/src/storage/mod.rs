@@ -5,11 +5,13 @@
 //! its shard. This module writes on its own only what needs no owner process: session records, the owner
 //! process's lease, and the deletion of unreachable rows. `hk` is the shard-key hash.
 
+mod cache;
 mod changes;
 mod deletions;
 mod directs;
 mod encoded;
 mod error;
+mod guard;
 mod guilds;
 mod invites;
 mod lease;
@@ -39,6 +41,7 @@ use seawall_store::{
 };
 use tokio::sync::watch;
 
+pub(crate) use cache::HOT_TTL;
 pub(crate) use changes::token_reset_event;
 pub use changes::{Change, SessionMove, TOPIC, TokenReset, event, parse_event};
 pub use deletions::Deletion;
@@ -61,6 +64,9 @@ pub use seawall_cluster::election::Lease;
 pub use sessions::SessionRecord;
 pub use users::{make_token, token_hash, token_user};
 
+use self::cache::{HotPages, Lookups, Shared};
+use self::guard::Guards;
+use crate::config::Config;
 use crate::id::Id;
 
 /// Timeout of one read. A point read takes microseconds, a page of history a millisecond.
@@ -81,15 +87,43 @@ pub struct Storage {
     locations: Cache<Id, ChannelLocation>,
     /// Counts the token revocations that this process has learnt of; cached lookups from before one are stale.
     pub(crate) revocations: AtomicU64,
+    /// One for each shard, or none.
+    guards: Vec<Arc<Guards>>,
+    hot: HotPages,
+    shared: Option<Shared>,
+    lookups: Lookups,
 }
 
 impl Storage {
-    /// Opens the shard files, creating missing ones.
+    /// Opens the shard files, creating missing ones. The result has no breakers and no Redis.
     pub async fn open(files: Files, shards: u32, host: &Host) -> Result<Arc<Storage>, Fault> {
+        Storage::open_set(files, shards, host).await.map(Arc::new)
+    }
+
+    /// Like [`Storage::open`], with the configured breakers and Redis.
+    pub async fn start(files: Files, config: &Config, host: &Host) -> Result<Arc<Storage>, Fault> {
+        let mut storage = Storage::open_set(files, config.shards, host).await?;
+        storage.lookups = Lookups::new(&host.metrics);
+        if !config.redis.url.is_empty() {
+            storage.shared = Some(Shared::open(&config.redis, &storage, host).await?);
+        }
+        storage.guards =
+            storage.shards.iter().map(|shard| Guards::start(&config.store_breaker, shard, host)).collect();
+        let storage = Arc::new(storage);
+        let (swept, tasks) = (storage.clone(), host.tasks.clone());
+        host.tasks.critical("chat-hot-messages", async move {
+            while tasks.sleep(HOT_TTL).await {
+                swept.expire_pages();
+            }
+        });
+        Ok(storage)
+    }
+
+    async fn open_set(files: Files, shards: u32, host: &Host) -> Result<Storage, Fault> {
         let open = host.tasks.blocking(move || files.open(SET, shards, SCHEMA));
         let set = open.await.map_err(|e| Fault::because("cannot open the chat database", e))?;
         let set = set.map_err(|e| Fault::because("cannot open the chat database", e))?;
-        Ok(Arc::new(Storage::new(set, host.clock.clone())))
+        Ok(Storage::new(set, host.clock.clone()))
     }
 
     #[must_use]
@@ -99,6 +133,10 @@ impl Storage {
             clock,
             locations: Cache::new(LOCATION_CACHE_CAPACITY),
             revocations: AtomicU64::new(0),
+            guards: Vec::new(),
+            hot: HotPages::new(),
+            shared: None,
+            lookups: Lookups::default(),
         }
     }
 
@@ -125,7 +163,17 @@ impl Storage {
     /// Applies a batch atomically on the shard of its `hk`. One caller's batches apply in the order in which
     /// their futures were first polled.
     pub async fn write(&self, batch: Batch, deadline: Deadline) -> WriteOutcome {
-        self.shards.of(batch.hk).write_with_grace(batch, deadline.at, COMMIT_GRACE).await
+        let shard = self.shards.of(batch.hk);
+        let shared = self.shared.as_ref().map(|shared| (shared, Shared::users_changed_by(&batch)));
+        let write = shard.write_with_grace(batch, deadline.at, COMMIT_GRACE);
+        let outcome = match self.guards.get(shard.index() as usize) {
+            Some(guards) => guards.write(write, deadline.remaining(self.clock.now())).await,
+            None => write.await,
+        };
+        if let (Some((shared, keys)), WriteOutcome::Committed { at, .. }) = (shared, &outcome) {
+            shared.hide(shard.index(), keys, *at).await;
+        }
+        outcome
     }
 
     /// Claims `scope` on every shard, fencing its previous owner. Returns one epoch per shard.
@@ -184,7 +232,19 @@ impl Storage {
         rest: Vec<Value>,
     ) -> Result<ReadResponse<Rows>, ReadError> {
         let args = std::iter::once(hk.into()).chain(rest).collect();
-        read_shard(self.shards.of(hk), sql, args).await
+        self.guard_read(hk, read_shard(self.shards.of(hk), sql, args)).await
+    }
+
+    /// Runs a read of the shard of `hk`, unless its breaker is open.
+    async fn guard_read<T>(
+        &self,
+        hk: i64,
+        read: impl Future<Output = Result<T, ReadError>>,
+    ) -> Result<T, ReadError> {
+        match self.guards.get(self.shard_of(hk) as usize) {
+            Some(guards) => guards.read(read).await,
+            None => read.await,
+        }
     }
 }
 
