@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use seawall_net::listener_config::ListenerConfig;
-use seawall_policy::{degradation, duration};
+use seawall_policy::{breaker, degradation, duration};
+use seawall_store::cache::Redis;
 use serde::{Deserialize, Serialize};
 
 use crate::api::Rates;
@@ -49,6 +50,10 @@ pub struct Config {
     pub guilds_idle_max: usize,
     /// Rate limits per token.
     pub rates: Rates,
+    /// The circuit breaker of each shard's reads and of its writes.
+    pub store_breaker: breaker::Policy,
+    /// The cache that all processes share.
+    pub redis: Redis,
     /// Degradation policy: which features are reduced under sustained load, and when they return.
     pub degradation: degradation::Policy,
     /// Largest request body accepted, in bytes.
@@ -77,6 +82,8 @@ impl Default for Config {
             ring_bytes: 64 << 20,
             guilds_idle_max: 1000,
             rates: Rates::default(),
+            store_breaker: breaker::Policy::consecutive_failures().fast_probe(),
+            redis: Redis { ttl: Duration::from_secs(3600), ..Redis::default() },
             degradation: degradation::Policy::chat_load(),
             body_max: 1 << 20,
             heartbeat_ttl: Duration::from_secs(10),
@@ -138,6 +145,10 @@ impl Config {
             "use 1s or more; shorter ones make a busy machine look dead",
         );
         errors.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
+        errors.extend(
+            self.store_breaker.check().into_iter().map(|advice| format!("chat.store_breaker.{advice}")),
+        );
+        errors.extend(self.redis.check().into_iter().map(|advice| format!("chat.redis.{advice}")));
         errors
             .extend(self.degradation.check().into_iter().map(|advice| format!("chat.degradation.{advice}")));
         errors

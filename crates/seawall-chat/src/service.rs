@@ -35,7 +35,7 @@ impl Service {
         shedding: ShedContext,
     ) -> Result<Service, Fault> {
         let data_dir = files.data_dir().to_owned();
-        let storage = Storage::open(files, config.shards, host).await?;
+        let storage = Storage::start(files, config, host).await?;
         let owner = owner::start(storage.clone(), Limits::default(), host, listen_addr).await?;
         let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {

@@ -60,7 +60,7 @@ use crate::gateway::{Hub, Replica};
 use crate::owner::Client;
 use crate::search::Search;
 use crate::state::GuildState;
-use crate::storage::Storage;
+use crate::storage::{Storage, StorageError};
 
 /// Dependencies and settings of the REST API.
 pub struct ApiParts {
@@ -108,7 +108,7 @@ pub(crate) struct Api {
 /// Builds the REST router. It relies on the server for each request's [`ClientAddr`] and for guarding the admin API.
 pub fn router(parts: ApiParts, host: &Host) -> Router {
     let api = Arc::new(Api {
-        storage: parts.storage,
+        storage: parts.storage.clone(),
         owner: parts.owner,
         replica: parts.replica,
         search: parts.search,
@@ -119,7 +119,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         identify_max: parts.identify_max,
         body_max: parts.body_max,
         clock: host.clock.clone(),
-        tokens: TokenCache::new(),
+        tokens: TokenCache::new(parts.storage),
         limits: RateLimiters::new(&parts.rates, host.seed),
         rate_limited: host.metrics.counter("rest_rate_limited", "REST requests rejected by a rate limit"),
         keys: IdempotencyKeys::new(),
@@ -274,7 +274,14 @@ impl Api {
         let (mut head, body) = request.into_parts();
         let client = head.extensions.get::<ClientAddr>().and_then(ClientAddr::rate_key);
         // Authenticate before reading the body or looking anything else up.
-        let found = self.tokens.authenticate(&head.headers, &self.storage, &*self.clock).await;
+        let mut found = self.tokens.authenticate(&head.headers, now).await;
+        let mut is_stale = false;
+        if matches!(found, Err(StorageError::Busy))
+            && messages::is_newest_page(&head)
+            && let Some(caller) = self.tokens.last_known(&head.headers, now)
+        {
+            (found, is_stale) = (Ok(Some(caller)), true);
+        }
         let Some(caller) = found.map_err(|error| Rejection::Failed(error.into()))? else {
             // Rate-limit by address: every guessed token costs a storage lookup.
             let rate_status =
@@ -286,11 +293,15 @@ impl Api {
             .map_err(Rejection::Failed)?;
         let rate_status =
             self.limits.admit(bucket, caller.key, ctx.major_param(), now).map_err(Rejection::RateLimited)?;
-        let Some(deadline) = ctx.deadline() else { return Ok((rate_status, handler.run(ctx).await)) };
-        // Stop working once the deadline has passed. A submitted command may still be applied.
-        let remaining = deadline.remaining(self.clock.now());
-        let result = tokio::time::timeout(remaining, handler.run(ctx)).await;
-        Ok((rate_status, result.unwrap_or(Err(ApiError::OutcomeUnknown))))
+        let result = match ctx.deadline() {
+            None => handler.run(ctx).await,
+            // Stop working once the deadline has passed. A submitted command may still be applied.
+            Some(deadline) => {
+                let run = tokio::time::timeout(deadline.remaining(self.clock.now()), handler.run(ctx));
+                run.await.unwrap_or(Err(ApiError::OutcomeUnknown))
+            }
+        };
+        Ok((rate_status, result.map(|reply| reply.stale_if(is_stale))))
     }
 
     /// Adds the fields that the parameter `with_counts` asks for.

@@ -77,7 +77,7 @@ pub(super) fn parse_username(form: &mut Form, current: Option<&str>) -> Option<S
 
 async fn get(ctx: RequestContext) -> HandlerResult {
     let id = ctx.id("user_id")?;
-    let user = ctx.api.storage.user(id).await?;
+    let user = ctx.api.storage.shared_user(id).await?;
     Reply::json(&user.ok_or(ApiError::UnknownUser)?)
 }
 

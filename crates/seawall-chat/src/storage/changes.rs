@@ -10,7 +10,7 @@ use crate::id::Id;
 
 pub const TOPIC: &str = "chat";
 const SESSION_TOPIC: &str = "session";
-const TOKEN_TOPIC: &str = "token";
+pub(super) const TOKEN_TOPIC: &str = "token";
 
 /// The cheapest read: it matches no rows, but every result carries the shard's position.
 const POSITION_PROBE: Sql =

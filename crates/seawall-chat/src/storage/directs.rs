@@ -37,10 +37,15 @@ impl Storage {
         if let Some(location) = self.locations.get(&channel) {
             return Ok(Some(location));
         }
+        if let Some(location) = self.shared_location(channel).await {
+            self.locations.insert(channel, location);
+            return Ok(Some(location));
+        }
         let found = self.read(&LOCATION, hk_channel(channel), vec![channel.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let location = opt_id(row, 0)?.map_or(ChannelLocation::Direct, ChannelLocation::Guild);
         self.locations.insert(channel, location);
+        self.share_location(channel, location, found.at).await;
         Ok(Some(location))
     }
 

@@ -65,6 +65,23 @@ impl Storage {
     /// Loads a whole guild, and a position up to which it contains every commit. It may also contain parts of
     /// later commits; applying the events after that position makes it consistent.
     pub async fn guild(&self, guild: Id) -> Result<Option<(GuildState, Position)>, StorageError> {
+        let found = match self.shared_guild(guild).await? {
+            None => self.guild_without_channels(guild).await?,
+            found => found,
+        };
+        let Some((mut state, at)) = found else { return Ok(None) };
+        let channels = self
+            .read_all_pages(&CHANNELS, hk_guild(guild), guild, |row| parse_channel(row, guild), |c| c.id)
+            .await?;
+        state.channels = channels.into_iter().map(|c| (c.id, c)).collect();
+        drop_deleted_roles(&mut state);
+        Ok(Some((state, at)))
+    }
+
+    async fn guild_without_channels(
+        &self,
+        guild: Id,
+    ) -> Result<Option<(GuildState, Position)>, StorageError> {
         let hk = hk_guild(guild);
         // Read first, so that its position is the oldest of all.
         let settings = self.read(&GUILD, hk, vec![guild.into()]).await?;
@@ -72,16 +89,14 @@ impl Storage {
         let at = settings.at;
         let settings = parse_guild(row)?;
         let roles = self.read_all_pages(&ROLES, hk, guild, parse_role, |r| r.id).await?;
-        let channels =
-            self.read_all_pages(&CHANNELS, hk, guild, |row| parse_channel(row, guild), |c| c.id).await?;
         let members = self.read_all_pages(&MEMBERS, hk, guild, parse_member, |m| m.user.id).await?;
-        let mut state = GuildState {
+        let state = GuildState {
             guild: settings,
             roles: roles.into_iter().map(|r| (r.id, r)).collect::<BTreeMap<_, _>>(),
-            channels: channels.into_iter().map(|c| (c.id, c)).collect::<BTreeMap<_, _>>(),
+            channels: BTreeMap::new(),
             members: members.into_iter().map(|m| (m.user.id, m)).collect::<HashMap<_, _>>(),
         };
-        drop_deleted_roles(&mut state);
+        self.share_guild(&state, at).await;
         Ok(Some((state, at)))
     }
 

@@ -1,9 +1,10 @@
 //! Reads of message history, with reactions and referenced messages. `hk` is the shard-key hash.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use seawall_policy::Wall;
-use seawall_store::{Freshness, ReadError, ReadResponse, Row, Rows, Shard, Sql, Value};
+use seawall_store::{Freshness, Position, ReadError, ReadResponse, Row, Rows, Shard, Sql, Value};
 
 use super::rows::{id, json, list, opt_id, opt_text};
 use super::{ChannelLocation, READ_TIMEOUT, Storage, StorageError};
@@ -61,6 +62,11 @@ const REACTIONS: Sql = Sql {
            WHERE hk = $1 AND channel_id = $2 AND message_id >= $3 AND message_id <= $4
            GROUP BY message_id, emoji ORDER BY message_id, MIN(reacted_at), emoji",
 };
+const REACTIONS_SINCE: Sql = Sql {
+    name: "each reaction of some messages",
+    text: "SELECT message_id, emoji, user_id FROM chat_reactions
+           WHERE hk = $1 AND channel_id = $2 AND message_id >= $3 ORDER BY message_id LIMIT $4",
+};
 const REACTORS: Sql = Sql {
     name: "users that reacted",
     text: "SELECT user_id FROM chat_reactions
@@ -88,6 +94,18 @@ impl Storage {
         limit: u32,
         reader: Id,
     ) -> Result<Vec<Message>, StorageError> {
+        Ok(self.messages_at(location, channel, page, limit, reader).await?.0)
+    }
+
+    /// Also returns a position up to which the page reflects every commit.
+    pub(super) async fn messages_at(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+        page: Page,
+        limit: u32,
+        reader: Id,
+    ) -> Result<(Vec<Message>, Position), StorageError> {
         let limit = limit.min(PAGE_MAX);
         let source = self.reader(location, channel).caught_up().await?;
         let rows = match page {
@@ -114,7 +132,21 @@ impl Storage {
                 message.reactions = reactions.remove(&message.id).unwrap_or_default();
             }
         }
-        Ok(messages)
+        let oldest_read = source.oldest_read.load(Ordering::Relaxed);
+        Ok((messages, Position(oldest_read)))
+    }
+
+    /// The message, emoji and user of the first `max` reactions to the messages from `from` on.
+    pub(super) async fn reactions_since(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+        from: Id,
+        max: u64,
+    ) -> Result<HashSet<(Id, String, Id)>, StorageError> {
+        let args = vec![channel.into(), from.into(), max.cast_signed().into()];
+        let found = self.read(&REACTIONS_SINCE, location.hk(channel), args).await?;
+        found.rows.iter().map(|row| Ok((id(row, 0)?, row.text(1)?.to_owned(), id(row, 2)?))).collect()
     }
 
     pub async fn message(
@@ -233,31 +265,43 @@ impl Storage {
 
     fn reader(&self, location: ChannelLocation, channel: Id) -> ChannelReader<'_> {
         let hk = location.hk(channel);
-        ChannelReader { shard: self.shards.of(hk), hk, channel, freshness: Freshness::Primary }
+        let (shard, oldest_read) = (self.shards.of(hk), AtomicU64::new(u64::MAX));
+        ChannelReader { storage: self, shard, hk, channel, freshness: Freshness::Primary, oldest_read }
     }
 }
 
 /// Reads one channel's messages, at one freshness.
 struct ChannelReader<'a> {
+    storage: &'a Storage,
     shard: &'a Shard,
     hk: i64,
     channel: Id,
     freshness: Freshness,
+    /// The lowest position of its reads.
+    oldest_read: AtomicU64,
 }
 
 impl ChannelReader<'_> {
     /// Lets a standby serve the reads if it has everything that the primary has now. What this process has seen
     /// would not do: the reader may just have written through another one.
     async fn caught_up(self) -> Result<Self, ReadError> {
-        let freshness = self.shard.timeout(READ_TIMEOUT, self.shard.freshness_now()).await;
-        Ok(ChannelReader { freshness: freshness.unwrap_or(Err(ReadError::Deadline))?, ..self })
+        // Without a standby this needs no read, and must not count as a success of the store.
+        if self.shard.freshness_seen() == Freshness::Primary {
+            return Ok(self);
+        }
+        let read = self.shard.timeout(READ_TIMEOUT, self.shard.freshness_now());
+        let read = async { read.await.unwrap_or(Err(ReadError::Deadline)) };
+        Ok(ChannelReader { freshness: self.storage.guard_read(self.hk, read).await?, ..self })
     }
 
     /// Binds the shard-key hash and the channel as the first arguments.
     async fn read(&self, sql: &'static Sql, rest: Vec<Value>) -> Result<ReadResponse<Rows>, ReadError> {
         let args = [self.hk.into(), self.channel.into()].into_iter().chain(rest).collect();
         let read = self.shard.read(self.freshness, sql, args);
-        self.shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline))
+        let read = async { self.shard.timeout(READ_TIMEOUT, read).await.unwrap_or(Err(ReadError::Deadline)) };
+        let found = self.storage.guard_read(self.hk, read).await?;
+        self.oldest_read.fetch_min(found.at.0, Ordering::Relaxed);
+        Ok(found)
     }
 
     /// Scans a primary key range, in smaller steps if the result exceeds the store's size limit.

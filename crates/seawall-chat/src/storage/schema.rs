@@ -268,6 +268,17 @@ pub const SCHEMA: &[Migration] = &[
         );",
     },
     Migration { version: 4, sql: seawall_cluster::ownership_migration!("chat_owner") },
+    Migration {
+        version: 5,
+        sql: "
+        -- Values that all processes must agree on, on the first shard.
+        CREATE TABLE chat_settings (
+            hk BIGINT NOT NULL,
+            name TEXT NOT NULL,
+            value TEXT NOT NULL,
+            PRIMARY KEY (hk, name)
+        );",
+    },
 ];
 
 /// Where the processes record who owns each range.

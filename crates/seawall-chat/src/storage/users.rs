@@ -65,7 +65,7 @@ impl Storage {
     pub async fn users(&self, ids: &[Id]) -> Result<Vec<User>, StorageError> {
         let mut users = Vec::with_capacity(ids.len());
         for id in ids {
-            users.extend(self.user(*id).await?);
+            users.extend(self.shared_user(*id).await?);
         }
         Ok(users)
     }
@@ -93,7 +93,7 @@ impl Storage {
 }
 
 /// Parses the columns `id, username, global_name, avatar, bot, flags`.
-fn parse_user(row: &Row) -> Result<User, StorageError> {
+pub(super) fn parse_user(row: &Row) -> Result<User, StorageError> {
     let flags = row.int(5)?.cast_unsigned();
     Ok(User {
         id: id(row, 0)?,

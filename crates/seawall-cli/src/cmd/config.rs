@@ -96,6 +96,7 @@ fn load_redacted(source: &ConfigSource) -> Result<Config, Failure> {
     {
         *url = redact(url);
     }
+    config.chat.redis.url = redact(&config.chat.redis.url);
     Ok(config)
 }
 

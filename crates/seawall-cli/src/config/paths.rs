@@ -45,7 +45,7 @@ pub(super) fn files(mut table: Table) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for (key, value) in &mut table {
         visit(value, &[key], &mut |text, key| match key {
-            ["store", "url"] | ["links", "redis", "url"] | ["links", "analytics", "database"] => {
+            ["store", "url"] | ["links" | "chat", "redis", "url"] | ["links", "analytics", "database"] => {
                 drop(map_url_files(text, |_, path| {
                     files.push(path.into());
                     Ok::<_, ()>(String::new())
@@ -83,7 +83,7 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
     let join = |path: &str| dir.join(path).display().to_string();
     match key {
         _ if text.is_empty() => None,
-        ["store", "url"] | ["links", "redis", "url"] | ["links", "analytics", "database"] => {
+        ["store", "url"] | ["links" | "chat", "redis", "url"] | ["links", "analytics", "database"] => {
             map_url_files(text, |_, path| Ok::<_, ()>(join(path))).ok()
         }
         ["balancer", .., "backends"] | ["balancer", .., "backends", "address"] => {

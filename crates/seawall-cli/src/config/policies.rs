@@ -12,7 +12,7 @@ use toml::{Table, Value};
 use crate::exit::Failure;
 
 /// The configuration keys that hold a policy, each with the policy's kind.
-pub(crate) const POLICY_KEYS: [(&str, &str); 21] = [
+pub(crate) const POLICY_KEYS: [(&str, &str); 23] = [
     ("balancer.breaker", "breaker"),
     ("balancer.retry", "retry"),
     ("balancer.retry_connect", "retry"),
@@ -23,6 +23,8 @@ pub(crate) const POLICY_KEYS: [(&str, &str); 21] = [
     ("links.redis.breaker", "breaker"),
     ("links.shed", "shed"),
     ("links.create_rate", "rate"),
+    ("chat.store_breaker", "breaker"),
+    ("chat.redis.breaker", "breaker"),
     ("chat.shed", "shed"),
     ("chat.degradation", "degradation"),
     ("graph.store_breaker", "breaker"),
