@@ -1,6 +1,6 @@
 //! Stores notifications of follows, reactions, comments and shares. `hk` is the shard-key hash.
 
-use seawall_store::{ReadError, Sql};
+use seawall_store::{Op, ReadError, Sql};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -95,6 +95,20 @@ impl StoredNotification {
     }
 }
 
+/// Returns a row unless the user already has a notification of the same action.
+pub(super) fn add_op(to: Id, notification: &StoredNotification) -> Op {
+    // Serialising our own types cannot fail.
+    let body = serde_json::to_string(notification).unwrap_or_default();
+    let (id, dedup_key) = (notification.id, notification.dedup_key());
+    expect_any(&ADD, vec![hk_user(to).into(), to.to_sql().into(), id.into(), body.into(), dedup_key.into()])
+}
+
+/// Trims on about 1 insert in 64, because it scans the user's whole list.
+pub(super) fn trim_op(to: Id, notification: &StoredNotification) -> Option<Op> {
+    let args = || vec![hk_user(to).into(), to.to_sql().into(), i64::from(NOTIFICATIONS_MAX).into()];
+    ((notification.id >> 20) % 64 == 0).then(|| expect_any(&TRIM, args()))
+}
+
 impl Storage {
     /// Stores a notification. Returns false if the user already has one for the same action.
     pub async fn add_notification(
@@ -102,17 +116,8 @@ impl Storage {
         to: Id,
         notification: &StoredNotification,
     ) -> Result<bool, StorageError> {
-        let (hk, user) = (hk_user(to), to.to_sql());
-        // Serialising our own types cannot fail.
-        let body = serde_json::to_string(notification).unwrap_or_default();
-        let dedup_key = notification.dedup_key();
-        let row = vec![hk.into(), user.into(), notification.id.into(), body.into(), dedup_key.into()];
-        let mut ops = vec![expect_any(&ADD, row)];
-        // Trim on about 1 insert in 64, because it scans the user's whole list.
-        if (notification.id >> 20) % 64 == 0 {
-            ops.push(expect_any(&TRIM, vec![hk.into(), user.into(), i64::from(NOTIFICATIONS_MAX).into()]));
-        }
-        let rows = self.write(batch(hk, None, ops), self.background_deadline()).await?;
+        let ops = [add_op(to, notification)].into_iter().chain(trim_op(to, notification)).collect();
+        let rows = self.write(batch(hk_user(to), None, ops), self.background_deadline()).await?;
         Ok(rows.first().is_some_and(|added| !added.is_empty()))
     }
 
