@@ -4,3 +4,4 @@
 
 mod rank_server;
 mod rank_train;
+mod warming;

@@ -1,12 +1,20 @@
-//! Tests of the ranker's HTTP endpoint.
+//! Tests of the ranker's HTTP endpoint and its client.
 
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
+use axum::middleware::{Next, from_fn};
+use axum::response::IntoResponse;
+use seawall_cluster::{Discovery, discovery};
+use seawall_feed::Config;
+use seawall_feed::degradation::Degradation;
+use seawall_feed::home::rank::RankerClient;
 use seawall_feed::rank::server::{VersionedModel, router};
 use seawall_feed::rank::wire::{REQUEST_MAX, RankRequest, RankResponse};
 use seawall_feed::rank::{CandidateSignals, Model};
+use seawall_policy::deadline::Deadline;
+use seawall_testkit::wait::HANG;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
@@ -61,4 +69,47 @@ async fn invalid_requests_return_error_codes() {
         assert_eq!(actual, status);
         assert!(String::from_utf8(body).unwrap().contains(code), "{code}");
     }
+}
+
+#[tokio::test]
+async fn client_falls_back_from_heavy_to_light_to_nothing() {
+    let text = r#"{"format": 2, "weights": {"newness": 1},
+        "heavy": {"gain": {"value": 1, "low": 1, "high": 1}, "trees": [["likes", 0.5, 0, 100]]}}"#;
+    let model = Model::parse(text.as_bytes()).unwrap();
+    let (_publish, models) = watch::channel(Arc::new(VersionedModel { version: 1, model }));
+    // 1 fails the calls for the heavy model, and 2 all calls.
+    let (fault, faults) = watch::channel(0);
+    let inject = move |request: axum::extract::Request, next: Next| {
+        let fails = *faults.borrow() + u8::from(request.uri().query().is_some()) >= 2;
+        async move {
+            if fails { StatusCode::INTERNAL_SERVER_ERROR.into_response() } else { next.run(request).await }
+        }
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    tokio::spawn(axum::serve(listener, router(models.clone()).layer(from_fn(inject))).into_future());
+
+    let (host, cache_dir) = (seawall_testkit::host("feed"), tempfile::tempdir().unwrap());
+    let config = discovery::Config { registry: Vec::new(), ..discovery::Config::default() };
+    let settings = discovery::Settings { config, token: None, cache_dir: cache_dir.path().to_owned() };
+    let (discovery, defaults) = (Discovery::start(settings, &host), Config::default());
+    let degradation = Degradation::new(defaults.degradation, host.clock.now());
+    let client = RankerClient::new(addr, defaults.rank_breaker, HANG, &discovery, &host)
+        .with_heavy(models, degradation.clone());
+    let post = |ago, likes| CandidateSignals { posted: NOW - ago, likes, ..CandidateSignals::default() };
+    let request = RankRequest { now: NOW, candidates: vec![post(9_000, 1), post(60, 0)], explain: None };
+    let is_heavy = async || {
+        let response = client.rank(&request, Deadline::after(host.clock.now(), HANG)).await;
+        response.map(|response| response.scores[0] > response.scores[1])
+    };
+
+    assert_eq!(is_heavy().await, Some(true));
+    degradation.pin(Some(1), host.clock.now()).unwrap();
+    assert_eq!(is_heavy().await, Some(false));
+    degradation.pin(Some(0), host.clock.now()).unwrap();
+    assert_eq!(is_heavy().await, Some(true));
+    fault.send_replace(1);
+    assert_eq!(is_heavy().await, Some(false));
+    fault.send_replace(2);
+    assert_eq!(is_heavy().await, None);
 }
