@@ -53,6 +53,8 @@ pub struct Config {
     pub rank_breaker: breaker::Policy,
     /// Degradation policy: when to reduce ranking, extend cache TTLs or disable writes (levels 1 to 3).
     pub degradation: degradation::Policy,
+    /// Scheduled and predictive cache warming.
+    pub warming: crate::warming::Config,
     /// Sign-up rate limit per client address.
     pub sign_up_rate: rate::Policy,
     /// Rate limit on follows and blocks per user.
@@ -90,6 +92,7 @@ impl Default for Config {
             rank_timeout: Duration::from_millis(150),
             rank_breaker: breaker::Policy::failure_count_slow_close(),
             degradation: degradation::Policy::feed_dependencies(),
+            warming: crate::warming::Config::default(),
             // The burst lets a class or an office behind one address sign up at once.
             sign_up_rate: limit(10, 50),
             follow_rate: limit(60, 400),
@@ -142,6 +145,7 @@ impl Config {
         let policies = [
             ("rank_breaker", self.rank_breaker.check()),
             ("degradation", self.degradation.check()),
+            ("warming", self.warming.check()),
             ("sign_up_rate", self.sign_up_rate.check()),
             ("follow_rate", self.follow_rate.check()),
             ("write_rate", self.write_rate.check()),

@@ -35,12 +35,14 @@ pub mod home;
 pub mod id;
 pub mod metrics;
 pub mod model;
+mod notification_batch;
 mod page;
 pub mod rank;
 pub mod service;
 mod stack;
 pub mod storage;
 pub mod time;
+pub mod warming;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -105,7 +107,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let models = watch_models(&storage, &host).await;
     let ranker_server = Server {
         exchange: Arc::new(stack::PortHandler),
-        general: peers::restrict(rank::server::router(models), "/", &host),
+        general: peers::restrict(rank::server::router(models.clone()), "/", &host),
         admission: config.listener.admission(&host),
         limits: Limits { deadline: config.rank_timeout, ..Limits::default() },
         ops: None,
@@ -124,7 +126,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     );
     let graph = Graph::new(&discovery, &host);
     let breaker = config.rank_breaker.clone();
-    let ranker = Arc::new(RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host));
+    let ranker = RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host);
+    let ranker = Arc::new(ranker.with_heavy(models, degradation.clone()));
     let home_feeds = HomeFeeds::new(
         home::HomeDeps {
             graph: graph.clone(),
@@ -134,6 +137,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             clock: clock.clone(),
             tasks: host.tasks.clone(),
             metrics: metrics.clone(),
+            ledger: warming::Ledger::new(&config.warming, &host.metrics),
         },
         home::Options {
             len: config.len,
@@ -189,6 +193,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     for shard in 0..storage.shards() {
         host.tasks.critical("feed-worker", worker.clone().run(shard));
     }
+    notification_batch::start(worker, &host);
     erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
     let monitored = (degradation, ranker, cache, storage);
     let monitor =
@@ -197,6 +202,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
 
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
+    warming::start(config.warming, service.clone(), admission.clone(), &host);
     let api = Arc::new(Api {
         service,
         has_found_graph: graph.has_been_usable(),
@@ -271,14 +277,14 @@ fn built_in() -> Arc<VersionedModel> {
 
 /// Loads the active model, or returns `None` if the store cannot be read.
 async fn load_model(storage: &Storage) -> Option<Arc<VersionedModel>> {
-    let stored = match storage.models().await {
+    let stored = match storage.active_model().await {
         Ok(stored) => stored,
         Err(error) => {
             tracing::warn!(%error, "cannot read ranking models; keeping the current model");
             return None;
         }
     };
-    let Some(active) = stored.into_iter().find(|model| model.in_use) else { return Some(built_in()) };
+    let Some(active) = stored else { return Some(built_in()) };
     match Model::parse(active.text.as_bytes()) {
         Ok(model) => Some(Arc::new(VersionedModel { version: active.version, model })),
         Err(error) => {

@@ -15,6 +15,7 @@ mod posts;
 pub(crate) mod problems;
 mod routes;
 mod users;
+mod warming;
 
 use std::fmt::Display;
 use std::str::FromStr;

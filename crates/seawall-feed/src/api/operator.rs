@@ -12,6 +12,7 @@ use super::problems::bad_request;
 use super::{ApiCall, created, ok};
 use crate::cluster::broadcast::{self, Message};
 use crate::error::FeedError;
+use crate::rank::train::Estimate;
 use crate::rank::{Model, TrainingInfo};
 
 /// Request to pin a degradation level.
@@ -54,6 +55,9 @@ pub struct ModelInfo {
     /// Training data range and evaluation result.
     #[schema(required)]
     pub trained: Option<TrainingInfo>,
+    /// NDCG@10 gain of its heavy model over its light one; omitted if it has no heavy model.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heavy_gain: Option<Estimate>,
 }
 
 pub(super) async fn degradation(call: ApiCall) -> Result<Response, Problem> {
@@ -82,14 +86,16 @@ pub(super) async fn models(call: ApiCall) -> Result<Response, Problem> {
     let has_active = stored.iter().any(|model| model.in_use);
     let mut rows: Vec<ModelInfo> = stored
         .into_iter()
-        .map(|stored| ModelInfo {
+        .map(|stored| (Model::parse(stored.text.as_bytes()).ok(), stored))
+        .map(|(model, stored)| ModelInfo {
             version: stored.version,
             created_at: stored.created_at.0,
             in_use: stored.in_use,
-            trained: Model::parse(stored.text.as_bytes()).ok().and_then(|model| model.trained().copied()),
+            trained: model.as_ref().and_then(|model| model.trained().copied()),
+            heavy_gain: model.and_then(|model| model.heavy_gain()),
         })
         .collect();
-    rows.push(ModelInfo { version: 0, created_at: 0, in_use: !has_active, trained: None });
+    rows.push(ModelInfo { version: 0, created_at: 0, in_use: !has_active, trained: None, heavy_gain: None });
     Ok(ok(rows))
 }
 
@@ -101,6 +107,10 @@ pub(super) async fn add_model(mut call: ApiCall) -> Result<Response, Problem> {
     if !gain.is_some_and(|gain| gain.low > 0.0) {
         let message = "the model was not shown to rank better than chronological order; see the report of `seawall \
              feed train`";
+        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "model_refused", message));
+    }
+    if model.heavy_gain().is_some_and(|gain| gain.low <= 0.0) {
+        let message = "the heavy model was not shown to rank better than the light one";
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "model_refused", message));
     }
     let storage = &call.service().deps().storage;

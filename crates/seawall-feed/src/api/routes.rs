@@ -161,6 +161,11 @@ fn add_operator(routes: &mut Routes<Arc<Api>>) {
     let op = new("delete", "/api/v1/operator/cache", "clearCache", "Clear the feed cache");
     routes.add(op.returns_empty(204, "Cleared. Feeds are rebuilt on demand."), operator::clear_cache);
 
+    let mut op =
+        new("get", "/api/v1/operator/warming", "getWarming", "Report on this process's cache warming");
+    let reports = Array::new(op.register::<crate::warming::WarmingReport>()).into();
+    routes.add(op.returns_as(200, "One entry for each kind.", JSON, reports), super::warming::report);
+
     let path = "/api/v1/operator/models";
     let mut op = new("get", path, "getModels", "List the ranking models, newest first");
     let models = Array::new(op.register::<ModelInfo>()).into();

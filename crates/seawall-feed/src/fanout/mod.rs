@@ -194,12 +194,12 @@ impl Worker {
                 }
             }
             Job::Notify { from, to, kind, at } => {
-                self.notify(id, to, StoredNotification { id, from, at, kind }, deadline).await
+                self.notify(to, StoredNotification { id, from, at, kind }, deadline).await
             }
             Job::Warm { reader, until_ms } => {
                 // An expired job is complete: the reader's own request has built the feed by now.
                 if self.clock.wall().0 < until_ms && is_local(&self.ownership, reader) {
-                    drop(self.home_feeds.get_or_build(reader, deadline).await);
+                    self.home_feeds.warm(crate::warming::Kind::Login, reader, deadline).await;
                 }
                 Ok(JobOutcome::Completed)
             }
@@ -260,17 +260,10 @@ impl Worker {
     /// Stores a notification and counts the interaction for ranking.
     async fn notify(
         &self,
-        job_id: i64,
         to: Id,
         notification: StoredNotification,
         deadline: Deadline,
     ) -> Result<JobOutcome, FeedError> {
-        let weight = match notification.kind {
-            NotificationKind::Reacted { .. } => 1.0,
-            // Comments and shares signal more interest than a reaction.
-            NotificationKind::Commented { .. } | NotificationKind::Shared { .. } => 2.0,
-            NotificationKind::Followed => 0.5,
-        };
         for user in [notification.from, to] {
             // The job may have waited in the queue until after the account was erased.
             if self.storage.deletion(user).await?.is_some() {
@@ -283,13 +276,27 @@ impl Worker {
             // Undoing and redoing an action must not raise its weight in the ranking either.
             return woken;
         }
-        // Best effort: the count is only a ranking signal, so a failure does not retry the job.
-        if let Err(error) =
-            self.record_interaction(job_id, notification.from, to, notification.at, weight, deadline).await
-        {
+        self.count_interaction(to, &notification, deadline).await;
+        woken
+    }
+
+    /// Best effort: the count is only a ranking signal, so a failure is not retried.
+    pub(crate) async fn count_interaction(
+        &self,
+        to: Id,
+        notification: &StoredNotification,
+        deadline: Deadline,
+    ) {
+        let weight = match notification.kind {
+            NotificationKind::Reacted { .. } => 1.0,
+            // Comments and shares signal more interest than a reaction.
+            NotificationKind::Commented { .. } | NotificationKind::Shared { .. } => 2.0,
+            NotificationKind::Followed => 0.5,
+        };
+        let StoredNotification { id, from, at, .. } = *notification;
+        if let Err(error) = self.record_interaction(id, from, to, at, weight, deadline).await {
             tracing::debug!(%error, "cannot record the interaction");
         }
-        woken
     }
 
     async fn record_interaction(

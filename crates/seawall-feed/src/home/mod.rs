@@ -41,6 +41,7 @@ use crate::model::{CachedItem, Explanation, FeedPage};
 use crate::rank::wire::RankRequest;
 use crate::rank::{CandidateSignals, Reason};
 use crate::time::unix_seconds;
+use crate::warming::{Kind, Ledger};
 
 /// Extra entries fetched per page, because some posts may be deleted.
 const OVERFETCH: usize = 5;
@@ -84,6 +85,7 @@ pub struct HomeDeps {
     /// Runs background rebuilds.
     pub tasks: Tasks,
     pub metrics: Metrics,
+    pub ledger: Ledger,
 }
 
 type SharedBuild = Arc<OnceCell<Arc<BuiltFeed>>>;
@@ -126,6 +128,18 @@ impl HomeFeeds {
     #[must_use]
     pub fn hydrator(&self) -> &Hydrator {
         &self.hydrator
+    }
+
+    /// Returns the record of visits and warmed feeds.
+    #[must_use]
+    pub fn ledger(&self) -> &Ledger {
+        &self.deps.ledger
+    }
+
+    /// Builds a feed ahead of its reader's request.
+    pub async fn warm(&self, kind: Kind, reader: Id, deadline: Deadline) {
+        let build = async { self.get_or_build(reader, deadline).await.is_ok() };
+        self.deps.ledger.track(kind, reader, unix_seconds(self.deps.clock.wall()), build).await;
     }
 
     /// Forgets everything that was read from the graph.
@@ -248,7 +262,15 @@ impl HomeFeeds {
         deadline: Deadline,
     ) -> Result<CachePage, FeedError> {
         let cache = &self.deps.cache;
-        if let Some(page) = cache.get_page(query) {
+        let cached = cache.get_page(query);
+        if record_metrics {
+            self.deps.ledger.record_visit(
+                query.reader,
+                cached.is_some(),
+                unix_seconds(self.deps.clock.wall()),
+            );
+        }
+        if let Some(page) = cached {
             if page.needs_rebuild {
                 self.rebuild_in_background(query.reader);
             }

@@ -330,6 +330,10 @@ impl Service {
         if from == to {
             return Ok(());
         }
+        if self.deps.degradation.effects().level > 0 {
+            let held = crate::storage::StoredNotification { id: 0, from, at: self.now(), kind };
+            return Ok(self.deps.storage.hold_notification(to, &held, deadline).await?);
+        }
         let job = Job::Notify { from, to, kind, at: self.now() };
         Ok(self.deps.storage.enqueue(&[(Priority::Online, job)], Some(key), deadline).await?)
     }

@@ -7,6 +7,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::DELETE_TOKENS;
+use super::activity::DELETE_ACTIVITY;
+use super::held::DELETE_HELD;
 use super::{Storage, StorageError, StoredNotification, batch, expect_any, hk_user, read_shard};
 use crate::id::Id;
 
@@ -104,7 +106,7 @@ impl Storage {
         self.write(batch(hk_user(user), None, ops), deadline).await.map(drop)
     }
 
-    /// Deletes a deleted user's handle, tokens and own notifications.
+    /// Deletes a deleted user's handle, tokens, activity and own notifications.
     pub(crate) async fn delete_account_rows(&self, deletion: &StoredDeletion) -> Result<(), StorageError> {
         let user = deletion.user;
         if let Some(handle) = deletion.handle.as_deref() {
@@ -112,8 +114,8 @@ impl Storage {
             let release = expect_any(&RELEASE_HANDLE, vec![hk.into(), handle.into(), user.to_sql().into()]);
             self.write_background(hk, vec![release]).await?;
         }
-        let ops = vec![user_op(&DELETE_TOKENS, user, []), user_op(&DELETE_OWN_NOTIFICATIONS, user, [])];
-        self.write_background(hk_user(user), ops).await
+        let ops = [&DELETE_TOKENS, &DELETE_OWN_NOTIFICATIONS, &DELETE_HELD, &DELETE_ACTIVITY];
+        self.write_background(hk_user(user), ops.map(|sql| user_op(sql, user, [])).into()).await
     }
 
     pub(crate) async fn finish_deletion(&self, user: Id, items: u64) -> Result<(), StorageError> {
@@ -180,7 +182,7 @@ impl Storage {
 
     /// Runs a statement on every shard and returns the first `max` rows of all, ordered by their leading integer
     /// columns. `max` is bound as the last argument.
-    async fn merged(
+    pub(super) async fn merged(
         &self,
         sql: &'static Sql,
         mut args: Vec<Value>,

@@ -2,10 +2,13 @@
 //! graph. This is the only module with SQL. Rows are routed by `hk`, the shard-key hash.
 
 mod accounts;
+mod activity;
 mod deletions;
+mod held;
 mod models;
 mod notifications;
 mod queue;
+mod scan;
 mod schema;
 
 use std::sync::Arc;
@@ -24,11 +27,14 @@ use crate::error::FeedError;
 use crate::id::Id;
 
 pub use accounts::{Account, ClaimResult, format_token, token_user};
+pub(crate) use activity::{ACTIVITY_DAYS, ActiveDay};
 pub(crate) use deletions::NotificationKey;
 pub use deletions::StoredDeletion;
 pub use models::{MODELS_MAX, StoredModel};
 pub use notifications::{NOTIFICATIONS_MAX, NotificationKind, StoredNotification};
 pub use queue::{Job, JobOutcome, Priority, Queue, QueueCursor, QueuedJob, RangeFilter};
+pub use scan::RangeSet;
+pub(crate) use scan::Scan;
 pub use schema::{OWNERSHIP, SCHEMA, SET};
 
 /// Timeout of one read. A point read takes microseconds.

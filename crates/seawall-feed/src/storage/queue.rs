@@ -236,7 +236,7 @@ impl Storage {
 
     /// 44 bits of milliseconds, a 12-bit sequence and the range. The sequence starts at random, because a process can
     /// also add a job for a range that it does not own.
-    fn next_job_id(&self, range: Range) -> i64 {
+    pub(super) fn next_job_id(&self, range: Range) -> i64 {
         use std::sync::atomic::{AtomicI64, Ordering};
         static LAST: AtomicI64 = AtomicI64::new(0);
         let start = seawall_net::random::bytes().map_or(0, u16::from_le_bytes) & 0x7FF;

@@ -89,6 +89,23 @@ pub const SCHEMA: &[Migration] = &[Migration {
         );",
 },
     Migration { version: 4, sql: concat!("ALTER TABLE feed_lease ADD COLUMN secret TEXT NOT NULL DEFAULT '';", seawall_cluster::ownership_migration!("feed_lease")) },
+    Migration { version: 5, sql: "
+        -- Bit N of hours is set if the user read their home feed in hour N of that day, in UTC.
+        CREATE TABLE feed_activity (
+            hk BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            day BIGINT NOT NULL,
+            hours BIGINT NOT NULL,
+            PRIMARY KEY (hk, user_id, day)
+        );
+        -- Notifications that wait for the next batch.
+        CREATE TABLE feed_held_notifications (
+            hk BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            id BIGINT NOT NULL,
+            body TEXT NOT NULL,
+            PRIMARY KEY (hk, user_id, id)
+        );" },
 ];
 
 /// Where the processes record who owns each range.

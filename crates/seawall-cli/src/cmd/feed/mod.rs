@@ -1,4 +1,4 @@
-//! `seawall feed user|post|follow|unfollow|home|level|model|deletions|train|load`.
+//! `seawall feed user|post|follow|unfollow|home|level|model|warming|deletions|train|load`.
 //!
 //! An ordinary client of the HTTP API. User commands send the user's token. Operator commands need no token
 //! on the server's own machine unless the server sets `exposure.token_file`.
@@ -10,6 +10,7 @@ mod load;
 mod operator;
 mod train;
 mod user;
+mod warming;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use client::FeedClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user whose token is in --token, --token-file or \
-     SEAWALL_FEED_TOKEN.\nOperator commands (level, model, deletions) need no token on the server's own machine.\nFrom \
+     SEAWALL_FEED_TOKEN.\nOperator commands (level, model, warming, deletions) need no token on the server's own machine.\nFrom \
      another machine, or if the server sets exposure.token_file, pass one of its tokens with --token-file \
      or SEAWALL_TOKEN_FILE.";
 
@@ -94,6 +95,8 @@ enum Verb {
     /// List, add and switch ranking models (operator)
     #[command(subcommand)]
     Model(operator::ModelVerb),
+    /// Show the hit share and wasted work of cache warming in one process (operator)
+    Warming,
     /// List deleted accounts and the progress of their erasure (operator)
     Deletions {
         /// Show only the account with this id
@@ -128,6 +131,7 @@ pub(crate) fn run(args: FeedArgs) -> Result<ExitCode, Failure> {
             Verb::Home { limit, latest } => user::home(&feed, limit, latest).await,
             Verb::Level { pin, release } => operator::level(&feed, pin, release).await,
             Verb::Model(verb) => operator::model(&feed, verb).await,
+            Verb::Warming => warming::show(&feed).await,
             Verb::Deletions { user } => deletion::list(&feed, user).await,
             Verb::Load(args) => load::run(&feed, &args).await,
             Verb::Train(_) => Ok(()),

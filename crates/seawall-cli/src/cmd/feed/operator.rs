@@ -85,5 +85,7 @@ fn format_model(model: &ModelInfo) -> String {
         }
         None => "built in".to_owned(),
     };
-    format!("{:<4}  {:<6}  {summary}", model.version, if model.in_use { "in use" } else { "-" })
+    let heavy =
+        model.heavy_gain.map(|gain| format!("; heavy model {:+.3} more", gain.value)).unwrap_or_default();
+    format!("{:<4}  {:<6}  {summary}{heavy}", model.version, if model.in_use { "in use" } else { "-" })
 }
