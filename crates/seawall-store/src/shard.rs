@@ -187,6 +187,8 @@ impl std::fmt::Debug for Shard {
     }
 }
 
+const NOTHING: Sql = Sql { name: "only the position", text: "SELECT 1" };
+
 impl Shard {
     /// Commits the batch atomically, and returns once it is durable.
     ///
@@ -312,7 +314,6 @@ impl Shard {
     /// The freshness that includes every write that any process has acknowledged by now. If a standby is in use, it
     /// costs a one-row read on the primary, so it pays for reads of many rows.
     pub async fn freshness_now(&self) -> Result<Freshness, ReadError> {
-        const NOTHING: Sql = Sql { name: "only the position", text: "SELECT 1" };
         if self.freshness_seen() == Freshness::Primary {
             return Ok(Freshness::Primary);
         }
@@ -334,6 +335,14 @@ impl Shard {
         let (reply, receiver) = oneshot::channel();
         self.enqueue_read(ReadKind::Changes { from, max, reply })?;
         await_reply(core, receiver).await?
+    }
+
+    /// Reads the newest position, and reports it to the subscribers of [`Shard::changed`] at once. For a caller that is
+    /// about to wait until a follower has reached it.
+    pub async fn poll_newest(&self) -> Result<Position, ReadError> {
+        let newest = self.read(Freshness::Primary, &NOTHING, Vec::new()).await?.at;
+        self.core().advance_to(newest);
+        Ok(newest)
     }
 
     /// Subscribes to commits: immediately for this process, within [`limits::WATCH_EVERY`] for others. The

@@ -1,20 +1,16 @@
 //! The change stream: encodes the events of each commit and reads them back. `hk` is the shard-key hash.
 
-use seawall_store::{ChangesError, Position, Sql, WriteOutcome};
+use seawall_store::{ChangesError, Position, ReadError, WriteOutcome};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{ChangeStreamError, Committed, READ_TIMEOUT, Storage, StorageError, WRITE_TIMEOUT, read_shard};
+use super::{ChangeStreamError, Committed, READ_TIMEOUT, Storage, StorageError, WRITE_TIMEOUT};
 use crate::event::Event;
 use crate::id::Id;
 
 pub const TOPIC: &str = "chat";
 const SESSION_TOPIC: &str = "session";
 pub(super) const TOKEN_TOPIC: &str = "token";
-
-/// The cheapest read: it matches no rows, but every result carries the shard's position.
-const POSITION_PROBE: Sql =
-    Sql { name: "the newest position", text: "SELECT hk FROM chat_owner WHERE hk = $1 AND hk <> $1" };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionMove {
@@ -80,9 +76,10 @@ pub fn parse_event(event: &seawall_store::Event) -> Result<Option<Change>, Stora
 }
 
 impl Storage {
+    /// The shard's newest position. It also wakes this process's followers, if they have not heard of it yet.
     pub async fn position(&self, shard: u32) -> Result<Position, StorageError> {
         let shard = self.shards.get(shard);
-        Ok(read_shard(shard, &POSITION_PROBE, vec![shard.hk_min().into()]).await?.at)
+        Ok(shard.timeout(READ_TIMEOUT, shard.poll_newest()).await.unwrap_or(Err(ReadError::Deadline))?)
     }
 
     /// Saves a named follower's cursor, so that the shard retains changes after `at`, for days if needed.
