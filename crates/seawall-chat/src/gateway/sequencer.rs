@@ -203,7 +203,7 @@ impl Sequencer {
                 }
                 FeedItem::SessionMoved { session_move, .. } => session_moves.push(session_move),
                 FeedItem::TokenReset { reset, .. } => token_resets.push(reset),
-                FeedItem::Progress { .. } | FeedItem::Encoded { .. } => {}
+                FeedItem::Progress { .. } | FeedItem::Encoded { .. } | FeedItem::GuildChanged(_) => {}
                 FeedItem::Gap { shard, resume_at } => gaps.push((shard, resume_at)),
                 FeedItem::Ephemeral(event) => {
                     if has_recipients(&log_state, &event)

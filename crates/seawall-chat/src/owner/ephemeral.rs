@@ -15,12 +15,12 @@ use super::interest::Filter;
 use super::limits::{CHANGES_MAX, EPHEMERALS_MAX, PRESENCE_INTERVAL};
 use super::presences::Presences;
 use super::{Client, FeedItem};
-use crate::event::{Event, Presence};
+use crate::event::Presence;
 use crate::storage::hk_user;
 
 /// The ephemeral state of this process's ranges.
 pub(super) struct Publisher {
-    events: broadcast::Sender<Arc<Event>>,
+    events: broadcast::Sender<Arc<FeedItem>>,
     presences: Mutex<Presences>,
     /// Signals that presences have changed.
     presences_changed: watch::Sender<()>,
@@ -34,9 +34,10 @@ impl Publisher {
         Publisher { events: broadcast::Sender::new(EPHEMERALS_MAX), presences, presences_changed, filters }
     }
 
-    pub(super) fn publish(&self, event: Event) {
+    /// Takes [`FeedItem::Ephemeral`] or [`FeedItem::GuildChanged`].
+    pub(super) fn publish(&self, item: FeedItem) {
         // Having no subscribers is not an error.
-        drop(self.events.send(Arc::new(event)));
+        drop(self.events.send(Arc::new(item)));
     }
 
     pub(super) fn presences(&self) -> MutexGuard<'_, Presences> {
@@ -143,9 +144,9 @@ pub(super) async fn serve(
                 _ = changed.changed() => break,
                 _ = view.changed() => break,
                 () = sender.closed() => return Err(SubscriberGone),
-                event = events.recv() => {
-                    if let Some(event) = event.ok().filter(|event| filter.covers_event(event)) {
-                        sender.send_if_room(FeedItem::Ephemeral(Event::clone(&event)));
+                item = events.recv() => {
+                    if let Some(item) = item.ok().filter(|item| filter.covers_item(item)) {
+                        sender.send_if_room(FeedItem::clone(&item));
                     }
                 }
             }

@@ -19,6 +19,7 @@ use super::interest::Filter;
 use super::limits::{CHANGES_MAX, FEED_CAPACITY, RETRY_DELAY};
 use super::{Client, Interest, ephemeral, links};
 use crate::event::{Event, Presence};
+use crate::id::Id;
 use crate::storage::{Change, ChangeStreamError, EncodedChange, SessionMove, TokenReset, hk_user};
 
 /// Stands for this process among the numbers of members.
@@ -42,6 +43,9 @@ pub enum FeedItem {
         owner: u32,
         version: u64,
     },
+    /// A guild's channels, roles or members have changed. It makes the feed read the change stream before the store
+    /// announces the commit, because a client's next request may reach any process. Subscribers never see it.
+    GuildChanged(Id),
     /// A change that [`FeedItem::decode`] turns into one of the next four.
     #[serde(skip)]
     Encoded {
@@ -105,6 +109,7 @@ impl FeedItem {
             FeedItem::Ranges(_)
             | FeedItem::Owner { .. }
             | FeedItem::Subscribed { .. }
+            | FeedItem::GuildChanged(_)
             | FeedItem::Ephemeral(_)
             | FeedItem::Presence(_) => None,
         }
@@ -204,7 +209,11 @@ impl Client {
                 from = newest;
             }
             if count < CHANGES_MAX && from >= newest {
-                changed.changed().await.map_err(|_| SubscriberGone)?;
+                tokio::select! {
+                    biased;
+                    result = changed.changed() => result.map_err(|_| SubscriberGone)?,
+                    () = self.0.polls_due[shard as usize].notified() => drop(storage.position(shard).await),
+                }
             }
         }
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use seawall_policy::Mono;
 use tokio::sync::mpsc;
 
+use super::FeedItem;
 use super::actors::{ActorKey, AttemptError, AttemptResult, Envelope, Exit, recv};
 use super::create_message::{MessageDraft, PendingMessage};
 use super::decide::messages::ChannelRef;
@@ -20,6 +21,7 @@ use super::term::OwnershipTerm;
 use super::writes::{self, WriteTarget};
 use crate::command::{Command, CommandResponse};
 use crate::error::ApiError;
+use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::Channel;
 use crate::state::GuildState;
@@ -178,7 +180,7 @@ impl GuildActor {
     /// Completes a plan without rows by publishing its ephemeral events, if any.
     fn publish_ephemeral(&self, plan: Plan) -> CommandResponse {
         for event in plan.events {
-            self.term.publisher.publish(event);
+            self.term.publisher.publish(FeedItem::Ephemeral(event));
         }
         CommandResponse { body: plan.reply, at: None, replayed: false }
     }
@@ -257,6 +259,9 @@ impl GuildActor {
             // The actor cannot tell whether this plan or an earlier one was written.
             return (Ok(response), was_outcome_unknown.then_some(Exit::Reload));
         }
+        if let Some(guild) = self.target.location.guild().filter(|_| plan.events.iter().any(changes_guild)) {
+            self.term.publisher.publish(FeedItem::GuildChanged(guild));
+        }
         self.clean_up(&plan).await;
         (Ok(response), self.apply(&plan))
     }
@@ -332,6 +337,12 @@ impl GuildActor {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Whether an event may change what other processes have cached of a guild.
+fn changes_guild(event: &Event) -> bool {
+    use EventKind::{ChannelCreate, ChannelDelete, ChannelUpdate};
+    matches!(event.to, Audience::Guild(_)) || matches!(event.t, ChannelCreate | ChannelUpdate | ChannelDelete)
 }
 
 /// The error for a request whose guild or DM does not exist.

@@ -10,8 +10,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::FeedItem;
 use super::limits::SUBSCRIBE_WAIT;
-use crate::event::{Audience, Event};
+use crate::event::Audience;
 use crate::id::Id;
 
 /// 32 KiB. A gateway with 20,000 ids receives 7 % of the others' events.
@@ -28,7 +29,7 @@ fn slot(id: Id) -> (usize, u8) {
 #[derive(Clone)]
 pub(super) struct Filter {
     pub(super) version: u64,
-    /// `None` covers everything.
+    /// `None`, for the owner's own gateway, covers everything.
     bitmap: Option<Bytes>,
 }
 
@@ -48,10 +49,15 @@ impl Filter {
         self.bitmap.as_ref().is_none_or(|bitmap| bitmap.get(byte).is_some_and(|bits| bits & bit != 0))
     }
 
-    pub(super) fn covers_event(&self, event: &Event) -> bool {
-        match &event.to {
-            Audience::Guild(guild) | Audience::Channel { guild, .. } => self.covers(*guild),
-            Audience::Users(users) => users.iter().any(|user| self.covers(*user)),
+    pub(super) fn covers_item(&self, item: &FeedItem) -> bool {
+        match item {
+            FeedItem::Ephemeral(event) => match &event.to {
+                Audience::Guild(guild) | Audience::Channel { guild, .. } => self.covers(*guild),
+                Audience::Users(users) => users.iter().any(|user| self.covers(*user)),
+            },
+            // The owner's own process learns of its commits at once.
+            FeedItem::GuildChanged(guild) => self.bitmap.is_some() && self.covers(*guild),
+            _ => false,
         }
     }
 }
@@ -116,7 +122,7 @@ impl Interest {
         drop(tokio::time::timeout(SUBSCRIBE_WAIT, is_confirmed).await);
     }
 
-    /// Call it for each [`FeedItem::Subscribed`](super::FeedItem::Subscribed), after applying the items before it.
+    /// Call it for each [`FeedItem::Subscribed`], after applying the items before it.
     pub fn confirm(&self, owner: u32, version: u64) {
         self.confirmed.send_modify(|owners| _ = owners.entry(owner).and_modify(|known| *known = version));
     }

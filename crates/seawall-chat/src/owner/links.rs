@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -21,6 +22,8 @@ use super::remote::{FEED_PATH, INTEREST_PATH};
 use super::{Client, FeedItem, Interest};
 
 const RESPONSE_BYTES_MAX: usize = 4096;
+/// Minimum time between two updates of the interest, which changes with every guild loaded in a reconnect storm.
+const INTEREST_GAP: Duration = Duration::from_millis(10);
 
 /// Keeps one link to each other process that owns a range. Never returns.
 pub(super) async fn keep_linked(client: &Client, gateway: &str, interest: &Interest, sender: &FeedSender) {
@@ -74,6 +77,8 @@ struct Link<'a> {
 impl Link<'_> {
     /// Never returns.
     async fn run(self) {
+        // A session that opens just after this process has started should wait for the first attempt.
+        self.interest.set_connected(self.owner.number(), !self.owner.is_single_leader());
         loop {
             self.connect().await;
             self.interest.set_connected(self.owner.number(), false);
@@ -127,7 +132,15 @@ impl Link<'_> {
         }
         let warn = |_: &_| tracing::warn!("cannot parse an item of an owner's event feed; resubscribing");
         let item: FeedItem = serde_json::from_slice(line).inspect_err(warn).ok()?;
-        if item.position().is_none() { self.sender.send(item).await.ok() } else { Some(()) }
+        let shared = &self.client.0;
+        match item {
+            FeedItem::GuildChanged(guild) => {
+                shared.polls_due[shared.storage.shard_of_guild(guild) as usize].notify_one()
+            }
+            item if item.position().is_none() => self.sender.send(item).await.ok()?,
+            _ => {}
+        }
+        Some(())
     }
 
     /// Returns after a failure.
@@ -138,6 +151,7 @@ impl Link<'_> {
         loop {
             let (ownership, body) = (&self.client.0.ownership, self.interest.encode());
             ownership.call(&self.owner, &path, body, FEED_IDLE_TIMEOUT, RESPONSE_BYTES_MAX).await.ok()?;
+            sleep(INTEREST_GAP).await;
             changes.changed().await.ok()?;
         }
     }

@@ -52,7 +52,7 @@ use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub(crate) use self::cleanup::deletion_json;
 use self::ephemeral::Publisher;
@@ -92,6 +92,8 @@ struct Shared {
     cleanup_wake: watch::Sender<()>,
     /// One for each shard.
     silences: Vec<Silence>,
+    /// For each shard, tells the feed of a commit by another process.
+    polls_due: Vec<Notify>,
 }
 
 /// Joins the processes that share the store, and runs actors for the ranges that this one is given. `own_address` is
@@ -110,6 +112,7 @@ pub async fn start(
     let terms = Arc::new_cyclic(|terms| {
         Terms::new(Client(Arc::new(Shared {
             silences: (0..storage.shards()).map(|_| Silence::new(host.clock.clone())).collect(),
+            polls_due: (0..storage.shards()).map(|_| Notify::new()).collect(),
             storage,
             ownership: ownership.clone(),
             terms: terms.clone(),

@@ -10,18 +10,21 @@ use seawall_chat::id::Id;
 use seawall_chat::owner::FeedItem;
 use seawall_chat::owner::limits::Limits;
 use seawall_chat::storage::{
-    ChannelLocation, Lease, Page, hk_guild, hk_name, idempotency_key, nonce_key, ops,
+    ChannelLocation, Page, hk_guild, hk_name, hk_user, idempotency_key, nonce_key, ops,
 };
-use seawall_policy::Wall;
+use seawall_cluster::ownership::Range;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Batch, Epoch, Expect, Op, OwnerEpoch, RejectReason, Sql, WriteOutcome};
+use seawall_store::{Batch, Expect, Op, RejectReason, Sql, WriteOutcome};
 use seawall_testkit::http::request;
 use serde_json::json;
 use tempfile::tempdir;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::owner_support::{Process, TIMEOUT, body, command_request, id, message, recv, recv_messages};
+use crate::owner_support::{
+    Process, TIMEOUT, body, command_request, id, message, recv, recv_durable, recv_messages, settle,
+    until_linked,
+};
 
 /// A message request with `enforce_nonce`.
 fn nonce_request(author: Id, channel: Id, nonce: &str) -> CommandRequest {
@@ -35,14 +38,6 @@ async fn history(p: &Process, guild: Id, channel: Id) -> Vec<Id> {
     let page =
         p.storage.messages(ChannelLocation::Guild(guild), channel, Page::Newest, 100, Id(0)).await.unwrap();
     page.into_iter().rev().map(|m| m.id).collect()
-}
-
-async fn until_owner(p: &Process) {
-    let start = Instant::now();
-    while !p.client.is_owner() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting to become the owner");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,49 +206,41 @@ async fn failover_after_kill_fences_the_old_owner() {
     let data = tempdir().unwrap();
     let first = Process::start(data.path()).await;
     let ada = first.user("ada").await;
-    let (guild, channel) = first.guild(ada, "engines").await;
     let second = Process::start(data.path()).await;
-    assert!(first.client.is_owner() && !second.client.is_owner() && second.client.has_owner());
+    settle(&[&first, &second]).await;
+    let (guild, channel) = first.own_guild(ada).await;
+    assert!(second.client.has_owner());
     let local = first.send(ada, channel, "here").await.unwrap();
     // Forwarded over the network to the same owner.
     let remote = second.send(ada, channel, "there").await.unwrap();
-    let epoch = 1;
+    let term = first.client.ownership().view().term(Range::of(hk_guild(guild))).cloned().unwrap();
     let store = first.storage.clone();
     drop(first);
     // The lease expires and is taken within this request's timeout.
     let after = second.send(ada, channel, "after").await.unwrap();
-    assert!(second.client.is_owner());
+    assert!(second.owns(hk_guild(guild)));
     assert_eq!(history(&second, guild, channel).await, [local, remote, after]);
     // A delayed write from the first owner is fenced.
-    let owned = Some(OwnerEpoch { scope: "chat".to_owned(), epoch: Epoch(epoch) });
+    let owned = Some(term.fence(0));
     let stale = Batch { hk: hk_guild(guild), key: None, owned, ops: Vec::new(), tell: Vec::new() };
     let deadline = Deadline::after(second.host.clock.now(), TIMEOUT);
     let written = store.write(stale, deadline).await;
-    assert_eq!(written, WriteOutcome::Rejected(RejectReason::Fenced { current: Epoch(epoch + 1) }));
+    assert!(matches!(written, WriteOutcome::Rejected(RejectReason::Fenced { .. })), "{written:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deposed_owner_forwards_to_the_new_owner() {
+async fn fenced_owner_begins_a_new_term() {
     let data = tempdir().unwrap();
     let first = Process::start(data.path()).await;
     let second = Process::start(data.path()).await;
     let ada = first.user("ada").await;
-    let (guild, channel) = first.guild(ada, "engines").await;
+    settle(&[&first, &second]).await;
+    let (guild, channel) = first.own_guild(ada).await;
     first.send(ada, channel, "before").await.unwrap();
-    // Simulate a paused owner: another process takes the lease and the epochs, then goes silent.
-    loop {
-        let current = first.storage.lease().await.unwrap();
-        let rival = Lease {
-            holder: "thief".to_owned(),
-            address: "127.0.0.1:9".to_owned(),
-            key: "none".to_owned(),
-            renewed_at: Wall(current.as_ref().unwrap().renewed_at.0 + 1),
-        };
-        if first.storage.lease_acquire(&rival, current.as_ref()).await.unwrap() {
-            break;
-        }
-    }
-    first.storage.claim("chat").await.unwrap();
+    let range = Range::of(hk_guild(guild));
+    let term = first.client.ownership().view().term(range).cloned().unwrap();
+    // A claim by an earlier owner arrives late.
+    first.storage.claim(&term.fence(0).scope).await.unwrap();
     // No message is lost or duplicated, whichever process ends up as the owner.
     let mut sending = JoinSet::new();
     for (n, client) in [&first.client, &second.client].into_iter().cycle().take(20).cloned().enumerate() {
@@ -264,7 +251,7 @@ async fn deposed_owner_forwards_to_the_new_owner() {
     let stored = history(&first, guild, channel).await;
     assert_eq!(stored.len(), 21);
     assert!(sent.iter().all(|id| stored.contains(id)));
-    assert!(first.client.is_owner() != second.client.is_owner());
+    assert!(term.has_ended());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -273,19 +260,19 @@ async fn released_lease_is_acquired_without_expiring() {
     let first = Process::start(data.path()).await;
     let second = Process::start(data.path()).await;
     let ada = first.user("ada").await;
-    let (_, channel) = first.guild(ada, "engines").await;
-    let holder = first.storage.lease().await.unwrap().unwrap().holder;
+    settle(&[&first, &second]).await;
+    let (guild, channel) = first.own_guild(ada).await;
     first.client.release().await;
-    // The row is gone or already replaced, so there is no expiry to wait for.
-    assert!(second.storage.lease().await.unwrap().is_none_or(|lease| lease.holder != holder));
-    until_owner(&second).await;
+    // The lease is gone, so there is no expiry to wait for.
+    assert!(first.client.ownership().view().own().is_none());
+    settle(&[&second]).await;
     // While draining, it forwards to the new owner.
     first.send(ada, channel, "drained").await.unwrap();
-    assert!(!first.client.is_owner());
+    assert!(!first.owns(hk_guild(guild)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn remote_feed_is_ordered_and_complete_across_failover() {
+async fn feed_is_ordered_and_complete_across_failover() {
     let data = tempdir().unwrap();
     let first = Process::start_with(data.path(), 3, Limits::default()).await;
     let ada = first.user("ada").await;
@@ -296,7 +283,7 @@ async fn remote_feed_is_ordered_and_complete_across_failover() {
     }
     let second = Process::start_with(data.path(), 3, Limits::default()).await;
     let third = Process::start_with(data.path(), 3, Limits::default()).await;
-    // Subscribe from the middle and from the start, both over the network.
+    // Subscribe from the middle and from the start.
     let (state, at) = second.storage.guild(guild).await.unwrap().unwrap();
     assert_eq!(state.channels[&channel].last_message_id, sent.last().copied());
     let shard = second.storage.shard_of_guild(guild) as usize;
@@ -352,7 +339,11 @@ async fn typing_and_presence_reach_all_processes_without_persisting() {
     let data = tempdir().unwrap();
     let first = Process::start(data.path()).await;
     let second = Process::start(data.path()).await;
-    let ada = first.user("ada").await;
+    settle(&[&first, &second]).await;
+    let mut ada = first.user("ada").await;
+    while !first.owns(hk_user(ada)) {
+        ada = first.user(&ada.to_string()).await;
+    }
     let (_, channel) = first.guild(ada, "engines").await;
     let presence_update = |status: &str| Command::Presence {
         gateway: "second".to_owned(),
@@ -363,7 +354,7 @@ async fn typing_and_presence_reach_all_processes_without_persisting() {
     let mut local = first.subscribe("first");
     let mut remote = second.subscribe("second");
     for feed in [&mut local, &mut remote] {
-        assert!(matches!(recv(feed).await, FeedItem::Owner { epoch: 1 }));
+        until_linked(feed, 1).await;
     }
     second.as_user(ada, presence_update("idle")).await.unwrap();
     second.as_user(ada, Command::Typing { channel }).await.unwrap();
@@ -404,7 +395,7 @@ async fn typing_and_presence_reach_all_processes_without_persisting() {
 async fn lagging_subscriber_loses_only_ephemeral_events() {
     let (p, ada, _, channel) = Process::with_guild(1).await;
     let mut slow = p.subscribe("slow");
-    assert!(matches!(recv(&mut slow).await, FeedItem::Owner { .. }));
+    until_linked(&mut slow, 0).await;
     let mut sent = Vec::new();
     for n in 0..1500 {
         // Overflow the subscriber's queue with typing events.
@@ -432,19 +423,21 @@ async fn lagging_subscriber_loses_only_ephemeral_events() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owner_routes_require_the_lease_key() {
     let p = Process::standalone(1).await;
-    let lease = p.storage.lease().await.unwrap().unwrap();
-    let authorized = format!("Authorization: Bearer {}\r\n", lease.key);
+    let member = p.client.ownership().view().own().cloned().unwrap();
+    let authorized = format!("Authorization: Bearer {}\r\n", member.key());
     for (method, path, headers, body, status) in [
         ("GET", "/-/owner/news?gateway=x&from=0", "", "", 401),
         ("GET", "/-/owner/news?gateway=x&from=0", "Authorization: Bearer 00\r\n", "", 401),
         ("POST", "/-/owner/submit", "", "{}", 401),
         ("POST", "/-/owner/submit", &authorized, "{}", 400),
+        ("POST", "/-/owner/interest?gateway=x", "", "", 401),
+        ("POST", "/-/owner/interest?gateway=x", &authorized, "too short for a bitmap", 400),
         ("GET", "/-/owner/news?gateway=x&from=a", &authorized, "", 400),
         // Positions of other shards, or of another history.
         ("GET", "/-/owner/news?gateway=x&from=0,0", &authorized, "", 409),
         ("GET", "/-/owner/news?gateway=x&from=0&topology=00", &authorized, "", 409),
     ] {
-        let response = request(lease.address.parse().unwrap(), method, path, headers, body.as_bytes()).await;
+        let response = request(member.addr(0).unwrap(), method, path, headers, body.as_bytes()).await;
         assert_eq!(response.status, status, "{method} {path} {headers}: {response:?}");
     }
 }
@@ -542,9 +535,8 @@ async fn subscriber_behind_retention_receives_a_gap() {
     let mut gap = None;
     for _ in 0..100 {
         let mut feed = p.subscribe("late");
-        recv(&mut feed).await;
         p.send(ada, channel, "now").await.unwrap();
-        match recv(&mut feed).await {
+        match recv_durable(&mut feed).await {
             FeedItem::Gap { shard: 0, resume_at } => {
                 gap = Some((feed, resume_at));
                 break;
@@ -553,7 +545,9 @@ async fn subscriber_behind_retention_receives_a_gap() {
         }
     }
     let (mut feed, resume_at) = gap.expect("old changes were never deleted");
-    let FeedItem::Durable { at, .. } = recv(&mut feed).await else { panic!("expected a durable event") };
+    let FeedItem::Durable { at, .. } = recv_durable(&mut feed).await else {
+        panic!("expected a durable event")
+    };
     assert!(at > resume_at);
 }
 

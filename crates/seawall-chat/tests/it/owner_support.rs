@@ -1,5 +1,6 @@
 //! Fixtures for the owner tests: simulated processes on one data directory, and command helpers.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,11 +12,13 @@ use seawall_chat::error::ApiError;
 use seawall_chat::id::Id;
 use seawall_chat::owner::limits::Limits;
 use seawall_chat::owner::{self, Client, FeedItem, Subscription};
-use seawall_chat::storage::{SCHEMA, SET, Storage};
+use seawall_chat::storage::{SCHEMA, SET, Storage, hk_guild};
+use seawall_cluster::ownership::Range;
 use seawall_net::host::{Failpoints, Host};
 use seawall_policy::Clock;
 use seawall_store::{Files, Options, Position};
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::wait::eventually;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -138,6 +141,22 @@ impl Process {
         (id(&response), id(&response["channels"][0]))
     }
 
+    /// Whether this process owns the range of a shard-key hash.
+    pub(crate) fn owns(&self, hk: i64) -> bool {
+        self.client.ownership().view().term(Range::of(hk)).is_some()
+    }
+
+    /// Like [`Process::guild`], for a guild that this process owns.
+    pub(crate) async fn own_guild(&self, owner: Id) -> (Id, Id) {
+        loop {
+            let (guild, channel) = self.guild(owner, "engines").await;
+            if self.owns(hk_guild(guild)) {
+                return (guild, channel);
+            }
+            self.ok(owner, Command::DeleteGuild { guild }).await;
+        }
+    }
+
     pub(crate) async fn join(&self, guild: Id, user: Id) {
         self.as_operator(Command::AddMember { guild, user }).await.unwrap();
     }
@@ -157,6 +176,15 @@ impl Process {
         let from = (0..self.storage.shards()).map(|_| Position(0)).collect();
         self.client.subscribe(gateway.to_owned(), from)
     }
+}
+
+/// Waits until exactly these processes share the ranges.
+pub(crate) async fn settle(processes: &[&Process]) {
+    let is_settled = |process: &&Process| {
+        let view = process.client.ownership().view();
+        view.is_settled() && view.members().len() == processes.len() && view.terms().next().is_some()
+    };
+    eventually("the ranges have settled", async || processes.iter().all(is_settled)).await;
 }
 
 fn next_unique() -> u64 {
@@ -190,6 +218,28 @@ pub(crate) fn id(value: &Value) -> Id {
 /// The next feed item; panics on timeout.
 pub(crate) async fn recv(feed: &mut Subscription) -> FeedItem {
     tokio::time::timeout(TIMEOUT, feed.next()).await.expect("timed out waiting for a feed item")
+}
+
+/// The next feed item that has a position.
+pub(crate) async fn recv_durable(feed: &mut Subscription) -> FeedItem {
+    loop {
+        let item = recv(feed).await;
+        if item.position().is_some() {
+            return item;
+        }
+    }
+}
+
+/// Waits until the owners of all ranges serve the feed.
+pub(crate) async fn until_linked(feed: &mut Subscription, other_owners: usize) {
+    let (mut has_ranges, mut owners) = (false, HashSet::new());
+    while !has_ranges || owners.len() < other_owners {
+        match recv(feed).await {
+            FeedItem::Ranges(_) => has_ranges = true,
+            FeedItem::Subscribed { owner, .. } => _ = owners.insert(owner),
+            _ => {}
+        }
+    }
 }
 
 /// The ids of the next `count` created messages, in feed order.
