@@ -2,8 +2,8 @@
 //!
 //! Reads are methods of [`Storage`]. Writes are data: [`ops`] builds statements, the owner process puts them
 //! in a batch with an idempotency key, its epoch and the events, and [`Storage::write`] sends the batch to
-//! its shard. This module writes on its own only what needs no owner process: session records, the owner
-//! process's lease, and the deletion of unreachable rows. `hk` is the shard-key hash.
+//! its shard. This module writes on its own only what needs no owner process: session records
+//! and the deletion of unreachable rows. `hk` is the shard-key hash.
 
 mod cache;
 mod changes;
@@ -14,7 +14,6 @@ mod error;
 mod guard;
 mod guilds;
 mod invites;
-mod lease;
 mod lookups;
 mod messages;
 pub mod ops;
@@ -60,7 +59,6 @@ pub use retention::{Retention, Subject};
 pub use scan::ReactionKey;
 pub(crate) use scan::{MessageUsers, ScanKey, progress_put};
 pub use schema::{OWNERSHIP, SCHEMA, SET};
-pub use seawall_cluster::election::Lease;
 pub use sessions::SessionRecord;
 pub use users::{make_token, token_hash, token_user};
 

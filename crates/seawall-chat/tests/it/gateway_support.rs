@@ -22,7 +22,7 @@ use seawall_policy::Clock;
 use seawall_policy::rate::{Per, Policy, Rate};
 use seawall_policy::shed::Step;
 use seawall_policy::{degradation, shed};
-use seawall_store::{Files, Options};
+use seawall_store::{Files, Options, Server};
 use seawall_testkit::http::{Response, encode, request};
 use seawall_testkit::tls::Authority;
 pub(crate) use seawall_testkit::wait::HANG;
@@ -94,7 +94,7 @@ impl Process {
         let (data, ca, mut node) = (tempfile::tempdir().unwrap(), Authority::new(), Node::default());
         node.tls =
             Some(NodeTls::load(seawall_testkit::node::files(&ca), Arc::new(SystemClock::new())).unwrap());
-        let mut process = Process::start_node(data.path(), config, &[], node).await;
+        let mut process = Process::start_node(data.path(), config, &[], node, None).await;
         process.data = Some(data);
         process
     }
@@ -104,10 +104,21 @@ impl Process {
     }
 
     pub(crate) async fn start_with(data: &Path, config: Config, failpoints: &[&str]) -> Process {
-        Process::start_node(data, config, failpoints, Node::default()).await
+        Process::start_node(data, config, failpoints, Node::default(), None).await
     }
 
-    async fn start_node(data: &Path, config: Config, failpoints: &[&str], node: Node) -> Process {
+    /// Starts a process on the PostgreSQL server at `url`, or without one on SQLite.
+    pub(crate) async fn start_on(data: &Path, config: Config, url: Option<&str>) -> Process {
+        Process::start_node(data, config, &[], Node::default(), url).await
+    }
+
+    async fn start_node(
+        data: &Path,
+        config: Config,
+        failpoints: &[&str],
+        node: Node,
+        url: Option<&str>,
+    ) -> Process {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let failpoints: Vec<String> = failpoints.iter().map(|p| (*p).to_owned()).collect();
@@ -128,7 +139,14 @@ impl Process {
             cache_dir: data.join("discovery"),
         };
         let (_, live) = watch::channel(Arc::new(config.clone()));
-        let deps = Deps { host: host.clone(), files: Files::new(options), discovery, config: live };
+        let files = match url {
+            None => Files::new(options),
+            Some(url) => {
+                let no_registry = Box::new(|_: &_, _: Option<&_>, _| Err("no registry".to_owned()));
+                Files::on_servers(options, vec![Server::parse(url, None).unwrap()], no_registry)
+            }
+        };
+        let deps = Deps { host: host.clone(), files, discovery, config: live };
         let (started_tx, started_rx) = oneshot::channel();
         host.tasks.critical("test-start", async move {
             drop(started_tx.send(seawall_chat::start(config, deps).await));

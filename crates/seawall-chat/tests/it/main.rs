@@ -5,6 +5,7 @@
 
 mod degradation;
 mod gateway_closes;
+mod gateway_cluster;
 mod gateway_delivery;
 mod gateway_fuzz;
 mod gateway_payloads;
@@ -12,6 +13,7 @@ mod gateway_resume;
 mod gateway_rules;
 mod gateway_support;
 mod gateway_tls;
+mod owner_cluster;
 mod owner_failover;
 mod owner_guilds;
 mod owner_permissions;

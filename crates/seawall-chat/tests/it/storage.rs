@@ -1,4 +1,4 @@
-//! Storage fixtures, and tests of batches, the change stream, the lease and reopening.
+//! Storage fixtures, and tests of batches, the change stream and reopening.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use seawall_chat::id::Id;
 use seawall_chat::model::{Channel, Guild, Member, Message, MessageReference, Role, User, iso};
 use seawall_chat::permissions::Permissions;
 use seawall_chat::storage::{
-    Change, ChangeStreamError, ChannelLocation, Committed, Lease, SCHEMA, SET, Storage, StorageError, event,
+    Change, ChangeStreamError, ChannelLocation, Committed, SCHEMA, SET, Storage, StorageError, event,
     hk_guild, hk_user, idempotency_key, nonce_key, ops,
 };
 use seawall_policy::deadline::Deadline;
@@ -303,34 +303,6 @@ async fn opening_with_another_shard_count_fails() {
     let options = Options { data: data_dir.path().to_owned(), clock, seed: 8, plants: Default::default() };
     let Err(fault) = Storage::open(Files::new(options), 3, &host).await else { panic!("opened") };
     assert_eq!(fault.to_string(), "cannot open the chat database");
-}
-
-#[tokio::test]
-async fn lease_has_one_holder_at_a_time() {
-    let store = TestStore::new(2);
-    let (a, b) = (store.storage.clone(), store.reopen());
-    let lease = |holder: &str, at: i64| Lease {
-        holder: holder.to_owned(),
-        address: format!("127.0.0.1:{at}"),
-        key: format!("key of {holder}"),
-        renewed_at: Wall(at),
-    };
-    assert_eq!(a.lease().await.unwrap(), None);
-    assert!(a.lease_acquire(&lease("a", 1), None).await.unwrap());
-    assert!(!b.lease_acquire(&lease("b", 1), None).await.unwrap());
-    let current = b.lease().await.unwrap();
-    assert_eq!(current, Some(lease("a", 1)));
-    // The lease was renewed in between, so b's view is stale.
-    assert!(a.lease_acquire(&lease("a", 2), Some(&lease("a", 1))).await.unwrap());
-    assert!(!b.lease_acquire(&lease("b", 3), current.as_ref()).await.unwrap());
-    // Without a further renewal b takes over, and the old holder's next renewal fails.
-    assert!(b.lease_acquire(&lease("b", 9), b.lease().await.unwrap().as_ref()).await.unwrap());
-    assert!(!a.lease_acquire(&lease("a", 10), Some(&lease("a", 2))).await.unwrap());
-    a.lease_release("a").await.unwrap();
-    assert_eq!(a.lease().await.unwrap(), Some(lease("b", 9)));
-    b.lease_release("b").await.unwrap();
-    assert_eq!(a.lease().await.unwrap(), None);
-    assert!(a.lease_acquire(&lease("a", 11), None).await.unwrap());
 }
 
 #[tokio::test]

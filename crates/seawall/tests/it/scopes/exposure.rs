@@ -63,7 +63,7 @@ fn file_with_only_hashes_protects_operator_routes_and_token_keys_from_local_call
 fn proxied_remote_clients_get_no_internals_even_with_anonymous_reads() {
     let site = Site::temporary();
     let _up = site.start(&["links", "chat"]);
-    for (addr, target, local) in [(site.links, "GET /metrics", 200), (site.chat, "GET /-/owner/news", 400)] {
+    for (addr, target, local) in [(site.links, "GET /metrics", 200), (site.chat, "GET /-/owner/none", 404)] {
         assert_eq!(status(addr, target, &["X-Forwarded-For: 127.0.0.1"]), local, "{target}");
         assert_eq!(status(addr, target, &[REMOTE]), 401, "{target}");
     }
