@@ -4,17 +4,15 @@
 //! the positions, so after a crash indexing resumes without gaps or duplicates. It also resumes after a split. After
 //! a shard has started a new history, the index may hold lost messages and is rebuilt.
 //!
-//! ```text
-//! <data>/chat/search/lock      held by the writer
-//! <data>/chat/search/index/    tantivy's files; safe to delete, they are rebuilt
-//! ```
+//! A commit also names the ranges that it has completely. Documents of other ranges are left over from an unfinished
+//! build, and are deleted.
 
-use std::fs::{File, TryLockError};
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
+use seawall_cluster::ownership::{RANGES, Range};
 use seawall_store::{Position, Topology};
 use serde::{Deserialize, Serialize};
 use tantivy::collector::sort_key::{SortBySimilarityScore, SortByStaticFastValue};
@@ -27,11 +25,21 @@ use tantivy::{DocAddress, IndexReader, IndexWriter, Order, ReloadPolicy, Searche
 use super::document::{CHANNEL, Fields, ID, IndexChange, TOKENIZER};
 use super::limits::{DELETED_RATIO_MAX, LIMIT_MAX, MERGE_THREADS, OFFSET_MAX, WRITER_BYTES_MAX};
 use super::query::{Hit, Hits, Query, Sort};
+use super::slot::Slot;
 use super::tokenizer;
 use crate::id::Id;
+use crate::storage::hk_guild;
 
 /// Increment when the documents change. An index in another format is rebuilt.
 const FORMAT: u32 = 1;
+/// The same for an index that lacks some ranges, which a release without ranges must not take for complete.
+const FORMAT_PARTIAL: u32 = 2;
+
+pub(super) type Ranges = BTreeSet<Range>;
+
+pub(super) fn range_of(guild: Id) -> Range {
+    Range::of(hk_guild(guild))
+}
 
 /// Metadata stored with each commit.
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,6 +50,18 @@ struct CommitPayload {
     /// The history that each position refers to.
     #[serde(default)]
     histories: Vec<u64>,
+    /// The indexes of the ranges that it lacks.
+    #[serde(default)]
+    lacks: Vec<usize>,
+}
+
+/// How far an index has come.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Progress {
+    /// The position applied, for each shard.
+    pub(super) positions: Vec<Position>,
+    /// The ranges whose messages it has.
+    pub(super) ranges: Ranges,
 }
 
 /// Why the index cannot be used.
@@ -69,9 +89,10 @@ pub(super) enum OpenMode {
     Rebuild,
 }
 
-/// The read side. It stays usable while referenced, even if the files are deleted.
+/// The index as of one commit. It stays usable while referenced, even if the files are deleted.
 pub(super) struct Index {
-    reader: IndexReader,
+    searcher: Searcher,
+    ranges: Ranges,
     fields: Fields,
 }
 
@@ -79,29 +100,27 @@ pub(super) struct Index {
 pub(super) struct Writer {
     // Dropped before the lock.
     writer: IndexWriter,
-    index: Arc<Index>,
+    reader: IndexReader,
+    fields: Fields,
     histories: Vec<u64>,
-    _lock: File,
+    _slot: Slot,
 }
 
-/// Opens the index. Also returns its position in each shard, or `None` if it is empty and must be built.
+/// Opens the index. Also returns its progress, or `None` if it is empty.
 pub(super) fn open(
-    dir: &Path,
+    slot: Slot,
     topology: &Topology,
     mode: OpenMode,
-) -> Result<(Writer, Option<Vec<Position>>), IndexError> {
-    let io_error = |source| IndexError::Io { dir: dir.to_owned(), source };
-    std::fs::create_dir_all(dir).map_err(io_error)?;
-    let lock = File::create(dir.join("lock")).map_err(io_error)?;
-    match lock.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Err(IndexError::Locked),
-        Err(TryLockError::Error(error)) => return Err(io_error(error)),
-    }
-    let index_dir = dir.join("index");
+) -> Result<(Writer, Option<Progress>), IndexError> {
+    let index_dir = slot.index_dir();
+    let io_error = |source| IndexError::Io { dir: index_dir.clone(), source };
     if mode == OpenMode::Reuse && index_dir.exists() {
         match reopen(&index_dir, topology) {
-            Ok((index, positions)) => return Ok((Writer::new(&index, topology, lock)?, Some(positions))),
+            Ok((index, progress)) => {
+                let mut writer = Writer::new(&index, topology, slot)?;
+                writer.retain(&progress.ranges)?;
+                return Ok((writer, Some(progress)));
+            }
             Err(reason) => {
                 tracing::warn!(reason, "rebuilding the search index; search is unavailable until it finishes")
             }
@@ -113,11 +132,11 @@ pub(super) fn open(
     }
     std::fs::create_dir_all(&index_dir).map_err(io_error)?;
     let index = tantivy::Index::create_in_dir(&index_dir, Fields::new().1)?;
-    Ok((Writer::new(&index, topology, lock)?, None))
+    Ok((Writer::new(&index, topology, slot)?, None))
 }
 
 /// Opens the existing index, or returns why it is incompatible or damaged.
-fn reopen(index_dir: &Path, topology: &Topology) -> Result<(tantivy::Index, Vec<Position>), String> {
+fn reopen(index_dir: &Path, topology: &Topology) -> Result<(tantivy::Index, Progress), String> {
     let failed = |error: TantivyError| format!("cannot read the index: {error}");
     let index = tantivy::Index::open_in_dir(index_dir).map_err(failed)?;
     if index.schema() != Fields::new().1 {
@@ -127,20 +146,21 @@ fn reopen(index_dir: &Path, topology: &Topology) -> Result<(tantivy::Index, Vec<
     let payload = payload.ok_or_else(|| "the initial build did not finish".to_owned())?;
     let payload = serde_json::from_str::<CommitPayload>(&payload)
         .map_err(|e| format!("invalid commit metadata: {e}"))?;
-    if payload.format != FORMAT {
+    if ![FORMAT, FORMAT_PARTIAL].contains(&payload.format) {
         return Err(format!("the index has format {}; this build uses {FORMAT}", payload.format));
     }
     let positions = topology.carry_over(&payload.positions, &payload.histories);
     let positions = positions.ok_or_else(|| "the store may lack changes that the index has".to_owned())?;
+    let ranges = Range::all().filter(|range| !payload.lacks.contains(&range.index())).collect();
     let damaged = index.validate_checksum().map_err(failed)?;
     match damaged.iter().next() {
         Some(file) => Err(format!("{} index files are damaged, such as {}", damaged.len(), file.display())),
-        None => Ok((index, positions)),
+        None => Ok((index, Progress { positions, ranges })),
     }
 }
 
 impl Writer {
-    fn new(index: &tantivy::Index, topology: &Topology, lock: File) -> Result<Writer, IndexError> {
+    fn new(index: &tantivy::Index, topology: &Topology, slot: Slot) -> Result<Writer, IndexError> {
         index.tokenizers().register(TOKENIZER, tokenizer::document_analyzer());
         let options = IndexWriterOptions::builder()
             .num_worker_threads(1)
@@ -152,17 +172,33 @@ impl Writer {
         merges.set_del_docs_ratio_before_merge(DELETED_RATIO_MAX);
         writer.set_merge_policy(Box::new(merges));
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        let index = Arc::new(Index { reader, fields: Fields::new().0 });
-        Ok(Writer { writer, index, histories: topology.histories().to_vec(), _lock: lock })
+        Ok(Writer {
+            writer,
+            reader,
+            fields: Fields::new().0,
+            histories: topology.histories().to_vec(),
+            _slot: slot,
+        })
     }
 
-    pub(super) fn index(&self) -> Arc<Index> {
-        self.index.clone()
+    /// Deletes the committed guilds that are not in `ranges`.
+    pub(super) fn retain(&mut self, ranges: &Ranges) -> Result<(), IndexError> {
+        for segment in self.reader.searcher().segment_readers() {
+            let guilds = segment.inverted_index(self.fields.guild)?;
+            let mut terms = guilds.terms().stream().map_err(TantivyError::from)?;
+            while let Some((term, _)) = terms.next() {
+                let guild = term.try_into().map(|bytes| Id(u64::from_be_bytes(bytes)));
+                if let Some(guild) = guild.ok().filter(|guild| !ranges.contains(&range_of(*guild))) {
+                    self.writer.delete_term(Fields::id_term(self.fields.guild, guild));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Applies changes in order. Searches see them only after [`Writer::commit`].
     pub(super) fn apply(&mut self, changes: &[IndexChange]) -> Result<(), IndexError> {
-        let fields = self.index.fields;
+        let fields = self.fields;
         let delete = |field, id: Id| _ = self.writer.delete_term(Fields::id_term(field, id));
         for change in changes {
             match change {
@@ -178,27 +214,33 @@ impl Writer {
         Ok(())
     }
 
-    /// Persists the changes together with `positions` and makes them searchable.
-    pub(super) fn commit(&mut self, positions: Vec<Position>) -> Result<(), IndexError> {
-        let histories = self.histories.clone();
-        let payload = serde_json::to_string(&CommitPayload { format: FORMAT, positions, histories });
+    /// Persists the changes together with `progress`, and returns the result for searching.
+    pub(super) fn commit(&mut self, progress: Progress) -> Result<Index, IndexError> {
+        let (Progress { positions, ranges }, histories) = (progress, self.histories.clone());
+        let lacks = Range::all().filter(|range| !ranges.contains(range)).map(Range::index).collect();
+        let format = if ranges.len() == RANGES { FORMAT } else { FORMAT_PARTIAL };
+        let payload = serde_json::to_string(&CommitPayload { format, positions, histories, lacks });
         let payload = payload.map_err(TantivyError::from)?;
         let mut prepared = self.writer.prepare_commit()?;
         prepared.set_payload(&payload);
         prepared.commit()?;
-        self.index.reader.reload()?;
-        Ok(())
+        self.reader.reload()?;
+        Ok(Index { searcher: self.reader.searcher(), ranges, fields: self.fields })
     }
 }
 
 impl Index {
     pub(super) fn document_count(&self) -> u64 {
-        self.reader.searcher().num_docs()
+        self.searcher.num_docs()
+    }
+
+    pub(super) fn covers(&self, guild: Id) -> bool {
+        self.ranges.contains(&range_of(guild))
     }
 
     pub(super) fn search(&self, query: &Query) -> Result<Hits, TantivyError> {
         let Some(search) = self.build_query(query) else { return Ok(Hits::default()) };
-        let searcher = self.reader.searcher();
+        let searcher = &self.searcher;
         // Clamp again, because the query may come from another process.
         let page =
             TopDocs::with_limit(query.limit.clamp(1, LIMIT_MAX)).and_offset(query.offset.min(OFFSET_MAX));
@@ -211,7 +253,7 @@ impl Index {
                 addresses(searcher.search(&search, &(Count, page.order_by(best)))?)
             }
         };
-        let page = found.into_iter().map(|at| hit(&searcher, at)).collect::<Result<Vec<_>, _>>()?;
+        let page = found.into_iter().map(|at| hit(searcher, at)).collect::<Result<Vec<_>, _>>()?;
         Ok(Hits { total, page: page.into_iter().flatten().collect() })
     }
 

@@ -1,45 +1,45 @@
-//! The indexer: while this process owns the guilds, it applies every shard's change stream to the search
-//! index.
+//! The indexer: applies every shard's change stream to the search index, for the ranges that this process owns.
 //!
 //! ```text
-//!           became owner               intact                    caught up
-//!  waiting ────────────► opening ─────────────────► following ──────────────► ready
-//!     ▲                     │ missing, damaged,        ▲   │                     │
-//!     │                     │ other format, too old    │   │ changes trimmed,    │
-//!     │                     ▼                          │   ▼ index failed        │
-//!     │                  building (every message) ─────┘  opening                │
-//!     └──────────────────────────── lost ownership ──────────────────────────────┘
+//!         first range            caught up              new ranges
+//! waiting ──────────► opening ─────────────► following ───────────► following, and reading every
+//!                        ▲                     │   ▲                message of the new ranges
+//!                        └─────────────────────┘   └────────────────────────┘
+//!                    changes trimmed, index failed
 //! ```
-//! Until the index is ready, clients are told to retry.
+//! An index that is missing, damaged or too old opens without ranges. Until a range is complete, clients are told to
+//! retry.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_cluster::ownership::Ownership;
 use seawall_net::host::{Host, chain};
 use seawall_net::telemetry::{Counter, Gauge};
 use seawall_policy::Mono;
-use seawall_store::Position;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use super::document::{IndexChange, change_for};
-use super::index::{Index, IndexError, OpenMode, Writer, open};
+use super::index::{Index, IndexError, OpenMode, Progress, Ranges, Writer, open, range_of};
 use super::limits::{
     BACKOFF_MAX, BACKOFF_MIN, BATCH_DELAY, CHANGES_MAX, COMMIT_CHANGES, COMMIT_INTERVAL, CURSOR_INTERVAL,
-    GUILDS_MAX, PAGE_MAX, POLL_INTERVAL,
+    DROP_DELAY, GUILDS_MAX, PAGE_MAX, POLL_INTERVAL,
 };
+use super::slot::{self, Slot};
+use crate::event::Audience;
 use crate::id::Id;
-use crate::owner::{Client, any_changed};
-use crate::storage::{Change, ChangeStreamError, ChannelLocation, Storage, StorageError};
+use crate::owner::any_changed;
+use crate::storage::{Change, ChangeStreamError, ChannelLocation, EncodedChange, Storage, StorageError};
 
-/// Name of the cursor that makes the store retain changes for the index.
+/// Name of the cursor that makes the store retain changes for the index. Processes share it: one that is away for
+/// longer than the store retains changes anyway has lost its ranges.
 const CURSOR: &str = "chat-search";
 
 #[derive(Debug, thiserror::Error)]
 enum StopReason {
-    #[error("another process owns the guilds")]
-    NotOwner,
     /// The index must be rebuilt.
     #[error("the index is stale: {0}")]
     Stale(&'static str),
@@ -61,7 +61,7 @@ pub(super) struct Metrics {
 /// The background task that maintains this process's index.
 pub(super) struct Indexer {
     pub(super) storage: Arc<Storage>,
-    pub(super) owner: Client,
+    pub(super) ownership: Ownership,
     pub(super) host: Host,
     pub(super) dir: PathBuf,
     pub(super) ready: watch::Sender<Option<Arc<Index>>>,
@@ -74,11 +74,16 @@ pub(super) struct Indexer {
 struct OpenIndex {
     /// `None` while a blocking task has it.
     writer: Option<Writer>,
-    index: Arc<Index>,
-    /// Position applied so far, per shard.
-    positions: Vec<Position>,
-    /// Positions as of the last commit.
-    committed: Vec<Position>,
+    progress: Progress,
+    /// The progress as of the last commit.
+    committed: Progress,
+    /// The ranges being built. Their changes are applied too.
+    building: Ranges,
+    /// Whether it has reached the end of the change streams since it was opened.
+    is_ready: bool,
+    caught_up_at: Mono,
+    /// Since when it has had ranges that belong to other processes.
+    surplus_since: Option<Mono>,
     committed_at: Mono,
     /// Number of uncommitted changes; `pending_since` is the time of the oldest.
     pending: usize,
@@ -90,9 +95,10 @@ impl Indexer {
     /// Runs until shutdown, restarting after errors with exponential backoff.
     pub(super) async fn run(self) {
         let (mut mode, mut backoff) = (OpenMode::Reuse, BACKOFF_MIN);
+        let mut slot = None;
+        drop(self.ownership.subscribe().wait_for(|view| view.terms().next().is_some()).await);
         loop {
-            self.owner.wait_for_ownership(true).await;
-            let Err(stop) = self.maintain(mode).await;
+            let Err(stop) = self.maintain(&mut slot, mode).await;
             let was_ready = self.ready.send_replace(None).is_some();
             if was_ready {
                 backoff = BACKOFF_MIN;
@@ -103,14 +109,10 @@ impl Indexer {
                 StopReason::Index(IndexError::Tantivy(_) | IndexError::Panicked(_)) if !was_ready => {
                     OpenMode::Rebuild
                 }
-                StopReason::NotOwner
-                | StopReason::SearchFailed
-                | StopReason::Storage(_)
-                | StopReason::Index(_) => OpenMode::Reuse,
+                StopReason::SearchFailed | StopReason::Storage(_) | StopReason::Index(_) => OpenMode::Reuse,
             };
             match stop {
-                StopReason::NotOwner => backoff = BACKOFF_MIN,
-                // The previous owner is about to release the lock.
+                // A process that has left is about to release the lock.
                 StopReason::Index(IndexError::Locked) => sleep(BACKOFF_MIN).await,
                 stop => {
                     tracing::warn!(error = chain(&stop), "search indexer stopped; restarting after a delay");
@@ -121,83 +123,127 @@ impl Indexer {
         }
     }
 
-    async fn maintain(&self, mode: OpenMode) -> Result<std::convert::Infallible, StopReason> {
-        let (dir, topology) = (self.dir.clone(), self.storage.topology());
-        let opening = self.host.tasks.blocking(move || open(&dir, &topology, mode));
-        let (writer, positions) = opening.await.map_err(|p| IndexError::Panicked(p.to_string()))??;
-        let now = self.host.clock.now();
+    async fn maintain(&self, slot: &mut Option<Slot>, mode: OpenMode) -> Result<Infallible, StopReason> {
+        let (dir, topology, held) = (self.dir.clone(), self.storage.topology(), slot.clone());
+        let members = self.ownership.view().members().len();
+        let acquiring = self.host.tasks.blocking(move || match held {
+            Some(slot) => Ok(slot),
+            None => {
+                let acquired = Slot::acquire(&dir, members).map_err(|source| IndexError::Io { dir, source });
+                acquired?.ok_or(IndexError::Locked)
+            }
+        });
+        let panicked = |panic: &dyn ToString| IndexError::Panicked(panic.to_string());
+        let slot = slot.insert(acquiring.await.map_err(|p| panicked(&p))??).clone();
+        let opening = self.host.tasks.blocking(move || open(slot, &topology, mode));
+        let (writer, progress) = opening.await.map_err(|p| panicked(&p))??;
+        let (now, progress) = (self.host.clock.now(), progress.unwrap_or_default());
         let mut state = OpenIndex {
-            index: writer.index(),
             writer: Some(writer),
-            committed: positions.clone().unwrap_or_default(),
-            positions: positions.clone().unwrap_or_default(),
+            committed: progress.clone(),
+            progress,
+            building: Ranges::new(),
+            is_ready: false,
+            caught_up_at: now,
+            surplus_since: None,
             committed_at: now,
             pending: 0,
             pending_since: now,
             cursor_saved_at: None,
         };
-        let stop = match positions {
-            Some(_) => self.check_positions(&state).await,
-            None => self.build(&mut state).await,
-        };
-        let stop = match stop {
-            Ok(()) => self.follow(&mut state).await,
-            Err(stop) => Err(stop),
-        };
+        let stop = self.follow(&mut state).await;
         // Dropping a writer blocks until its threads exit.
         drop(self.host.tasks.blocking(move || drop(state)).await);
         stop
     }
 
-    /// Fails if the index is ahead of the store, as happens if its files were replaced by older copies.
-    async fn check_positions(&self, state: &OpenIndex) -> Result<(), StopReason> {
-        for (shard, at) in (0..).zip(&state.positions) {
-            if self.storage.position(shard).await? < *at {
-                return Err(StopReason::Stale("the store is older than the index"));
+    /// Starts an empty index at the end of the change streams. Fails if an index is ahead of the store, as happens if the
+    /// store's files were replaced by older copies.
+    async fn check_positions(&self, progress: &mut Progress) -> Result<(), StopReason> {
+        for shard in 0..self.storage.shards() {
+            let at = self.storage.position(shard).await?;
+            match progress.positions.get(shard as usize) {
+                Some(applied) if at < *applied => {
+                    return Err(StopReason::Stale("the store is older than the index"));
+                }
+                Some(_) => {}
+                None => progress.positions.push(at),
             }
         }
         Ok(())
     }
 
-    /// Follows the change streams and commits periodically, until an error or the loss of ownership.
-    async fn follow(&self, state: &mut OpenIndex) -> Result<std::convert::Infallible, StopReason> {
+    /// Follows the change streams and the ownership of ranges, and commits periodically, until an error.
+    async fn follow(&self, state: &mut OpenIndex) -> Result<Infallible, StopReason> {
+        self.check_positions(&mut state.progress).await?;
         let shards = 0..self.storage.shards();
         let mut changed = shards.map(|shard| self.storage.changed(shard)).collect::<Vec<_>>();
-        let mut is_ready = false;
+        let mut view = self.ownership.subscribe();
         loop {
-            for (shard, changed) in (0..).zip(&mut changed) {
-                changed.borrow_and_update();
-                self.catch_up(state, shard).await?;
-            }
-            if !is_ready {
+            changed.iter_mut().for_each(watch::Receiver::mark_unchanged);
+            view.mark_unchanged();
+            self.catch_up(state).await?;
+            if !state.is_ready && !state.progress.ranges.is_empty() {
+                state.is_ready = true;
                 self.commit(state).await?;
-                is_ready = true;
-                self.ready.send_replace(Some(state.index.clone()));
-                tracing::info!(messages = state.index.document_count(), "search index is ready");
+                tracing::info!(ranges = state.progress.ranges.len(), "search index is ready");
             }
-            let now = self.host.clock.now();
-            let wait = state.next_wait(now);
+            self.drop_surplus(state).await?;
+            let owned = Ranges::from_iter(self.ownership.view().terms().map(|term| term.range()));
+            state.building = &owned - &state.progress.ranges;
+            if !state.building.is_empty() {
+                self.build(state).await?;
+                continue;
+            }
+            let wait = state.next_wait(self.host.clock.now());
             if wait.is_zero() {
                 self.commit(state).await?;
                 continue;
             }
+            let wait = if state.surplus_since.is_some() { wait.min(COMMIT_INTERVAL) } else { wait };
             tokio::select! {
                 // Indexing is not urgent: batch changes, so that a busy guild does not cause a wake-up per
                 // message.
                 () = any_changed(&mut changed) => sleep(BATCH_DELAY.min(wait)).await,
                 () = sleep(wait) => {}
-                () = self.owner.wait_for_ownership(false) => return Err(StopReason::NotOwner),
+                Ok(()) = view.changed() => {}
                 () = self.search_failed.notified() => return Err(StopReason::SearchFailed),
             }
         }
     }
 
+    /// Deletes the ranges that other processes have owned for [`DROP_DELAY`].
+    async fn drop_surplus(&self, state: &mut OpenIndex) -> Result<(), StopReason> {
+        let mut kept = state.progress.ranges.clone();
+        {
+            let view = self.ownership.view();
+            kept.retain(|range| view.owner(*range).is_none_or(|owner| view.is_own(owner)));
+        }
+        let now = self.host.clock.now();
+        state.surplus_since = (kept != state.progress.ranges).then(|| state.surplus_since.unwrap_or(now));
+        if state.surplus_since.take_if(|since| now.since(*since) >= DROP_DELAY).is_none() {
+            return Ok(());
+        }
+        // Only committed guilds can be found.
+        self.commit(state).await?;
+        state.progress.ranges = kept.clone();
+        self.with_writer(state, move |writer| writer.retain(&kept)).await?;
+        self.commit(state).await
+    }
+
+    async fn catch_up(&self, state: &mut OpenIndex) -> Result<(), StopReason> {
+        for shard in 0..self.storage.shards() {
+            self.catch_up_shard(state, shard).await?;
+        }
+        state.caught_up_at = self.host.clock.now();
+        Ok(())
+    }
+
     /// Applies all of a shard's outstanding changes.
-    async fn catch_up(&self, state: &mut OpenIndex, shard: u32) -> Result<(), StopReason> {
+    async fn catch_up_shard(&self, state: &mut OpenIndex, shard: u32) -> Result<(), StopReason> {
         loop {
-            self.check_owner()?;
-            let from = state.positions[shard as usize];
-            let entries = match self.storage.follow(shard, from, CHANGES_MAX).await {
+            let from = state.progress.positions[shard as usize];
+            let entries = match self.storage.follow_encoded(shard, from, CHANGES_MAX).await {
                 Ok(entries) => entries,
                 Err(ChangeStreamError::TooOld { .. }) => {
                     return Err(StopReason::Stale("changes that it has not applied were trimmed"));
@@ -210,30 +256,26 @@ impl Indexer {
             };
             let Some((last, _)) = entries.last() else { return Ok(()) };
             let reached = *last;
-            let changes =
-                entries.into_iter().filter_map(|(_, entry)| to_index_change(entry)).collect::<Vec<_>>();
+            let changes = entries.iter().filter_map(|(_, entry)| state.change_for(entry)).collect::<Vec<_>>();
             if !changes.is_empty() {
                 self.apply(state, changes).await?;
             }
-            state.positions[shard as usize] = reached;
+            state.progress.positions[shard as usize] = reached;
             if state.next_wait(self.host.clock.now()).is_zero() {
                 self.commit(state).await?;
             }
         }
     }
 
-    /// Adds every guild message to the empty index. Concurrent writes are replayed afterwards, from the
-    /// positions recorded before the scan. Applying a change twice is harmless.
+    /// Adds every message of the ranges being built. Each page is newer than the changes applied before it, and the
+    /// changes after those are applied later, which is harmless if the page had them already.
     async fn build(&self, state: &mut OpenIndex) -> Result<(), StopReason> {
         self.metrics.builds.inc();
-        let started = self.host.clock.now();
-        for shard in 0..self.storage.shards() {
-            let at = self.storage.position(shard).await?;
-            state.positions.push(at);
-            // Save a cursor now: the build may outlast the default change retention.
-            self.storage.save_cursor(shard, CURSOR, at).await?;
-        }
-        tracing::info!("building the search index; search is unavailable until it finishes");
+        let (started, ranges) = (self.host.clock.now(), state.building.len());
+        tracing::info!(
+            ranges,
+            "building the search index; these ranges cannot be searched until it finishes"
+        );
         let mut messages = 0;
         for shard in 0..self.storage.shards() {
             let mut after = None;
@@ -243,10 +285,16 @@ impl Indexer {
                 let Some(last) = guilds.last() else { break };
                 after = Some(*last);
                 for (_, guild) in guilds {
-                    messages += self.build_guild(state, guild).await?;
+                    if state.building.contains(&range_of(guild)) {
+                        messages += self.build_guild(state, guild).await?;
+                    }
                 }
             }
         }
+        self.catch_up(state).await?;
+        state.progress.ranges.append(&mut state.building);
+        state.is_ready = true;
+        self.commit(state).await?;
         let seconds = self.host.clock.now().since(started).as_secs_f64();
         tracing::info!(messages, seconds, "search index built");
         Ok(())
@@ -254,9 +302,16 @@ impl Indexer {
 
     async fn build_guild(&self, state: &mut OpenIndex, guild: Id) -> Result<usize, StopReason> {
         let mut messages = 0;
-        for channel in self.retry_while_busy(|| self.storage.channel_ids(guild)).await? {
+        let channels = self.retry_while_busy(|| self.storage.channel_ids(guild)).await?;
+        let listed_at = state.caught_up_at;
+        for &channel in &channels {
             let mut after = Id(0);
             loop {
+                // The other ranges are being searched meanwhile.
+                if self.host.clock.now().since(state.caught_up_at) >= COMMIT_INTERVAL {
+                    self.catch_up(state).await?;
+                    self.commit(state).await?;
+                }
                 let location = ChannelLocation::Guild(guild);
                 let read = || self.storage.messages_after(location, channel, after, PAGE_MAX);
                 let page = self.retry_while_busy(read).await?;
@@ -267,6 +322,12 @@ impl Indexer {
                 self.apply(state, puts.collect()).await?;
             }
         }
+        if state.caught_up_at != listed_at {
+            // A deleted channel's messages outlive its event, so they may have been read after it was applied.
+            let left = self.retry_while_busy(|| self.storage.channel_ids(guild)).await?;
+            let deleted = channels.into_iter().filter(|channel| !left.contains(channel));
+            self.apply(state, deleted.map(IndexChange::DeleteChannel).collect()).await?;
+        }
         Ok(messages)
     }
 
@@ -276,16 +337,11 @@ impl Indexer {
         F: Future<Output = Result<T, StorageError>>,
     {
         loop {
-            self.check_owner()?;
             match read().await {
                 Err(StorageError::Busy) => sleep(BATCH_DELAY).await,
                 result => return Ok(result?),
             }
         }
-    }
-
-    fn check_owner(&self) -> Result<(), StopReason> {
-        if self.owner.is_owner() { Ok(()) } else { Err(StopReason::NotOwner) }
     }
 
     async fn apply(&self, state: &mut OpenIndex, changes: Vec<IndexChange>) -> Result<(), StopReason> {
@@ -297,31 +353,38 @@ impl Indexer {
     }
 
     async fn commit(&self, state: &mut OpenIndex) -> Result<(), StopReason> {
-        let positions = state.positions.clone();
-        self.with_writer(state, move |writer| writer.commit(positions)).await?;
+        let progress = state.progress.clone();
+        let index = self.with_writer(state, move |writer| writer.commit(progress)).await?;
         let now = self.host.clock.now();
         state.pending = 0;
-        state.committed = state.positions.clone();
+        state.committed = state.progress.clone();
         state.committed_at = now;
-        self.metrics.documents.set(i64::try_from(state.index.document_count()).unwrap_or(i64::MAX));
+        self.metrics.documents.set(i64::try_from(index.document_count()).unwrap_or(i64::MAX));
+        if state.is_ready {
+            self.ready.send_replace(Some(Arc::new(index)));
+        }
         if state.cursor_saved_at.is_none_or(|at| now.since(at) >= CURSOR_INTERVAL) {
             state.cursor_saved_at = Some(now);
-            for (shard, at) in (0..).zip(&state.committed) {
+            for (shard, at) in (0..).zip(&state.committed.positions) {
                 // A failure only makes the store retain changes for longer.
                 if let Err(error) = self.storage.save_cursor(shard, CURSOR, *at).await {
                     tracing::debug!(shard, %error, "cannot save the search index cursor");
                 }
+            }
+            let dir = self.dir.clone();
+            if let Ok(Err(error)) = self.host.tasks.blocking(move || slot::remove_unused(&dir)).await {
+                tracing::warn!(%error, "cannot delete the search index of a process that has exited");
             }
         }
         Ok(())
     }
 
     /// Runs `step` with the writer on a blocking thread.
-    async fn with_writer(
+    async fn with_writer<T: Send + 'static>(
         &self,
         state: &mut OpenIndex,
-        step: impl FnOnce(&mut Writer) -> Result<(), IndexError> + Send + 'static,
-    ) -> Result<(), StopReason> {
+        step: impl FnOnce(&mut Writer) -> Result<T, IndexError> + Send + 'static,
+    ) -> Result<T, StopReason> {
         let lost = || IndexError::Panicked("an earlier step did not return the writer".to_owned());
         let mut writer = state.writer.take().ok_or_else(lost)?;
         let task = self.host.tasks.blocking(move || {
@@ -344,19 +407,29 @@ impl OpenIndex {
             return COMMIT_INTERVAL.saturating_sub(now.since(self.pending_since));
         }
         // Only the positions advanced. Commit them occasionally, or a restart would reread those changes.
-        if self.positions != self.committed {
+        if self.progress != self.committed {
             return CURSOR_INTERVAL.saturating_sub(now.since(self.committed_at)).min(POLL_INTERVAL);
         }
         POLL_INTERVAL
     }
-}
 
-/// Converts a change stream entry to an index change. A malformed event is skipped, since a retry would fail
-/// too.
-fn to_index_change(entry: Option<Change>) -> Option<IndexChange> {
-    let Some(Change::Event(event)) = entry else { return None };
-    change_for(&event).unwrap_or_else(|error| {
-        tracing::error!(%error, event = event.t.name(), "skipping an event that cannot be indexed");
-        None
-    })
+    /// Converts a change stream entry to an index change, if it concerns this index. A malformed event is skipped, since
+    /// a retry would fail too.
+    fn change_for(&self, entry: &EncodedChange) -> Option<IndexChange> {
+        let is_indexed = |audience: &Audience| {
+            let range = audience.guild().map(range_of);
+            range.is_some_and(|range| self.progress.ranges.contains(&range) || self.building.contains(&range))
+        };
+        if entry.audience().is_some_and(|audience| !is_indexed(&audience)) {
+            return None;
+        }
+        let change = match entry.decode() {
+            Ok(Some(Change::Event(event))) if is_indexed(&event.to) => {
+                change_for(&event).map_err(|e| e.to_string())
+            }
+            Ok(_) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        };
+        change.inspect_err(|error| tracing::error!(error, "skipping an event that cannot be indexed")).ok()?
+    }
 }

@@ -25,12 +25,14 @@ pub const GUILDS_MAX: u32 = 500;
 pub const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// How often the change stream is polled without a notification.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(600);
+/// How long a range stays indexed after it has moved away. A process that restarts gets its ranges back sooner.
+pub const DROP_DELAY: Duration = Duration::from_secs(10);
 /// Delay after the first indexer failure. It doubles up to [`BACKOFF_MAX`].
 pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum delay. It is long because a rebuild reads every message.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Concurrent searches in the owner process. Each takes a thread, typically for a millisecond.
+/// Concurrent searches in one process. Each takes a thread, typically for a millisecond.
 pub const SEARCHES_MAX: usize = 4;
 /// How long a search waits for a permit, and how long another process waits for the owner's response.
 pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,10 +1,10 @@
 //! Full-text search of guild messages. The index follows the change stream and is rebuilt if it is damaged or
 //! stale.
 //!
-//! Only the owner process has the index; other processes forward their queries ([`remote`]). The index
+//! Each process indexes the guilds of the ranges that it owns, and forwards other queries ([`remote`]). The index
 //! returns only ids. The caller decides beforehand which channels may be searched, and reads the messages
-//! from storage afterwards. A lagging index therefore leaks nothing, and a lost index costs only the rebuild,
-//! during which clients are told to retry.
+//! from storage afterwards. A lagging index therefore leaks nothing, and a lost index or a moved range costs only a
+//! build, during which clients are told to retry.
 //!
 //! Start reading at [`Search::find`], then `index` (queries), `tokenizer` and `indexer` (updates).
 
@@ -14,19 +14,21 @@ mod indexer;
 pub mod limits;
 mod query;
 pub mod remote;
+mod slot;
 mod tokenizer;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use seawall_cluster::ownership::Ownership;
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry::Counter;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
 
-use self::index::Index;
+use self::index::{Index, range_of};
 use self::indexer::{Indexer, Metrics};
 use self::limits::{SEARCH_TIMEOUT, SEARCHES_MAX};
 use crate::error::ApiError;
@@ -63,7 +65,7 @@ impl Mode {
 pub struct Search(Arc<Shared>);
 
 struct Shared {
-    owner: Client,
+    ownership: Ownership,
     tasks: Tasks,
     /// The index, while this process has one that is caught up.
     ready: watch::Receiver<Option<Arc<Index>>>,
@@ -75,26 +77,28 @@ struct Shared {
 }
 
 impl Search {
-    /// Starts the indexer, which maintains `<data>/chat/search` while this process is the owner.
+    /// Starts the indexer, which maintains `<data>/chat/search`.
     #[must_use]
     pub fn start(storage: Arc<Storage>, owner: Client, data_dir: &Path, host: &Host) -> Search {
         let (ready_tx, ready_rx) = watch::channel(None);
         let search_failed = Arc::new(Notify::new());
         let indexer = Indexer {
             storage,
-            owner: owner.clone(),
+            ownership: owner.ownership().clone(),
             host: host.clone(),
             dir: data_dir.join("chat").join("search"),
             ready: ready_tx,
             search_failed: search_failed.clone(),
             metrics: Metrics {
-                builds: host.metrics.counter("search_builds", "Full builds of the search index"),
+                builds: host
+                    .metrics
+                    .counter("search_builds", "Builds of the search index, or of the part for new ranges"),
                 documents: host.metrics.gauge("search_messages", "Messages in the search index"),
             },
         };
         host.tasks.critical("chat-search", indexer.run());
         Search(Arc::new(Shared {
-            owner,
+            ownership: owner.ownership().clone(),
             tasks: host.tasks.clone(),
             ready: ready_rx,
             search_failed,
@@ -135,11 +139,13 @@ impl Search {
     /// # Errors
     /// The index is not ready, or search is overloaded.
     pub async fn find(&self, query: Query) -> Result<Hits, ApiError> {
-        if self.0.owner.is_owner() {
-            return self.find_local(query).await;
-        }
+        let owner = {
+            let view = self.0.ownership.view();
+            view.owner(range_of(query.guild)).filter(|owner| !view.is_own(owner)).cloned()
+        };
+        let Some(owner) = owner else { return self.find_local(query).await };
         self.admit()?;
-        remote::find(&self.0.owner, &query).await
+        remote::find(&self.0.ownership, &owner, &query).await
     }
 
     async fn find_local(&self, query: Query) -> Result<Hits, ApiError> {
@@ -153,7 +159,13 @@ impl Search {
     }
 
     async fn search(&self, query: Query) -> Result<Hits, ApiError> {
-        let index = self.0.ready.borrow().clone().ok_or(ApiError::NotIndexed)?;
+        let index = self
+            .0
+            .ready
+            .borrow()
+            .clone()
+            .filter(|index| index.covers(query.guild))
+            .ok_or(ApiError::NotIndexed)?;
         let permit = timeout(SEARCH_TIMEOUT, self.0.permits.clone().acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return Err(ApiError::Overloaded) };
         let task = self.0.tasks.blocking(move || {

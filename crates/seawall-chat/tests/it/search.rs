@@ -11,6 +11,8 @@ use seawall_chat::id::Id;
 use seawall_chat::owner::limits::Limits;
 use seawall_chat::search::limits::{LIMIT_MAX, OFFSET_MAX, PAGE_MAX};
 use seawall_chat::search::{AuthorType, Has, Hits, Mode, Query, Search, Sort, remote};
+use seawall_chat::storage::hk_guild;
+use seawall_cluster::ownership::Range;
 use seawall_testkit::wait::eventually;
 use serde_json::json;
 use tempfile::tempdir;
@@ -355,15 +357,22 @@ async fn search_is_rejected_while_unready_or_shed() {
 async fn non_owner_forwards_searches_then_takes_over() {
     let data = tempdir().unwrap();
     let first = SearchProcess::start(data.path(), 1).await;
+    caught_up(async || first.search.document_count().is_some()).await;
     let second = SearchProcess::start(data.path(), 1).await;
-    assert!(first.process.client.is_owner() && !second.process.client.is_owner());
+    let ownership = second.process.client.ownership();
+    caught_up(async || second.search.document_count().is_some() && ownership.view().is_settled()).await;
     let ada = second.process.user("ada").await;
-    let (guild, channel) = second.process.guild(ada, "engines").await;
+    let (guild, channel) = loop {
+        let (guild, channel) = second.process.guild(ada, "engines").await;
+        if ownership.view().term(Range::of(hk_guild(guild))).is_none() {
+            break (guild, channel);
+        }
+    };
     let message = second.process.send(ada, channel, "gear").await.unwrap();
     first.wait_indexed(1).await;
     let query = text_query(guild, &[channel], "gear");
     assert_eq!(second.find_ids(query.clone()).await, [message]);
-    assert_eq!(second.search.document_count(), None, "a non-owner has no index");
+    assert_eq!(second.search.document_count(), Some(0), "it indexes only its own guilds");
     first.search.set_mode(Mode::Off);
     assert_eq!(
         second.search.find(query.clone()).await,
@@ -372,7 +381,11 @@ async fn non_owner_forwards_searches_then_takes_over() {
     );
     drop(first);
     let again = second.process.send(ada, channel, "gear again").await.unwrap();
-    second.wait_indexed(2).await;
+    caught_up(async || second.search.find(query.clone()).await.is_ok_and(|hits| hits.total == 2)).await;
     assert_eq!(second.find_ids(query).await, [again, message]);
-    assert_eq!(second.builds(), 0, "it resumes from the previous owner's index");
+    caught_up(async || {
+        second.process.send(ada, channel, "a commit").await.unwrap();
+        !data.path().join("chat/search/index").exists()
+    })
+    .await;
 }
