@@ -1,7 +1,11 @@
 //! REST rate limits per token: one global limit, and one per bucket and channel or guild.
 //!
 //! Libraries read the headers of every response and throttle themselves to avoid a 429, so the headers must
-//! be exact. [`Keyed::take`] returns the quota that remains after that same request.
+//! be exact. [`Keyed::take`] returns the quota that remains after that same request. This file has the limits of
+//! one process, and `cluster` joins those of all.
+
+mod calls;
+mod cluster;
 
 use std::time::Duration;
 
@@ -11,6 +15,7 @@ use seawall_policy::rate::{Keyed, Per, Policy, Quota, Rate};
 use seawall_policy::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::cluster::ClusterLimits;
 use super::errors::Scope;
 use crate::id::Id;
 
@@ -23,6 +28,8 @@ const BUCKET: HeaderName = HeaderName::from_static("x-ratelimit-bucket");
 /// Keys per limiter, preallocated at 16 bytes each. A key whose burst has refilled needs no slot, so this
 /// bounds the tokens that are active at once.
 const KEYS_MAX: u32 = 16_384;
+/// The most permits that a process leases at once.
+const CHUNK_MAX: u32 = 256;
 
 /// The `[chat.rates]` section: rate limits per token and bucket, each counted per channel or guild.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -94,7 +101,8 @@ impl Rates {
 }
 
 /// A rate limit bucket: a group of routes that share a limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Bucket {
     Messages,
     Edits,
@@ -125,11 +133,19 @@ impl Bucket {
 struct Limiter {
     keyed: Keyed,
     burst: u32,
+    /// The time in which one permit is refilled.
+    interval: Duration,
+    /// Permits that a process may lease at once: few enough for an unused chunk not to be missed.
+    chunk: u32,
 }
 
 impl Limiter {
     fn new(policy: &Policy, seed: u64) -> Limiter {
-        Limiter { keyed: Keyed::new(policy, seed), burst: policy.burst.max(1) }
+        let burst = policy.burst.max(1);
+        let interval = policy.refill_time() / burst;
+        let per_second = Duration::from_secs(1).div_duration_f64(interval) as u32;
+        let chunk = (burst / 32).min(per_second / 16).clamp(1, CHUNK_MAX);
+        Limiter { keyed: Keyed::new(policy, seed), burst, interval, chunk }
     }
 }
 
@@ -146,7 +162,7 @@ pub(super) struct RateLimiters {
 }
 
 /// The quota that remains after a request. Sent in the `X-RateLimit-*` headers, also on errors.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct RateLimitStatus {
     bucket: Bucket,
     limit: u32,
@@ -155,7 +171,7 @@ pub(super) struct RateLimitStatus {
 }
 
 /// A request that exceeded a rate limit.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct RateLimited {
     pub(super) status: RateLimitStatus,
     pub(super) retry_after: f64,
@@ -185,7 +201,7 @@ impl RateLimiters {
         major: Option<Id>,
         now: Mono,
     ) -> Result<RateLimitStatus, RateLimited> {
-        let key = hash::of(&[token.to_be_bytes(), major.unwrap_or_default().0.to_be_bytes()].concat());
+        let key = key(token, major);
         let limit = self.limiter(bucket);
         let status = |left: Quota| RateLimitStatus {
             bucket,
@@ -202,6 +218,38 @@ impl RateLimiters {
             return Err(rejected(exhausted.retry_at, Scope::Global));
         }
         limit.keyed.take(key, now).map(status).map_err(|exhausted| rejected(exhausted.retry_at, Scope::User))
+    }
+
+    /// Like [`RateLimiters::admit`], and takes the rest of a chunk while both limits are at least half full. Also returns
+    /// the number of these spare permits.
+    fn lease(
+        &self,
+        bucket: Bucket,
+        token: u64,
+        major: Option<Id>,
+        now: Mono,
+    ) -> Result<(RateLimitStatus, u32), RateLimited> {
+        let status = self.admit(bucket, token, major, now)?;
+        let (limit, key) = (self.limiter(bucket), key(token, major));
+        let spare = limit.chunk.min(self.global.chunk) - 1;
+        let limits = [(&self.global, token), (limit, key)];
+        let is_granted = spare > 0
+            && limits.iter().all(|(limit, key)| limit.keyed.remaining(*key, now) > limit.burst / 2)
+            && limits.iter().all(|(limit, key)| limit.keyed.check_n(*key, spare, now).is_ok());
+        if !is_granted {
+            return Ok((status, 0));
+        }
+        let Quota { remaining, full_at } = limit.keyed.quota(key, now);
+        Ok((RateLimitStatus { remaining, reset_after: full_at.since(now), ..status }, spare))
+    }
+
+    /// The status before the last `unused` of the permits that led to `status`.
+    fn before_last(&self, status: RateLimitStatus, unused: u32) -> RateLimitStatus {
+        RateLimitStatus {
+            remaining: status.remaining.saturating_add(unused).min(status.limit.saturating_sub(1)),
+            reset_after: status.reset_after.saturating_sub(self.limiter(status.bucket).interval * unused),
+            ..status
+        }
     }
 
     /// Admits an unauthenticated request, keyed by client address. A local client has no `address` and is not
@@ -246,6 +294,10 @@ impl RateLimiters {
             Bucket::Unauthenticated => &self.unauthenticated,
         }
     }
+}
+
+fn key(token: u64, major: Option<Id>) -> u64 {
+    hash::of(&[token.to_be_bytes(), major.unwrap_or_default().0.to_be_bytes()].concat())
 }
 
 /// Converts to seconds, rounded up to a millisecond so that a client that waits exactly this long is
@@ -335,6 +387,17 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn only_large_limits_are_leased_and_never_beyond_their_burst() {
+        assert_eq!(limits().lease(Bucket::Reads, 1, None, START).unwrap().1, 0);
+        let large = Policy { rate: Rate::new(1000, Per::Second), burst: 320, keys_max: 64 };
+        let limits = RateLimiters::new(&Rates { global: large.clone(), reads: large, ..Rates::default() }, 7);
+        let grants = Vec::from_iter(std::iter::from_fn(|| limits.lease(Bucket::Reads, 1, None, START).ok()));
+        assert_eq!(limits.before_last(grants[0].0, grants[0].1).remaining, 319);
+        let permits = Vec::from_iter(grants.iter().map(|(_, spare)| spare + 1));
+        assert_eq!(permits, [vec![10; 16], vec![1; 160]].concat());
     }
 
     #[test]
