@@ -1,8 +1,9 @@
-//! The caches in front of the store: `hot` in this process, and `shared` in Redis.
+//! The caches in front of the store: `hot` in this process, and `shared` and `sessions` in Redis.
 //!
-//! Both rely on one rule: a commit that changes a guild, a DM or a user has an event whose key starts with that id.
+//! They rely on one rule: a commit that changes a guild, a DM or a user has an event whose key starts with that id.
 
 mod hot;
+mod sessions;
 mod shared;
 
 use prometheus_client::encoding::EncodeLabelSet;

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use crate::id::Id;
 use crate::model::{Guild, Member, Role, User};
 use crate::state::GuildState;
-use crate::storage::changes::{TOKEN_TOPIC, TOPIC};
+use crate::storage::changes::{SESSION_TOPIC, TOKEN_TOPIC, TOPIC};
 use crate::storage::placement::short_hash;
 use crate::storage::rows::expect_one;
 use crate::storage::users::parse_user;
@@ -48,9 +48,9 @@ const USER: Sql = Sql {
 };
 
 pub(in crate::storage) struct Shared {
-    tier: RedisTier,
+    pub(super) tier: RedisTier,
     tasks: Tasks,
-    ttl: Duration,
+    pub(super) ttl: Duration,
     /// Keys the token digests, so that neither a token nor its stored hash is in Redis.
     secret: String,
     floors: Vec<Mutex<Option<Floor>>>,
@@ -79,6 +79,9 @@ struct GuildEntry {
 
 /// The entry that an event invalidates. An event's JSON starts with its type, so most need no parsing.
 fn key_of(event: &Event) -> Option<String> {
+    if event.topic == SESSION_TOPIC {
+        return str::from_utf8(&event.key).ok().map(super::sessions::key);
+    }
     let id = u64::from_be_bytes(*event.key.first_chunk()?);
     if changes_user(event) {
         return Some(format!("user:{id}"));
@@ -146,7 +149,7 @@ impl Shared {
         }
     }
 
-    async fn get<T: DeserializeOwned>(
+    pub(super) async fn get<T: DeserializeOwned>(
         &self,
         shard: u32,
         key: &str,
@@ -160,7 +163,7 @@ impl Shared {
         self.tier.put(shard, key, json.ok().map(Bytes::from), at, self.ttl).await;
     }
 
-    fn digest(&self, token_hash: &[u8]) -> [u8; 16] {
+    pub(super) fn digest(&self, token_hash: &[u8]) -> [u8; 16] {
         short_hash(&[b"token", self.secret.as_bytes(), token_hash])
     }
 }
