@@ -43,7 +43,7 @@ impl ResumeHandler {
         conn: &Arc<Connection>,
         request: payload::Resume,
     ) -> Result<HandshakeOutcome, CloseReason> {
-        match self.try_resume(conn, &request).await {
+        match self.try_with_hint(conn, &request).await {
             Ok((session, outcome)) => {
                 self.env.metrics.resume(outcome);
                 Ok(HandshakeOutcome::Established(session))
@@ -57,16 +57,42 @@ impl ResumeHandler {
         }
     }
 
+    /// A takeover may start from the record in Redis. If it fails, the store says why.
+    async fn try_with_hint(
+        &self,
+        conn: &Arc<Connection>,
+        request: &payload::Resume,
+    ) -> Result<(Arc<Session>, ResumeOutcome), ResumeError> {
+        let is_elsewhere = || request.session.parse().is_ok_and(|id| self.log.session(id).is_none());
+        let mut hint = None;
+        if is_elsewhere() {
+            hint =
+                self.env.storage.shared_session(&request.session, storage::token_hash(&request.token)).await;
+        }
+        let hint = hint.filter(|hint| hint.gateway != self.env.gateway && is_elsewhere());
+        let result = self.try_resume(conn, request, hint.clone()).await;
+        let Some(hint) = hint.filter(|_| result.is_err()) else { return result };
+        match self.env.storage.recheck_session(&hint.id).await.map_err(storage_unavailable)? {
+            None => Err(ResumeError::Invalid(ResumeOutcome::Unknown)),
+            Some(record) if record == hint => result,
+            Some(_) => Err(concurrent_resume()),
+        }
+    }
+
     async fn try_resume(
         &self,
         conn: &Arc<Connection>,
         request: &payload::Resume,
+        hint: Option<SessionRecord>,
     ) -> Result<(Arc<Session>, ResumeOutcome), ResumeError> {
         let unknown = ResumeError::Invalid(ResumeOutcome::Unknown);
         let (Ok(id), Some(seq)) = (request.session.parse::<SessionId>(), request.seq) else {
             return Err(unknown);
         };
-        let record = self.env.storage.session(&request.session).await.map_err(storage_unavailable)?;
+        let record = match hint {
+            None => self.env.storage.session(&request.session).await.map_err(storage_unavailable)?,
+            hint => hint,
+        };
         let token_hash = storage::token_hash(&request.token);
         let Some(record) = record.filter(|record| record.token_hash == token_hash) else {
             return Err(unknown);

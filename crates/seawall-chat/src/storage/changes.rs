@@ -9,7 +9,7 @@ use crate::event::Event;
 use crate::id::Id;
 
 pub const TOPIC: &str = "chat";
-const SESSION_TOPIC: &str = "session";
+pub(super) const SESSION_TOPIC: &str = "session";
 pub(super) const TOKEN_TOPIC: &str = "token";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -70,7 +70,9 @@ impl Storage {
             record.created.0.into(),
             self.now().0.into(),
         ];
-        self.write_resolved(batch(hk, None, vec![expect_one(&PUT, args)])).await.map(|_| ())
+        let committed = self.write_resolved(batch(hk, None, vec![expect_one(&PUT, args)])).await?;
+        self.share_session(record, committed.at).await;
+        Ok(())
     }
 
     pub async fn session(&self, session: &str) -> Result<Option<SessionRecord>, StorageError> {
@@ -122,7 +124,10 @@ impl Storage {
         let take_over =
             Batch { hk, key: Some(key), owned: None, ops: vec![expect_one(&TAKE_OVER, args)], tell: events };
         match self.write_resolved(take_over).await {
-            Ok(_) => Ok(true),
+            Ok(committed) => {
+                self.hide_session(session, committed.at).await;
+                Ok(true)
+            }
             Err(StorageError::Conflict { .. }) => Ok(false),
             Err(error) => Err(error),
         }
