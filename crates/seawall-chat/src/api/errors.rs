@@ -16,7 +16,7 @@ const GLOBAL: HeaderName = HeaderName::from_static("x-ratelimit-global");
 const INDEX_RETRY_SECONDS: u32 = 2;
 
 /// Which rate limit a request exceeded, as reported in `X-RateLimit-Scope`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum Scope {
     /// The token's per-route limit.
     User,

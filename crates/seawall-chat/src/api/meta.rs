@@ -33,7 +33,7 @@ pub(super) fn register(table: &mut RouteTable) {
 /// The only endpoint that needs no token: libraries call it before they log in.
 async fn gateway(State(api): State<Arc<Api>>, Extension(client): Extension<ClientAddr>) -> Response {
     let (rate_status, mut response) =
-        match api.limits.admit_unauthenticated(client.rate_key(), api.clock.now()) {
+        match api.limits.local.admit_unauthenticated(client.rate_key(), api.clock.now()) {
             Ok(rate_status) => (rate_status, Reply::Json(json!({ "url": api.gateway_url })).into()),
             Err(limited) => (limited.status, errors::rate_limited(limited.retry_after, limited.scope)),
         };

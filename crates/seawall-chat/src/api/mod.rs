@@ -49,11 +49,12 @@ use seawall_net::telemetry::Counter;
 use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
 
+pub(crate) use self::rate::ClusterLimits;
 pub use self::rate::Rates;
 
 use self::auth::TokenCache;
 use self::context::{Reply, RequestContext};
-use self::rate::{Bucket, RateLimitStatus, RateLimited, RateLimiters};
+use self::rate::{Bucket, RateLimitStatus, RateLimited};
 use crate::degradation::Degradation;
 use crate::error::ApiError;
 use crate::gateway::{Hub, Replica};
@@ -100,13 +101,18 @@ pub(crate) struct Api {
     body_max: usize,
     clock: Arc<dyn Clock>,
     tokens: TokenCache,
-    limits: RateLimiters,
+    limits: Arc<ClusterLimits>,
     rate_limited: Counter,
     keys: IdempotencyKeys,
 }
 
 /// Builds the REST router. It relies on the server for each request's [`ClientAddr`] and for guarding the admin API.
 pub fn router(parts: ApiParts, host: &Host) -> Router {
+    let limits = ClusterLimits::new(&parts.rates, parts.identify_max, parts.owner.ownership(), host);
+    if let Some(hub) = &parts.hub {
+        hub.share_identify_limit(limits.clone());
+    }
+    let coordinator = limits.routes();
     let api = Arc::new(Api {
         storage: parts.storage.clone(),
         owner: parts.owner,
@@ -120,7 +126,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         body_max: parts.body_max,
         clock: host.clock.clone(),
         tokens: TokenCache::new(parts.storage),
-        limits: RateLimiters::new(&parts.rates, host.seed),
+        limits,
         rate_limited: host.metrics.counter("rest_rate_limited", "REST requests rejected by a rate limit"),
         keys: IdempotencyKeys::new(),
     });
@@ -134,7 +140,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         .method_not_allowed_fallback(async || errors::response(&ApiError::WrongMethod))
         .with_state(api);
     // A layer runs after its own router has matched, so the rewrite needs an outer one.
-    Router::new().fallback_service(routes).layer(axum::middleware::map_request(unescape_me))
+    coordinator.fallback_service(routes).layer(axum::middleware::map_request(unescape_me))
 }
 
 /// Rewrites the path segment `%40me`, as discord.js sends it, to `@me`. Axum matches paths without decoding them.
@@ -285,14 +291,14 @@ impl Api {
         let Some(caller) = found.map_err(|error| Rejection::Failed(error.into()))? else {
             // Rate-limit by address: every guessed token costs a storage lookup.
             let rate_status =
-                self.limits.admit_unauthenticated(client, now).map_err(Rejection::RateLimited)?;
+                self.limits.local.admit_unauthenticated(client, now).map_err(Rejection::RateLimited)?;
             return Err(Rejection::Unauthenticated(rate_status));
         };
         let ctx = RequestContext::new(self.clone(), caller.clone(), &mut head, body)
             .await
             .map_err(Rejection::Failed)?;
-        let rate_status =
-            self.limits.admit(bucket, caller.key, ctx.major_param(), now).map_err(Rejection::RateLimited)?;
+        let admitted = self.limits.admit(bucket, (caller.user.id, caller.key), ctx.major_param()).await;
+        let rate_status = admitted.map_err(Rejection::RateLimited)?;
         let result = match ctx.deadline() {
             None => handler.run(ctx).await,
             // Stop working once the deadline has passed. A submitted command may still be applied.

@@ -155,6 +155,11 @@ impl Hub {
         self.handler.sessions.kick(session, mode).await
     }
 
+    /// Makes `chat.identify_max` hold across processes.
+    pub(crate) fn share_identify_limit(&self, limits: Arc<crate::api::ClusterLimits>) {
+        self.housekeeping.limiter.cluster.get_or_init(|| limits);
+    }
+
     /// The number of a guild's members that are not offline.
     pub(crate) fn online_count(&self, guild: &GuildState) -> usize {
         self.sequencer.presences.online_count(guild)

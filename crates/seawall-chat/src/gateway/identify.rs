@@ -45,6 +45,8 @@ pub(super) struct IdentifyLimiter {
     /// Per user, the start of the current window and the IDENTIFYs in it.
     counts: Mutex<HashMap<Id, (Mono, u32)>>,
     is_draining: AtomicBool,
+    /// Counts the IDENTIFYs of all processes.
+    pub(super) cluster: std::sync::OnceLock<Arc<crate::api::ClusterLimits>>,
 }
 
 impl IdentifyLimiter {
@@ -100,6 +102,11 @@ impl IdentifyHandler {
         let found = self.env.storage.user_of_token(&request.token).await.map_err(storage_unavailable)?;
         let Some((user, token_hash)) = found else { return Err(CloseReason::AuthenticationFailed) };
         if !self.limiter.allow(user.id, self.env.config.identify_max, self.env.clock.now()) {
+            return Ok(HandshakeOutcome::Invalid);
+        }
+        if let Some(cluster) = self.limiter.cluster.get()
+            && !cluster.allow_identify(user.id).await
+        {
             return Ok(HandshakeOutcome::Invalid);
         }
         let watch = self.views.watch(user.id);

@@ -42,16 +42,12 @@ mod writes;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
-use http::{HeaderMap, StatusCode};
-use seawall_cluster::ownership::{Ownership, Range, Route, Settings};
+use seawall_cluster::ownership::{Ownership, Range, Settings};
 use seawall_net::client::Client as Http;
 use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::cleanup::deletion_json;
@@ -158,29 +154,6 @@ impl Client {
     pub async fn wait_for_ownership(&self, owner: bool) {
         let mut view = self.0.ownership.subscribe();
         drop(view.wait_for(|view| view.term(Range::FIRST).is_some() == owner).await);
-    }
-
-    /// Posts a request to the owner of [`Range::FIRST`]. `None` if that is not another process, or without a valid
-    /// response.
-    pub(crate) async fn call_remote<A: Serialize, B: DeserializeOwned>(
-        &self,
-        path: &str,
-        request: &A,
-        timeout: Duration,
-        bytes_max: usize,
-    ) -> Option<B> {
-        let Route::Remote(owner) = self.0.ownership.route(Range::FIRST)? else { return None };
-        let body = serde_json::to_vec(request).ok()?.into();
-        serde_json::from_slice(&self.0.ownership.call(&owner, path, body, timeout, bytes_max).await.ok()?)
-            .ok()
-    }
-
-    /// Authorizes a request from [`Client::call_remote`].
-    pub(crate) fn authorize(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
-        if !self.0.ownership.is_from_member(headers) {
-            return Err(StatusCode::UNAUTHORIZED);
-        }
-        if self.is_owner() { Ok(()) } else { Err(StatusCode::CONFLICT) }
     }
 
     /// Whether this process knows an owner for every range.

@@ -3,6 +3,9 @@
 #![expect(clippy::unwrap_used, reason = "a failing test should report its location")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
+mod cache_hot;
+mod cache_redis;
+mod cache_support;
 mod degradation;
 mod gateway_closes;
 mod gateway_cluster;
@@ -28,11 +31,13 @@ mod rest_history;
 mod rest_messages;
 mod rest_moderation;
 mod rest_rates;
+mod rest_rates_cluster;
 mod rest_rich;
 mod rest_support;
 mod rest_unsupported;
 mod retention;
 mod search;
+mod search_cluster;
 mod search_model;
 mod search_rest;
 mod storage;
