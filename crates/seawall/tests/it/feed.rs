@@ -105,7 +105,7 @@ impl FeedFixture {
     }
 
     /// Opens the user's event stream, resuming after `last` if that is a valid event id.
-    fn events(&self, user: &User, last: &str) -> BufReader<TcpStream> {
+    pub(crate) fn events(&self, user: &User, last: &str) -> BufReader<TcpStream> {
         let mut events = Connection::open(self.site.feed).unwrap();
         let headers = format!("Authorization: Bearer {}\r\nLast-Event-ID: {last}\r\n", user.token);
         events.send("GET", "/api/v1/events", &headers, b"").unwrap();

@@ -39,6 +39,7 @@ mod feed_crash;
 mod feed_delivery;
 mod feed_page;
 mod feed_train;
+mod feed_warming;
 mod generated_files;
 mod graph_cli;
 mod graph_clients;
