@@ -1,4 +1,4 @@
-//! Events that the owner process publishes to the gateways: one record per event, never one per recipient.
+//! Events that the owners publish to the gateways: one record per event, never one per recipient.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

@@ -2,9 +2,9 @@
 //! survive a crash.
 //!
 //! ```text
-//!  REST (api) ─────────── submit ──────────►  owner: one actor per guild ──► storage (commit) ──► change stream
-//!                                               │ ephemeral (typing, presence)                        │
-//!  gateway: session, view ◄── ring ◄── journal ◄┴────────────── subscribe (ordered feed) ◄────────────┘
+//!  REST (api) ── submit ──►  the guild's owner: one actor per guild ──► storage (commit) ──► change stream
+//!                                               │ ephemeral (typing, presence)                     │
+//!  gateway: session, view ◄── ring ◄── journal ◄┴───────────── subscribe (ordered feed) ◄──────────┘
 //! ```
 //!
 //! ## Where to start reading
@@ -15,8 +15,8 @@
 //!
 //! ## What is absent
 //!
-//! No voice, attachments or push notifications. A process without the owner process's lease still serves
-//! every request: it forwards commands to the lease holder.
+//! No voice, attachments or push notifications. There is no leader: every process owns some guilds, serves
+//! every request, and forwards commands for the other guilds to their owners.
 
 pub mod api;
 pub mod command;

@@ -26,7 +26,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Opens the store, finds the owner process, and starts the gateway at each shard's current position.
+    /// Opens the store, joins the other processes, and starts the gateway at each shard's current position.
     pub(crate) async fn open(
         config: &Config,
         host: &Host,

@@ -2,7 +2,7 @@
 //! process.
 //!
 //! ```text
-//! owner's event feed ─ sequencer ─ entries ─┬─ journal (written before anything is sent)
+//! event feed ───────── sequencer ─ entries ─┬─ journal (written before anything is sent)
 //!                         │ applied to      └─ ring ─ session cursor ─ connection ─ socket
 //!                         ▼                             ▲
 //!                      replica (guilds)              handler: client payloads
@@ -19,7 +19,7 @@
 //! | `handler`, `sequencer`, `housekeeping`, `drain`, `cut_off` | a connection, the event feed, timeouts, shutdown, partitions |
 //! | `identify`, `resume` (with `adopt`), `members` | a client's requests |
 //! | `sessions`, `view_loader`, `flush` | attach and end sessions, load their guilds, send their dispatches |
-//! | `log`, `reporter` | order and journal the entries; report presences to the owner process |
+//! | `log`, `reporter` | order and journal the entries; report presences to their owners |
 //! | `index`, `dirty`, `presence`, `replica`, `shedder`, `env` | state without tasks |
 
 pub mod acks;
