@@ -18,7 +18,7 @@ use seawall_policy::{Clock, Outcome};
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::Failure;
+use super::{Failure, is_private_address};
 
 /// Leaves time for a second address within an attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const ADDRESSES_MAX: usize = 4;
 const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server, with its own connection pool. It may have any address, so check URLs that users supply.
+/// A server, with its own connection pool. For a URL from a user, see [`Endpoint::public_only`].
 pub struct Endpoint {
     authority: HeaderValue,
     /// `host:port`.
@@ -36,6 +36,7 @@ pub struct Endpoint {
     /// Dropped when connecting fails, so that a changed CA file is read.
     client: Mutex<Option<Client>>,
     resolver: Resolver,
+    is_public_only: bool,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
 }
@@ -64,11 +65,19 @@ impl Endpoint {
             tls,
             client: Mutex::default(),
             resolver: Resolver::new(host.clock.clone()),
+            is_public_only: false,
             clock: host.clock.clone(),
             tasks: host.tasks.clone(),
         };
         endpoint.client().map_err(|error| Fault::because("cannot load the CAs", error))?;
         Ok(endpoint)
+    }
+
+    /// Makes a request fail for good if the host has a [private address](is_private_address). The check is on the
+    /// addresses that the request would use, so a name cannot change in between.
+    #[must_use]
+    pub fn public_only(self) -> Endpoint {
+        Endpoint { is_public_only: true, ..self }
     }
 
     /// Sends a request whose URI is a path, and returns the response whatever its status; see
@@ -81,6 +90,9 @@ impl Endpoint {
         head.headers.entry(HOST).or_insert_with(|| self.authority.clone());
         head.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("Seawall"));
         let addresses = self.resolver.resolve(&self.address).await.map_err(|error| unreachable(&error))?;
+        if self.is_public_only && addresses.iter().any(|address| is_private_address(address.ip())) {
+            return Err(Failure::permanent("the host has a private address"));
+        }
         let client = self.client().map_err(|error| unreachable(&chain(&error)))?;
         let (mut payload, mut failure) = (Payload::Kept(body), unreachable("the host has no address"));
         for address in addresses.into_iter().take(ADDRESSES_MAX) {

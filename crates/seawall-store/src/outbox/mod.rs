@@ -14,11 +14,13 @@
 //! A message is *pending* until it is delivered, which deletes it, or until it has *failed* and waits for
 //! [`Outbox::retry`].
 
+mod address;
 mod cleanup;
 mod endpoint;
 mod message;
 mod metrics;
 mod options;
+mod signature;
 mod table;
 mod throttle;
 mod worker;
@@ -38,9 +40,11 @@ use self::table::Table;
 use self::throttle::Throttles;
 use crate::{Op, ShardSet};
 
+pub use address::is_private_address;
 pub use endpoint::Endpoint;
 pub use message::{Attempt, Backlog, Failure, Message, Sender};
 pub use options::Options;
+pub use signature::{SigningKeys, read_secret};
 pub use table::{OutboxError, SCHEMA};
 
 /// One system's outbox. Cheap to clone. Its tasks end when the system stops.

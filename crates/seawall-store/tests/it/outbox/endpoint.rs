@@ -63,3 +63,14 @@ async fn https_checks_the_name_and_reads_a_changed_ca_file() {
     let error = post(&endpoint("127.0.0.1")).await.unwrap_err();
     assert!(error.contains("not valid for"), "{error}");
 }
+
+#[tokio::test]
+async fn public_only_refuses_a_name_that_resolves_to_loopback() {
+    let receiver = Receiver::start();
+    let url = receiver.url("").replace("127.0.0.1", "localhost");
+    let endpoint = Endpoint::new(&url, None, &host("test")).unwrap().public_only();
+    // The first lookup of a name may time out on a stalled machine.
+    let is_refused = async || post(&endpoint).await == Err("the host has a private address".to_owned());
+    seawall_testkit::wait::eventually("it is refused", is_refused).await;
+    assert_eq!(receiver.requests(), []);
+}
