@@ -17,8 +17,8 @@
 //! any client make this service send DNS queries. The visitor's own resolver decides.
 
 use std::collections::HashSet;
-use std::net::{Ipv4Addr, Ipv6Addr};
 
+use seawall_store::outbox::is_private_address;
 use url::{Host, Url};
 
 /// Names for the local machine, from RFC 6761 and common hosts files.
@@ -31,22 +31,6 @@ const LOCAL_NAMES: &[&str] = &[
     "localhost6.localdomain6",
     "ip6-localhost",
     "ip6-loopback",
-];
-
-/// Non-public networks (RFC 6890 and its registry), as (address, prefix length). Documentation networks are
-/// allowed: they have no hosts, and examples use them.
-const PRIVATE_V4: &[([u8; 4], u32)] = &[
-    ([0, 0, 0, 0], 8),      // this network, with the unspecified address
-    ([10, 0, 0, 0], 8),     // private
-    ([100, 64, 0, 0], 10),  // carrier-grade NAT
-    ([127, 0, 0, 0], 8),    // loopback
-    ([169, 254, 0, 0], 16), // link-local, with the clouds' metadata services
-    ([172, 16, 0, 0], 12),  // private
-    ([192, 0, 0, 0], 24),   // protocol assignments
-    ([192, 168, 0, 0], 16), // private
-    ([198, 18, 0, 0], 15),  // benchmarks between own devices
-    ([224, 0, 0, 0], 4),    // multicast
-    ([240, 0, 0, 0], 4),    // reserved, with broadcast
 ];
 
 /// Why a URL was rejected. The messages are shown to clients.
@@ -134,8 +118,8 @@ fn trim_trailing_dots(host: &str) -> &str {
 
 fn is_private(host: &Host<&str>) -> bool {
     match host {
-        Host::Ipv4(v4) => is_private_v4(*v4),
-        Host::Ipv6(v6) => is_private_v6(*v6),
+        Host::Ipv4(v4) => is_private_address((*v4).into()),
+        Host::Ipv6(v6) => is_private_address((*v6).into()),
         Host::Domain(domain) => {
             let name = trim_trailing_dots(domain);
             // The parser reads `127.0.0.1.` as an address, `127.0.0.1..` as a name; some resolvers do not.
@@ -143,8 +127,8 @@ fn is_private(host: &Host<&str>) -> bool {
                 && let Ok(host @ (Host::Ipv4(_) | Host::Ipv6(_))) = Host::parse(name)
             {
                 return match host {
-                    Host::Ipv4(v4) => is_private_v4(v4),
-                    Host::Ipv6(v6) => is_private_v6(v6),
+                    Host::Ipv4(v4) => is_private_address(v4.into()),
+                    Host::Ipv6(v6) => is_private_address(v6.into()),
                     Host::Domain(_) => false,
                 };
             }
@@ -153,47 +137,16 @@ fn is_private(host: &Host<&str>) -> bool {
     }
 }
 
-fn is_private_v4(address: Ipv4Addr) -> bool {
-    let bits = address.to_bits();
-    PRIVATE_V4.iter().any(|(net, len)| (bits ^ u32::from_be_bytes(*net)) >> (32 - len) == 0)
-}
-
-/// Covers the private IPv6 ranges and every way to embed an IPv4 address.
-fn is_private_v6(address: Ipv6Addr) -> bool {
-    let s = address.segments();
-    let v4_at = |i: usize| {
-        let [a, b] = s[i].to_be_bytes();
-        let [c, d] = s[i + 1].to_be_bytes();
-        is_private_v4(Ipv4Addr::new(a, b, c, d))
-    };
-    match s {
-        // ::/96: unspecified, loopback, and the deprecated IPv4-compatible form.
-        [0, 0, 0, 0, 0, 0, ..] => true,
-        // ::ffff:0:0/96 mapped, and ::ffff:0:0:0/96 translated (SIIT).
-        [0, 0, 0, 0, 0, 0xffff, ..] | [0, 0, 0, 0, 0xffff, 0, ..] => v4_at(6),
-        // 64:ff9b::/96, NAT64's well-known prefix.
-        [0x64, 0xff9b, 0, 0, 0, 0, ..] => v4_at(6),
-        // 64:ff9b:1::/48, NAT64 within one network; 100::/64, discard.
-        [0x64, 0xff9b, 1, ..] | [0x100, 0, 0, 0, ..] => true,
-        // 2002::/16, 6to4.
-        [0x2002, ..] => v4_at(1),
-        // 2001::/32, Teredo: a server and an obfuscated client address, neither of them a web site.
-        [0x2001, 0, ..] => true,
-        // 2001:2::/48, benchmarking, like 198.18.0.0/15.
-        [0x2001, 2, 0, ..] => true,
-        // fc00::/7 private; fe80::/10 link-local and fec0::/10 site-local; ff00::/8 multicast.
-        [first, ..] if first & 0xfe00 == 0xfc00 || first & 0xff80 == 0xfe80 || first >= 0xff00 => true,
-        // ISATAP carries IPv4 behind any prefix.
-        [_, _, _, _, 0 | 0x200, 0x5efe, ..] => v4_at(6),
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use proptest::prelude::*;
 
     use super::*;
+
+    const PRIVATE_V4: &str = "0.0.0.0/8 10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 \
+                              192.0.0.0/24 192.168.0.0/16 198.18.0.0/15 224.0.0.0/4 240.0.0.0/4";
 
     fn rules() -> UrlRules {
         UrlRules::new(["links.localhost", "Short.Example"], 2048)
@@ -406,7 +359,7 @@ mod tests {
         #[test]
         fn notation_never_changes_the_result(bits: u32) {
             let v4 = Ipv4Addr::from_bits(bits);
-            let private = is_private_v4(v4);
+            let private = is_private_address(v4.into());
             for host in notations(v4) {
                 // Sixteen notations of one address; with two trailing dots a public one parses as a name.
                 let result = rules().check(&format!("http://{host}/"));
@@ -415,9 +368,10 @@ mod tests {
         }
 
         #[test]
-        fn fuzz_private_networks_in_every_notation(net in 0..PRIVATE_V4.len(), rest: u32) {
-            let (net, len) = PRIVATE_V4[net];
-            let v4 = Ipv4Addr::from_bits(u32::from_be_bytes(net) | (rest & (u32::MAX >> len)));
+        fn fuzz_private_networks_in_every_notation(net in 0..PRIVATE_V4.split(' ').count(), rest: u32) {
+            let (net, len) = PRIVATE_V4.split(' ').nth(net).unwrap().split_once('/').unwrap();
+            let (net, len): (Ipv4Addr, u32) = (net.parse().unwrap(), len.parse().unwrap());
+            let v4 = Ipv4Addr::from_bits(net.to_bits() | (rest & (u32::MAX >> len)));
             for host in notations(v4) {
                 prop_assert_eq!(rules().check(&format!("http://{host}/")), Err(UrlError::PrivateTarget), "{}", host);
             }

@@ -27,6 +27,7 @@
 pub mod archive;
 pub mod cache;
 mod changes;
+pub mod cursor;
 mod error;
 mod files;
 mod history;

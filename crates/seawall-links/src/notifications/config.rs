@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
+use seawall_store::outbox::SigningKeys;
 use serde::{Deserialize, Serialize};
 use url::{Position, Url};
 
@@ -126,7 +127,7 @@ impl<'a> Entry<'a> {
         let (has_secret, has_ca) =
             (!self.secret_file.as_os_str().is_empty(), !self.ca_file.as_os_str().is_empty());
         require(!has_ca || url.scheme() == "https", "ca_file", "remove it, or use an https URL");
-        require(has_secret || !self.is_signed(), "secret_file", super::secret::ADVICE);
+        require(has_secret || !self.is_signed(), "secret_file", SigningKeys::ADVICE);
         let purge = match self.section {
             Section::Purge(purge) => purge,
             Section::Webhook(webhook) => {

@@ -9,7 +9,6 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Builder;
 use http::{Request, Response};
 use seawall_net::host::{Fault, Host};
-use seawall_net::idempotency;
 use seawall_net::tasks::Tasks;
 use seawall_policy::{Clock, Outcome, Wall};
 use seawall_store::outbox::{Attempt, Endpoint, Failure, Message, Sender};
@@ -132,15 +131,9 @@ impl Call<'_> {
 
     /// Adds the signature or the token, and sends the request.
     pub(super) async fn send(&self, request: Builder, body: Bytes) -> Result<Response<Bytes>, Failure> {
-        let (id, seconds) = (&self.message.id, self.now().0 / 1000);
         let request = match (&self.secret, &self.destination.role) {
             (Secret::None, _) => request,
-            (Secret::Keys(keys), _) => request
-                .header("webhook-id", id)
-                .header("webhook-timestamp", seconds)
-                .header("webhook-signature", secret::sign(keys, id, seconds, &body))
-                // Lets the client send it again at once if the receiver has just closed an idle connection.
-                .header(idempotency::KEY, id),
+            (Secret::Keys(keys), _) => keys.sign(request, &self.message.id, self.now(), &body),
             (Secret::Token(token), Role::Cache(Cache { kind: PurgeKind::Fastly, .. })) => {
                 request.header("fastly-key", token)
             }

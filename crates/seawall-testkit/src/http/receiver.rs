@@ -37,6 +37,8 @@ pub struct Received {
     pub line: String,
     headers: Vec<(String, String)>,
     pub body: String,
+    /// The body, for one that is not text.
+    pub bytes: Vec<u8>,
 }
 
 impl Received {
@@ -140,8 +142,13 @@ fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<Received> {
     let line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)?.trim_end_matches(" HTTP/1.1").to_owned();
     let header =
         |line: String| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned()));
-    let request = Received { line, headers: lines.filter_map(header).collect(), body: String::new() };
+    let request = Received {
+        line,
+        headers: lines.filter_map(header).collect(),
+        body: String::new(),
+        bytes: Vec::new(),
+    };
     let mut body = vec![0; request.header("content-length").parse().unwrap_or(0)];
     stream.read_exact(&mut body)?;
-    Ok(Received { body: String::from_utf8_lossy(&body).into_owned(), ..request })
+    Ok(Received { body: String::from_utf8_lossy(&body).into_owned(), bytes: body, ..request })
 }
