@@ -13,7 +13,8 @@
 //! | `history=limited` | a page of history has at most [`HISTORY_MAX`] messages |
 //! | `real-time=off` | nothing is dispatched: events are sequenced and kept, and sent afterwards |
 //!
-//! Other effects are only logged: messages are already queued on disk, and there are no push notifications.
+//! While nothing is dispatched, this process's users count as offline and get [push notifications](crate::push).
+//! `delivery=push-only` and `messages=queued` only describe that.
 //! Sending works at every level. The load shedder (`gateway::shedder`) acts independently, on the current load;
 //! where both cover a feature, the stricter one applies.
 

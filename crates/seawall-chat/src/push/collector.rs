@@ -1,0 +1,131 @@
+//! Reads one shard's change stream, and adds each direct message and mention to its recipient's pending row.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use seawall_policy::Mono;
+use seawall_store::Position;
+use seawall_store::limits::BATCH_OPS_MAX;
+
+use super::{Push, recipients};
+use crate::event::{Audience, Event, EventKind};
+use crate::id::Id;
+use crate::model::Message;
+use crate::storage::push::{Pending, cursor_advance};
+use crate::storage::{Change, ChangeStreamError, StorageError};
+
+const CHANGES_MAX: usize = 512;
+/// How often the cursor is saved while no message notifies. The shard keeps the events after it.
+const CURSOR_INTERVAL: Duration = Duration::from_secs(30);
+
+const _: () = assert!(recipients::RECIPIENTS_MAX < BATCH_OPS_MAX);
+
+pub(super) struct Collector<'a> {
+    push: &'a Push,
+    shard: u32,
+    read_to: Position,
+    /// The stored cursor. No event between it and `read_to` notifies.
+    saved: Position,
+    saved_at: Mono,
+}
+
+pub(super) struct Step {
+    pub(super) has_added: bool,
+    /// The stream may have more changes.
+    pub(super) has_more: bool,
+}
+
+impl Collector<'_> {
+    pub(super) async fn new(push: &Push, shard: u32) -> Result<Collector<'_>, StorageError> {
+        let saved = push.storage.push_begin(shard).await?;
+        Ok(Collector { push, shard, read_to: saved, saved, saved_at: push.host.clock.now() })
+    }
+
+    /// Processes one page of changes. After an error, start again with a new collector.
+    pub(super) async fn step(&mut self) -> Result<Step, StorageError> {
+        let (push, shard, from) = (self.push, self.shard, self.read_to);
+        let newest = *push.storage.changed(shard).borrow();
+        let changes = match push.storage.follow(shard, from, CHANGES_MAX).await {
+            Ok(changes) => changes,
+            Err(ChangeStreamError::Read(error)) => return Err(error),
+            Err(ChangeStreamError::TooOld { oldest }) => {
+                tracing::warn!(shard, "changes are past retention; their messages notify no user");
+                vec![(oldest, None)]
+            }
+        };
+        let mut rows = HashMap::<(Id, Id), Pending>::new();
+        let mut is_full = false;
+        for (at, change) in changes {
+            if let Some(Change::Event(event)) = change
+                && let Some((message, users)) = self.recipients(at, &event).await?
+            {
+                is_full = rows.len() + users.len() >= BATCH_OPS_MAX;
+                if is_full {
+                    break;
+                }
+                let (channel, guild, now) = (message.channel_id, event.to.guild(), push.host.clock.wall());
+                for user in users {
+                    let messages = rows.get(&(channel, user)).map_or(0, |row| row.messages) + 1;
+                    let (message, session, [first_at, last_at, due_at]) =
+                        (message.id, String::new(), [now; 3]);
+                    let row = Pending {
+                        channel,
+                        user,
+                        guild,
+                        message,
+                        messages,
+                        first_at,
+                        last_at,
+                        session,
+                        due_at,
+                    };
+                    rows.insert((channel, user), row);
+                }
+            }
+            self.read_to = at;
+        }
+        let now = push.host.clock.now();
+        if !rows.is_empty() || (self.read_to > self.saved && now.since(self.saved_at) >= CURSOR_INTERVAL) {
+            let ops = rows.values().map(Pending::add).chain([cursor_advance(self.saved, self.read_to)]);
+            push.storage.push_commit(shard, ops.collect()).await?;
+            (self.saved, self.saved_at) = (self.read_to, now);
+            push.metrics.messages.inc_by(rows.values().map(|row| row.messages.cast_unsigned()).sum());
+        }
+        let has_more = is_full || (from < self.read_to && self.read_to < newest);
+        Ok(Step { has_added: !rows.is_empty(), has_more })
+    }
+
+    async fn recipients(
+        &self,
+        at: Position,
+        event: &Event,
+    ) -> Result<Option<(Message, BTreeSet<Id>)>, StorageError> {
+        if event.t != EventKind::MessageCreate {
+            return Ok(None);
+        }
+        let message = match serde_json::from_str::<Message>(event.d.get()) {
+            Ok(message) if message.flags & Message::SUPPRESS_NOTIFICATIONS != 0 => return Ok(None),
+            Ok(message) => message,
+            Err(error) => {
+                tracing::error!(%error, "a malformed message notifies no user");
+                return Ok(None);
+            }
+        };
+        let users = match &event.to {
+            Audience::Users(users) => users.iter().copied().filter(|id| *id != message.author.id).collect(),
+            Audience::Channel { guild, .. } if recipients::has_mentions(&message) => {
+                let replica = &self.push.hub.replica;
+                // The state must include the members and roles that the message was checked against.
+                replica.observe_write(Some((self.shard, at)));
+                let Some(guild) = replica.guild(*guild).await? else { return Ok(None) };
+                let guild = guild.read().unwrap_or_else(PoisonError::into_inner);
+                let (users, is_too_wide) = recipients::in_guild(&guild, &message);
+                self.push.metrics.too_wide.inc_by(is_too_wide.into());
+                users
+            }
+            Audience::Channel { .. } | Audience::Guild(_) => return Ok(None),
+        };
+        Ok(Some((message, users)))
+    }
+}
