@@ -30,6 +30,10 @@ export class Api {
   join = (code) => this.#call("POST", `/invites/${encodeURIComponent(code)}`, {});
   invite = (channel, max_age, max_uses) =>
     this.#call("POST", `/channels/${channel}/invites`, { max_age, max_uses });
+  pushKey = () => this.#call("GET", "/push/key");
+  subscriptions = () => this.#call("GET", "/users/@me/push-subscriptions");
+  subscribe = (subscription) => this.#call("POST", "/users/@me/push-subscriptions", subscription);
+  unsubscribe = (id) => this.#call("DELETE", `/users/@me/push-subscriptions/${id}`);
 
   /** Newest first; those before an id when one is given. */
   history(channel, limit, before) {

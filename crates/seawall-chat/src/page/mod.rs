@@ -30,6 +30,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("gateway.js", JS, include_str!("gateway.js")),
     ("icon.svg", SVG, include_str!("icon.svg")),
     ("invites.js", JS, include_str!("invites.js")),
+    ("notifications.js", JS, include_str!("notifications.js")),
     ("outbox.js", JS, include_str!("outbox.js")),
     ("page.css", CSS, include_str!("page.css")),
     ("page.js", JS, include_str!("page.js")),
@@ -39,6 +40,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("talk.js", JS, include_str!("talk.js")),
     ("timeline.js", JS, include_str!("timeline.js")),
     ("words.js", JS, include_str!("words.js")),
+    ("worker.js", JS, include_str!("worker.js")),
 ];
 
 /// Serves `/app` and its assets, and redirects `/` there. WebSocket upgrades on `/` belong to the gateway and

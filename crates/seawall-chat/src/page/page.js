@@ -5,6 +5,7 @@ import { Api, ApiError } from "./api.js";
 import { $ } from "./dom.js";
 import { Gateway } from "./gateway.js";
 import { Invites } from "./invites.js";
+import { Notifications } from "./notifications.js";
 import { Outbox } from "./outbox.js";
 import { People } from "./people.js";
 import { Places } from "./places.js";
@@ -47,7 +48,8 @@ function session(token) {
     refused: leave,
   });
   document.onvisibilitychange = () => talk.looked();
-  $("log-out").onclick = () => leave("");
+  const notifications = new Notifications(api, (id) => state.channel(id) && open(id));
+  $("log-out").onclick = () => notifications.turnOff().finally(() => leave(""));
 
   function draw() {
     const parts = [...dirty];
@@ -163,6 +165,11 @@ async function logIn(event) {
   begin(token);
 }
 
+// A click on a notification opens the page with its channel as the fragment.
+if (location.hash) {
+  sessionStorage.setItem(OPEN_KEY, location.hash.slice(1));
+  history.replaceState(null, "", location.pathname);
+}
 $("login-form").onsubmit = logIn;
 const kept = sessionStorage.getItem(TOKEN_KEY);
 if (kept) {
