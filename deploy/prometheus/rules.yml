@@ -326,6 +326,17 @@ groups:
           summary: "{{ $labels.instance }}: webhooks or CDN purges have failed, or were dropped at the backlog limit"
           action: Repair the receiver, then run `seawall links webhooks retry` or `discard`
 
+      # Users choose their push services, so a few undelivered notifications are normal.
+      - alert: SeawallPushFailing
+        expr: >-
+          seawall_chat_outbox_failed_messages > 100
+          or (seawall_chat_outbox_pending_messages > 100 and seawall_chat_outbox_pending_age_seconds > 900)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: more than 100 push notifications have failed or are delayed"
+          action: Run `seawall chat push` for the destination and its error, then `retry` or `discard`
+
       - alert: SeawallAnalyticsFailing
         expr: seawall_links_analytics_failing == 1
         for: 2m

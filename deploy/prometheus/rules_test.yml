@@ -384,10 +384,17 @@ tests:
       - {series: 'seawall_links_outbox_pending_age_seconds{instance="b"}', values: '0+60x40'}
       - {series: 'seawall_links_outbox_failed_messages{instance="b"}', values: '1x40'}
       - {series: 'seawall_links_outbox_dropped_total{instance="c"}', values: '0+1x40'}
+      - {series: 'seawall_chat_outbox_pending_messages{instance="a"}', values: '3x40'}
+      - {series: 'seawall_chat_outbox_pending_age_seconds{instance="a"}', values: '0+60x40'}
+      - {series: 'seawall_chat_outbox_pending_messages{instance="b"}', values: '500x40'}
+      - {series: 'seawall_chat_outbox_pending_age_seconds{instance="b"}', values: '0+60x40'}
+      - {series: 'seawall_chat_outbox_failed_messages{instance="c"}', values: '500x40'}
     promql_expr_test:
       - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 30m
         exp_samples:
+          - {labels: '{alertname="SeawallPushFailing", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallPushFailing", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallMessagesDelayed", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallMessagesLost", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallMessagesLost", instance="c", severity="warning"}', value: 1}

@@ -56,6 +56,8 @@ pub struct Config {
     pub redis: Redis,
     /// Degradation policy: which features are reduced under sustained load, and when they return.
     pub degradation: degradation::Policy,
+    /// Push notifications.
+    pub push: crate::push::PushConfig,
     /// Largest request body accepted, in bytes.
     pub body_max: usize,
     /// The registry considers this process down after this long without a heartbeat.
@@ -85,6 +87,7 @@ impl Default for Config {
             store_breaker: breaker::Policy::consecutive_failures().fast_probe(),
             redis: Redis { ttl: Duration::from_secs(3600), ..Redis::default() },
             degradation: degradation::Policy::chat_load(),
+            push: crate::push::PushConfig::default(),
             body_max: 1 << 20,
             heartbeat_ttl: Duration::from_secs(10),
         }
@@ -144,6 +147,7 @@ impl Config {
             "heartbeat_ttl",
             "use 1s or more; shorter ones make a busy machine look dead",
         );
+        errors.extend(self.push.check());
         errors.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
         errors.extend(
             self.store_breaker.check().into_iter().map(|advice| format!("chat.store_breaker.{advice}")),

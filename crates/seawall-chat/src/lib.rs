@@ -15,8 +15,8 @@
 //!
 //! ## What is absent
 //!
-//! No voice, attachments or push notifications. There is no leader: every process owns some guilds, serves
-//! every request, and forwards commands for the other guilds to their owners.
+//! No voice or attachments. There is no leader: every process owns some guilds, serves every request, and forwards
+//! commands for the other guilds to their owners.
 
 pub mod api;
 pub mod command;
@@ -32,6 +32,7 @@ pub mod model;
 pub mod owner;
 pub mod page;
 pub mod permissions;
+pub mod push;
 mod rich;
 pub mod search;
 mod service;

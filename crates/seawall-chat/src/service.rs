@@ -12,6 +12,7 @@ use crate::gateway::{Hub, HubParts, Replica, ShedContext};
 use crate::metrics::Metrics;
 use crate::owner::limits::Limits;
 use crate::owner::{self, Client};
+use crate::push::Push;
 use crate::search::Search;
 use crate::storage::Storage;
 
@@ -22,6 +23,7 @@ pub(crate) struct Service {
     pub(crate) hub: Arc<Hub>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) search: Search,
+    pub(crate) push: Arc<Push>,
     pub(crate) degradation: Degradation,
 }
 
@@ -59,6 +61,7 @@ impl Service {
             shed_context: shedding,
         };
         let hub = Hub::start(parts, host)?;
-        Ok(Service { storage, owner, replica: hub.replica.clone(), search, degradation, hub })
+        let push = Push::start(&config.push, &storage, owner.ownership(), &hub, &degradation, host).await?;
+        Ok(Service { push, storage, owner, replica: hub.replica.clone(), search, degradation, hub })
     }
 }

@@ -136,6 +136,7 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
         degradation: service.degradation.clone(),
         sessions: Some(sessions),
         hub: Some(service.hub.clone()),
+        push: Some(service.push.clone()),
         gateway_url: config.gateway_url_on(listen_addr, host.node()),
         identify_max: config.identify_max,
         body_max: config.body_max,
@@ -145,6 +146,7 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
     // deadline with a response that client libraries understand.
     remote::routes(&service.owner)
         .merge(search::remote::routes(&service.search))
+        .merge(service.push.routes())
         .merge(page::router())
         .merge(seawall_net::degradation::router(Box::new(service.degradation.clone()), host))
         .fallback_service(api::router(parts, host))

@@ -13,11 +13,13 @@
 //! | `GET /deletions?after=` | up to 1,000 deletions, by user id |
 //! | `GET /sessions?limit=` | this process's sessions, 1,000 by default |
 //! | `POST /sessions/{session_id}/kick` `{"how"}` | 204; see [`KickMode`] |
+//! | `GET /push`, `/push/failed`; `POST /push/retry`, `/push/discard` | undelivered notifications |
 //! | `GET /ladder` | this process's [`LadderReport`] |
 //! | `PUT /ladder` `{"level"}` | the same, after pinning the level; null unpins it |
 //!
 //! Errors have the usual format. The server lets only operators reach these paths (see `stack.rs`).
 
+mod push;
 mod retention;
 
 use std::collections::HashMap;
@@ -127,6 +129,10 @@ pub(super) fn router() -> Router<Arc<Api>> {
         .route("/guilds/{guild_id}/retention", policy())
         .route("/users/{user_id}/retention", policy())
         .route("/users/{user_id}", delete(AdminEndpoint(retention::delete_user)))
+        .route("/push", get(AdminEndpoint(push::status)))
+        .route("/push/failed", get(AdminEndpoint(push::failed)))
+        .route("/push/retry", post(AdminEndpoint(push::retry)))
+        .route("/push/discard", post(AdminEndpoint(push::discard)))
         .route("/deletions", get(AdminEndpoint(retention::list_deletions)))
         .route("/deletions/{user_id}", get(AdminEndpoint(retention::get_deletion)))
 }

@@ -192,6 +192,13 @@ impl RequestContext {
         value.parse().ok()
     }
 
+    /// The stored form of the caller's token.
+    pub(super) fn token_hash(&self) -> [u8; 32] {
+        crate::storage::token_hash(
+            seawall_net::auth::credentials(&self.headers).map_or("", |(_, token)| token),
+        )
+    }
+
     pub(super) fn param(&self, name: &str) -> &str {
         self.params.iter().find(|(k, _)| k == name).map_or("", |(_, v)| v)
     }

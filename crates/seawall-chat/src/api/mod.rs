@@ -15,6 +15,7 @@
 //! | `messages`, `reactions` | messages, pins, reactions |
 //! | `search` | message search |
 //! | `retention` | retention policies, deleting the current user |
+//! | `push` | Web Push subscriptions |
 //! | [`admin`] | operator endpoints |
 
 pub mod admin;
@@ -29,6 +30,7 @@ mod members;
 mod mentions;
 mod messages;
 mod meta;
+mod push;
 mod rate;
 mod reactions;
 mod retention;
@@ -77,6 +79,8 @@ pub struct ApiParts {
     pub sessions: Option<admin::SessionsHandle>,
     /// The gateway, for online member counts. `None` if this process runs no gateway.
     pub hub: Option<Arc<Hub>>,
+    /// `None` if this process runs no gateway.
+    pub push: Option<Arc<crate::push::Push>>,
     /// The gateway URL given to clients: `ws://host:port`, without a trailing slash.
     pub gateway_url: String,
     /// Sessions a client may start per 5 s, reported as `max_concurrency`.
@@ -96,6 +100,7 @@ pub(crate) struct Api {
     degradation: Degradation,
     sessions: Option<admin::SessionsHandle>,
     hub: Option<Arc<Hub>>,
+    push: Option<Arc<crate::push::Push>>,
     gateway_url: String,
     identify_max: u32,
     body_max: usize,
@@ -121,6 +126,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         degradation: parts.degradation,
         sessions: parts.sessions,
         hub: parts.hub,
+        push: parts.push,
         gateway_url: parts.gateway_url,
         identify_max: parts.identify_max,
         body_max: parts.body_max,
@@ -174,6 +180,7 @@ fn route_table() -> RouteTable {
     reactions::register(&mut table);
     search::register(&mut table);
     retention::register(&mut table);
+    push::register(&mut table);
     table
 }
 

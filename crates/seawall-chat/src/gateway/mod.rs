@@ -26,6 +26,7 @@ pub mod acks;
 mod adopt;
 mod audience;
 mod compress;
+mod connected;
 mod connection;
 pub mod cursor;
 mod cut_off;
@@ -65,6 +66,7 @@ mod view_loader;
 mod visibility;
 mod wire;
 
+pub(crate) use connected::Connected;
 pub use handler::ConnectParams;
 pub use hub::{Hub, HubParts};
 pub use replica::{Replica, SharedGuild};

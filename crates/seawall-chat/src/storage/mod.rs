@@ -18,6 +18,7 @@ mod lookups;
 mod messages;
 pub mod ops;
 mod placement;
+pub(crate) mod push;
 mod retention;
 mod rows;
 mod scan;

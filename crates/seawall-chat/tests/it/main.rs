@@ -21,6 +21,7 @@ mod owner_failover;
 mod owner_guilds;
 mod owner_permissions;
 mod owner_support;
+mod push;
 mod rest_access;
 mod rest_admin;
 mod rest_bodies;

@@ -75,6 +75,10 @@ const fn manage_channel(method: &'static str, path: &'static str, payload: Paylo
 }
 
 const ROUTES: &[Row] = &[
+    open("GET", "/push/key", Empty, OK),
+    open("GET", "/users/@me/push-subscriptions", Empty, OK),
+    open("POST", "/users/@me/push-subscriptions", Name, (400, 50035)),
+    open("DELETE", "/users/@me/push-subscriptions/{subscription_id}", Empty, (404, 0)),
     open("GET", "/gateway/bot", Empty, OK),
     open("GET", "/oauth2/applications/@me", Empty, OK),
     open("GET", "/applications/@me", Empty, OK),
@@ -254,6 +258,7 @@ impl Fixture {
             .replace("{role_id}", &self.role)
             .replace("{overwrite_id}", &self.role)
             .replace("{emoji}", "%F0%9F%94%A5")
+            .replace("{subscription_id}", "none")
             .replace("{code}", &self.code)
     }
 

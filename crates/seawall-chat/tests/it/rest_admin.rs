@@ -60,6 +60,7 @@ async fn without_gateway() -> (Chat, mpsc::Receiver<SessionRequest>) {
         degradation: Degradation::new(Default::default(), host.clock.now(), &host.metrics),
         sessions: Some(sessions),
         hub: None,
+        push: None,
         gateway_url: String::new(),
         identify_max: 1,
         body_max: 1 << 16,

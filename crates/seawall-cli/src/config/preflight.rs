@@ -59,7 +59,8 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
                     &config.links.analytics.password_file,
                 ));
             }
-            System::Chat | System::Graph | System::Feed => {}
+            System::Chat => problems.extend(config.chat.push.check_files()),
+            System::Graph | System::Feed => {}
         }
     }
     problems

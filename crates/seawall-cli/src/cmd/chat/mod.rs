@@ -1,4 +1,4 @@
-//! `seawall chat user|bot|guild|channel|invite|send|tail|sessions|kick|deletions`.
+//! `seawall chat user|bot|guild|channel|invite|send|tail|sessions|kick|deletions|push`.
 //!
 //! Operator commands call `/api/admin`, which needs no token from the same machine unless the server sets
 //! `exposure.token_file`. User and bot commands use the Discord REST API and gateway with the account's
@@ -6,6 +6,7 @@
 
 mod client;
 mod operator;
+mod push;
 mod retention;
 mod session;
 mod tail;
@@ -26,8 +27,8 @@ use client::ChatClient;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const AUTH_HELP: &str = "Authentication: commands act as the user or bot whose token is in --token-file or \
-     SEAWALL_CHAT_TOKEN.\nOperator commands (user, bot, guild create|add, sessions, kick, deletions) need no token on \
-     the server's own machine.\nFrom another machine, or if the server sets exposure.token_file, pass one \
+     SEAWALL_CHAT_TOKEN.\nOperator commands (user, bot, guild create|add, sessions, kick, deletions, push) need no token \
+     on the server's own machine.\nFrom another machine, or if the server sets exposure.token_file, pass one \
      of its tokens with --token-file or SEAWALL_TOKEN_FILE.";
 
 #[derive(Args)]
@@ -88,6 +89,11 @@ enum Verb {
         /// Show only the account with this id
         #[arg(value_parser = parse_id)]
         user: Option<String>,
+    },
+    /// Show, retry or discard undelivered push notifications (operator)
+    Push {
+        #[command(subcommand)]
+        verb: Option<push::PushVerb>,
     },
 }
 
@@ -263,6 +269,7 @@ pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
                 retention::guild(&chat, &guild, &period, operator).await?
             }
             Verb::Deletions { user } => retention::deletions(&chat, user.as_deref()).await?,
+            Verb::Push { verb } => push::run(&chat, verb).await?,
             Verb::Channel(verb) => user::channel(&chat, verb).await?,
             Verb::Invite(verb) => user::invite(&chat, verb).await?,
             Verb::Send(args) => user::send(&chat, args).await?,
