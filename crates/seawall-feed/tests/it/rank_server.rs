@@ -87,9 +87,10 @@ async fn client_falls_back_from_heavy_to_light_to_nothing() {
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    tokio::spawn(axum::serve(listener, router(models.clone()).layer(from_fn(inject))).into_future());
+    let serving = axum::serve(listener, router(models.clone()).layer(from_fn(inject)));
 
     let (host, cache_dir) = (seawall_testkit::host("feed"), tempfile::tempdir().unwrap());
+    host.tasks.critical("ranker", async move { serving.await.unwrap() });
     let config = discovery::Config { registry: Vec::new(), ..discovery::Config::default() };
     let settings = discovery::Settings { config, token: None, cache_dir: cache_dir.path().to_owned() };
     let (discovery, defaults) = (Discovery::start(settings, &host), Config::default());
