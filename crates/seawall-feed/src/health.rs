@@ -67,7 +67,7 @@ pub(crate) struct HealthMonitor {
     shards_last_readable: Mono,
     /// Whether the whole graph has been down since it was last healthy.
     was_down: bool,
-    /// Whether the graph had no usable leader at the last step.
+    /// Whether the graph had no usable follower at the last step.
     is_gone: bool,
     /// Per shard, its commits and the length of its queue. An idle shard is not counted again.
     queues: Vec<(watch::Receiver<Position>, u64)>,
@@ -200,7 +200,7 @@ impl HealthMonitor {
     async fn degraded_ratio(&mut self) -> Option<f64> {
         self.is_gone = !self.graph.is_connected();
         if self.is_gone {
-            // A leader without its lease still reports its shards, but its breakers see no calls.
+            // A follower that has lost its store still reports its shards, but its breakers see no calls.
             let now = self.clock.now();
             self.shards_last_readable = now;
             let is_down = now.since(self.graph_last_seen) >= DOWN_AFTER;

@@ -60,6 +60,7 @@ use tokio::time::timeout;
 
 use crate::api::Api;
 use crate::cache::{FeedCache, Ttls};
+use crate::cluster::lanes::Lanes;
 use crate::cluster::readers::Readers;
 use crate::cluster::{RangeHooks, broadcast};
 use crate::degradation::Degradation;
@@ -208,11 +209,13 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         has_found_graph: graph.has_been_usable(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),
+        depth: metrics.request_queue_depth.clone(),
+        page_lanes: Lanes::new(api::home::BATCH_PATH, ownership.clone(), host.tasks.clone()),
     });
     let checked = ownership.clone();
     let server = Server {
         exchange: Arc::new(stack::PortHandler),
-        general: stack::router(&api, &config, metrics.request_queue_depth.clone(), &host),
+        general: stack::router(&api, &config, &host),
         admission,
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(move || condition(&checked, &graph))),

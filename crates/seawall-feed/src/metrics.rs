@@ -39,6 +39,8 @@ struct SourceLabel {
 #[derive(Clone)]
 pub struct Metrics {
     home_requests: Family<SourceLabel, Counter>,
+    /// Pages that this process has served as the reader's owner.
+    pub pages_served: Counter,
     hits: Counter,
     misses: Counter,
     feeds: Gauge,
@@ -61,6 +63,7 @@ impl Metrics {
             home_requests: scope
                 .alias("home_requests", "homes")
                 .counters("home_requests", "Home feed requests, by how they were served"),
+            pages_served: scope.counter("pages_served", "Home feed pages served as the reader's owner"),
             hits: scope.counter("cache_hits", "Feed cache hits"),
             misses: scope.counter("cache_misses", "Feed cache misses"),
             feeds: scope.gauge("cache_feeds", "Feeds in memory"),

@@ -3,7 +3,8 @@
 //! 1. The server: connection and header limits, the operational endpoints (`/-/ready` responds even when
 //!    everything else is shed), authorization ([`requirement`]), and admission control, so
 //!    a shed request costs almost nothing. `api::priority` decides what is shed first.
-//! 2. Forwarding to the owner of the user's range ([`cluster::route`]).
+//! 2. Forwarding to the owner of the user's range ([`cluster::route`]). Most home pages take a shortcut
+//!    around this and the following layers ([`api::home`]).
 //! 3. The in-flight gauge, for autoscaling. This layer also renders errors from all inner layers as HTML for
 //!    browsers.
 //! 4. The deadline: work stops once the caller has given up. Writes already started still complete.
@@ -16,6 +17,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use axum::routing::any;
 use http::{HeaderMap, Method};
 use seawall_net::access::{Denial, Level, Requirement};
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next as Then, Step, Upstream};
@@ -26,6 +28,7 @@ use seawall_net::problem::Problem;
 use seawall_net::telemetry::Gauge;
 use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
+use tower::ServiceExt;
 
 use crate::api::{self, Api};
 use crate::cluster::{self, broadcast};
@@ -76,6 +79,10 @@ impl Exchange for PortHandler {
         page::error_response(page::is_page_request(head.headers, head.path), problem)
     }
 
+    fn is_mostly_inline(&self) -> bool {
+        true
+    }
+
     fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> Then<Infallible> {
         Then::General
     }
@@ -90,7 +97,7 @@ impl Exchange for PortHandler {
 }
 
 /// Builds the router for everything except the operational endpoints.
-pub(crate) fn router(api: &Arc<Api>, config: &Config, depth: Gauge, host: &Host) -> Router {
+pub(crate) fn router(api: &Arc<Api>, config: &Config, host: &Host) -> Router {
     // The API and the form share one limiter, or a script could use both to double its limit.
     let sign_ups = RateLimitLayer::new("sign_ups", &config.sign_up_rate, host);
     let deps = api.service.deps();
@@ -103,20 +110,51 @@ pub(crate) fn router(api: &Arc<Api>, config: &Config, depth: Gauge, host: &Host)
         .with_state(api.clone())
         .merge(levels)
         .layer(DeadlineLayer::new(host.clock.clone()))
-        .layer(from_fn_with_state(depth, track_request));
-    cluster::router(api, host).merge(cluster::route::wrap(routes, &deps.ownership, host))
+        .layer(from_fn_with_state(api.depth.clone(), track_request));
+    let stack =
+        Arc::new(Stack { api: api.clone(), routes: cluster::route::wrap(routes, &deps.ownership, host) });
+    let entry = Router::new().route(api::home::PATH, any(home)).fallback(enter).with_state(stack);
+    cluster::router(api, host).merge(entry)
+}
+
+struct Stack {
+    api: Arc<Api>,
+    routes: Router,
+}
+
+async fn enter(State(stack): State<Arc<Stack>>, mut request: Request) -> Response {
+    cluster::route::mark_routed(request.headers_mut());
+    let Ok(response) = stack.routes.clone().oneshot(request).await;
+    response
+}
+
+async fn home(stack: State<Arc<Stack>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    match api::home::try_shortcut(&stack.api, &head).await {
+        Some(response) => response,
+        None => Box::pin(enter(stack, Request::from_parts(head, body))).await,
+    }
+}
+
+/// Counts a request as in flight until it is dropped.
+pub(crate) struct InFlight<'a>(&'a Gauge);
+
+impl InFlight<'_> {
+    pub(crate) fn new(depth: &Gauge) -> InFlight<'_> {
+        depth.inc();
+        InFlight(depth)
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
 }
 
 /// Counts the request as in flight until it completes or is dropped, and renders errors as HTML for browsers.
 async fn track_request(State(depth): State<Gauge>, request: Request, next: Next) -> Response {
-    struct InFlightGuard(Gauge);
-    impl Drop for InFlightGuard {
-        fn drop(&mut self) {
-            self.0.dec();
-        }
-    }
-    depth.inc();
-    let _guard = InFlightGuard(depth);
+    let _in_flight = InFlight::new(&depth);
     let is_page = page::is_page_request(request.headers(), request.uri().path());
     let response = next.run(request).await;
     match response.extensions().get::<Problem>() {
@@ -133,7 +171,6 @@ mod tests {
     use seawall_net::clock::SystemClock;
     use seawall_policy::Clock;
     use seawall_policy::deadline::Deadline;
-    use tower::ServiceExt;
 
     use super::*;
 

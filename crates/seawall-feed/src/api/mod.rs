@@ -10,6 +10,7 @@
 
 mod deletions;
 pub(crate) mod events;
+pub(crate) mod home;
 mod operator;
 mod posts;
 pub(crate) mod problems;
@@ -27,6 +28,7 @@ use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::handler::Handler;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -34,6 +36,7 @@ use seawall_net::access::ClientAddr;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
+use seawall_net::telemetry::Gauge;
 use seawall_net::{body, degradation, idempotency};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
@@ -44,6 +47,7 @@ use utoipa::IntoParams;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::problems::{bad_request, problem};
+use crate::cluster::lanes::Lanes;
 use crate::error::FeedError;
 use crate::id::Id;
 use crate::service::{ListCursor, PAGE_SIZE, PAGE_SIZE_MAX, Service};
@@ -66,6 +70,10 @@ pub(crate) struct Api {
     pub(crate) body_max: usize,
     /// Signals shutdown to event streams, which never end otherwise.
     pub(crate) tasks: Tasks,
+    /// Requests in flight.
+    pub(crate) depth: Gauge,
+    /// Fetches pages from their owners.
+    pub(crate) page_lanes: Arc<Lanes>,
 }
 
 /// Load-shedding priority: reads and operator requests first, then writes (which can be retried), then
@@ -205,21 +213,30 @@ fn limit(requested: Option<usize>) -> Result<usize, Problem> {
 ///
 /// Browsers must revalidate every time (`no-cache`), because users expect to see what they just posted.
 pub(crate) fn with_etag(headers: &HeaderMap, content_type: &'static str, body: Vec<u8>) -> Response {
-    let tag = format!("\"{:016x}\"", xxh3_64(&body));
+    let tag = etag(&body);
+    tagged(headers, content_type, body.into(), tag)
+}
+
+pub(crate) fn etag(body: &[u8]) -> HeaderValue {
+    // Hex digits are always a valid header value.
+    HeaderValue::try_from(format!("\"{:016x}\"", xxh3_64(body))).unwrap_or(HeaderValue::from_static("\"\""))
+}
+
+/// Like [`with_etag`], for a body whose tag is known.
+fn tagged(headers: &HeaderMap, content_type: &'static str, body: Bytes, tag: HeaderValue) -> Response {
     let is_match = headers.get(IF_NONE_MATCH).and_then(|header| header.to_str().ok()).is_some_and(|header| {
-        header.split(',').any(|candidate| candidate.trim().trim_start_matches("W/") == tag)
+        header
+            .split(',')
+            .any(|candidate| candidate.trim().trim_start_matches("W/").as_bytes() == tag.as_bytes())
     });
     let mut response = if is_match {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        ([(CONTENT_TYPE, content_type)], body).into_response()
+        ([(CONTENT_TYPE, HeaderValue::from_static(content_type))], Body::from(body)).into_response()
     };
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
-    // Hex digits are always a valid header value.
-    if let Ok(tag) = HeaderValue::try_from(tag) {
-        headers.insert(ETAG, tag);
-    }
+    headers.insert(ETAG, tag);
     response
 }
 

@@ -5,12 +5,9 @@ use axum::response::Response;
 use http::StatusCode;
 use seawall_net::problem::Problem;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
-use super::problems::bad_request;
 use super::{ApiCall, PageParams, created, json_with_etag, limit, ok, parse_segment};
-use crate::home::FeedQuery;
-use crate::home::cursor::Cursor;
 use crate::model::Reaction;
 use crate::service;
 
@@ -43,40 +40,6 @@ pub struct NewComment {
 pub struct ReactRequest {
     /// The reaction.
     pub reaction: Reaction,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub(super) struct HomeParams {
-    /// The maximum number of items.
-    #[param(minimum = 1, maximum = 100, default = 20)]
-    limit: Option<usize>,
-    /// The `next` of the previous page.
-    after: Option<String>,
-    /// `latest` orders by time instead of by the ranking model.
-    #[param(inline)]
-    order: Option<Order>,
-}
-
-#[derive(Deserialize, PartialEq, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[schema(default = "ranked")]
-enum Order {
-    Ranked,
-    Latest,
-}
-
-pub(super) async fn home(mut call: ApiCall) -> Result<Response, Problem> {
-    let params: HomeParams = call.query().await?;
-    let user = call.require_user().await?;
-    let after = params.after.as_deref().map(Cursor::parse).transpose();
-    let query = FeedQuery {
-        limit: limit(params.limit)?,
-        after: after.map_err(|e| bad_request("bad_query", e.to_string()))?,
-        latest: params.order == Some(Order::Latest),
-    };
-    json_with_etag(call.headers(), &call.service().home(user, query, call.deadline).await)
 }
 
 pub(super) async fn post(mut call: ApiCall) -> Result<Response, Problem> {

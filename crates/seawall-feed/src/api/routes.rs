@@ -10,8 +10,8 @@ use seawall_net::routes::Routes;
 use utoipa::openapi::{Array, ObjectBuilder, Ref, RefOr, Schema, Type};
 use utoipa::{PartialSchema, ToSchema};
 
+use super::home::{self, HomeParams};
 use super::operator::PinRequest;
-use super::posts::HomeParams;
 use super::{
     Api, ModelInfo, NewComment, NewModel, NewPost, NewUser, PageParams, ProfileUpdate, ReactRequest,
     SignUpResponse, Token, TokenOptions, UseModel, deletions, events, operator, posts, users,
@@ -84,10 +84,10 @@ fn add_users(routes: &mut Routes<Arc<Api>>) {
 }
 
 fn add_posts(routes: &mut Routes<Arc<Api>>) {
-    let op = Operation::new("get", "/api/v1/home", "getHome", "Read the caller's home feed")
+    let op = Operation::new("get", home::PATH, "getHome", "Read the caller's home feed")
         .query::<HomeParams>()
         .returns::<FeedPage>(200, "A page, even while degraded; `notice` then explains what is missing.");
-    routes.add(with_etag(op), posts::home);
+    routes.add(with_etag(op), home::home);
 
     let op = Operation::new("post", "/api/v1/posts", "addPost", "Create a post").body::<NewPost>();
     routes

@@ -60,6 +60,10 @@ impl CachedFeed {
         self.read_at = now;
     }
 
+    pub(super) fn is_built(&self) -> bool {
+        self.built.is_some()
+    }
+
     pub(super) fn follows(&self) -> u32 {
         self.built.as_ref().map_or(0, |built| built.follows)
     }

@@ -109,18 +109,34 @@ impl FeedCache {
     /// Returns a page of a reader's feed, or `None` on a miss.
     #[must_use]
     pub fn get_page(&self, query: &PageQuery) -> Option<CachePage> {
+        let found = self.peek_page(query);
+        self.record_lookup(found.is_some());
+        found
+    }
+
+    /// Like [`FeedCache::get_page`], without counting the lookup.
+    #[must_use]
+    pub fn peek_page(&self, query: &PageQuery) -> Option<CachePage> {
         let multiplier = self.ttl_multiplier.load(Ordering::Relaxed) as u32;
         let Ttls { fresh_for, stale_max } = self.options.ttls;
         let ttls = Ttls { fresh_for: fresh_for * multiplier, stale_max: stale_max * multiplier };
-        let found = self.feeds.get(&query.reader).and_then(|cached| {
+        self.feeds.get(&query.reader).and_then(|cached| {
             let mut feed = lock(&cached.feed);
             let sampled = feed.follows() > self.options.lossy_above;
             let page = feed.get_page(query, self.clock.now(), ttls)?;
             Some(CachePage { sampled, ..page })
-        });
-        let counter = if found.is_some() { &self.hits } else { &self.misses };
+        })
+    }
+
+    pub fn record_lookup(&self, is_hit: bool) {
+        let counter = if is_hit { &self.hits } else { &self.misses };
         counter.fetch_add(1, Ordering::Relaxed);
-        found
+    }
+
+    /// Whether a reader's feed is cached, however old.
+    #[must_use]
+    pub fn is_built(&self, reader: Id) -> bool {
+        self.feeds.peek(&reader).is_some_and(|cached| lock(&cached.feed).is_built())
     }
 
     /// Returns a page of a feed that was just built, even if it could not be cached.

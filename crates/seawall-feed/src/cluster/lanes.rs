@@ -21,11 +21,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const BATCH_MAX: usize = 64;
 /// Messages that wait for one member.
 const QUEUE_MAX: usize = 4_096;
-/// The size of a call and of its response: a full batch of messages of 256 KiB.
-pub(super) const BODY_MAX: usize = 16 << 20;
+/// The size of a message or a reply.
+pub(crate) const MESSAGE_MAX: usize = 256 << 10;
+/// The size of a call and of its response.
+pub(crate) const BODY_MAX: usize = BATCH_MAX * (MESSAGE_MAX + size_of::<u32>());
 
 /// The calls to one path of all members.
-pub(super) struct Lanes {
+pub(crate) struct Lanes {
     path: &'static str,
     ownership: Ownership,
     tasks: Tasks,
@@ -41,12 +43,12 @@ struct Lane {
 }
 
 impl Lanes {
-    pub(super) fn new(path: &'static str, ownership: Ownership, tasks: Tasks) -> Arc<Lanes> {
+    pub(crate) fn new(path: &'static str, ownership: Ownership, tasks: Tasks) -> Arc<Lanes> {
         Arc::new(Lanes { path, ownership, tasks, lanes: Mutex::default() })
     }
 
     /// Queues a message. The channel closes without a reply if the call fails.
-    pub(super) fn send(self: &Arc<Lanes>, to: &Arc<Member>, message: Vec<u8>) -> oneshot::Receiver<Bytes> {
+    pub(crate) fn send(self: &Arc<Lanes>, to: &Arc<Member>, message: Vec<u8>) -> oneshot::Receiver<Bytes> {
         let (reply, replied) = oneshot::channel();
         let mut lanes = lock(&self.lanes);
         let lane = lanes.entry(to.number()).or_default();
@@ -101,13 +103,13 @@ impl Lanes {
 }
 
 /// Appends one message, made of `parts`, after its length.
-pub(super) fn put_frame(body: &mut Vec<u8>, parts: &[&[u8]]) {
+pub(crate) fn put_frame(body: &mut Vec<u8>, parts: &[&[u8]]) {
     body.put_u32(parts.iter().map(|part| part.len() as u32).sum());
     parts.iter().for_each(|part| body.extend_from_slice(part));
 }
 
 /// The messages of a call or a response, up to the first that is truncated.
-pub(super) fn frames(mut body: Bytes) -> impl Iterator<Item = Bytes> {
+pub(crate) fn frames(mut body: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         let len = body.try_get_u32().ok()? as usize;
         (len <= body.len()).then(|| body.split_to(len))

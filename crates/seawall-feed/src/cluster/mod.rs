@@ -11,11 +11,12 @@
 //! the graph.
 
 pub(crate) mod broadcast;
-mod lanes;
+pub(crate) mod lanes;
 pub mod readers;
 pub(crate) mod route;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -24,6 +25,7 @@ use futures_util::future::BoxFuture;
 use seawall_cluster::ownership::{Hooks, Ownership, RANGES, Range, Term, View};
 use seawall_cluster::peers;
 use seawall_net::host::Host;
+use seawall_policy::deadline::Deadline;
 
 use crate::api::{self, Api};
 use crate::id::Id;
@@ -33,6 +35,8 @@ use crate::storage::hk_user;
 /// The prefix of the routes that only other feed processes may call.
 pub(crate) const PEER_PATHS: &str = "/-/owner/";
 pub(crate) const REPORT_PATH: &str = "/-/ownership";
+/// How long a process that gains ranges waits for its graph follower, before it tries again.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The range whose owner serves a user.
 #[must_use]
@@ -58,7 +62,8 @@ pub(crate) fn router(api: &Arc<Api>, host: &Host) -> Router {
     let calls = Router::new()
         .route(readers::PATH, post(readers::receive))
         .route(broadcast::PATH, post(broadcast::receive))
-        .with_state(api.service.clone());
+        .with_state(api.service.clone())
+        .route(api::home::BATCH_PATH, post(api::home::receive).with_state(api.clone()));
     peers::restrict(ownership.protect(calls), PEER_PATHS, host)
         .route(REPORT_PATH, get(async move || Json(ownership.view().report())))
         .method_not_allowed_fallback(api::method_not_allowed)
@@ -83,7 +88,9 @@ impl Hooks for RangeHooks {
         self.0.forget_tokens();
         // The misses that follow are not a fault of the cache.
         deps.degradation.restart_grace(deps.clock.now());
-        std::future::ready(true).boxed()
+        // Users must read what they wrote through the previous owner. A follower that is found later syncs by itself.
+        let deadline = Deadline::after(deps.clock.now(), SYNC_TIMEOUT);
+        async move { !deps.graph.is_connected() || deps.graph.sync(deadline).await.is_ok() }.boxed()
     }
 
     fn ended(&self, terms: &[Arc<Term>], _: bool) {

@@ -47,6 +47,8 @@ pub struct Receipt {
     pub has_deferred: bool,
 }
 
+type RemoteReaders = Vec<(Arc<Member>, Vec<Id>)>;
+
 /// Reaches the cached feed of any reader.
 pub struct Readers {
     ownership: Ownership,
@@ -85,8 +87,8 @@ impl Readers {
     }
 
     /// Separates the readers of each other member from the rest.
-    fn by_owner(&self, mut readers: Vec<Id>) -> (Vec<Id>, Vec<(Arc<Member>, Vec<Id>)>) {
-        let (view, mut remote) = (self.ownership.view(), Vec::<(Arc<Member>, Vec<Id>)>::new());
+    fn by_owner(&self, mut readers: Vec<Id>) -> (Vec<Id>, RemoteReaders) {
+        let (view, mut remote) = (self.ownership.view(), RemoteReaders::new());
         readers.retain(|reader| {
             let Some(owner) = view.owner(range_of(*reader)) else { return true };
             if view.own().is_some_and(|own| own.number() == owner.number()) {

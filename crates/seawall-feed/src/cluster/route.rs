@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use axum::Router;
 use axum::extract::Request;
-use http::Method;
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use seawall_cluster::ownership::forward::Forwarder;
 use seawall_cluster::ownership::{Ownership, Range};
 use seawall_net::access::ClientAddr;
@@ -16,6 +16,22 @@ use seawall_net::host::Host;
 use super::range_of;
 use crate::storage::token_user;
 use crate::{accepts_key, page};
+
+/// The forwarder's mark on a request. It is then served or refused, and never passed on.
+const FORWARDED: HeaderName = HeaderName::from_static("seawall-forwarded");
+/// Marks a request that a process with ranges has routed.
+const ROUTED: HeaderName = HeaderName::from_static("seawall-routed");
+
+pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.contains_key(FORWARDED)
+}
+
+/// A standby of a release without ranges forwards everything to one member, which must then pass it on.
+pub(crate) fn mark_routed(headers: &mut HeaderMap) {
+    if headers.insert(ROUTED, HeaderValue::from_static("true")).is_none() {
+        headers.remove(FORWARDED);
+    }
+}
 
 /// Wraps the routes for clients.
 pub(crate) fn wrap(router: Router, ownership: &Ownership, host: &Host) -> Router {

@@ -146,10 +146,15 @@ impl Worker {
         if jobs.is_empty() {
             return Ok(false);
         }
+        // A fan-out must see every follow that preceded its post.
+        let has_fan_out = jobs.iter().any(|queued| matches!(queued.job, Some(Job::FanOut { .. })));
+        let is_synced =
+            has_fan_out && self.graph.sync(Deadline::after(self.clock.now(), JOB_TIMEOUT)).await.is_ok();
         // With a backlog, deliver to online readers first.
         let has_backlog = jobs.len() == BATCH_SIZE;
         let run = |queued: QueuedJob| async move {
             let outcome = match &queued.job {
+                Some(Job::FanOut { .. }) if !is_synced => None,
                 Some(job) => self.run_job(queued.id, job, queued.priority, has_backlog).await,
                 None => Some(JobOutcome::Completed),
             };

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use quick_cache::DefaultHashBuilder;
 use seawall_net::resp::client::Pipeline;
 use seawall_net::resp::{Replies, Value};
 
@@ -50,8 +51,8 @@ pub struct ChangeLog {
     /// All changes after this sequence number are known.
     known_since: i64,
     latest: i64,
-    /// Sequence number of the latest change to each target.
-    changes: HashMap<(Id, ChangeTarget), i64>,
+    /// Sequence number of the latest change to each target. A page looks up over a hundred, so SipHash is too slow.
+    changes: HashMap<(Id, ChangeTarget), i64, DefaultHashBuilder>,
 }
 
 impl ChangeTracker {
@@ -82,6 +83,12 @@ impl ChangeTracker {
 }
 
 impl ChangeLog {
+    /// The newest version known. Whatever is read from now on is at least as new.
+    #[must_use]
+    pub fn version(&self) -> ReadVersion {
+        ReadVersion { incarnation: self.incarnation, sequence: self.latest }
+    }
+
     /// Whether the log shows that none of `targets` has changed since `version`.
     #[must_use]
     pub fn is_unchanged(
@@ -102,7 +109,7 @@ impl ChangeLog {
                 incarnation: to.incarnation,
                 known_since: to.sequence,
                 latest: to.sequence,
-                changes: HashMap::new(),
+                changes: HashMap::default(),
             };
         }
         let previous = self.latest;

@@ -20,6 +20,7 @@ pub(super) enum RequestClass {
     Read,
     Cached,
     Bulk,
+    Sync,
     Write,
 }
 
@@ -29,6 +30,8 @@ pub(crate) struct Connections {
     reads: [LazyConnection; READ_CONNECTIONS],
     /// For reads served from memory, so that they never queue behind disk reads.
     cached: LazyConnection,
+    /// For `GRAPH.SYNC`, which may wait for the change stream.
+    sync: LazyConnection,
     bulk: [LazyConnection; BULK_CONNECTIONS],
     writes: [LazyConnection; WRITE_CONNECTIONS],
     next_index: AtomicUsize,
@@ -52,6 +55,7 @@ impl Connections {
             host: host.clone(),
             reads: Default::default(),
             cached: Default::default(),
+            sync: Default::default(),
             bulk: Default::default(),
             writes: Default::default(),
             next_index: AtomicUsize::new(0),
@@ -95,6 +99,7 @@ impl Connections {
         match class {
             RequestClass::Read => &self.reads[next_index % READ_CONNECTIONS],
             RequestClass::Cached => &self.cached,
+            RequestClass::Sync => &self.sync,
             RequestClass::Bulk => &self.bulk[next_index % BULK_CONNECTIONS],
             RequestClass::Write => &self.writes[next_index % WRITE_CONNECTIONS],
         }

@@ -1,11 +1,14 @@
-//! Finds the graph's leader and notices when it changes.
+//! Chooses the graph's follower to use, and notices when it fails.
 //!
-//! The registry lists standbys too, and a dead instance for seconds after its death. So the leader gets a heartbeat,
-//! and when that fails, all instances are probed at once until one of them leads. The graph answers a probe from
-//! memory.
+//! The registry lists a dead instance for seconds after its death. So the follower gets a heartbeat, and when that fails,
+//! all instances are probed at once. The first to respond is the nearest; those on this machine get a head start. Every
+//! instance is a follower, the leaders too, so a leader is the last resort without being named.
+//!
+//! The choice then stays, because the cursor of `GRAPH.CHANGES` belongs to one instance. It changes without a failure only
+//! to return to this machine. A follower syncs before it is used, so reads never go back in time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,28 +17,33 @@ use futures_util::stream::FuturesUnordered;
 use seawall_cluster::{Snapshot, lease};
 use seawall_net::host::Host;
 use seawall_net::resp::Value;
-use seawall_net::resp::client::Pipeline;
+use seawall_net::resp::client::{Pipeline, PipelineReplies};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connections::{Connections, RequestClass};
+use super::query;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause between two probes of an instance that does not lead.
+/// Pause between two probes of an instance that does not serve.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long standbys without a leader count as a failover in progress.
+/// How long instances that reply `LOADING` count as a failover in progress.
 const FAILOVER_MAX: Duration = lease::TTL.saturating_mul(2);
 /// How long an instance that closes its connections counts as reopening its store.
 const REOPEN_MAX: Duration = Duration::from_millis(500);
+/// The head start of the instances on this machine.
+const REMOTE_DELAY: Duration = Duration::from_millis(50);
+/// How often a process that uses another machine's follower probes those on its own.
+const RETURN_INTERVAL: Duration = Duration::from_secs(5);
 /// Instances probed in one search, including those that standbys name.
 const INSTANCES_MAX: usize = 64;
 
-/// What is known of the graph's leader.
+/// What is known of the graph's follower.
 #[derive(Clone)]
 pub(crate) enum Link {
     Up(Arc<Connections>),
-    /// The leader was lost, and another is likely to follow.
+    /// The follower was lost, and another is likely to follow.
     Changing,
     /// The graph cannot be used, for this reason.
     Down(Arc<str>),
@@ -75,49 +83,53 @@ impl Locator {
         host.tasks.critical("feed-graph-locator", async move {
             let mut previous = None;
             loop {
-                let leader = this.search(&mut instances, previous).await;
-                tracing::info!(leader = %leader.addr, "found the graph's leader");
-                previous = Some(leader.addr);
-                this.link.send_replace(Link::Up(leader.clone()));
+                let follower = this.search(&mut instances, previous).await;
+                tracing::info!(follower = %follower.addr, "using a follower of the graph");
+                previous = Some(follower.addr);
+                this.link.send_replace(Link::Up(follower.clone()));
                 this.has_found.send_replace(true);
-                let reason = this.watch(&leader).await;
-                tracing::warn!(leader = %leader.addr, reason, "lost the graph's leader");
+                tokio::select! {
+                    reason = this.watch(&follower) => {
+                        tracing::warn!(follower = %follower.addr, reason, "lost the graph's follower");
+                    }
+                    () = this.find_local(&instances), if !this.is_local(follower.addr) => {}
+                }
                 this.link.send_replace(Link::Changing);
             }
         });
         locator
     }
 
-    /// The leader. While it changes, waits for the next one for at most `wait`.
-    pub(super) async fn leader(&self, wait: Duration) -> Option<Arc<Connections>> {
+    /// The follower. While it changes, waits for the next one for at most `wait`.
+    pub(super) async fn follower(&self, wait: Duration) -> Option<Arc<Connections>> {
         if matches!(*self.link.borrow(), Link::Changing) {
             drop(timeout(wait, self.subscribe().wait_for(|link| !matches!(link, Link::Changing))).await);
         }
         match &*self.link.borrow() {
-            Link::Up(leader) => Some(leader.clone()),
+            Link::Up(follower) => Some(follower.clone()),
             Link::Changing | Link::Down(_) => None,
         }
     }
 
-    pub(super) fn is_current(&self, leader: &Arc<Connections>) -> bool {
-        matches!(&*self.link.borrow(), Link::Up(current) if Arc::ptr_eq(current, leader))
+    pub(super) fn is_current(&self, follower: &Arc<Connections>) -> bool {
+        matches!(&*self.link.borrow(), Link::Up(current) if Arc::ptr_eq(current, follower))
     }
 
     pub(super) fn is_up(&self) -> bool {
         matches!(*self.link.borrow(), Link::Up(_))
     }
 
-    /// Completes once another instance is known to lead, or the graph is down.
-    pub(super) async fn abandoned(&self, leader: &Connections) {
+    /// Completes once another instance is in use, or the graph is down.
+    pub(super) async fn abandoned(&self, follower: &Connections) {
         let is_abandoned = |link: &Link| match link {
-            Link::Up(current) => current.addr != leader.addr,
+            Link::Up(current) => current.addr != follower.addr,
             Link::Changing => false,
             Link::Down(_) => true,
         };
         drop(self.subscribe().wait_for(is_abandoned).await);
     }
 
-    /// Probes the leader now instead of at the next heartbeat.
+    /// Probes the follower now instead of at the next heartbeat.
     pub(super) fn check_now(&self) {
         self.check.notify_one();
     }
@@ -138,11 +150,29 @@ impl Locator {
     }
 
     /// Returns the reason once a heartbeat fails.
-    async fn watch(&self, leader: &Connections) -> String {
+    async fn watch(&self, follower: &Connections) -> String {
         loop {
             let is_suspected = timeout(HEARTBEAT_INTERVAL, self.check.notified()).await.is_ok();
-            if let Err(error) = probe(leader, is_suspected).await {
+            if let Err(error) = probe(follower, is_suspected).await {
                 return error.reason;
+            }
+        }
+    }
+
+    fn is_local(&self, addr: SocketAddr) -> bool {
+        let own = self.host.node().advertised(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
+        addr.ip().is_loopback() || addr.ip() == own.ip()
+    }
+
+    /// Completes once an instance on this machine serves.
+    async fn find_local(&self, instances: &watch::Receiver<Snapshot>) {
+        loop {
+            sleep(RETURN_INTERVAL).await;
+            let listed = Vec::from_iter(instances.borrow().instances.iter().map(|instance| instance.addr));
+            for addr in listed.into_iter().filter(|addr| self.is_local(*addr)).take(INSTANCES_MAX) {
+                if probe_after(Duration::ZERO, self.connections(addr)).await.1.is_ok() {
+                    return;
+                }
             }
         }
     }
@@ -161,15 +191,20 @@ impl Locator {
             let named = errors.values().flatten().filter_map(ProbeError::named_leader);
             let wanted: BTreeSet<_> =
                 listed.into_iter().chain(previous).chain(named).take(INSTANCES_MAX).collect();
+            let has_local = wanted.iter().any(|addr| self.is_local(*addr));
             for addr in &wanted {
                 errors.entry(*addr).or_insert_with(|| {
-                    probes.push(probe_after(Duration::ZERO, self.connections(*addr)));
+                    let delay =
+                        if has_local && !self.is_local(*addr) { REMOTE_DELAY } else { Duration::ZERO };
+                    probes.push(probe_after(delay, self.connections(*addr)));
                     None
                 });
             }
             self.report(&errors, previous, self.host.clock.now().since(started_at));
             tokio::select! {
                 Some((instance, result)) = probes.next() => {
+                    // Not part of the probe, whose latency must reflect only the distance.
+                    let result = if result.is_ok() { sync(&instance).await } else { result };
                     let (addr, Err(error)) = (instance.addr, result) else { return instance };
                     if !wanted.contains(&addr) {
                         errors.remove(&addr);
@@ -193,7 +228,7 @@ impl Locator {
         previous: Option<SocketAddr>,
         elapsed: Duration,
     ) {
-        let may_lead = |(addr, error): (&SocketAddr, &Option<ProbeError>)| {
+        let may_serve = |(addr, error): (&SocketAddr, &Option<ProbeError>)| {
             // A standby that is taking over may be too busy for one probe.
             let is_busy = |error: &ProbeError| error.cause == Cause::Silent && Some(*addr) != previous;
             let is_reopening = |error: &ProbeError| error.cause == Cause::Closed && elapsed < REOPEN_MAX;
@@ -202,7 +237,7 @@ impl Locator {
                 .is_none_or(|error| error.cause == Cause::Standby || is_busy(error) || is_reopening(error))
         };
         let is_changing = matches!(*self.link.borrow(), Link::Changing);
-        if is_changing && elapsed < FAILOVER_MAX && errors.iter().any(may_lead) {
+        if is_changing && elapsed < FAILOVER_MAX && errors.iter().any(may_serve) {
             return;
         }
         let describe = |(addr, error): (_, &Option<ProbeError>)| {
@@ -235,7 +270,30 @@ async fn probe_after(
     (instance, result)
 }
 
-/// Checks that the instance leads and accepts this process's reads, and with `checks_writes` its writes.
+async fn send(
+    instance: &Connections,
+    class: RequestClass,
+    pipeline: &Pipeline,
+) -> Result<PipelineReplies, ProbeError> {
+    let replies = timeout(PROBE_TIMEOUT, instance.send(class, pipeline)).await;
+    let replies =
+        replies.map_err(|_| ProbeError { cause: Cause::Silent, reason: "no response".to_owned() })?;
+    replies.map_err(|error| {
+        let cause = if error.was_connected { Cause::Closed } else { Cause::Refused };
+        ProbeError { cause, reason: error.reason }
+    })
+}
+
+async fn sync(instance: &Connections) -> Result<(), ProbeError> {
+    match send(instance, RequestClass::Sync, &query::sync()).await?.values().next() {
+        Some(Value::Error(message)) if !message.starts_with(b"ERR") => {
+            Err(ProbeError { cause: Cause::Standby, reason: String::from_utf8_lossy(message).into_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the instance serves and accepts this process's reads, and with `checks_writes` its writes.
 async fn probe(instance: &Connections, checks_writes: bool) -> Result<(), ProbeError> {
     let mut pipeline = Pipeline::new();
     pipeline.command(1).arg("GRAPH.CHANGES");
@@ -243,18 +301,12 @@ async fn probe(instance: &Connections, checks_writes: bool) -> Result<(), ProbeE
         // The graph checks the permission first, and then rejects the id with `ERR`.
         pipeline.command(2).arg("OBJ.DELETE").arg("probe");
     }
-    let replies = timeout(PROBE_TIMEOUT, instance.send(RequestClass::Cached, &pipeline)).await;
-    let replies =
-        replies.map_err(|_| ProbeError { cause: Cause::Silent, reason: "no response".to_owned() })?;
-    let replies = replies.map_err(|error| {
-        let cause = if error.was_connected { Cause::Closed } else { Cause::Refused };
-        ProbeError { cause, reason: error.reason }
-    })?;
+    let replies = send(instance, RequestClass::Cached, &pipeline).await?;
     let mut replies = replies.values();
     for index in 0..pipeline.len() {
         if let Some(Value::Error(message)) = replies.clone().next() {
             let is_expected = index == 1 && message.starts_with(b"ERR");
-            // An overloaded leader is still the leader.
+            // An overloaded follower is still the follower.
             if !is_expected && !message.starts_with(b"TRYAGAIN") {
                 let reason = String::from_utf8_lossy(message).into_owned();
                 let cause = if message.starts_with(b"LOADING") { Cause::Standby } else { Cause::Refused };

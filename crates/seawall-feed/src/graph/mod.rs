@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! read ──────► 2 connections, many pipelines at a time ──────┐
-//! read_bulk ─► 4 connections, so long reads block no page ───┼─► the leader, which `locator` finds
+//! read_bulk ─► 4 connections, so long reads block no page ───┼─► the nearest follower, which `locator` finds
 //! write ─────► 16 connections, so a commit blocks only one ──┘
 //! ```
 //!
@@ -11,19 +11,26 @@
 //! commit of the graph can batch, plus a margin.
 //!
 //! Failed reads are retried up to three times. Writes are retried up to twice and must be idempotent. While the
-//! leader changes, calls wait for the next one; while there is none to wait for, they fail at once.
+//! follower changes, calls wait for the next one; while there is none to wait for, they fail at once.
+//!
+//! A follower applies its own clients' writes before it replies, so this process reads what it wrote. Other processes'
+//! writes arrive a little later. Where that matters, [`Graph::sync`] comes first. Tickets would not do: a build must see the
+//! posts of authors that it does not know yet, and a pooled connection would collect the tickets of all its users.
 
 pub mod changes;
 mod connections;
 mod decode;
 mod locator;
 pub mod query;
+mod rounds;
 mod write;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use seawall_cluster::Discovery;
 use seawall_net::host::Host;
 use seawall_net::resp::client::{Pipeline, PipelineReplies};
@@ -47,18 +54,19 @@ use connections::{Connections, RequestClass};
 use decode::array;
 pub(crate) use locator::Link;
 use locator::Locator;
+pub(crate) use rounds::Rounds;
 
 /// Registry name of the graph's RESP port.
 const SERVICE: &str = "graph-resp";
-/// The end of a deadline that is not spent waiting for the graph's next leader, so that the caller can still fall back.
+/// The end of a deadline that is not spent waiting for the next follower, so that the caller can still fall back.
 const FALLBACK_RESERVE: Duration = Duration::from_millis(500);
-/// Pause before a call that no leader received is sent again.
+/// Pause before a call that no follower received is sent again.
 const RESEND_DELAY: Duration = Duration::from_millis(20);
 /// Timeout per attempt of a read. A cached page takes 0.1 ms; a busy store reading from disk takes tens of
 /// milliseconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout per attempt of a write: longer than the graph's own two tries of 2 s. A repeat would only queue behind a
-/// slow commit, and the heartbeat notices a dead leader sooner.
+/// slow commit, and the heartbeat notices a dead follower sooner.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// Suggested retry delay while the graph is unavailable.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -74,6 +82,7 @@ struct Inner {
     read_retry: retry::Policy,
     write_retry: retry::Policy,
     budget: retry::Budget,
+    syncs: Rounds,
     /// The histories of its shards that have lost commits. A split adds none.
     histories: Mutex<BTreeSet<String>>,
 }
@@ -97,17 +106,18 @@ impl Graph {
             read_retry: retry::Policy::fast_read(),
             write_retry: retry::Policy { below_a_retry: true, ..retry::Policy::idempotent_write() },
             budget: retry::Budget::new(retry::BudgetPolicy::default()),
+            syncs: Rounds::default(),
             histories: Mutex::default(),
         }))
     }
 
-    /// Why the graph cannot be used, if it cannot. A change of leader in progress does not count.
+    /// Why the graph cannot be used, if it cannot. A change of follower in progress does not count.
     #[must_use]
     pub fn problem(&self) -> Option<Arc<str>> {
         self.0.locator.problem()
     }
 
-    /// Whether the graph's leader responds to heartbeats.
+    /// Whether a follower responds to heartbeats.
     pub(crate) fn is_connected(&self) -> bool {
         self.0.locator.is_up()
     }
@@ -131,7 +141,7 @@ impl Graph {
         self.0.locator.subscribe()
     }
 
-    /// Watches whether a leader has ever been found.
+    /// Watches whether a follower has ever been found.
     #[must_use]
     pub fn has_been_usable(&self) -> watch::Receiver<bool> {
         self.0.locator.has_found()
@@ -173,6 +183,20 @@ impl Graph {
         self.send_with_retry(RequestClass::Bulk, 1, pipeline, deadline).await
     }
 
+    /// Returns once reads reflect every write that any process had completed before the call.
+    pub fn sync(&self, deadline: Deadline) -> BoxFuture<'_, Result<(), FeedError>> {
+        let call = move || {
+            async move { self.send_with_retry(RequestClass::Sync, 1, &query::sync(), deadline).await.map(drop) }.boxed()
+        };
+        self.0.syncs.join(self.wait_max(deadline), call).boxed()
+    }
+
+    /// How long a caller can wait for the graph and still fall back.
+    pub(crate) fn wait_max(&self, deadline: Deadline) -> Duration {
+        let remaining = deadline.remaining(self.0.clock.now());
+        remaining.saturating_sub(FALLBACK_RESERVE).max(remaining / 2)
+    }
+
     /// Sends one write, which must be idempotent by nature or through its key.
     ///
     /// # Errors
@@ -197,27 +221,32 @@ impl Graph {
         let wait_until = start + deadline.remaining(start).saturating_sub(FALLBACK_RESERVE);
         self.0.budget.deposit(start);
         loop {
-            let leader = self.0.locator.leader(wait_until.since(self.0.clock.now())).await;
+            let follower = self.0.locator.follower(wait_until.since(self.0.clock.now())).await;
             let remaining = deadline.remaining(self.0.clock.now());
             if remaining.is_zero() {
                 let error =
                     if may_be_applied { FeedError::OutcomeUnknown } else { FeedError::DeadlineExceeded };
                 return Err(error);
             }
-            let Some(leader) = leader else {
+            let Some(follower) = follower else {
                 let unavailable = FeedError::Unavailable { retry_after: RETRY_AFTER };
                 return Err(if may_be_applied { FeedError::OutcomeUnknown } else { unavailable });
             };
             let time_limit = remaining.min(attempt_timeout);
-            let error = match self.attempt_once(class, required, &leader, pipeline, time_limit).await {
+            let error = match self.attempt_once(class, required, &follower, pipeline, time_limit).await {
+                // The next follower may have synced before this write committed.
+                Ok(response) if class == RequestClass::Write && !self.0.locator.is_current(&follower) => {
+                    drop(self.sync(deadline).await);
+                    return Ok(response);
+                }
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             may_be_applied |= error.is_sent && class == RequestClass::Write;
             let now = self.0.clock.now();
-            // Following the leader adds no load to it, so that costs neither an attempt nor budget.
+            // Changing to another follower adds no load, so that costs neither an attempt nor budget.
             let is_undelivered = error.outcome == Outcome::Unreachable && !error.is_sent;
-            if (is_undelivered || !self.0.locator.is_current(&leader)) && now < wait_until {
+            if (is_undelivered || !self.0.locator.is_current(&follower)) && now < wait_until {
                 tokio::time::sleep(RESEND_DELAY).await;
                 continue;
             }
@@ -253,18 +282,18 @@ impl Graph {
         &self,
         class: RequestClass,
         required: usize,
-        leader: &Arc<Connections>,
+        follower: &Arc<Connections>,
         pipeline: &Pipeline,
         time_limit: Duration,
     ) -> Result<PipelineReplies, AttemptError> {
         let failed = |outcome, is_sent| Err(AttemptError { outcome, is_sent, retry_after: None });
         let result = tokio::select! {
-            sent = timeout(time_limit, leader.send(class, pipeline)) => match sent {
+            sent = timeout(time_limit, follower.send(class, pipeline)) => match sent {
                 Ok(Ok(response)) => find_transient_error(response.values(), required).map_or(Ok(response), Err),
                 Ok(Err(error)) => failed(Outcome::Unreachable, error.is_sent),
                 Err(_) => failed(Outcome::Timeout, true),
             },
-            () = self.0.locator.abandoned(leader) => failed(Outcome::Unreachable, true),
+            () = self.0.locator.abandoned(follower) => failed(Outcome::Unreachable, true),
         };
         if result.as_ref().is_err_and(|error| error.outcome == Outcome::Unreachable) {
             self.0.locator.check_now();
@@ -273,8 +302,8 @@ impl Graph {
     }
 }
 
-/// Finds a transient error among the first `required` replies, or the end of the leader's term in any reply: a term
-/// can end in the middle of a pipeline. Other errors are left to the caller.
+/// Finds a transient error among the first `required` replies, or `LOADING` in any reply: a follower
+/// can stop serving in the middle of a pipeline. Other errors are left to the caller.
 fn find_transient_error(mut replies: Replies<'_>, required: usize) -> Option<AttemptError> {
     for index in 0.. {
         if let Value::Error(message) = replies.clone().next()?

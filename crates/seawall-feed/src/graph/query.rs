@@ -6,6 +6,14 @@ use seawall_net::resp::client::Pipeline;
 use crate::id::Id;
 use crate::time::Timestamp;
 
+/// Waits until the follower has applied all earlier writes. A release with a single follower rejects the command with `ERR`,
+/// which is as good.
+pub(super) fn sync() -> Pipeline {
+    let mut pipeline = Pipeline::new();
+    pipeline.command(1).arg("GRAPH.SYNC");
+    pipeline
+}
+
 /// At most `limit` associations after the `pos` newest.
 pub fn range(pipeline: &mut Pipeline, from: Id, list: &str, pos: u64, limit: u64) {
     pipeline.command(6).arg("ASSOC.RANGE").number(from.get()).arg(list);

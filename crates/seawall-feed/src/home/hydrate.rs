@@ -11,6 +11,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use seawall_net::resp::client::Pipeline;
@@ -25,7 +26,7 @@ use crate::graph::changes::{
     COUNTED_LISTS, ChangeLog, ChangeTarget, ChangeTracker, READER_LISTS, ReadVersion, SHARES,
 };
 use crate::graph::{
-    Edge, EdgeWithFields, Graph, Object, Post, Profile, RETRY_AFTER, counts, edge_time, edges,
+    Edge, EdgeWithFields, Graph, Object, Post, Profile, RETRY_AFTER, Rounds, counts, edge_time, edges,
     edges_with_fields, objects, query,
 };
 use crate::id::Id;
@@ -65,6 +66,8 @@ pub struct HydratedPage {
     pub unavailable: Vec<Id>,
     /// Shares that were withdrawn, or whose sharer and the reader block each other. They are not among the items.
     pub invalid_shares: Vec<Entry>,
+    /// Until when the items may be reused while they are [unchanged](Hydrator::is_unchanged); `None` if not at all.
+    pub expires_at: Option<Mono>,
 }
 
 impl HydratedPage {
@@ -85,6 +88,8 @@ pub struct Hydrator {
     graph: Graph,
     clock: Arc<dyn Clock>,
     changes: ChangeTracker,
+    /// Requests for the changes alone.
+    polls: Rounds,
     /// Keyed by post and sharer.
     posts: Cache<(Id, Option<Id>), CachedRead<Option<CachedItem>>, SizeWeighter>,
     readers: Cache<Id, CachedRead<Arc<ReaderState>>, SizeWeighter>,
@@ -127,6 +132,7 @@ struct PendingPage<'a> {
     posts: Vec<LoadState<Option<CachedItem>>>,
     unavailable: Vec<Id>,
     withdrawn: Vec<Entry>,
+    expires_at: Option<Mono>,
 }
 
 #[derive(Clone)]
@@ -152,6 +158,7 @@ impl Hydrator {
             graph,
             clock,
             changes: ChangeTracker::default(),
+            polls: Rounds::default(),
             posts: Cache::with_weighter(4_096, POSTS_BYTES, SizeWeighter),
             readers: Cache::with_weighter(4_096, READERS_BYTES, SizeWeighter),
             authors: Cache::new(AUTHORS_MAX),
@@ -183,7 +190,37 @@ impl Hydrator {
         self.resolve_authors(&mut newer, deadline).await;
         let unavailable = std::mem::take(&mut page.unavailable);
         let invalid_shares = page.invalid_shares();
-        Ok(HydratedPage { items: page.items(), newer, unavailable, invalid_shares })
+        let expires_at = page.expires_at;
+        Ok(HydratedPage { items: page.items(), newer, unavailable, invalid_shares, expires_at })
+    }
+
+    /// A version that every later hydration reflects.
+    pub(super) fn version(&self) -> ReadVersion {
+        self.changes.log().version()
+    }
+
+    /// Whether the graph confirms that nothing that a reader's page shows has changed since `version`.
+    pub(super) async fn is_unchanged(
+        &self,
+        reader: Id,
+        entries: &[Entry],
+        version: ReadVersion,
+        deadline: Deadline,
+    ) -> bool {
+        let targets = entries.iter().flat_map(post_targets).chain(reader_targets(reader));
+        self.poll_changes(deadline).await.is_ok() && self.changes.log().is_unchanged(version, targets)
+    }
+
+    /// Brings the change log up to date, with one request for all concurrent callers.
+    async fn poll_changes(&self, deadline: Deadline) -> Result<(), FeedError> {
+        let poll = async move || {
+            let mut pipeline = Pipeline::new();
+            self.changes.request_changes(&mut pipeline);
+            let response = self.graph.read_cached(&pipeline, deadline).await?;
+            self.changes.apply_reply(&mut response.values());
+            Ok(())
+        };
+        self.polls.join(self.graph.wait_max(deadline), || async move { poll().await }.boxed()).await
     }
 
     /// Sets the author of each shared entry. Entries whose author is unavailable are dropped; the next
@@ -235,11 +272,14 @@ impl Hydrator {
             let cached = cached.filter(|cached| now < cached.expires_at && cached.at == entry.at);
             LoadState::from_cache(cached, &log, post_targets(entry))
         };
+        let posts: Vec<_> = entries.iter().map(post).collect();
+        let expiries = posts.iter().filter_map(LoadState::expires_at).chain(reader_state.expires_at());
         PendingPage {
             reader,
             entries,
+            expires_at: Some(expiries.fold(now + CACHE_TTL, Mono::min)),
             reader_state,
-            posts: entries.iter().map(post).collect(),
+            posts,
             unavailable: Vec::new(),
             withdrawn: Vec::new(),
         }
@@ -256,6 +296,11 @@ impl Hydrator {
             (0..page.posts.len()).filter(|index| page.posts[*index].is_missing()).collect();
         let to_fetch: Vec<Entry> = missing.iter().map(|index| page.entries[*index]).collect();
         let reader = page.reader.filter(|_| page.reader_state.is_missing());
+        if to_fetch.is_empty() && reader.is_none() && celebrities.users.is_empty() {
+            self.poll_changes(deadline).await?;
+            page.drop_changed(&self.changes.log());
+            return Ok(Vec::new());
+        }
         let mut pipeline = Pipeline::new();
         // Must come first, so that the later replies are at least as new as its version.
         self.changes.request_changes(&mut pipeline);
@@ -286,11 +331,7 @@ impl Hydrator {
         }
         // The replies from the reader's own shard are required. The rest may fail individually.
         let required = 1 + reader.map_or(0, |_| READER_LISTS.len());
-        let response = match pipeline.len() {
-            // The whole page is cached, so the pipeline only requests changes.
-            1 => self.graph.read_cached(&pipeline, deadline).await?,
-            _ => self.graph.read_requiring(required, &pipeline, deadline).await?,
-        };
+        let response = self.graph.read_requiring(required, &pipeline, deadline).await?;
         let replies = &mut response.values();
         let version = self.changes.apply_reply(replies);
         page.drop_changed(&self.changes.log());
@@ -308,6 +349,7 @@ impl Hydrator {
         let newer = decode_celebrity_posts(replies, celebrities.users);
         // Partial results are served but not cached.
         let is_complete = counts.iter().all(Option::is_some) && found.is_ok();
+        page.expires_at = page.expires_at.filter(|_| is_complete || to_fetch.is_empty());
         let found = match found {
             Err(FeedError::Unavailable { .. }) => {
                 let (found, unavailable) = self.fetch_individually(&to_fetch, &user_ids, deadline).await?;
@@ -391,6 +433,10 @@ impl<T> LoadState<T> {
     ) -> Self {
         let cached = cached.filter(|cached| log.is_unchanged(cached.version, targets));
         cached.map_or(LoadState::Missing, LoadState::Cached)
+    }
+
+    fn expires_at(&self) -> Option<Mono> {
+        if let LoadState::Cached(cached) = self { Some(cached.expires_at) } else { None }
     }
 
     fn is_missing(&self) -> bool {

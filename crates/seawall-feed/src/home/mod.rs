@@ -10,6 +10,7 @@
 
 mod candidates;
 pub mod cursor;
+pub mod encoded;
 pub mod hydrate;
 pub mod rank;
 mod shares;
@@ -27,6 +28,7 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use self::candidates::{CandidateLimits, gather_candidates};
 use self::cursor::Cursor;
+use self::encoded::{Basis, ENCODED_BYTES, KeptPage, KeptWeighter};
 use self::hydrate::{Celebrities, HydratedPage, Hydrator};
 use self::rank::{RankerClient, order_candidates};
 use crate::cache::FeedCache;
@@ -99,6 +101,7 @@ pub struct HomeFeeds {
     build_permits: Semaphore,
     /// The last first page served to each reader: the fallback when the graph is unavailable.
     last_pages: Cache<Id, Arc<[CachedItem]>, PageWeighter>,
+    encoded: Cache<Id, Arc<KeptPage>, KeptWeighter>,
     hydrator: Hydrator,
 }
 
@@ -121,6 +124,7 @@ impl HomeFeeds {
             builds: Mutex::default(),
             build_permits: Semaphore::new(options.builds_max),
             last_pages: Cache::with_weighter(4_096, LAST_PAGES_BYTES, PageWeighter),
+            encoded: Cache::with_weighter(4_096, ENCODED_BYTES, KeptWeighter),
         })
     }
 
@@ -148,6 +152,7 @@ impl HomeFeeds {
         lock(&self.builds).clear();
         self.deps.cache.clear();
         self.last_pages.clear();
+        self.encoded.clear();
         self.hydrator.clear();
     }
 
@@ -155,14 +160,24 @@ impl HomeFeeds {
     pub fn forget_readers(&self, is_affected: &dyn Fn(Id) -> bool) {
         lock(&self.builds).retain(|reader, _| !is_affected(*reader));
         self.deps.cache.forget(is_affected);
+        self.encoded.retain(|reader, _| !is_affected(*reader));
         self.last_pages.retain(|reader, _| !is_affected(*reader));
     }
 
     /// Returns a page of a reader's feed. Never fails.
     pub async fn page(self: &Arc<HomeFeeds>, reader: Id, query: FeedQuery, deadline: Deadline) -> FeedPage {
-        let is_first = query.after.is_none();
+        self.page_with_basis(reader, query, deadline).await.0
+    }
+
+    async fn page_with_basis(
+        self: &Arc<HomeFeeds>,
+        reader: Id,
+        query: FeedQuery,
+        deadline: Deadline,
+    ) -> (FeedPage, Option<Basis>) {
+        let (is_first, mut basis) = (query.after.is_none(), None);
         let effects = self.deps.degradation.effects();
-        let mut home = match self.try_page(reader, &query, deadline).await {
+        let mut home = match self.try_page(reader, &query, &mut basis, deadline).await {
             Ok((home, true)) => {
                 if is_first
                     && !self.last_pages.get(&reader).is_some_and(|last| same_items(&last, &home.items))
@@ -185,14 +200,16 @@ impl HomeFeeds {
             (None, true) => Some(EMPTY_NOTICE.to_owned()),
             (banner, false) => banner.map(str::to_owned),
         });
-        home
+        self.deps.metrics.pages_served.inc();
+        (home, basis)
     }
 
-    /// Returns the page and whether it is complete.
+    /// Returns the page and whether it is complete. Sets `basis` if the page can be reused.
     async fn try_page(
         self: &Arc<HomeFeeds>,
         reader: Id,
         query: &FeedQuery,
+        basis: &mut Option<Basis>,
         deadline: Deadline,
     ) -> Result<(FeedPage, bool), FeedError> {
         let is_first = query.after.is_none();
@@ -216,8 +233,13 @@ impl HomeFeeds {
             let page = self.lookup(&page_query, round == 0, deadline).await?;
             let celebrities = if has_fetched_celebrities { &[][..] } else { &page.celebrities };
             let celebrities = Celebrities { users: celebrities, since: page.built_at };
-            let HydratedPage { items: hydrated, newer, unavailable: newly_unavailable, invalid_shares } =
-                self.hydrator.hydrate(Some(reader), &page.entries, celebrities, deadline).await?;
+            let HydratedPage {
+                items: hydrated,
+                newer,
+                unavailable: newly_unavailable,
+                invalid_shares,
+                expires_at,
+            } = self.hydrator.hydrate(Some(reader), &page.entries, celebrities, deadline).await?;
             (home.order, home.model, home.sampled) = (page.order, page.model, page.sampled);
             // Do this before pushing newer posts: an invalid share would block a valid one of the same post.
             let has_fallbacks = match self.replace_shares(reader, &invalid_shares, deadline).await {
@@ -247,6 +269,17 @@ impl HomeFeeds {
             items.extend(hydrated.into_iter().take(taken).map(|(_, item)| item));
             more = page.more || consumed < page.entries.len();
             if items.len() >= query.limit || !more {
+                let is_settled = !is_partial && !page.needs_rebuild && unavailable.is_empty();
+                // The change log does not cover the celebrities' new posts.
+                if is_first
+                    && round == 0
+                    && is_settled
+                    && page.celebrities.is_empty()
+                    && invalid_shares.is_empty()
+                {
+                    *basis =
+                        expires_at.map(|expires_at| Basis { query: page_query, entries: page, expires_at });
+                }
                 break;
             }
         }
@@ -364,6 +397,9 @@ impl HomeFeeds {
         let Ok(Ok(_permit)) = acquired else { return Err(FeedError::Overloaded) };
         let cache = &self.deps.cache;
         let context = cache.begin_build(reader);
+        // A post whose fan-out passed this reader before `begin_build` must be among the candidates.
+        let sync_by = Deadline::after(self.deps.clock.now(), deadline.remaining(self.deps.clock.now()) / 2);
+        let is_synced = self.deps.graph.sync(sync_by).await.is_ok();
         let effects = self.deps.degradation.effects();
         let now = unix_seconds(self.deps.clock.wall());
         let len = if effects.half_candidates { self.options.len / 2 } else { self.options.len };
@@ -384,7 +420,7 @@ impl HomeFeeds {
             order: ranked.order,
             model: ranked.model,
             at: now,
-            is_partial: set.is_partial,
+            is_partial: set.is_partial || !is_synced,
             follows: set.follows,
             celebrities: set.celebrities,
         };
@@ -409,6 +445,7 @@ impl HomeFeeds {
     /// Drops the cached copies of a deleted user's posts and shares, which would be served while the graph is down.
     pub fn forget_user(&self, user: Id) {
         self.last_pages.retain(|reader, page| *reader != user && !page.iter().any(|item| item.names(user)));
+        self.encoded.clear();
         self.hydrator().forget_user(user);
     }
 

@@ -12,37 +12,41 @@ use seawall_policy::deadline::Deadline;
 use super::candidates::FOLLOWED_MAX;
 use crate::cache::message::Entry;
 use crate::error::FeedError;
-use crate::graph::query::range;
-use crate::graph::{Edge, Graph, edges};
+use crate::graph::query::{edge, range};
+use crate::graph::{Edge, Graph, edge_time, edges};
 use crate::id::Id;
 
 /// The newest sharers of a post that are considered. An older one is found when the feed is next built.
 const SHARERS_MAX: u64 = 1_000;
 
 /// For each share, the entry that takes its place: the author's if the reader follows the author, else the newest
-/// share by a followed user, as when a feed is built.
+/// share by a followed user, as when a feed is built. That is the share itself if it arrived before the graph's follower
+/// knew of it.
 pub(super) async fn fallbacks(
     graph: &Graph,
     reader: Id,
     shares: &[Entry],
     deadline: Deadline,
 ) -> Result<Vec<Option<Entry>>, FeedError> {
+    graph.sync(deadline).await?;
     let mut pipeline = Pipeline::new();
     range(&mut pipeline, reader, "follows", 0, FOLLOWED_MAX);
     for share in shares {
         range(&mut pipeline, share.post, "authored_by", 0, 1);
         range(&mut pipeline, share.post, "shared_by", 0, SHARERS_MAX);
+        edge(&mut pipeline, reader, "apart", share.shared_by.unwrap_or(share.author));
     }
     let response = graph.read_bulk(&pipeline, deadline).await?;
     let replies = &mut response.values();
     let sources: HashSet<Id> = edges(replies)?.iter().map(|edge| edge.to).chain([reader]).collect();
     let fallback = |share: &Entry| {
         let (authors, sharers) = (edges(replies)?, edges(replies)?);
+        let blocked = edge_time(replies)?.and(share.shared_by);
         let authored = authors.iter().find(|edge| sources.contains(&edge.to));
-        let is_other_source = |edge: &&Edge| Some(edge.to) != share.shared_by && sources.contains(&edge.to);
+        let is_source = |edge: &&Edge| Some(edge.to) != blocked && sources.contains(&edge.to);
         Ok(match authored {
             Some(edge) => Some(Entry { shared_by: None, at: edge.at, ..*share }),
-            None => sharers.iter().find(is_other_source).map(|edge| Entry {
+            None => sharers.iter().find(is_source).map(|edge| Entry {
                 shared_by: Some(edge.to),
                 at: edge.at,
                 ..*share

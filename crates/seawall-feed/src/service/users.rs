@@ -225,6 +225,8 @@ impl Service {
         }
         self.check_write(user)?;
         self.check_rate(&self.follow_limiter, user)?;
+        // The other user's block may have gone through another graph follower.
+        self.deps.graph.sync(deadline).await?;
         if self.is_linked(user, "apart", other, deadline).await? {
             return Err(FeedError::Blocked);
         }
@@ -290,9 +292,11 @@ impl Service {
     /// Removes the symmetric `apart` edge, unless `other` blocks `user`.
     async fn clear_block_edge(&self, user: Id, other: Id, deadline: Deadline) -> Result<(), FeedError> {
         let graph = &self.deps.graph;
+        graph.sync(deadline).await?;
         if !self.is_linked(other, "blocks", user, deadline).await? {
             graph.unlink(user, "apart", other, deadline).await?;
             // Check again: `other` may have blocked meanwhile, just before the edge was removed.
+            graph.sync(deadline).await?;
             if self.is_linked(other, "blocks", user, deadline).await? {
                 graph.link(user, "apart", other, &[], self.random_key(), deadline).await?;
             }
