@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
+use seawall_cluster::Discovery;
 use seawall_cluster::pool::{Pool, Selection};
-use seawall_cluster::{Discovery, Snapshot};
 use seawall_net::client::Client;
 use seawall_net::host::Host;
 use seawall_net::listeners::Listeners;
@@ -36,16 +36,17 @@ use crate::rank::wire::{RankRequest, RankResponse};
 pub const SERVICE: &str = "feed-ranker";
 /// Maximum response size: a score for every possible candidate, plus slack.
 const RESPONSE_MAX: usize = 64 << 10;
+/// Rankers tried per call. The ranker of a lost machine stays listed for seconds.
+const ATTEMPTS_MAX: usize = 2;
 
 /// HTTP client for the ranker, with a circuit breaker.
 pub struct RankerClient {
     client: Client,
     listeners: Listeners,
-    rankers: watch::Receiver<Snapshot>,
-    /// The same rankers, each with its own breaker, so that one that fails does not open the breaker of all.
+    /// The registered rankers, each with its own breaker, so that one that fails does not open the breaker of all.
     pool: Pool,
-    /// The ranker in this process, used unless the registry lists only others.
-    local_addr: SocketAddr,
+    /// The ranker in this process, used while the registry lists none.
+    local_addr: Option<SocketAddr>,
     next_index: AtomicU64,
     /// Replaced when probes show that the ranker is back.
     breaker: Mutex<Arc<Breaker>>,
@@ -57,10 +58,10 @@ pub struct RankerClient {
 }
 
 impl RankerClient {
-    /// Creates a client that calls its own process's ranker, or else one of the registered ones.
+    /// Creates a client that balances its calls over the registered rankers.
     #[must_use]
     pub fn new(
-        local_addr: SocketAddr,
+        local_addr: impl Into<Option<SocketAddr>>,
         policy: breaker::Policy,
         timeout: Duration,
         discovery: &Discovery,
@@ -69,9 +70,8 @@ impl RankerClient {
         RankerClient {
             client: Client::for_peers(host),
             listeners: host.listeners.clone(),
-            rankers: discovery.watch(SERVICE),
             pool: Pool::following(breaker::Policy::ratio_or_consecutive(), discovery.watch(SERVICE)),
-            local_addr,
+            local_addr: local_addr.into(),
             next_index: AtomicU64::new(0),
             breaker: Mutex::new(Arc::new(Breaker::new(policy))),
             timeout,
@@ -149,8 +149,38 @@ impl RankerClient {
         }
     }
 
+    /// Calls one ranker, and after a failure another. Only the last attempt says how well ranking works.
     async fn call(
         &self,
+        rank_request: &RankRequest,
+        is_heavy: bool,
+        deadline: Deadline,
+    ) -> (Outcome, Option<RankResponse>) {
+        let (mut tried, mut result, mut elapsed) = (Vec::new(), (Outcome::Unreachable, None), None);
+        while tried.len() < ATTEMPTS_MAX && result.1.is_none() && result.0 != Outcome::Abandoned {
+            let (start, seed) = (self.clock.now(), self.next_index.fetch_add(1, Ordering::Relaxed));
+            let selection = self.pool.choose(&tried, &mut Rng::new(seed), start);
+            let selection = selection.filter(|selection| tried.is_empty() || !selection.is_last_resort());
+            let local = self.local_addr.filter(|_| tried.is_empty());
+            let Some(addr) = selection.as_ref().map(Selection::addr).or(local) else { break };
+            tried.push(addr);
+            result = self.call_one(addr, rank_request, is_heavy, deadline).await;
+            let now = self.clock.now();
+            if let Some(change) = selection.and_then(|selection| selection.report(result.0, now)) {
+                tracing::info!(%addr, to = change.to.as_str(), "one ranker's breaker changed state");
+            }
+            // Record a timeout at its full length, or an unresponsive ranker could look fast.
+            elapsed = Some(if result.0 == Outcome::Timeout { self.timeout } else { now.since(start) });
+        }
+        if let Some(elapsed) = elapsed.filter(|_| result.0 != Outcome::Abandoned) {
+            lock(&self.latency_window).record(self.clock.now(), elapsed);
+        }
+        result
+    }
+
+    async fn call_one(
+        &self,
+        addr: SocketAddr,
         rank_request: &RankRequest,
         is_heavy: bool,
         deadline: Deadline,
@@ -172,11 +202,7 @@ impl RankerClient {
             .header(deadline::HEADER, time_limit.as_millis().max(1) as u64)
             .body(Bytes::from(rank_request.encode()));
         let Ok(request) = request else { return (Outcome::Abandoned, None) };
-        let selection = self.select_other(start);
-        let addr = selection.as_ref().map_or(self.local_addr, Selection::addr);
-        let result = self.client.call(addr, request, time_limit, RESPONSE_MAX).await;
-        let now = self.clock.now();
-        let (outcome, ranking) = match result {
+        match self.client.call(addr, request, time_limit, RESPONSE_MAX).await {
             Ok(response) if response.status() == StatusCode::OK => {
                 match RankResponse::decode(response.body()) {
                     Ok(ranking) if ranking.scores.len() == rank_request.candidates.len() => {
@@ -193,25 +219,7 @@ impl RankerClient {
                 (Outcome::Abandoned, None)
             }
             Err(error) => (error.outcome, None),
-        };
-        if let Some(change) = selection.and_then(|selection| selection.report(outcome, now)) {
-            tracing::info!(%addr, to = change.to.as_str(), "one ranker's breaker changed state");
         }
-        // Record a timeout at its full length, or an unresponsive ranker could look fast.
-        let elapsed = if outcome == Outcome::Timeout { self.timeout } else { now.since(start) };
-        if outcome != Outcome::Abandoned {
-            lock(&self.latency_window).record(now, elapsed);
-        }
-        (outcome, ranking)
-    }
-
-    /// `None` means this process's ranker.
-    fn select_other(&self, now: Mono) -> Option<Selection> {
-        // Another machine's ranker stays listed for seconds after that machine has died.
-        if self.rankers.borrow().instances.iter().any(|instance| instance.addr == self.local_addr) {
-            return None;
-        }
-        self.pool.choose(&[], &mut Rng::new(self.next_index.fetch_add(1, Ordering::Relaxed)), now)
     }
 }
 
