@@ -8,6 +8,8 @@ use seawall_policy::rate::{self, Per, Rate};
 use seawall_policy::{breaker, degradation, duration, size};
 use serde::{Deserialize, Serialize};
 
+use crate::roles::Role;
+
 /// Maximum shard count. Every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
 /// Minimum cache size: a few hundred feeds.
@@ -22,6 +24,7 @@ pub struct Config {
     #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
     pub ranker_listen: SocketAddr,
+    pub role: Role,
     /// Number of database shards. Fixed when they are created.
     pub shards: u32,
     /// Memory for cached feeds. A feed with four authors takes about 2 KiB, a full one 16 KiB.
@@ -80,6 +83,7 @@ impl Default for Config {
         Config {
             listener: ListenerConfig::loopback(7040),
             ranker_listen: SocketAddr::from(([127, 0, 0, 1], 7041)),
+            role: Role::All,
             shards: 1,
             cache: 128 << 20,
             fresh_for: Duration::from_secs(5 * 60),

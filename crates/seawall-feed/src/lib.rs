@@ -38,6 +38,7 @@ pub mod model;
 mod notification_batch;
 mod page;
 pub mod rank;
+mod roles;
 pub mod service;
 mod stack;
 pub mod storage;
@@ -76,6 +77,7 @@ use crate::service::Service;
 use crate::storage::{OWNERSHIP, Storage};
 
 pub use config::Config;
+pub use roles::Role;
 
 /// The name of this system in the registry and the configuration.
 pub const NAME: &str = "feed";
@@ -98,8 +100,10 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     // Writes are authenticated by user tokens, and the operator endpoints check the `[exposure]` tokens
     // themselves.
     let bound = host.listeners.tcp("feed.listen", config.listener.listen, Purpose::Proxy)?;
-    let ranker_bound = host.listeners.tcp("feed.ranker_listen", config.ranker_listen, Purpose::Proxy)?;
-    let (addr, ranker_addr) = (host.node().advertised(bound.addr), host.node().advertised(ranker_bound.addr));
+    let bind_ranker = || host.listeners.tcp("feed.ranker_listen", config.ranker_listen, Purpose::Proxy);
+    let ranker_bound = (config.role != Role::Api).then(bind_ranker).transpose()?;
+    let addr = host.node().advertised(bound.addr);
+    let ranker_addr = ranker_bound.as_ref().map(|bound| host.node().advertised(bound.addr));
     let storage = Storage::open(deps.files, config.shards, &host).await?;
     let discovery = Discovery::start(deps.discovery, &host);
     let metrics = Metrics::new(&host.metrics);
@@ -113,6 +117,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         limits: Limits { deadline: config.rank_timeout, ..Limits::default() },
         ops: None,
     };
+    let serving_ranker = roles::serve_ranker(relay.clone(), ranker_server, ranker_bound, &host);
+    if let (Role::Ranker, Some(ranker_addr)) = (config.role, ranker_addr) {
+        let ranker = (serving_ranker, ranker_addr);
+        return roles::start_ranker_only(ranker, bound, &storage, &discovery, &config, &host).await;
+    }
 
     let clock = host.clock.clone();
     let degradation = Degradation::new(config.degradation.clone(), clock.now());
@@ -220,10 +229,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         limits: config.listener.limits(),
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(move || condition(&checked, &graph))),
     };
-    let (api_relay, tasks) = (relay.clone().with_generated_keys(accepts_key), host.tasks.clone());
+    let (api_relay, tasks) = (relay.with_generated_keys(accepts_key), host.tasks.clone());
     host.tasks.critical("feed-serve", async move {
-        let (api_drain, ranker_drain) =
-            tokio::join!(api_relay.serve(server, bound), relay.serve(ranker_server, ranker_bound));
+        let (api_drain, ranker_drain) = tokio::join!(api_relay.serve(server, bound), serving_ranker);
         // Without another member to hand over to, the ranges were kept until now.
         ownership.resign().await;
         tasks.finish(End::Stopped(Drained { left: api_drain.left + ranker_drain.left }));
@@ -236,7 +244,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         tokio::select! {
             _ = first_ready.wait_for(State::is_ready) => {
                 discovery.register(Registration::new(NAME, addr, config.heartbeat_ttl));
-                discovery.register(Registration::new(ranking::SERVICE, ranker_addr, config.heartbeat_ttl));
+                if let Some(ranker_addr) = ranker_addr {
+                    discovery.register(Registration::new(ranking::SERVICE, ranker_addr, config.heartbeat_ttl));
+                }
             }
             _ = tasks.stopping() => {}
         }
