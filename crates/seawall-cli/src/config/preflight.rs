@@ -103,7 +103,9 @@ fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpos
             vec![api("graph.listen", graph.listener.listen), api("graph.resp_listen", graph.resp_listen)]
         }
         System::Feed => {
-            vec![proxy("feed.listen", feed.listener.listen), proxy("feed.ranker_listen", feed.ranker_listen)]
+            let has_ranker = feed.role != seawall_feed::Role::Api;
+            let ranker = has_ranker.then(|| proxy("feed.ranker_listen", feed.ranker_listen));
+            [proxy("feed.listen", feed.listener.listen)].into_iter().chain(ranker).collect()
         }
     }
 }
