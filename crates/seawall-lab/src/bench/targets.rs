@@ -333,7 +333,7 @@ mod tests {
             (range_data, Measure::RelativePerCpuSecond, 3.0),
             (multi_get, Measure::RelativePerCpuSecond, 1.0),
             (add, Measure::RelativePerCpuSecond, 1.0),
-            (feed.hit, Measure::AbsolutePerCpuSecond, 10_000.0),
+            (feed.hit, Measure::AbsolutePerCpuSecond, 20_000.0),
             (feed.miss, Measure::AbsolutePerCpuSecond, 1_000.0),
         ] {
             assert!(target.measure == measure && target.limit >= threshold, "{target:?}");

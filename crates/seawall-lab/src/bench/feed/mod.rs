@@ -11,6 +11,9 @@
 //! before each pass. Every round therefore has the same mix of short and long feeds, and [`Feed::metric`]
 //! confirms that pages were hits or misses as intended.
 //!
+//! One row is measured while others write: the clients post and react between their pages. Every reader follows the
+//! authors of the posts, and the reactions go to posts on the readers' pages, so feeds and cached posts keep changing.
+//!
 //! The cost of ranking is a difference: feeds built with the ranker, minus the same feeds built at
 //! degradation level 2, which skips it.
 //!
@@ -48,6 +51,8 @@ const PAGE_SIZE: usize = 20;
 const CLIENTS: usize = 64;
 /// Readers that all other readers follow during the fan-out measurement.
 const AUTHORS: usize = 16;
+/// Pages per write in the row with writes.
+const PAGES_PER_WRITE: u64 = 100;
 /// Level 2 considers half as many posts, so readers with more are excluded when it is compared with level 0.
 const LEVEL_2_CANDIDATES_MAX: usize = 250;
 
@@ -75,6 +80,8 @@ impl RunSize {
 enum CacheMode {
     /// The feed is cached.
     Hit,
+    /// The feed is cached, and the clients also write.
+    HitWhileWriting,
     /// The feed is built first.
     Miss(Order),
 }
@@ -109,6 +116,9 @@ struct Internals {
     ranking_micros: f64,
     /// Per round: posts, deliveries, and the CPU time of both.
     fan_out: Vec<(u64, u64, Duration)>,
+    /// Rounds of cached pages with writes in between, and the number of those writes.
+    while_writing: Vec<Outcome>,
+    writes: u64,
 }
 
 /// The rounds of both sides.
@@ -212,7 +222,7 @@ impl Runner<'_> {
         let (built_before, latencies) = (feeds_built().await?, RefCell::new(Vec::new()));
         let (order, repeats) = (mode.order(), if side.is_slowed { 2 } else { 1 });
         let start = UsageSnapshot::now(self.clock, side.cpu_time()?)?;
-        let deadline = self.deadline();
+        let (deadline, pages) = (self.deadline(), Cell::new(0));
         while self.clock.now().0 < deadline {
             if let (Some(feed), CacheMode::Miss(_)) = (&feed, mode) {
                 feed.clear_cache().await?;
@@ -231,6 +241,11 @@ impl Runner<'_> {
                     }
                     let elapsed = self.clock.now().0 - sent_at;
                     latencies.borrow_mut().push(u32::try_from(elapsed).unwrap_or(u32::MAX));
+                    if let (Client::Ours(feed, transport), CacheMode::HitWhileWriting) = (&mut *client, mode)
+                        && pages.replace(pages.get() + 1) % PAGES_PER_WRITE == 0
+                    {
+                        feed.write(transport, AUTHORS.min(readers.len())).await?;
+                    }
                 }
                 Ok::<_, LabError>(())
             });
@@ -239,7 +254,7 @@ impl Runner<'_> {
         let after = UsageSnapshot::now(self.clock, side.cpu_time()?)?;
         let outcome = start.outcome(&after, side.name, latencies.into_inner())?;
         let actual = feeds_built().await? - built_before;
-        let expected = if mode == CacheMode::Hit { 0 } else { outcome.operations };
+        let expected = if matches!(mode, CacheMode::Miss(_)) { outcome.operations } else { 0 };
         if feed.is_some() && actual != expected {
             let request = format!("{} pages", outcome.operations);
             let actual = format!("{actual} feeds built");
@@ -280,6 +295,11 @@ impl Runner<'_> {
         feed.follow_authors(authors).await?;
         feed.clear_cache().await?;
         feed.warm_cache().await?;
+        let (all_readers, mut while_writing) = (Vec::from_iter(0..readers.len()), Vec::new());
+        for _ in 0..rounds {
+            while_writing.push(self.round(side, CacheMode::HitWhileWriting, &all_readers).await?);
+        }
+        feed.wait_for_fan_out().await?;
         let mut fan_out = Vec::new();
         for _ in 0..rounds {
             let before = (feed.metric("seawall_feed_deliveries_total").await?, side.cpu_time()?);
@@ -298,14 +318,14 @@ impl Runner<'_> {
             let deliveries = feed.metric("seawall_feed_deliveries_total").await? - before.0;
             fan_out.push((posts.get(), deliveries, (side.cpu_time()? - before.1).total()));
         }
-        Ok(Internals { feed_bytes, ranking_micros, fan_out })
+        Ok(Internals { feed_bytes, ranking_micros, fan_out, while_writing, writes: feed.writes.get() })
     }
 }
 
 impl CacheMode {
     fn order(self) -> Order {
         match self {
-            CacheMode::Hit => Order::Ranked,
+            CacheMode::Hit | CacheMode::HitWhileWriting => Order::Ranked,
             CacheMode::Miss(order) => order,
         }
     }

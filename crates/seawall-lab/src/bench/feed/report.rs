@@ -3,7 +3,7 @@
 
 use super::dataset::{Dataset, POSTS_PER_USER};
 use super::seawall::SETTINGS;
-use super::{CLIENTS, Internals, PAGE_SIZE, Results, RunSize};
+use super::{CLIENTS, Internals, PAGE_SIZE, PAGES_PER_WRITE, Results, RunSize};
 use crate::bench::evaluation::{self, Evaluation, Verdict};
 use crate::bench::outcome::{Outcome, header_row, median_of, pairs, result_row, verdict_label};
 use crate::bench::targets::{FeedTargets, Target};
@@ -94,7 +94,12 @@ fn comparison_line(
 }
 
 /// Prints the measurements that have no baseline.
-pub(super) fn internals(Internals { feed_bytes, ranking_micros, fan_out }: &Internals, print: Print<'_>) {
+pub(super) fn internals(internals: &Internals, print: Print<'_>) {
+    let Internals { feed_bytes, ranking_micros, fan_out, while_writing, writes } = internals;
+    print(&result_row("seawall feed, hit while writing", while_writing));
+    print(&format!(
+        "    one write per {PAGES_PER_WRITE} pages, its cost included ({writes} writes): 1 post to 4 reactions"
+    ));
     let rates = fan_out.iter().map(|(_, deliveries, cpu)| *deliveries as f64 / cpu.as_secs_f64());
     let (posts, deliveries) =
         fan_out.iter().fold((0, 0), |sum, (posts, deliveries, _)| (sum.0 + posts, sum.1 + deliveries));
@@ -121,7 +126,7 @@ mod tests {
     fn missing_either_target_misses_overall() {
         let options = Options::for_test(true);
         for (hits, misses, verdict) in
-            [(10_000, 1_000, Verdict::Met), (9_999, 1_000, Verdict::Missed), (10_000, 999, Verdict::Missed)]
+            [(20_000, 1_000, Verdict::Met), (19_999, 1_000, Verdict::Missed), (20_000, 999, Verdict::Missed)]
         {
             let results = Results { hits: rounds(hits), misses: rounds(misses), baseline: rounds(5_000) };
             let mut lines = Vec::new();

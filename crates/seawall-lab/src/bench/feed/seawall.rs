@@ -1,6 +1,7 @@
 //! Our side of the feed benchmark: the feed with its graph and registry, loaded through the graph's RESP port
 //! and queried over HTTP.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -54,6 +55,9 @@ pub(super) struct Feed {
     graph: SocketAddr,
     /// Each reader's id and token.
     accounts: Vec<(u64, String)>,
+    /// Calls of [`Feed::write`].
+    pub writes: Cell<u64>,
+    newest_post: Cell<Option<u64>>,
 }
 
 /// The ordering a page must report.
@@ -73,7 +77,8 @@ impl Feed {
         let (Some(graph), Some(address)) = (graph, address) else {
             return Err(LabError::Parse { subject: "an address", actual: String::new() });
         };
-        let mut feed = Feed { server: seawall.into_server(), address, graph, accounts: Vec::new() };
+        let (accounts, writes, newest_post) = Default::default();
+        let mut feed = Feed { server: seawall.into_server(), address, graph, accounts, writes, newest_post };
         for (reader, _) in &dataset.readers {
             let body = json!({"handle": format!("u{reader}"), "name": "Somebody"});
             let created = feed.call_json(Method::POST, "/api/v1/users", None, Some(body)).await?;
@@ -261,13 +266,35 @@ impl Feed {
         for _ in 0..ATTEMPTS_MAX {
             let response = self.exchange(transport, reader, request_line, &body).await?;
             match response.get(9..12) {
-                Some(b"201") => return Ok(()),
+                Some(b"201") => {
+                    let text = String::from_utf8_lossy(response);
+                    let id = text
+                        .split_once(r#"{"id":""#)
+                        .and_then(|(_, rest)| rest.split('"').next()?.parse().ok());
+                    self.newest_post.set(id);
+                    return Ok(());
+                }
                 // The graph briefly rejects writes after a burst.
                 Some(b"503") => tokio::time::sleep(RETRY_DELAY).await,
                 _ => return Err(wrong_response(SIDE, request_line, response, "201")),
             }
         }
         Err(wrong_response(SIDE, request_line, b"503 on every attempt", "201"))
+    }
+
+    /// Every fifth write is a post by one of the first `authors` readers. The others react to the newest post.
+    pub(super) async fn write(&self, transport: &mut Transport, authors: usize) -> Result<(), LabError> {
+        let count = self.writes.replace(self.writes.get() + 1) as usize;
+        let Some(post) = self.newest_post.get().filter(|_| !count.is_multiple_of(5)) else {
+            return self.post(transport, count / 5 % authors).await;
+        };
+        let (request_line, reader) =
+            (format!("PUT /api/v1/posts/{post}/reaction"), count % self.accounts.len());
+        let response = self.exchange(transport, reader, &request_line, r#"{"reaction":"like"}"#).await?;
+        match response.get(9..12) {
+            Some(b"204") => Ok(()),
+            _ => Err(wrong_response(SIDE, &request_line, response, "204")),
+        }
     }
 
     async fn exchange<'a>(
@@ -278,10 +305,13 @@ impl Feed {
         body: &str,
     ) -> Result<&'a [u8], LabError> {
         let (token, length) = (&self.accounts[reader].1, body.len());
-        let request = format!(
-            "{request_line} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n\
-             content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
-        );
+        let mut request =
+            format!("{request_line} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n");
+        // Like browsers and HTTP libraries, send no such headers with a GET.
+        if length > 0 {
+            request += &format!("content-type: application/json\r\ncontent-length: {length}\r\n");
+        }
+        request.extend(["\r\n", body]);
         transport.out.extend_from_slice(request.as_bytes());
         transport.send().await?;
         transport.read_response(http_response_end).await
