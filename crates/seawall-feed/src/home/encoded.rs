@@ -73,6 +73,7 @@ impl HomeFeeds {
             return None;
         }
         self.deps.cache.record_lookup(true);
+        self.deps.ledger.record_visit(reader, true, crate::time::unix_seconds(self.deps.clock.wall()));
         self.deps.metrics.record_home_request(FeedSource::Cached);
         self.deps.metrics.pages_served.inc();
         Some(kept.page.clone())
