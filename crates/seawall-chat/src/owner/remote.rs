@@ -6,15 +6,17 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{DefaultBodyLimit, Query, State};
+use axum::extract::{DefaultBodyLimit, FromRequestParts, Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
+use http::request::Parts;
 use http_body::Frame;
 use seawall_cluster::ownership::{CallError, Member};
 use seawall_policy::Mono;
@@ -40,6 +42,9 @@ pub(super) const INTEREST_PATH: &str = "/-/owner/interest";
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Lines buffered for a slow connection before the feed blocks.
 const LINES_MAX: usize = 64;
+/// How long a stopping process serves feeds while it still has ranges. Processes that stop together keep theirs, and
+/// each one's drain would wait for the others' connections.
+const HAND_OVER_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
 struct SubmitRequest {
@@ -121,19 +126,32 @@ pub(super) async fn submit(
 /// The routes that other processes use, which need this process's key, and [`OWNERSHIP_PATH`]. Mount them at the root
 /// of the chat port.
 pub fn routes(client: &Client) -> Router {
-    let internal = Router::new()
+    Router::new()
         .route(SUBMIT_PATH, post(handle_submit))
         .route(FEED_PATH, get(handle_subscribe))
         .route(INTEREST_PATH, post(handle_interest))
+        .route(
+            OWNERSHIP_PATH,
+            get(async |State(client): State<Client>| Json(client.0.ownership.view().report())),
+        )
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
-        .with_state(client.clone());
-    let ownership = client.0.ownership.clone();
-    let report = async move || Json(ownership.view().report());
-    client.0.ownership.protect(internal).route(OWNERSHIP_PATH, get(report))
+        .with_state(client.clone())
+}
+
+/// Extracts the client for a request that carries this process's key.
+struct FromMember(Client);
+
+impl FromRequestParts<Client> for FromMember {
+    type Rejection = StatusCode;
+
+    async fn from_request_parts(parts: &mut Parts, client: &Client) -> Result<FromMember, StatusCode> {
+        let is_allowed = client.0.ownership.is_from_member(&parts.headers);
+        is_allowed.then(|| FromMember(client.clone())).ok_or(StatusCode::UNAUTHORIZED)
+    }
 }
 
 async fn handle_submit(
-    State(client): State<Client>,
+    FromMember(client): FromMember,
     body: Bytes,
 ) -> Result<Json<SubmitResponse>, StatusCode> {
     let SubmitRequest { request, is_retry, actor } =
@@ -162,7 +180,7 @@ struct FeedQuery {
 }
 
 async fn handle_interest(
-    State(client): State<Client>,
+    FromMember(client): FromMember,
     Query(query): Query<FeedQuery>,
     body: Bytes,
 ) -> StatusCode {
@@ -171,9 +189,12 @@ async fn handle_interest(
 }
 
 async fn handle_subscribe(
-    State(client): State<Client>,
+    FromMember(client): FromMember,
     Query(query): Query<FeedQuery>,
 ) -> Result<Response, StatusCode> {
+    if client.0.tasks.is_stopping() {
+        return Err(StatusCode::SERVICE_UNAVAILABLE);
+    }
     let is_whole = query.from.is_some();
     let mut view = client.0.ownership.subscribe();
     let mut feed = match &query.from {
@@ -192,19 +213,17 @@ async fn handle_subscribe(
     };
     let (lines, body) = mpsc::channel::<Bytes>(LINES_MAX);
     client.0.tasks.clone().critical("chat-event-writer", async move {
-        let is_over = async {
-            if is_whole {
-                // Such a subscriber reports its presences again only when a feed begins.
-                drop(view.changed().await);
-            } else {
-                client.0.tasks.stopping().await;
-                drop(view.wait_for(|view| view.terms().next().is_none()).await);
-            }
+        let has_drained = async {
+            client.0.tasks.stopping().await;
+            let mut view = client.0.ownership.subscribe();
+            drop(timeout(HAND_OVER_WAIT, view.wait_for(|view| view.terms().next().is_none())).await);
         };
         tokio::select! {
             _ = write_lines(&mut feed, is_whole, &lines) => {}
             _ = client.0.storage.shards.until_outdated() => {}
-            () = is_over => {}
+            () = has_drained => {}
+            // Such a subscriber reports its presences again only when a feed begins.
+            _ = view.changed(), if is_whole => {}
         }
     });
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::new(Lines(body))).into_response())
