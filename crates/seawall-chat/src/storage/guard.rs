@@ -77,11 +77,15 @@ impl Guards {
         time: Duration,
     ) -> WriteOutcome {
         let classify = |outcome: &WriteOutcome| match outcome {
-            WriteOutcome::Unknown | WriteOutcome::Rejected(RejectReason::Busy) if time < WRITE_TIME_MIN => {
+            WriteOutcome::Unknown | WriteOutcome::Rejected(RejectReason::Busy | RejectReason::ReadOnly)
+                if time < WRITE_TIME_MIN =>
+            {
                 Outcome::Abandoned
             }
             WriteOutcome::Unknown => Outcome::Timeout,
             WriteOutcome::Rejected(RejectReason::Busy) => Outcome::Overloaded,
+            // A server that cannot be reached is reported as read-only too.
+            WriteOutcome::Rejected(RejectReason::ReadOnly) => Outcome::Failed,
             WriteOutcome::Committed { .. } | WriteOutcome::Rejected(_) => Outcome::Success,
         };
         self.writes.call(write, classify).await.unwrap_or(WriteOutcome::Rejected(RejectReason::Busy))

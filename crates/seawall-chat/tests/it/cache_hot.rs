@@ -1,11 +1,16 @@
 //! The cache of hot messages, and the breakers on the store.
 
+use std::time::Duration;
+
+use seawall_chat::storage::{Storage, StorageError};
+use seawall_policy::Wall;
+use seawall_policy::breaker::Trip;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cache_support::{Machine, pair, postgres};
+use crate::cache_support::{Machine, files, pair, postgres};
 use crate::gateway_support::config;
-use crate::rest_support::{Account, Chat, fixture, setup};
+use crate::rest_support::{Account, Chat, fixture, host, setup};
 
 /// Reads the newest page twice, and compares it with the same page from the store.
 async fn check(chat: &Chat, channel: &str, reader: &Account, limit: u32) -> Value {
@@ -110,4 +115,34 @@ async fn open_breaker_serves_stale_history_and_closes_without_traffic() {
     })
     .await;
     chat.send(&f.general, &f.member.token, "after the outage").await;
+}
+
+#[tokio::test]
+async fn open_write_breaker_rejects_writes_but_not_fences() {
+    let (mut postgres, data, host) = (postgres().await, tempfile::tempdir().unwrap(), host());
+    let mut config = config();
+    config.store_breaker.trip = vec![Trip::Consecutive(1)];
+    config.store_breaker.open.for_ = Duration::from_secs(200);
+    let storage = Storage::start(files(&postgres, data.path(), &host), &config, &host).await.unwrap();
+    postgres.crash().await.unwrap();
+    storage.sessions_sweep(Wall(0)).await.unwrap_err();
+    postgres.start().await.unwrap();
+    eventually("a range can be claimed", async || storage.claim("a range").await.is_ok()).await;
+    assert_eq!(storage.sessions_sweep(Wall(0)).await, Err(StorageError::Busy));
+    eventually("reads have their own breaker", async || storage.session("none").await == Ok(None)).await;
+}
+
+#[tokio::test]
+async fn write_breaker_closes_without_traffic() {
+    let (mut postgres, data, host) = (postgres().await, tempfile::tempdir().unwrap(), host());
+    let mut config = config();
+    config.store_breaker.trip = vec![Trip::Consecutive(1)];
+    let storage = Storage::start(files(&postgres, data.path(), &host), &config, &host).await.unwrap();
+    let is_open = || host.metrics.encode().contains(r#"store_breakers_open{operation="write"} 1"#);
+    postgres.crash().await.unwrap();
+    storage.sessions_sweep(Wall(0)).await.unwrap_err();
+    assert!(is_open());
+    postgres.start().await.unwrap();
+    eventually("the breaker has closed", async || !is_open()).await;
+    storage.sessions_sweep(Wall(0)).await.unwrap();
 }

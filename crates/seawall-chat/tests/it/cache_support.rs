@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 use seawall_chat::Config;
@@ -9,6 +10,7 @@ use seawall_chat::id::Id;
 use seawall_cluster::Deps;
 use seawall_cluster::discovery::{self, Settings};
 use seawall_cluster::ownership::Range;
+use seawall_net::host::Host;
 use seawall_store::{Files, Options, Server};
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
@@ -41,19 +43,18 @@ pub(crate) async fn postgres() -> Cluster {
     Cluster::start_new(&["fsync=off"]).await.unwrap()
 }
 
+pub(crate) fn files(postgres: &Cluster, data: &Path, host: &Host) -> Files {
+    let options =
+        Options { data: data.to_owned(), clock: host.clock.clone(), seed: 7, plants: Default::default() };
+    let server = Server::parse(&postgres.url(), None).unwrap();
+    Files::on_servers(options, vec![server], Box::new(|_, _, _| Err("no registry".to_owned())))
+}
+
 impl Machine {
     pub(crate) async fn start(postgres: &Cluster, config: &Config) -> Machine {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (data, host) = (tempfile::tempdir().unwrap(), seawall_testkit::host_on("chat", runtime.handle()));
-        let options = Options {
-            data: data.path().to_owned(),
-            clock: host.clock.clone(),
-            seed: 7,
-            plants: Default::default(),
-        };
-        let server = Server::parse(&postgres.url(), None).unwrap();
-        let files =
-            Files::on_servers(options, vec![server], Box::new(|_, _, _| Err("no registry".to_owned())));
+        let files = files(postgres, data.path(), &host);
         let registry = vec![seawall_testkit::free_address().unwrap()];
         let discovery = Settings {
             config: discovery::Config { registry, ..discovery::Config::default() },

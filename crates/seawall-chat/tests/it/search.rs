@@ -323,6 +323,15 @@ async fn unusable_index_is_rebuilt() {
         assert_eq!(s.builds(), 1, "{case}");
         assert_eq!(s.find_ids(text_query(guild, &[channel], "gear17")).await, [sent[17]], "{case}");
     }
+    eventually("the index lock is released", async || {
+        fs::File::open(data.path().join("chat/search/lock")).unwrap().try_lock().is_ok()
+    })
+    .await;
+    // As a release without ranges wrote it.
+    let meta = fs::read_to_string(index.join("meta.json")).unwrap();
+    let released = meta.replace(r#",\"lacks\":[]"#, "");
+    assert_ne!(meta, released);
+    fs::write(index.join("meta.json"), released).unwrap();
     let s = SearchProcess::start(data.path(), 2).await;
     s.wait_indexed(sent.len() as u64 + 4).await;
     assert_eq!(s.builds(), 0, "an intact index is reused");

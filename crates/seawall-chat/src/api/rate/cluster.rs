@@ -24,8 +24,9 @@ use super::{Bucket, KEYS_MAX, RateLimitStatus, RateLimited, RateLimiters, Rates,
 use crate::id::Id;
 use crate::storage::hk_user;
 
-/// Unused permits of a chunk are lost after this long.
-const LEASE_TIME: Duration = Duration::from_secs(1);
+/// Unused permits of a chunk are lost after this long. Shorter, and a client that sends a request a second through each
+/// process would need a call for every one.
+const LEASE_TIME: Duration = Duration::from_secs(5);
 const IDENTIFY_WINDOW: Duration = Duration::from_secs(5);
 
 /// What a process asks a coordinator for.
