@@ -361,6 +361,14 @@ groups:
           summary: "{{ $labels.instance }}: traffic is far above its usual rate"
           action: Find the heaviest clients in the access log; add backends for a crowd, and filter a flood upstream
 
+      - alert: SeawallChatRedis
+        expr: seawall_chat_cache_redis_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: chat cannot use Redis, so its reads go to the database"
+          action: Find the cause in the log; check the server, the password and the ACL rule
+
       - alert: SeawallLinksHeld
         expr: increase(seawall_links_holds_total[1h]) > 0
         labels: {severity: warning}

@@ -403,6 +403,8 @@ tests:
     input_series:
       - {series: 'seawall_links_analytics_failing{instance="a"}', values: '0x29 1x11'}
       - {series: 'seawall_links_analytics_failing{instance="b"}', values: '1x40'}
+      - {series: 'seawall_chat_cache_redis_up{instance="a"}', values: '1x28 0x12'}
+      - {series: 'seawall_chat_cache_redis_up{instance="b"}', values: '0x40'}
       - {series: 'seawall_links_geo_reload_failing{instance="a"}', values: '0x20 1x20'}
       - {series: 'seawall_links_geo_reload_failing{instance="b"}', values: '1x40'}
       - {series: 'seawall_links_shards_behind{instance="a"}', values: '0x40'}
@@ -412,5 +414,6 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="SeawallAnalyticsFailing", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallChatRedis", instance="b"}', value: 1}
           - {labels: '{alertname="SeawallGeoDatabase", instance="b"}', value: 1}
           - {labels: '{alertname="SeawallReplicationLag", instance="b"}', value: 1}
