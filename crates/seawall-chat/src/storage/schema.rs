@@ -279,8 +279,8 @@ pub const SCHEMA: &[Migration] = &[
             PRIMARY KEY (hk, name)
         );",
     },
-    Migration { version: 5, sql: seawall_store::outbox::SCHEMA },
-    Migration { version: 6, sql: super::push::SCHEMA },
+    Migration { version: 6, sql: seawall_store::outbox::SCHEMA },
+    Migration { version: 7, sql: super::push::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.
