@@ -79,7 +79,7 @@ pub struct Backend {
     is_removed: AtomicBool,
     /// The weight that an operator has set, or [`NO_OVERRIDE`].
     weight_override: AtomicU32,
-    /// Whether a request has succeeded since the last check that timed out.
+    /// Whether a request has succeeded since the last check that got no response.
     has_responded: AtomicBool,
     pub(crate) abort: Arc<Abort>,
     pub(crate) latency: Latency,
@@ -98,7 +98,7 @@ struct ColdState {
     last_error: Option<String>,
     /// Ejections since a request last succeeded or a check passed.
     ejections: u32,
-    /// Checks in a row that timed out, with no successful request between them.
+    /// Checks in a row that got no response, with no successful request between them.
     silent_checks: u32,
 }
 
@@ -286,13 +286,14 @@ impl Backend {
         Some(changed)
     }
 
-    /// Records whether a check timed out. After `fall` of them without any response, aborts the requests in flight.
-    pub(crate) fn record_silence(&self, has_timed_out: bool, fall: u32) {
+    /// Records whether a check got no response. After `fall` of them, with no successful request between them, aborts
+    /// the requests in flight.
+    pub(crate) fn record_silence(&self, is_silent: bool, fall: u32) {
         let mut cold = self.cold();
-        if !has_timed_out || self.has_responded.swap(false, Ordering::Relaxed) {
+        if !is_silent || self.has_responded.swap(false, Ordering::Relaxed) {
             cold.silent_checks = 0;
         }
-        cold.silent_checks = cold.silent_checks.saturating_add(has_timed_out.into());
+        cold.silent_checks = cold.silent_checks.saturating_add(is_silent.into());
         if cold.silent_checks >= fall {
             self.abort.abort_all();
         }

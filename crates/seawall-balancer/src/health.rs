@@ -8,6 +8,11 @@
 //!
 //! A check leaves the backend's state unchanged if this machine has no route, free port or file descriptor,
 //! or if the check ran far past its timeout because this process was paused.
+//!
+//! ## Removed gateways
+//!
+//! A chat gateway leaves the registry both when it drains and when its host is lost, and only in the second case must
+//! its WebSockets be closed. So it is still checked for as long as it has connections.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -18,7 +23,7 @@ use seawall_net::host::{Host, State};
 use seawall_net::probe::{self, Check};
 use seawall_policy::probe::{CheckResult, HealthChange};
 use seawall_policy::{Mono, Rng};
-use seawall_proxy::handler::FailureKind;
+use seawall_proxy::handler::{Failure, FailureKind};
 use seawall_proxy::{Address, Endpoint, Protocol};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
@@ -50,6 +55,10 @@ pub(crate) struct HealthChecker {
     permits: Arc<Semaphore>,
     /// The pools that are empty or in panic mode.
     degraded: HashMap<PoolId, Mode>,
+    /// The table of the last scan.
+    table: Arc<Table>,
+    /// Gateways that have left the table and still have connections, each as a member of its last pool.
+    removed: Vec<(Arc<Pool>, usize)>,
 }
 
 impl HealthChecker {
@@ -60,6 +69,8 @@ impl HealthChecker {
         state: watch::Sender<State>,
     ) -> HealthChecker {
         HealthChecker {
+            table: balancer.table(),
+            removed: Vec::new(),
             balancer,
             host: host.clone(),
             table_changed,
@@ -79,6 +90,7 @@ impl HealthChecker {
                 self.update_pool_modes(&table, std::mem::take(&mut is_first), now);
                 evaluate_at = now + SCAN_INTERVAL_MAX;
             }
+            self.track_removed(&table);
             let next = self.start_due_checks(&table, now).map_or(evaluate_at, |due| due.min(evaluate_at));
             tokio::select! {
                 _ = self.host.tasks.sleep(next.since(now).max(SCAN_INTERVAL_MIN)) => {}
@@ -87,10 +99,27 @@ impl HealthChecker {
         }
     }
 
+    fn track_removed(&mut self, table: &Arc<Table>) {
+        if !Arc::ptr_eq(&self.table, table) {
+            let previous = std::mem::replace(&mut self.table, table.clone());
+            for pool in
+                previous.pools.iter().filter(|pool| pool.settings.is_gateway && pool.settings.trusts_probe)
+            {
+                self.removed.extend((0..pool.members.len()).map(|index| (pool.clone(), index)));
+            }
+        }
+        self.removed.retain(|(pool, index)| {
+            let backend = &pool.members[*index].backend;
+            backend.is_removed() && backend.in_flight() > 0
+        });
+    }
+
     /// Starts the checks that are due. Returns when the next one is.
     fn start_due_checks(&mut self, table: &Table, now: Mono) -> Option<Mono> {
         let members =
             table.pools.iter().flat_map(|pool| (0..pool.members.len()).map(move |index| (pool, index)));
+        let removed = self.removed.clone();
+        let members = members.chain(removed.iter().map(|(pool, index)| (pool, *index)));
         let start_if_due = |(pool, index): (&Arc<Pool>, usize)| {
             let (backend, interval) = (&pool.members[index].backend, pool.settings.probe.interval);
             // The second condition holds after the interval was shortened.
@@ -119,10 +148,13 @@ impl HealthChecker {
             let was_paused = clock.now().since(started) > probe.timeout * 2;
             let mut policy = probe.policy();
             if pool.settings.trusts_probe && !was_paused {
-                member.backend.record_silence(timed.is_err(), probe.fall);
+                member.backend.record_silence(timed.as_ref().map_or(true, is_unreachable), probe.fall);
                 if matches!(&timed, Ok(Err(failure)) if failure.is_unavailable()) {
                     policy.fall = 1;
                 }
+            }
+            if member.backend.is_removed() {
+                return;
             }
             let result = match timed {
                 Ok(result) => result.map_err(|failure| (failure.result, failure.reason)),
@@ -189,6 +221,13 @@ impl HealthChecker {
             State::Degraded(reasons.join("; ").into())
         });
     }
+}
+
+/// Whether a check found no process at the backend's address. A router or the kernel reports a lost host at once, so
+/// such a check does not time out.
+fn is_unreachable(result: &Result<(), probe::Failure>) -> bool {
+    matches!(result, Err(failure)
+        if failure.result == CheckResult::Fail && failure.reason.starts_with(Failure::CANNOT_CONNECT))
 }
 
 /// Runs one check on a new connection, so that it also tests whether the backend accepts connections.

@@ -42,6 +42,7 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
     if instances.is_empty() || !instances.iter().all(|instance| is_own(service, instance)) {
         return;
     }
+    settings.is_gateway = service == "chat";
     // Only links has no leader, for which a copy would have to wait as well.
     let spans_hosts = instances.iter().any(|instance| instance.addr.ip() != instances[0].addr.ip());
     if service == "links" && spans_hosts && settings.own.hedge.is_none() {

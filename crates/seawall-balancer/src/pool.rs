@@ -57,6 +57,8 @@ pub struct Settings {
     pub probe: Probe,
     /// Whether the probe is the readiness check of one of Seawall's own services.
     pub trusts_probe: bool,
+    /// Whether the backends are Seawall's chat gateways, whose clients stay connected and return to their gateway.
+    pub is_gateway: bool,
     pub breaker: Arc<breaker::Policy>,
     pub retry: retry::Policy,
     pub retry_connect: retry::Policy,
@@ -75,6 +77,7 @@ impl Settings {
             zone: config.zone.clone(),
             probe: config.probe.for_pool(&own.probe, own.service.as_deref()),
             trusts_probe: false,
+            is_gateway: false,
             breaker: Arc::new(own.breaker.as_ref().unwrap_or(&config.breaker).clone()),
             retry: own.retry.as_ref().unwrap_or(&config.retry).clone(),
             retry_connect: own.retry_connect.as_ref().unwrap_or(&config.retry_connect).clone(),
@@ -96,7 +99,8 @@ pub struct Member {
     pub zone: Option<String>,
     /// Used only while no other member works.
     pub is_backup: bool,
-    /// The value of the sticky cookie: the same on every balancer, without spelling out the address.
+    /// The value of the sticky cookie: the same on every balancer, without spelling out the address. Chat
+    /// computes the same value for its resume URL.
     pub sticky_id: String,
     /// The share of its weight that its latency leaves it, as the bits of an `f32`.
     latency_factor: AtomicU32,

@@ -198,6 +198,9 @@ pub enum FailureKind {
 }
 
 impl Failure {
+    /// How `detail` starts if the backend's port is closed or its host is unreachable.
+    pub const CANNOT_CONNECT: &str = "cannot connect";
+
     pub fn new(kind: FailureKind, reached: bool, detail: impl ToString) -> Failure {
         Failure { kind, reached, detail: detail.to_string() }
     }

@@ -24,6 +24,7 @@ use crate::table::parameter;
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// A request that has passed this many proxies is in a loop. Counting them costs no header of our own.
 const HOPS_MAX: usize = 20;
+const GATEWAY_COOKIE: &str = "seawall-gateway";
 
 /// The values of Seawall's own request headers.
 pub(super) struct RequestContext {
@@ -98,10 +99,22 @@ pub(crate) fn is_idempotent(request: &Request) -> bool {
     }
 }
 
-/// The member of `pool` that the request's sticky cookie names.
+/// The name of the cookie that keeps the request's client on its backend. A gateway's REST API needs none.
+pub(super) fn sticky_cookie(pool: &Pool, is_upgrade: bool) -> Option<&str> {
+    let default = (pool.settings.is_gateway && is_upgrade).then_some(GATEWAY_COOKIE);
+    pool.settings.own.sticky_cookie.as_deref().or(default)
+}
+
+/// The member of `pool` that the request's sticky cookie names, or else the path of a gateway's resume URL. The cookie
+/// comes first because it follows a failover, whereas a session's resume URL never changes.
 pub(super) fn sticky_member(pool: &Pool, request: &Request) -> Option<usize> {
-    let id = request.cookie(pool.settings.own.sticky_cookie.as_ref()?)?;
-    pool.members.iter().position(|member| member.sticky_id.as_bytes() == id)
+    let member = |id: &[u8]| pool.members.iter().position(|member| member.sticky_id.as_bytes() == id);
+    let cookie = sticky_cookie(pool, request.upgrade.is_some()).and_then(|name| request.cookie(name));
+    cookie.and_then(member).or_else(|| {
+        let path = pool.settings.is_gateway.then(|| request.path())?;
+        // Some libraries append a slash.
+        member(path.trim_end_matches('/').rsplit_once("/g/")?.1.as_bytes())
+    })
 }
 
 pub(super) fn affinity(pool: &Pool, request: &Request, client: IpAddr) -> Affinity {

@@ -20,7 +20,7 @@ use seawall_proxy::{Reply, Response, Session};
 use super::outcome::Refusal;
 use super::report::{classify, report};
 use super::retry::Attempts;
-use super::{View, fallback, record_refusal, rewrite};
+use super::{View, context, fallback, record_refusal, rewrite};
 use crate::access_log::{Completion, RequestInfo};
 use crate::admission::RoutePermits;
 use crate::backend::InFlightAttempt;
@@ -214,9 +214,8 @@ impl RequestSession {
 
     fn set_sticky_cookie(&self, member: usize, response: &mut Response) {
         let pool = self.pool();
-        if let Some(name) =
-            pool.settings.own.sticky_cookie.as_ref().filter(|_| self.start.affinity.sticky != Some(member))
-        {
+        let name = context::sticky_cookie(pool, response.status == StatusCode::SWITCHING_PROTOCOLS);
+        if let Some(name) = name.filter(|_| self.start.affinity.sticky != Some(member)) {
             let (id, secure) =
                 (&pool.members[member].sticky_id, if self.start.is_https { "; Secure" } else { "" });
             response

@@ -14,6 +14,7 @@ mod fallback;
 mod faulty_backends;
 mod fixture;
 mod forward;
+mod gateways;
 mod health;
 mod l4;
 mod live;

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::mem::take;
 use std::task::Poll;
+use std::time::Duration;
 
 use super::Exchange;
 use super::call::Call;
@@ -10,6 +11,11 @@ use crate::duplex::Duplex;
 use crate::handler::{End, Session};
 use crate::l4::FlowEnd;
 use crate::timer::NEVER;
+use crate::upstream::abort::AbortWatch;
+
+/// A tunnel on which the backend has sent something this recently survives an abort. A backend that is draining or
+/// full accepts no health checks, but still serves the connections that it has.
+const ALIVE_WINDOW: Duration = Duration::from_millis(2500);
 
 impl<S: Session> Exchange<'_, S> {
     pub(super) async fn tunnel(&mut self, call: &mut Call<S::Attempt>) -> End {
@@ -22,17 +28,27 @@ impl<S: Session> Exchange<'_, S> {
         // The 101 itself is still queued, and either side may have sent data right after its head.
         client.output.tail().extend_from_slice(take(&mut backend.input).data());
         let mut duplex = Duplex::new(take(&mut client.input), take(&mut client.output));
-        let mut active_at = *now;
+        let (mut active_at, mut received_at) = (*now, *now);
         let end = poll_fn(|cx| {
             let ended = duplex.poll(cx, &mut client.stream, &mut backend.stream, &worker.pipes);
             *now = worker.clock.coarse().max(*now);
-            if duplex.take_written() != [0, 0] {
-                active_at = *now;
+            match duplex.take_written() {
+                [0, 0] => {}
+                [_, 0] => active_at = *now,
+                _ => (active_at, received_at) = (*now, *now),
             }
-            let is_silent = ended.is_pending()
-                && (call.abort.poll(cx, call.attempt.as_ref().endpoint.abort.as_ref(), NEVER)
-                    || timer.expired(cx, active_at + limits.idle_timeout, *now));
-            if is_silent { Poll::Ready(FlowEnd::TimedOut) } else { ended }
+            if ended.is_ready() {
+                return ended;
+            }
+            let abort = call.attempt.as_ref().endpoint.abort.as_ref();
+            while call.abort.poll(cx, abort, NEVER) {
+                if now.since(received_at) >= ALIVE_WINDOW {
+                    return Poll::Ready(FlowEnd::TimedOut);
+                }
+                call.abort = AbortWatch::new(abort, *now);
+            }
+            let is_idle = timer.expired(cx, active_at + limits.idle_timeout, *now);
+            if is_idle { Poll::Ready(FlowEnd::TimedOut) } else { Poll::Pending }
         })
         .await;
         duplex.abort_if_truncated(end, &client.stream, &backend.stream);

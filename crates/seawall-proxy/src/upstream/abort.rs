@@ -25,7 +25,8 @@ pub struct Abort {
 }
 
 impl Abort {
-    /// Breaks the attempts, streams and tunnels that have started so far.
+    /// Breaks the attempts, streams and tunnels that have started so far. Call it again for as long as the backend is
+    /// silent, because a tunnel that has just received data is spared.
     pub fn abort_all(&self) {
         self.generation.fetch_add(1, Ordering::SeqCst);
         self.notify.notify_waiters();

@@ -147,7 +147,7 @@ impl Endpoint {
     ) -> Result<Stream, Failure> {
         let timed_out = |what| Failure::new(FailureKind::Timeout, false, format!("{what} within {limit:?}"));
         let stream = timeout(limit, self.open()).await.map_err(|_| timed_out("no connection"))?;
-        let mut stream = stream.map_err(|error| failure("cannot connect", &error))?;
+        let mut stream = stream.map_err(|error| failure(Failure::CANNOT_CONNECT, &error))?;
         if let Some(version) = self.proxy_protocol {
             // Needs no timeout, because the header fits the empty send buffer.
             let header = proxy_protocol::encode(version, client.copied());
