@@ -9,6 +9,7 @@
 
 use std::io::{self, IoSlice};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 use seawall_net::exchange::Upgraded;
 use seawall_net::server::Connected;
@@ -16,7 +17,6 @@ use seawall_net::transport::TlsSession;
 use seawall_net::ws::{Opcode, close_frame, header};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
 
 use super::frame::{Codec, write_control};
 use super::payload::{CloseReason, RECONNECT};
@@ -29,8 +29,6 @@ const BUFFER_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Connection {
     pub(super) stream: TcpStream,
     state: Mutex<WriteState>,
-    /// Wakes the connection's task when output is buffered or the connection closes.
-    pub(super) wake: Notify,
     _connected: Option<Connected>,
 }
 
@@ -50,6 +48,8 @@ struct WriteState {
     offset: usize,
     phase: Phase,
     tls: Option<TlsSession>,
+    /// Wakes the connection's task when output is buffered or the connection closes.
+    waker: Option<Waker>,
 }
 
 /// Exclusive access to the write half.
@@ -71,12 +71,32 @@ impl Connection {
 
     /// Wraps a stream. `connected` keeps it counted toward the server's connection limit.
     pub(super) fn from_stream(stream: TcpStream, codec: Codec, connected: Option<Connected>) -> Connection {
-        let state = WriteState { codec, buffer: Vec::new(), offset: 0, phase: Phase::Open, tls: None };
-        Connection { stream, state: Mutex::new(state), wake: Notify::new(), _connected: connected }
+        let state =
+            WriteState { codec, buffer: Vec::new(), offset: 0, phase: Phase::Open, tls: None, waker: None };
+        Connection { stream, state: Mutex::new(state), _connected: connected }
     }
 
     pub(super) fn writer(&self) -> WriteGuard<'_> {
         WriteGuard { conn: self, state: self.state.lock().unwrap_or_else(PoisonError::into_inner) }
+    }
+
+    /// Ready when there is input to read, buffered output can be written, or the connection is no longer open.
+    pub(super) fn poll_io(&self, cx: &mut Context<'_>) -> Poll<()> {
+        // Held throughout: once woken, another task may poll, and this call must not overwrite its wakers.
+        let mut writer = self.writer();
+        if !writer.is_open() || writer.state.tls.as_ref().is_some_and(TlsSession::has_input) {
+            return Poll::Ready(());
+        }
+        let mut ready = self.stream.poll_read_ready(cx);
+        if ready.is_pending() && writer.has_buffered() {
+            ready = self.stream.poll_write_ready(cx);
+        }
+        match ready {
+            Poll::Pending => writer.state.waker = Some(cx.waker().clone()),
+            Poll::Ready(Err(_)) => writer.state.phase = Phase::Broken,
+            Poll::Ready(Ok(())) => {}
+        }
+        ready.map(drop)
     }
 
     /// Reads the available input without waiting. 0 means end of stream.
@@ -140,8 +160,7 @@ impl Connection {
                 writer.state.phase = Phase::Closing(code);
             }
         }
-        drop(writer);
-        self.wake.notify_one();
+        writer.wake();
         was_open
     }
 
@@ -150,8 +169,7 @@ impl Connection {
         let mut writer = self.writer();
         writer.state.phase = Phase::Broken;
         writer.state.buffer = Vec::new();
-        drop(writer);
-        self.wake.notify_one();
+        writer.wake();
     }
 
     pub(super) fn phase(&self) -> Phase {
@@ -245,7 +263,13 @@ impl WriteGuard<'_> {
         } else {
             self.state.buffer.extend_from_slice(rest);
         }
-        self.conn.wake.notify_one();
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.state.waker.take() {
+            waker.wake();
+        }
     }
 
     /// Returns the number of bytes that the socket or the TLS session accepted.
@@ -262,7 +286,7 @@ impl WriteGuard<'_> {
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => {
                     self.state.phase = Phase::Broken;
-                    self.conn.wake.notify_one();
+                    self.wake();
                     break;
                 }
             }

@@ -1,5 +1,6 @@
 //! The queue of sessions that may have something to send.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::Notify;
@@ -10,6 +11,8 @@ use super::session::Session;
 #[derive(Default)]
 pub(super) struct DirtyQueue {
     sessions: Mutex<Vec<Arc<Session>>>,
+    /// Sessions have been taken and are not all flushed yet.
+    pub(super) is_flushing: AtomicBool,
     /// Wakes the sequencer, which flushes.
     pub(super) wake: Notify,
 }
@@ -24,6 +27,12 @@ impl DirtyQueue {
         if has_added {
             self.wake.notify_one();
         }
+    }
+
+    /// Whether dispatches are waiting to be sent.
+    pub(super) fn is_busy(&self) -> bool {
+        self.is_flushing.load(Ordering::Relaxed)
+            || !self.sessions.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     pub(super) fn take(&self) -> Vec<Arc<Session>> {

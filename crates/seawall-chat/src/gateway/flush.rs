@@ -3,8 +3,13 @@
 //! Sessions are flushed sequentially on the sequencer's task, so a thousand recipients cost a thousand
 //! `write`s and no wake-ups. A session whose socket is full keeps its position in the ring, and its own task
 //! continues when the socket becomes writable.
+//!
+//! A round over the sessions costs a `write` for each, however few events it carries. So after a round with many
+//! events per session, the next one waits briefly for more. At lower rates nothing waits.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::connection::Connection;
 use super::env::Env;
@@ -18,9 +23,14 @@ use crate::degradation::Degradation;
 /// Sessions flushed before yielding to other tasks.
 const YIELD_EVERY: usize = 64;
 /// Target size of one write. A client that stops reading pins little more than this.
-const WRITE_BYTES: usize = 32 * 1024;
+const WRITE_BYTES: usize = 128 * 1024;
 /// Maximum entries per read of the ring.
 const READ_ENTRIES_MAX: usize = 1024;
+/// Dispatches per session in one round from which the next round waits, for half the time that this one took.
+const LINGER_DISPATCHES_MIN: u64 = 16;
+/// A shorter wait is below the timer's resolution.
+const LINGER_MIN: Duration = Duration::from_millis(1);
+const LINGER_MAX: Duration = Duration::from_millis(20);
 
 /// Writes the log's entries to the sessions' sockets.
 pub(super) struct Flusher {
@@ -30,32 +40,37 @@ pub(super) struct Flusher {
 }
 
 impl Flusher {
-    /// Flushes all dirty sessions. While dispatch is off they stay dirty.
+    /// Flushes the sessions that are dirty now. Later ones wake the sequencer again, so that a stream of them cannot
+    /// keep it from the event feed. While dispatch is off they stay dirty.
     pub(super) async fn flush(&self) {
         if self.is_dispatch_off() {
             return;
         }
-        let mut scratch = Vec::with_capacity(2 * WRITE_BYTES);
-        loop {
-            let dirty = self.log.dirty.take();
-            if dirty.is_empty() {
-                return;
-            }
-            let shared = self.shared_batch(&dirty);
-            for chunk in dirty.chunks(YIELD_EVERY) {
-                for session in chunk {
-                    self.flush_one(session, shared.as_ref(), &mut scratch);
-                }
-                tokio::task::yield_now().await;
-            }
+        let dirty = self.log.dirty.take();
+        if dirty.is_empty() {
+            return;
         }
+        self.log.dirty.is_flushing.store(true, Ordering::Relaxed);
+        let (started, shared) = (self.env.clock.now(), self.shared_batch(&dirty));
+        let (mut scratch, mut sent) = (Vec::new(), 0);
+        for chunk in dirty.chunks(YIELD_EVERY) {
+            for session in chunk {
+                self.flush_one(session, shared.as_ref(), &mut scratch, &mut sent);
+            }
+            tokio::task::yield_now().await;
+        }
+        let linger = (self.env.clock.now().since(started) / 2).min(LINGER_MAX);
+        if sent >= LINGER_DISPATCHES_MIN * dirty.len() as u64 && linger >= LINGER_MIN {
+            tokio::time::sleep(linger).await;
+        }
+        self.log.dirty.is_flushing.store(false, Ordering::Relaxed);
     }
 
     pub(super) fn flush_session(&self, session: &Arc<Session>) {
         if self.is_dispatch_off() {
             return;
         }
-        self.flush_one(session, None, &mut Vec::new());
+        self.flush_one(session, None, &mut Vec::new(), &mut 0);
     }
 
     /// Handles a change of degradation level: if dispatch is on, requeues the sessions that were skipped.
@@ -76,7 +91,14 @@ impl Flusher {
         self.log.ring.after(from, READ_ENTRIES_MAX).ok()
     }
 
-    fn flush_one(&self, session: &Arc<Session>, shared: Option<&Batch>, scratch: &mut Vec<u8>) {
+    /// Adds the number of dispatches to `sent`.
+    fn flush_one(
+        &self,
+        session: &Arc<Session>,
+        shared: Option<&Batch>,
+        scratch: &mut Vec<u8>,
+        sent: &mut u64,
+    ) {
         let mut state = session.lock();
         let Some(conn) = state.conn.clone() else {
             state.is_dirty = false;
@@ -89,6 +111,7 @@ impl Flusher {
         }
         loop {
             scratch.clear();
+            let seq_before = state.cursor.seq;
             let result = match shared.and_then(|batch| batch.after(state.cursor.lsn)) {
                 Some(slots) if !slots.is_empty() => {
                     Ok(self.encode_dispatches(&mut state, slots, &conn, scratch))
@@ -102,6 +125,7 @@ impl Flusher {
                     }
                 }),
             };
+            *sent += state.cursor.seq - seq_before;
             match result {
                 Err(Lagged) => return self.close_slow_consumer(&mut state, &conn),
                 Ok(0) => {

@@ -1,18 +1,18 @@
 //! The per-connection task: reads and handles client payloads until either side closes.
 //!
-//! An idle task holds no buffer: it waits for the socket to become readable, reads into a stack buffer and
-//! handles complete messages at once. Only IDENTIFY and RESUME wait for the store. Their futures are boxed to
-//! keep an idle connection small.
+//! An idle session holds no buffer and no task (see `park`). Once its socket is readable, a new task reads into a
+//! stack buffer and handles complete messages at once. Only IDENTIFY and RESUME wait for the store.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_net::exchange::Upgraded;
 use seawall_net::ws::{Decoder, Event, ProtocolError};
 use seawall_policy::Mono;
-use tokio::io::Interest;
 use tokio::time::timeout;
 
 use super::connection::{Connection, Phase};
@@ -22,6 +22,8 @@ use super::frame::{Codec, Compression};
 use super::identify::IdentifyHandler;
 use super::log::Log;
 use super::members::MembersHandler;
+use super::pacer::{Handshake, Pacer, Permit};
+use super::park::{Unpark, park};
 use super::payload::{self, CloseReason, INVALID_SESSION, Op};
 use super::reporter::PresenceReporter;
 use super::resume::ResumeHandler;
@@ -39,11 +41,15 @@ const PRESENCES_MAX: u32 = 5;
 const PRESENCES_WINDOW: Duration = Duration::from_secs(20);
 /// How long the peer has to complete the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A queued handshake leaves further input unread for this long, so that responses normally keep their order.
+const QUEUED_READ_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectParams {
     /// The requested compression, or `None` if the version, encoding or compression is unsupported.
     pub compression: Option<Compression>,
+    /// READY's `resume_gateway_url`, if it differs from the default.
+    pub resume_url: Option<String>,
 }
 
 impl ConnectParams {
@@ -56,11 +62,13 @@ impl ConnectParams {
                 ("v", "9" | "10") | ("encoding", "json") | ("compress", "") => {}
                 ("compress", "zlib-stream") => compression = Compression::Zlib,
                 ("compress", "zstd-stream") => compression = Compression::Zstd,
-                ("v" | "encoding" | "compress", _) => return ConnectParams { compression: None },
+                ("v" | "encoding" | "compress", _) => {
+                    return ConnectParams { compression: None, resume_url: None };
+                }
                 _ => {}
             }
         }
-        ConnectParams { compression: Some(compression) }
+        ConnectParams { compression: Some(compression), resume_url: None }
     }
 }
 
@@ -109,6 +117,60 @@ enum Inbound {
     Closed(CloseCause),
 }
 
+/// A connection that has a session.
+struct Established {
+    handler: Arc<ConnectionHandler>,
+    conn: Arc<Connection>,
+    session: Arc<Session>,
+    reader: ReadState,
+}
+
+impl Unpark for Established {
+    fn unpark(self) {
+        let tasks = self.handler.env.tasks.clone();
+        tasks.connection("chat-gateway", self.run(VecDeque::new()));
+    }
+}
+
+impl Established {
+    /// Runs until the connection is idle or closed.
+    async fn run(mut self, mut inbound: VecDeque<Inbound>) {
+        let (handler, conn) = (self.handler.clone(), self.conn.clone());
+        let cause = loop {
+            if let Some(cause) = self.handle_inbound(&mut inbound) {
+                break cause;
+            }
+            // This also sends a replay, which would delay other sessions if the sequencer's task did.
+            if self.session.lock().is_dirty && !conn.has_buffered() {
+                handler.flusher.flush_session(&self.session);
+            }
+            let Some(ready) = park(self, |cx| conn.poll_io(cx)) else { return };
+            self = ready;
+            if !handler.do_io(&conn, &mut self.reader, &mut inbound) {
+                break match conn.phase() {
+                    Phase::Closing(code) => CloseCause::ByServer(code),
+                    Phase::Open | Phase::Broken => CloseCause::Broken,
+                };
+            }
+        };
+        handler.detach(&conn, &self.session, cause).await;
+        handler.close(&conn, cause).await;
+    }
+
+    /// Returns a cause if the connection must close.
+    fn handle_inbound(&mut self, inbound: &mut VecDeque<Inbound>) -> Option<CloseCause> {
+        let Established { handler, conn, session, reader } = self;
+        inbound.drain(..).find_map(|next| match next {
+            // The server has sent a close frame, so ignore further payloads.
+            Inbound::Text(_) if conn.phase() != Phase::Open => None,
+            Inbound::Text(text) => {
+                handler.handle_payload(conn, session, reader, &text).err().map(|close| reject(conn, close))
+            }
+            Inbound::Closed(cause) => Some(cause),
+        })
+    }
+}
+
 /// Reads clients' payloads and passes each to the part that handles it.
 pub(super) struct ConnectionHandler {
     pub(super) env: Arc<Env>,
@@ -119,19 +181,29 @@ pub(super) struct ConnectionHandler {
     pub(super) identify: IdentifyHandler,
     pub(super) resume: ResumeHandler,
     pub(super) members: MembersHandler,
+    pub(super) pacer: Pacer,
 }
 
 impl ConnectionHandler {
-    /// Serves one connection until it closes.
+    /// Serves one connection. Returns when it is first idle with a session, or closed.
     pub(super) async fn serve(self: Arc<Self>, upgraded: Upgraded, params: ConnectParams) {
         self.env.metrics.connections.inc();
         let (conn, unread) = Connection::new(upgraded, Codec::new(params.compression.unwrap_or_default()));
         let conn = Arc::new(conn);
-        let cause = if params.compression.is_none() {
-            reject(&conn, CloseReason::InvalidVersion)
-        } else {
-            self.run_connection(&conn, unread.to_vec()).await
-        };
+        if params.compression.is_none() {
+            return self.close(&conn, reject(&conn, CloseReason::InvalidVersion)).await;
+        }
+        let now = self.env.clock.now();
+        let (events, presences) = (RateWindow::new(now), RateWindow::new(now));
+        let mut reader = ReadState { decoder: Decoder::default(), events, presences };
+        conn.send(&hello(self.env.config.heartbeat_interval));
+        match self.handshake(&conn, &mut reader, unread.into(), params.resume_url.as_deref()).await {
+            Ok((session, rest)) => Established { handler: self, conn, session, reader }.run(rest).await,
+            Err(cause) => self.close(&conn, cause).await,
+        }
+    }
+
+    async fn close(&self, conn: &Connection, cause: CloseCause) {
         // Echo the close frame only now, so that the client finds its session already ended or detached.
         match cause {
             CloseCause::ByClient(0) => drop(conn.close_without_code()),
@@ -143,24 +215,9 @@ impl ConnectionHandler {
             CloseCause::Broken => 0,
         });
         if cause != CloseCause::Broken {
-            drop(timeout(CLOSE_TIMEOUT, Box::pin(finish_close(&conn, cause))).await);
+            drop(timeout(CLOSE_TIMEOUT, Box::pin(finish_close(conn, cause))).await);
         }
         self.env.metrics.connections.dec();
-    }
-
-    async fn run_connection(&self, conn: &Arc<Connection>, unread: Vec<u8>) -> CloseCause {
-        let now = self.env.clock.now();
-        let (events, presences) = (RateWindow::new(now), RateWindow::new(now));
-        let mut reader = ReadState { decoder: Decoder::default(), events, presences };
-        conn.send(&hello(self.env.config.heartbeat_interval));
-        let result = Box::pin(self.handshake(conn, &mut reader, unread)).await;
-        let (session, rest) = match result {
-            Ok(result) => result,
-            Err(cause) => return cause,
-        };
-        let cause = self.run_session(conn, &session, &mut reader, rest).await;
-        self.detach(conn, &session, cause).await;
-        cause
     }
 
     /// Detaches the session, and ends it after close code 1000 or 1001. A session that has moved to another
@@ -179,6 +236,7 @@ impl ConnectionHandler {
         conn: &Arc<Connection>,
         reader: &mut ReadState,
         mut unread: Vec<u8>,
+        resume_url: Option<&str>,
     ) -> Result<(Arc<Session>, VecDeque<Inbound>), CloseCause> {
         let mut inbound = VecDeque::new();
         self.decode_bytes(conn, reader, &mut unread, &mut inbound);
@@ -193,8 +251,20 @@ impl ConnectionHandler {
                         conn.send(HEARTBEAT_ACK);
                         continue;
                     }
-                    Ok(Op::Identify(request)) => self.identify.identify(conn, *request).await,
-                    Ok(Op::Resume(request)) => self.resume.resume(conn, *request).await,
+                    Ok(Op::Identify(request)) => {
+                        match self.queue(Handshake::Identify, conn, reader, &mut inbound).await? {
+                            Some(permit) => {
+                                permit.run(Box::pin(self.identify.identify(conn, *request, resume_url))).await
+                            }
+                            None => Ok(HandshakeOutcome::Invalid),
+                        }
+                    }
+                    Ok(Op::Resume(request)) => {
+                        match self.queue(Handshake::Resume, conn, reader, &mut inbound).await? {
+                            Some(permit) => permit.run(Box::pin(self.resume.resume(conn, *request))).await,
+                            None => Ok(HandshakeOutcome::Invalid),
+                        }
+                    }
                     Ok(Op::Presence(_) | Op::RequestMembers(_) | Op::Ignored) => {
                         Err(CloseReason::NotAuthenticated)
                     }
@@ -214,66 +284,53 @@ impl ConnectionHandler {
         }
     }
 
-    /// Runs while the client has a session.
-    async fn run_session(
+    /// Waits for a handshake's turn. Heartbeats are acknowledged meanwhile, or the client would reconnect and lose its
+    /// place.
+    async fn queue(
         &self,
-        conn: &Arc<Connection>,
-        session: &Arc<Session>,
+        kind: Handshake,
+        conn: &Connection,
         reader: &mut ReadState,
-        mut inbound: VecDeque<Inbound>,
-    ) -> CloseCause {
+        inbound: &mut VecDeque<Inbound>,
+    ) -> Result<Option<Permit<'_>>, CloseCause> {
+        let mut admitted = pin!(self.pacer.admit(kind));
+        if let Ok(permit) = timeout(QUEUED_READ_DELAY, &mut admitted).await {
+            return Ok(permit);
+        }
         loop {
-            while let Some(next) = inbound.pop_front() {
-                let cause = match next {
-                    // The server has sent a close frame, so ignore further payloads.
-                    Inbound::Text(_) if conn.phase() != Phase::Open => continue,
-                    Inbound::Text(text) => match self.handle_payload(conn, session, reader, &text) {
-                        Ok(()) => continue,
-                        Err(close) => reject(conn, close),
-                    },
-                    Inbound::Closed(cause) => cause,
-                };
-                return cause;
+            for next in std::mem::take(inbound) {
+                match next {
+                    Inbound::Closed(cause) => return Err(cause),
+                    Inbound::Text(text) if matches!(payload::parse(&text, false), Ok(Op::Heartbeat(_))) => {
+                        conn.send(HEARTBEAT_ACK);
+                    }
+                    Inbound::Text(_) => inbound.push_back(next),
+                }
             }
-            // Free the queue's allocation while idle.
-            inbound = VecDeque::new();
-            if !self.wait_for_io(conn, reader, &mut inbound).await {
-                return match conn.phase() {
-                    Phase::Closing(code) => CloseCause::ByServer(code),
-                    Phase::Open | Phase::Broken => CloseCause::Broken,
-                };
-            }
-            if session.lock().is_dirty && !conn.has_buffered() {
-                self.flusher.flush_session(session);
+            tokio::select! {
+                permit = &mut admitted => return Ok(permit),
+                is_open = self.wait_for_io(conn, reader, inbound) => if !is_open {
+                    return Err(CloseCause::Broken);
+                },
             }
         }
     }
 
-    /// Waits for socket readiness or a wake-up, then does the pending reads and writes. Returns false once
-    /// the connection is closed.
+    /// Waits for the connection to be ready, then does its reads and writes. Returns false once it is closed.
     async fn wait_for_io(
         &self,
         conn: &Connection,
         reader: &mut ReadState,
         inbound: &mut VecDeque<Inbound>,
     ) -> bool {
-        if conn.phase() != Phase::Open {
-            return false;
-        }
-        if conn.has_input() {
-            return self.read_available(conn, reader, inbound);
-        }
-        let interest =
-            if conn.has_buffered() { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
-        let ready = tokio::select! {
-            ready = conn.stream.ready(interest) => ready,
-            () = conn.wake.notified() => return conn.phase() == Phase::Open,
-        };
-        let Ok(ready) = ready else { return false };
-        if ready.is_writable() {
-            conn.write_buffered();
-        }
-        !ready.is_readable() || self.read_available(conn, reader, inbound)
+        poll_fn(|cx| conn.poll_io(cx)).await;
+        self.do_io(conn, reader, inbound)
+    }
+
+    /// Does the reads and writes that are possible without waiting. Returns false once the connection is closed.
+    fn do_io(&self, conn: &Connection, reader: &mut ReadState, inbound: &mut VecDeque<Inbound>) -> bool {
+        conn.write_buffered();
+        conn.phase() == Phase::Open && self.read_available(conn, reader, inbound)
     }
 
     /// Reads available bytes. Returns false on EOF or error. Not `async`, so that the buffer stays out of the

@@ -86,7 +86,7 @@ pub(super) struct IdentifyHandler {
     pub(super) presences: Arc<Presences>,
     pub(super) reporter: Arc<PresenceReporter>,
     pub(super) limiter: Arc<IdentifyLimiter>,
-    /// The `resume_gateway_url` sent to clients.
+    /// The `resume_gateway_url` of clients that connect directly.
     pub(super) url: String,
 }
 
@@ -95,6 +95,7 @@ impl IdentifyHandler {
         &self,
         conn: &Arc<Connection>,
         request: Identify,
+        resume_url: Option<&str>,
     ) -> Result<HandshakeOutcome, CloseReason> {
         if !self.env.config.privileged_intents && request.intents & PRIVILEGED != 0 {
             return Err(CloseReason::DisallowedIntents);
@@ -131,7 +132,7 @@ impl IdentifyHandler {
             return Err(storage_unavailable(error));
         }
         self.sessions.recheck_token(&session, &request.token).await?;
-        self.send_ready(conn, &session, &user, &directs).await;
+        self.send_ready(conn, &session, &user, &directs, resume_url.unwrap_or(&self.url)).await;
         self.env.metrics.identifies.inc();
         self.reporter.queue_report(&session);
         Ok(HandshakeOutcome::Established(session))
@@ -186,13 +187,14 @@ impl IdentifyHandler {
         session: &Arc<Session>,
         user: &User,
         directs: &[Channel],
+        url: &str,
     ) {
         let (client_shard, session_intents, view) = {
             let state = session.lock();
             (state.cursor.client_shard, state.cursor.intents, state.acks.rewind(&state.cursor).view)
         };
         let guilds: Vec<Id> = view.guilds().map(|(guild, _)| guild).collect();
-        let d = ready::ready(user, session, client_shard, &guilds, directs, &self.url);
+        let d = ready::ready(user, session, client_shard, &guilds, directs, url);
         conn.send(&ready::dispatch("READY", 1, &d.to_string()));
         if session_intents & intents::GUILDS != 0 {
             for (n, guild) in guilds.iter().enumerate() {
