@@ -125,37 +125,13 @@ pub struct CountTarget {
     pub rationale: String,
 }
 
-/// Goals of the chat benchmark. They are printed next to the results but not enforced yet.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct ChatTargets {
     /// Deliveries against nats-server.
-    pub fan_out: RatioGoal,
-    /// Memory per idle session, in KiB.
-    pub idle_kib: UpperBoundGoal,
-}
-
-/// A ratio that is reported but not enforced.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RatioGoal {
-    pub description: String,
-    pub measure: Measure,
-    /// The ratio to reach.
-    pub goal: f64,
-    /// Why the goal has this value.
-    pub rationale: String,
-}
-
-/// An upper bound that is reported but not enforced.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UpperBoundGoal {
-    pub description: String,
-    /// The value to get down to.
-    pub goal: f64,
-    /// Why the goal has this value.
-    pub rationale: String,
+    pub fan_out: Target,
+    /// Bytes per idle session.
+    pub idle: CountTarget,
 }
 
 /// Targets for the policies on every request's path.
@@ -339,9 +315,9 @@ mod tests {
             assert!(target.measure == measure && target.limit >= threshold, "{target:?}");
         }
         assert_eq!(stale.at_most, 0);
-        let ChatTargets { fan_out, idle_kib } = chat;
-        assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.goal >= 1.3, "{fan_out:?}");
-        assert!(idle_kib.goal <= 1.5, "{idle_kib:?}");
+        let ChatTargets { fan_out, idle } = chat;
+        assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.limit >= 2.0, "{fan_out:?}");
+        assert!(idle.at_most <= 1536, "{idle:?}");
         assert!(links.redirects.goal.is_some_and(|goal| goal >= 1.1) && links.memory.at_most <= 200_000_000);
         let BalancerTargets { http1, tls, large, http2, websocket, tcp, tcp_large, handshake, idle, routes } =
             balancer;

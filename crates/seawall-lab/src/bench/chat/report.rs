@@ -7,7 +7,7 @@ use super::side::{SETTINGS, Side};
 use super::{RATES, Results, SUBSCRIBERS};
 use crate::bench::evaluation::{self, Evaluation, Verdict};
 use crate::bench::outcome::{median_of, verdict_label};
-use crate::bench::targets::{ChatTargets, RatioGoal, Target};
+use crate::bench::targets::{ChatTargets, Target};
 use crate::bench::{Options, Print};
 use seawall_testkit::servers::program::Cores;
 
@@ -39,28 +39,22 @@ pub(super) fn all(targets: &ChatTargets, results: &Results, options: &Options, p
     saturation(results, print);
     send_cost(results, print);
     latencies(results, print);
-    idle_memory(targets, results, print);
+    let idle = idle_memory(targets, results, options, print);
     let compare_with = |baseline: usize| compare(&targets.fan_out, results, baseline, options.full);
     let (nats, nchan) = (compare_with(1), compare_with(2));
     for (evaluation, baseline) in [(&nats, 1), (&nchan, 2), (&compare_with(3), 3)] {
         let (measure, baseline) = (targets.fan_out.measure.label(), results.names[baseline]);
         print(&format!("  {measure}, ours / {baseline}, by round: {}", evaluation.by_round()));
     }
-    print(&summary(targets, results, &nats, &nchan));
-    // Chat has only an unenforced goal, which cannot be missed.
-    match nats.verdict {
-        Verdict::Inconclusive(reason) => Verdict::Inconclusive(reason),
-        _ => Verdict::NotEvaluated,
-    }
+    print(&summary(targets, results, idle, &nats, &nchan));
+    Verdict::overall(&[nats.verdict, idle])
 }
 
 /// Compares our CPU time per delivery with that of the side at index `baseline`, round by round.
-fn compare(ratio_goal: &RatioGoal, results: &Results, baseline: usize, enforce: bool) -> Evaluation {
-    let RatioGoal { description, measure, goal, rationale } = ratio_goal.clone();
-    let target = Target { description, measure, limit: goal, goal: None, rationale };
+fn compare(target: &Target, results: &Results, baseline: usize, enforce: bool) -> Evaluation {
     let costs = |side: usize| results.saturated[side].iter().map(Outcome::cost);
     let pairs = evaluation::pair_up(costs(0).zip(costs(baseline)));
-    evaluation::evaluate(&target, &pairs, enforce)
+    evaluation::evaluate(target, &pairs, enforce)
 }
 
 fn saturation(results: &Results, print: Print<'_>) {
@@ -158,33 +152,42 @@ fn latencies(results: &Results, print: Print<'_>) {
     }
 }
 
-fn idle_memory(targets: &ChatTargets, results: &Results, print: Print<'_>) {
+fn idle_memory(targets: &ChatTargets, results: &Results, options: &Options, print: Print<'_>) -> Verdict {
     let sides = results.names.iter().zip(&results.idle);
     let cells: Vec<_> = sides.map(|(name, (bytes, _))| format!("{name} {:.2} KiB", bytes / 1024.0)).collect();
-    let count = results.idle.first().map_or(0, |(_, count)| *count);
+    let (ours, count) = results.idle[0];
+    let limit = targets.idle.at_most as f64;
     print(&format!(
-        "  memory per idle subscriber, of {count}: {}; goal ≤ {:.2} KiB",
+        "  memory per idle subscriber, of {count}: {}; target ≤ {:.2} KiB",
         cells.join(", "),
-        targets.idle_kib.goal
+        limit / 1024.0
     ));
+    match () {
+        () if !options.full => Verdict::NotEvaluated,
+        () if ours <= limit => Verdict::Met,
+        () => Verdict::Missed,
+    }
 }
 
-fn summary(targets: &ChatTargets, results: &Results, nats: &Evaluation, nchan: &Evaluation) -> String {
-    let goal = targets.fan_out.goal;
-    let label = match nats.verdict {
-        Verdict::Met => "goal met".to_owned(),
-        Verdict::Missed => format!("below goal, {:.2} × to go", goal / nats.ratio),
-        other => verdict_label(other).to_owned(),
-    };
+fn summary(
+    targets: &ChatTargets,
+    results: &Results,
+    idle: Verdict,
+    nats: &Evaluation,
+    nchan: &Evaluation,
+) -> String {
     let per_second = |side: usize| median_of(results.saturated[side].iter().map(Outcome::per_second));
     format!(
-        "chat: {label}: {:.2} × nats-server in deliveries per CPU-second (goal ≥ {goal:.2}, spread \
-             {:.1} %), {:.2} × in deliveries per second; nchan {:.2} × and {:.2} ×",
+        "chat: {}: {:.2} × nats-server in deliveries per CPU-second (target ≥ {:.2}, spread {:.1} %), {:.2} × in \
+         deliveries per second; nchan {:.2} × and {:.2} ×; idle memory {}",
+        verdict_label(Verdict::overall(&[nats.verdict, idle])),
         nats.ratio,
+        targets.fan_out.limit,
         nats.spread * 100.0,
         per_second(0) / per_second(1),
         nchan.ratio,
         per_second(0) / per_second(2),
+        verdict_label(idle),
     )
 }
 
@@ -228,26 +231,26 @@ mod tests {
     }
 
     #[test]
-    fn goal_is_reported_but_not_enforced() {
+    fn fan_out_and_idle_memory_are_both_enforced() {
         let (verdict, lines) = render(&sample_results(&[1.0, 1.0, 1.04]), true);
-        assert_eq!(verdict, Verdict::NotEvaluated);
+        assert_eq!(verdict, Verdict::Missed);
         assert_eq!(
             lines.last().unwrap(),
-            "chat: below goal, 1.30 × to go: 1.00 × nats-server in deliveries per CPU-second (goal ≥ \
-                 1.30, spread 4.0 %), 1.00 × in deliveries per second; nchan 2.00 × and 2.00 ×"
+            "chat: MISSED: 1.00 × nats-server in deliveries per CPU-second (target ≥ 2.00, spread 4.0 %), 1.00 × \
+             in deliveries per second; nchan 2.00 × and 2.00 ×; idle memory met"
         );
         let text = lines.join("\n");
         assert!(text.contains("of 8000: seawall chat 1.50 KiB"), "{text}");
         assert!(text.contains("ours / nats-server, by round: 1.00 1.00 1.04"), "{text}");
-        let (verdict, lines) = render(&sample_results(&[1.4, 1.4, 1.4]), true);
-        assert!(
-            verdict == Verdict::NotEvaluated && lines.last().unwrap().starts_with("chat: goal met: 1.40")
-        );
+        let mut results = sample_results(&[2.1; 3]);
+        assert_eq!(render(&results, true).0, Verdict::Met);
+        results.idle[0].0 = 1537.0;
+        assert_eq!(render(&results, true).0, Verdict::Missed);
     }
 
     #[test]
     fn noisy_rounds_and_smoke_runs_give_no_verdict() {
-        let (verdict, lines) = render(&sample_results(&[1.0, 1.2, 1.4]), true);
+        let (verdict, lines) = render(&sample_results(&[1.8, 2.1, 2.4]), true);
         assert_eq!(verdict, Verdict::Inconclusive(InconclusiveReason::Spread));
         assert!(lines.last().unwrap().starts_with("chat: INCONCLUSIVE (the rounds differ"), "{lines:?}");
         let (verdict, lines) = render(&sample_results(&[1.0]), false);

@@ -30,7 +30,7 @@ use seawall_testkit::servers::program::pin_current_thread;
 const ENTRIES_MAX: usize = 65_536;
 const BYTES_MAX: usize = 64 << 20;
 /// Bytes per write, as in the chat service.
-const WRITE_BYTES: usize = 32 * 1024;
+const WRITE_BYTES: usize = 128 * 1024;
 /// Entries read from the ring at once, as in the chat service.
 const BATCH_ENTRIES_MAX: usize = 1024;
 /// Bytes per read.
