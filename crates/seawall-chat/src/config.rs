@@ -9,6 +9,7 @@ use seawall_store::cache::Redis;
 use serde::{Deserialize, Serialize};
 
 use crate::api::Rates;
+use crate::gateway::HandshakeRates;
 
 /// Maximum number of shards; every process keeps one file open per shard.
 const SHARDS_MAX: u32 = 1024;
@@ -24,8 +25,8 @@ const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 pub struct Config {
     #[serde(flatten, deserialize_with = "listener")]
     pub listener: ListenerConfig,
-    /// Gateway URL advertised to clients, such as `wss://chat.example.org`; empty means the address in
-    /// `listen`. With several processes, use the balancer's, so that a session outlives its gateway.
+    /// Gateway URL advertised to clients, such as `wss://chat.example.org`; empty means the proxy that the
+    /// client came through, or else the address in `listen`.
     pub gateway_url: String,
     /// Number of database files that guilds are spread over at creation. Each split adds one.
     pub shards: u32,
@@ -38,6 +39,8 @@ pub struct Config {
     pub session_ttl: Duration,
     /// Sessions a user may open within 5 seconds; advertised as `max_concurrency`.
     pub identify_max: u32,
+    /// How fast this process starts queued RESUMEs and IDENTIFYs.
+    pub handshakes: HandshakeRates,
     /// Whether sessions may use the privileged intents: members, presences and message content.
     pub privileged_intents: bool,
     /// Maximum concurrent connections; further ones wait to be accepted.
@@ -78,6 +81,7 @@ impl Default for Config {
             heartbeat_interval: Duration::from_millis(41_250),
             session_ttl: Duration::from_secs(600),
             identify_max: 16,
+            handshakes: HandshakeRates::default(),
             privileged_intents: true,
             connections_max: 100_000,
             ring_entries: 65_536,
@@ -99,6 +103,7 @@ impl Config {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let mut errors = self.listener.check("chat");
+        errors.extend(self.handshakes.check());
         let mut require = |ok: bool, key: &str, advice: &str| {
             if !ok {
                 errors.push(format!("chat.{key}: {advice}"));

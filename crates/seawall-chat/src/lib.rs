@@ -70,14 +70,11 @@ pub fn start(config: Config, deps: Deps<Config>) -> Starting {
     Box::pin(start_system(config, deps))
 }
 
-async fn start_system(mut config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
+async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fault> {
     let host = deps.host;
     // Every write needs a chat token; the admin routes check the `[exposure]` tokens themselves.
     let bound = host.listeners.tcp("chat.listen", config.listener.listen, Purpose::Proxy)?;
     let addr = host.node().advertised(bound.addr);
-    if config.gateway_url.is_empty() && host.node().tls.is_some() {
-        config.gateway_url = format!("wss://{addr}");
-    }
     let admission = config.listener.admission(&host);
     let degradation = Degradation::new(config.degradation.clone(), host.clock.now(), &host.metrics);
     let states = degradation.state();
@@ -94,7 +91,7 @@ async fn start_system(mut config: Config, deps: Deps<Config>) -> Result<Running,
     let router = router.layer(from_fn_with_state(owner.clone(), owner::mark_stale));
     let router = router.layer(from_fn(stack::mark_refused_message));
     let server = Server {
-        exchange: Arc::new(UpgradeHandler::new(service.hub.clone(), &host)),
+        exchange: Arc::new(UpgradeHandler::new(service.hub.clone(), addr, &host)),
         general: peers::restrict(router, "/-/owner/", &host),
         admission: admission.clone(),
         limits: Limits {

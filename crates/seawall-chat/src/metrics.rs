@@ -75,6 +75,7 @@ pub struct Metrics {
     /// Sessions held by this process, connected or awaiting resume.
     pub sessions: Gauge,
     pub connections: Gauge,
+    pub handshakes_queued: Gauge,
     /// Guilds held in memory.
     pub guilds: Gauge,
     /// Entries sequenced.
@@ -101,6 +102,7 @@ impl Metrics {
         Metrics {
             sessions: scope.gauge("sessions", "Sessions held by this process, connected or awaiting resume"),
             connections: scope.gauge("connections", "Gateway connections"),
+            handshakes_queued: scope.gauge("handshakes_queued", "RESUMEs and IDENTIFYs waiting to start"),
             guilds: scope.gauge("guilds", "Guilds held in memory"),
             entries: scope.counter("entries", "Events and visibility changes appended to the gateway log"),
             events_applied: scope.counter("events_applied", "Committed events that this gateway decoded"),

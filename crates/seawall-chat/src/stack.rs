@@ -69,11 +69,13 @@ pub(crate) async fn mark_refused_message(request: Request, next: middleware::Nex
 pub(crate) struct UpgradeHandler {
     hub: Arc<Hub>,
     tasks: Tasks,
+    /// The address under which this process is registered.
+    addr: SocketAddr,
 }
 
 impl UpgradeHandler {
-    pub(crate) fn new(hub: Arc<Hub>, host: &Host) -> UpgradeHandler {
-        UpgradeHandler { hub, tasks: host.tasks.clone() }
+    pub(crate) fn new(hub: Arc<Hub>, addr: SocketAddr, host: &Host) -> UpgradeHandler {
+        UpgradeHandler { hub, tasks: host.tasks.clone(), addr }
     }
 }
 
@@ -106,10 +108,15 @@ impl Exchange for UpgradeHandler {
         if !is_gateway(head.path) || !ws::is_upgrade(head) {
             return Next::General;
         }
+        // A balancer that has not noticed the drain yet then tries another gateway.
+        if self.tasks.is_stopping() {
+            return Next::Refuse(Problem::unavailable("this gateway is shutting down; connect again"));
+        }
         if let Err(problem) = ws::accept(head, out) {
             return Next::Refuse(problem);
         }
-        let params = ConnectParams::parse(head.query);
+        let resume_url = self.hub.resume_url(head.headers, self.addr);
+        let params = ConnectParams { resume_url, ..ConnectParams::parse(head.query) };
         let (hub, tasks) = (self.hub.clone(), self.tasks.clone());
         Next::Upgrade(Box::new(move |upgraded| {
             tasks.connection("chat-gateway", hub.serve(upgraded, params));

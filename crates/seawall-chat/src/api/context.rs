@@ -148,7 +148,7 @@ impl UnreadBody {
 pub(super) struct RequestContext {
     pub(super) api: Arc<Api>,
     pub(super) me: User,
-    headers: HeaderMap,
+    pub(super) headers: HeaderMap,
     params: Vec<(String, String)>,
     query: Vec<(String, String)>,
     body: UnreadBody,

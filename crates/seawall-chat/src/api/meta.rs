@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Extension, State};
 use axum::response::Response;
+use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue};
 use seawall_net::access::ClientAddr;
 use serde_json::{Value, json};
 
@@ -31,20 +32,32 @@ pub(super) fn register(table: &mut RouteTable) {
 }
 
 /// The only endpoint that needs no token: libraries call it before they log in.
-async fn gateway(State(api): State<Arc<Api>>, Extension(client): Extension<ClientAddr>) -> Response {
+async fn gateway(
+    State(api): State<Arc<Api>>,
+    Extension(client): Extension<ClientAddr>,
+    headers: HeaderMap,
+) -> Response {
     let (rate_status, mut response) =
         match api.limits.local.admit_unauthenticated(client.rate_key(), api.clock.now()) {
-            Ok(rate_status) => (rate_status, Reply::Json(json!({ "url": api.gateway_url })).into()),
+            Ok(rate_status) => {
+                (rate_status, Reply::Json(json!({ "url": gateway_url(&api, &headers) })).into())
+            }
             Err(limited) => (limited.status, errors::rate_limited(limited.retry_after, limited.scope)),
         };
     rate_status.write_headers(response.headers_mut(), api.clock.wall());
+    // The URL may come from the request's headers, and clients send their tokens to it.
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
+}
+
+fn gateway_url(api: &Api, headers: &HeaderMap) -> String {
+    api.hub.as_ref().and_then(|hub| hub.proxy_url(headers)).unwrap_or_else(|| api.gateway_url.clone())
 }
 
 /// One shard is enough for any client. Session starts are limited per 5 s, with no daily limit.
 async fn gateway_bot(ctx: RequestContext) -> HandlerResult {
     Ok(Reply::Json(json!({
-        "url": ctx.api.gateway_url,
+        "url": gateway_url(&ctx.api, &ctx.headers),
         "shards": 1,
         "session_start_limit": {
             "total": 1000,

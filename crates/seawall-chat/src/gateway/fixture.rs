@@ -162,7 +162,7 @@ pub(super) async fn identify(hub: &TestHub, conn: &Arc<Connection>, user: &TestU
         large_threshold: 50,
         presence: ClientPresence::default(),
     };
-    match hub.handler.identify.identify(conn, request).await {
+    match hub.handler.identify.identify(conn, request, None).await {
         Ok(HandshakeOutcome::Established(session)) => session,
         Ok(HandshakeOutcome::Invalid) => panic!("unexpected INVALID_SESSION"),
         Err(close) => panic!("{close:?}"),

@@ -22,6 +22,7 @@ use super::identify::{IdentifyHandler, IdentifyLimiter};
 use super::journal;
 use super::log::Log;
 use super::members::MembersHandler;
+use super::pacer::Pacer;
 use super::presence::Presences;
 use super::replica::Replica;
 use super::reporter::PresenceReporter;
@@ -115,8 +116,9 @@ impl Hub {
         let identify =
             part!(IdentifyHandler: env, log, sessions, views, replica, presences, reporter, limiter; url);
         let members = part!(MembersHandler: env, log, replica, presences);
+        let pacer = Pacer::new(env.clone(), log.clone());
         let handler = Arc::new(
-            part!(ConnectionHandler: env, log, flusher, sessions, reporter; identify, resume, members),
+            part!(ConnectionHandler: env, log, flusher, sessions, reporter; identify, resume, members, pacer),
         );
         let sequencer =
             Arc::new(part!(Sequencer: env, log, flusher, sessions, replica, presences, reporter, shedder));
@@ -139,7 +141,7 @@ impl Hub {
         host.tasks.critical("chat-cut-off", cut_off::run(host.tasks.clone(), log, others, is_ready));
     }
 
-    /// Serves one connection until it closes.
+    /// Serves one connection, which may outlive the returned future.
     pub fn serve(&self, upgraded: Upgraded, params: ConnectParams) -> impl Future<Output = ()> + use<> {
         self.handler.clone().serve(upgraded, params)
     }

@@ -198,11 +198,12 @@ impl Fixture {
     /// Opens a session for Ann and flushes it.
     async fn session(&mut self, intents: u64) -> (Socket, Arc<Connection>, Arc<Session>) {
         let (client, conn) = self.connect().await;
-        let session = match self.hub.handler.identify.identify(&conn, self.identify_request(intents)).await {
-            Ok(HandshakeOutcome::Established(session)) => session,
-            Ok(HandshakeOutcome::Invalid) => panic!("unexpected INVALID_SESSION"),
-            Err(close) => panic!("{}", close.reason()),
-        };
+        let session =
+            match self.hub.handler.identify.identify(&conn, self.identify_request(intents), None).await {
+                Ok(HandshakeOutcome::Established(session)) => session,
+                Ok(HandshakeOutcome::Invalid) => panic!("unexpected INVALID_SESSION"),
+                Err(close) => panic!("{}", close.reason()),
+            };
         self.hub.flusher.flush_session(&session);
         (client, conn, session)
     }
@@ -286,7 +287,8 @@ async fn send_large_guilds(host: Host) {
         }
         received
     };
-    let (outcome, received) = tokio::join!(fixture.hub.handler.identify.identify(&conn, request), reads);
+    let (outcome, received) =
+        tokio::join!(fixture.hub.handler.identify.identify(&conn, request, None), reads);
     assert!(matches!(outcome, Ok(HandshakeOutcome::Established(_))));
     let dispatch = |t: &str| Ok::<_, u16>(t.to_owned());
     let expected = std::iter::once(dispatch("READY")).chain(guilds.map(|_| dispatch("GUILD_CREATE")));

@@ -7,6 +7,7 @@ mod cache_hot;
 mod cache_redis;
 mod cache_support;
 mod degradation;
+mod gateway_balancing;
 mod gateway_closes;
 mod gateway_cluster;
 mod gateway_delivery;

@@ -76,16 +76,19 @@ fn chat_gateway_works_through_the_default_route() {
     let host = format!("chat.localhost:{}", site.balancer.port());
     let gateway = || request(site.balancer, "GET", "/api/v10/gateway", &host, &[], b"");
     eventually("the balancer routes to chat", || gateway().status == 200);
-    assert_eq!(gateway().json()["url"], format!("ws://{}", site.chat), "unless chat.gateway_url is set");
+    assert_eq!(gateway().json()["url"], format!("ws://{host}"));
 
     let mut handshake = format!("ws://{host}/?v=10&encoding=json").into_client_request().unwrap();
     handshake.headers_mut().insert("origin", format!("http://{host}").parse().unwrap());
     let stream = TcpStream::connect(site.balancer).unwrap();
     stream.set_read_timeout(Some(HANG)).unwrap();
-    let (mut socket, _) = tungstenite::client(handshake, stream).unwrap();
+    let (mut socket, response) = tungstenite::client(handshake, stream).unwrap();
     let parse = |message: Message| serde_json::from_slice::<Value>(&message.into_data()).unwrap();
     assert_eq!(parse(socket.read().unwrap())["op"], 10);
     let identify = json!({"op": 2, "d": {"token": chat.user("ann"), "intents": 513, "properties": {}}});
     socket.send(Message::text(identify.to_string())).unwrap();
-    assert_eq!(parse(socket.read().unwrap())["t"], "READY");
+    // Chat and the balancer must derive the same id from the gateway's address.
+    let cookie = response.headers()["set-cookie"].to_str().unwrap();
+    let id = cookie.strip_prefix("seawall-gateway=").unwrap().split(';').next().unwrap();
+    assert_eq!(parse(socket.read().unwrap())["d"]["resume_gateway_url"], format!("ws://{host}/g/{id}"));
 }
