@@ -23,7 +23,9 @@ pub(super) struct Session {
     pub(super) large_threshold: usize,
     /// Mirrors `conn.is_some()`, so that thousands of sessions can be scanned without locking each.
     is_connected: AtomicBool,
-    state: Mutex<SessionState>,
+    /// Boxed to save memory. Each finished task leaves a hole of 272 bytes in glibc's heap that aligned allocations, such
+    /// as the next task, cannot reuse. Either half of a session fits there, and the whole does not.
+    state: Box<Mutex<SessionState>>,
 }
 
 pub(super) struct SessionState {
@@ -70,7 +72,7 @@ impl Session {
             token_hash,
             large_threshold,
             is_connected: AtomicBool::new(false),
-            state: Mutex::new(SessionState {
+            state: Box::new(Mutex::new(SessionState {
                 generation,
                 acks: Acks::new(&cursor, now),
                 floor: cursor.seq,
@@ -85,7 +87,7 @@ impl Session {
                 is_presence_delayed: false,
                 is_ended: false,
                 member_requests: Vec::new(),
-            }),
+            })),
         })
     }
 
@@ -137,5 +139,15 @@ impl Session {
     fn checkpoint_of(&self, state: &SessionState) -> Checkpoint {
         let cursor = state.acks.rewind(&state.cursor);
         Checkpoint { token_hash: self.token_hash, generation: state.generation, cursor }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn session_state_fits_the_hole_of_a_finished_task() {
+        assert!(size_of::<Mutex<SessionState>>() <= 264, "see `Session::state`");
     }
 }
