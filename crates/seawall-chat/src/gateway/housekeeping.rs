@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use seawall_policy::{Mono, Wall};
 
-use super::adopt::JournalCache;
 use super::env::Env;
 use super::flush::Flusher;
 use super::identify::IdentifyLimiter;
+use super::journal_cache::JournalCache;
 use super::log::Log;
 use super::payload::CloseReason;
 use super::presence::Presences;
@@ -24,6 +24,8 @@ use super::view_loader::ViewLoader;
 const TICK: Duration = Duration::from_secs(1);
 /// Ticks between cleanups of session records and journals.
 const CLEANUP_TICKS: u32 = 30;
+/// Ticks between sweeps of the journals in the database.
+const SWEEP_TICKS: u32 = 60;
 /// Ticks between reports of rate-limited presence updates, which matches Discord's 5 per 20 seconds.
 const DELAYED_PRESENCE_TICKS: u32 = 4;
 /// How long a session record is kept after its gateway last refreshed it. Longer than any session can wait.
@@ -60,6 +62,9 @@ impl Housekeeping {
             self.env.metrics.guilds.set(self.views.evict_idle_guilds() as i64);
             if ticks.is_multiple_of(CLEANUP_TICKS) {
                 self.clean_up().await;
+            }
+            if ticks.is_multiple_of(SWEEP_TICKS) {
+                self.sweep_journal_rows().await;
             }
         }
     }
@@ -107,14 +112,26 @@ impl Housekeeping {
         }
     }
 
+    /// Deletes by age alone, which covers dead gateways too: no checkpoint is older than `checkpoint_max_age` when
+    /// it is written, and the retention exceeds the time for which it is then needed.
+    pub(super) async fn sweep_journal_rows(&self) {
+        let cutoff = self.ago(self.env.checkpoint_max_age() + self.env.journal_retention());
+        if let Err(error) = self.env.storage.journals_sweep(cutoff).await {
+            tracing::debug!(%error, "cannot delete old journal rows");
+        }
+    }
+
+    fn ago(&self, age: Duration) -> Wall {
+        Wall(self.env.clock.wall().0.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)))
+    }
+
     async fn clean_up(&self) {
-        if let Err(error) = self.env.storage.sessions_touch(&self.env.gateway).await {
+        let has_sessions = !self.log.lock().index.sessions.is_empty();
+        if has_sessions && let Err(error) = self.env.storage.sessions_touch(&self.env.gateway).await {
             tracing::debug!(%error, "cannot refresh session records");
         }
         let wall = self.env.clock.wall();
-        let record_retention = RECORD_RETENTION.max(self.env.config.session_ttl * 4);
-        let cutoff =
-            Wall(wall.0.saturating_sub(i64::try_from(record_retention.as_millis()).unwrap_or(i64::MAX)));
+        let cutoff = self.ago(RECORD_RETENTION.max(self.env.config.session_ttl * 4));
         if let Err(error) = self.env.storage.sessions_sweep(cutoff).await {
             tracing::debug!(%error, "cannot delete old session records");
         }
@@ -124,8 +141,10 @@ impl Housekeeping {
             Ok(Ok(removed)) if !removed.is_empty() => {
                 tracing::info!(journals = removed.len(), "old journals removed");
             }
-            Ok(Err(error)) => tracing::warn!(%error, "cannot list old journals"),
-            Ok(Ok(_)) | Err(_) => {}
+            Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!(%error, "cannot list old journals");
+            }
+            Ok(_) | Err(_) => {}
         }
     }
 }

@@ -1,9 +1,12 @@
 //! Runs a session's cursor over past entries to find the dispatches that its client missed.
 
+use std::sync::Arc;
+
+use super::backlog::Missed;
 use super::cursor::SessionCursor;
-use super::entry::{EntryBody, to_session};
+use super::entry::{Checkpoint, SessionId};
 use super::frame::Slot;
-use super::journal;
+use super::journal::{self, Contents};
 use super::log::{AppendError, LogState};
 use super::payload::CloseReason;
 use super::ring::Ring;
@@ -33,8 +36,7 @@ pub(super) struct Replay {
     pub(super) cursor: SessionCursor,
     /// The last sequence number that the client received.
     seq: u64,
-    /// The missed dispatches, readdressed to this session.
-    missed: Vec<EntryBody>,
+    missed: Vec<Missed>,
     missed_bytes: usize,
 }
 
@@ -43,17 +45,37 @@ impl Replay {
         Replay { cursor, seq, missed: Vec::new(), missed_bytes: 0 }
     }
 
-    pub(super) fn step(&mut self, slot: &Slot) -> Result<(), ResumeError> {
-        let Some(delivery) = self.cursor.step(slot.entry()) else { return Ok(()) };
-        if delivery.seq <= self.seq {
-            return Ok(());
+    /// Replays a journal to its end, from the session's checkpoint, which it also returns.
+    pub(super) fn of_journal(
+        journal: &Contents,
+        session: SessionId,
+        seq: u64,
+    ) -> Result<(Replay, &Checkpoint), ResumeError> {
+        let (checkpoint, backlog) = journal.sessions.get(&session).ok_or_else(uncertain)?;
+        let mut replay = Replay::new(checkpoint.cursor.clone(), seq);
+        if seq < checkpoint.cursor.seq {
+            let missed = backlog.as_ref().and_then(|backlog| backlog.after(seq)).ok_or_else(uncertain)?;
+            for (lsn, with_content) in missed {
+                let slot =
+                    journal.after(lsn.saturating_sub(1)).and_then(<[_]>::first).ok_or_else(uncertain)?;
+                replay.push(slot, with_content)?;
+            }
         }
-        if let (EntryBody::Dispatch { t, .. }, Some(d)) =
-            (&slot.entry().body, slot.payload(delivery.with_content))
-        {
-            self.missed_bytes += d.len();
-            self.missed.push(to_session(self.cursor.session, *t, d));
+        let entries = journal.after(checkpoint.cursor.lsn).ok_or_else(uncertain)?;
+        entries.iter().try_for_each(|slot| replay.step(slot))?;
+        Ok((replay, checkpoint))
+    }
+
+    pub(super) fn step(&mut self, slot: &Arc<Slot>) -> Result<(), ResumeError> {
+        match self.cursor.step(slot.entry()) {
+            Some(delivery) if delivery.seq > self.seq => self.push(slot, delivery.with_content),
+            _ => Ok(()),
         }
+    }
+
+    fn push(&mut self, slot: &Arc<Slot>, with_content: bool) -> Result<(), ResumeError> {
+        self.missed_bytes += slot.entry().body.payload_len();
+        self.missed.push(Missed { slot: slot.clone(), with_content });
         if self.missed.len() as u64 > RESUME_EVENTS_MAX || self.missed_bytes > REPLAY_BYTES_MAX {
             Err(ResumeError::Invalid(ResumeOutcome::TooFarBehind))
         } else {
@@ -61,25 +83,28 @@ impl Replay {
         }
     }
 
-    /// Processes the ring up to its head.
-    pub(super) fn catch_up(&mut self, ring: &Ring) -> Result<(), ResumeError> {
+    /// Processes the log up to its head. Returns a cursor at the client's sequence number and that head, and the
+    /// missed dispatches.
+    pub(super) fn finish(
+        mut self,
+        ring: &Ring,
+        log_state: &LogState,
+    ) -> Result<(SessionCursor, Vec<Missed>), ResumeError> {
         let batch = ring.after(self.cursor.lsn, usize::MAX);
         let batch = batch.map_err(|_| ResumeError::Invalid(ResumeOutcome::TooFarBehind))?;
-        batch.after(self.cursor.lsn).unwrap_or_default().iter().try_for_each(|slot| self.step(slot))
-    }
-
-    /// Returns a cursor at the client's sequence number and the head of the log, and the missed dispatches.
-    /// `None` if the client claims a number that was never assigned.
-    pub(super) fn finish(self, log_state: &LogState) -> Option<(SessionCursor, Vec<EntryBody>)> {
-        let cursor = SessionCursor { seq: self.seq, lsn: log_state.head(), ..self.cursor };
-        (self.cursor.seq >= self.seq).then_some((cursor, self.missed))
+        let published = batch.after(self.cursor.lsn).unwrap_or_default();
+        published.iter().chain(log_state.unpublished()).try_for_each(|slot| self.step(slot))?;
+        if self.cursor.seq < self.seq {
+            // The client claims a number that was never assigned.
+            return Err(uncertain());
+        }
+        Ok((SessionCursor { seq: self.seq, lsn: log_state.head(), ..self.cursor }, self.missed))
     }
 }
 
-/// Returns `cursor` advanced past `missed`, which was appended directly after it.
-pub(super) fn cursor_after(cursor: &SessionCursor, missed: &[EntryBody]) -> SessionCursor {
-    let count = missed.len() as u64;
-    SessionCursor { seq: cursor.seq + count, lsn: cursor.lsn + count, ..cursor.clone() }
+/// An exact replay cannot be guaranteed.
+pub(super) fn uncertain() -> ResumeError {
+    ResumeError::Invalid(ResumeOutcome::Uncertain)
 }
 
 /// Maps a failed append: an oversized replay cannot be resumed, and any other journal error makes the client

@@ -2,8 +2,8 @@
 //!
 //! The cursor is rewound to the last acknowledged state, and dispatches up to the client's `seq` are skipped.
 //! Usually all entries are still in the ring, and a normal flush sends them. Older entries are read from the
-//! journal. In that case, as in a takeover, the missed dispatches are appended to the log again for this
-//! session alone, so that the next resume finds everything in one journal. They are sent from the replay's
+//! journal. In that case, as in a takeover, the missed dispatches are appended to the log again,
+//! so that the next resume finds everything in one journal. They are sent from the replay's
 //! own buffer, because they may not fit in the ring.
 //!
 //! Any inconsistency results in INVALID_SESSION: a client that identifies again loses nothing, whereas one
@@ -15,15 +15,16 @@ use seawall_net::host::chain;
 
 use super::acks::Acks;
 use super::adopt::Adopter;
+use super::backlog::Missed;
 use super::connection::Connection;
 use super::cursor::SessionCursor;
-use super::entry::{Checkpoint, EntryBody, SessionId};
+use super::entry::{Checkpoint, SessionId};
 use super::env::Env;
 use super::frame::Slot;
-use super::journal::{self, Reader};
-use super::log::Log;
+use super::journal::{self, Contents, Reader};
+use super::log::{Log, LogState};
 use super::payload::{self, CloseReason};
-use super::replay::{RESUME_EVENTS_MAX, Replay, ResumeError, append_failed, concurrent_resume, cursor_after};
+use super::replay::{RESUME_EVENTS_MAX, Replay, ResumeError, append_failed, concurrent_resume, uncertain};
 use super::session::Session;
 use super::sessions::{HandshakeOutcome, Sessions, storage_unavailable};
 use crate::metrics::ResumeOutcome;
@@ -100,7 +101,16 @@ impl ResumeHandler {
         if self.env.storage.user_of_token(&request.token).await.map_err(storage_unavailable)?.is_none() {
             return Err(CloseReason::AuthenticationFailed.into());
         }
-        let (session, outcome) = self.resume_or_adopt(conn, id, seq, &record).await?;
+        let resumed = self.resume_or_adopt(conn, id, seq, &record).await;
+        if matches!(resumed, Err(ResumeError::Invalid(_))) {
+            // An earlier attempt of the client, on a gateway that was slow, may have moved the session meanwhile.
+            let current = self.env.storage.session(&record.id).await.map_err(storage_unavailable)?;
+            let is_ours = |record: &SessionRecord| record.gateway == self.env.gateway;
+            if current.is_some_and(|current| current != record && !(is_ours(&current) && is_ours(&record))) {
+                return Err(concurrent_resume());
+            }
+        }
+        let (session, outcome) = resumed?;
         if matches!(outcome, ResumeOutcome::Adopted) {
             // The session was not registered here during the takeover, so a token reset could have missed it.
             self.sessions.recheck_token(&session, &request.token).await?;
@@ -120,6 +130,10 @@ impl ResumeHandler {
         if record.gateway != self.env.gateway {
             if let Some(session) = local {
                 if session.lock().generation > record.generation {
+                    if !session.is_connected() {
+                        // An earlier takeover may have ended before it knew the outcome of its claim.
+                        self.adopter.claim(&session, record).await?;
+                    }
                     return Err(concurrent_resume());
                 }
                 self.sessions.release(&session);
@@ -128,7 +142,7 @@ impl ResumeHandler {
             return Ok((session, ResumeOutcome::Adopted));
         }
         let Some(session) = local else { return Err(ResumeError::Invalid(ResumeOutcome::Unknown)) };
-        replay_start(&session, seq)?;
+        replay_start(&self.log.lock(), &session, seq)?;
         self.claim_record(&session, record).await?;
         if let Some(resumed) = self.resume_from_ring(conn, &session, seq)? {
             return Ok((session, resumed));
@@ -158,13 +172,16 @@ impl ResumeHandler {
         seq: u64,
     ) -> Result<Option<ResumeOutcome>, ResumeError> {
         let mut log_state = self.log.lock();
-        let base = replay_start(session, seq)?;
-        if base.lsn < self.log.ring.tail() {
+        let base = replay_start(&log_state, session, seq)?;
+        if base.lsn < self.log.ring.tail() || seq < base.seq {
             return Ok(None);
+        }
+        if log_state.is_fenced(session) {
+            return Err(concurrent_resume());
         }
         if log_state.head() - base.lsn > RESUME_EVENTS_MAX {
             // Only then can the session exceed the replay limit, so check it with a dry run.
-            Replay::new(base.clone(), seq).catch_up(&self.log.ring)?;
+            Replay::new(base.clone(), seq).finish(&self.log.ring, &log_state)?;
         }
         self.sessions.attach(&mut log_state, conn, session, base, seq, false)?;
         Ok(Some(ResumeOutcome::Memory))
@@ -176,12 +193,24 @@ impl ResumeHandler {
         session: &Arc<Session>,
         seq: u64,
     ) -> Result<(), ResumeError> {
-        let replay = Replay::new(replay_start(session, seq)?, seq);
-        let dir = journal::dir(&self.env.journal_root, &self.env.gateway);
-        let boot_id = self.env.boot_id.clone();
-        let read = self.env.tasks.blocking(move || replay_journal(replay, &dir, &boot_id)).await;
-        let replay = read.map_err(|_| ResumeError::Invalid(ResumeOutcome::Uncertain))??;
+        let replay = if self.log.lock().is_in_database() {
+            self.log.committed().await?;
+            let replay = |contents: &Contents| Ok(Replay::of_journal(contents, session.id, seq)?.0);
+            let journal = self.adopter.journal_cache.get(&self.env, &self.env.gateway)?;
+            journal.read(&self.env, (session.id, seq), replay).await?
+        } else {
+            let replay = Replay::new(replay_start(&self.log.lock(), session, seq)?, seq);
+            let dir = journal::dir(&self.env.journal_root, &self.env.gateway);
+            let boot_id = self.env.boot_id.clone();
+            let read = self.env.tasks.blocking(move || replay_files(replay, &dir, &boot_id)).await;
+            read.map_err(|_| uncertain())??
+        };
         let missed = self.append_missed(conn, session, seq, replay)?;
+        // The newest of the missed dispatches may not be committed yet.
+        if let Err(close) = self.log.committed().await {
+            session.disconnect(&mut session.lock(), conn, self.env.clock.now());
+            return Err(close.into());
+        }
         self.sessions.send_missed(conn, session, seq, missed).await;
         Ok(())
     }
@@ -192,53 +221,55 @@ impl ResumeHandler {
         conn: &Arc<Connection>,
         session: &Arc<Session>,
         seq: u64,
-        mut replay: Replay,
-    ) -> Result<Vec<EntryBody>, ResumeError> {
+        replay: Replay,
+    ) -> Result<Vec<Missed>, ResumeError> {
         let mut log_state = self.log.lock();
         // Check again: another RESUME may have won, or the session may have ended.
-        replay_start(session, seq)?;
-        replay.catch_up(&self.log.ring)?;
-        let (cursor, missed) =
-            replay.finish(&log_state).ok_or(ResumeError::Invalid(ResumeOutcome::Uncertain))?;
+        replay_start(&log_state, session, seq)?;
+        if log_state.is_fenced(session) {
+            return Err(concurrent_resume());
+        }
+        let (cursor, missed) = replay.finish(&self.log.ring, &log_state)?;
         let generation = session.lock().generation;
-        let checkpoint = Checkpoint { token_hash: session.token_hash, generation, cursor: cursor.clone() };
-        let mut entries = vec![EntryBody::Checkpoint(Box::new(checkpoint))];
-        entries.extend(missed.iter().cloned());
-        self.log.append(&mut log_state, entries).map_err(append_failed)?;
-        session.lock().acks = Acks::new(&cursor, self.env.clock.now());
-        let cursor = cursor_after(&cursor, &missed);
+        let checkpoint = Checkpoint { token_hash: session.token_hash, generation, cursor };
+        let (checkpoint, cursor) =
+            self.log.append_missed(&mut log_state, checkpoint, &missed).map_err(append_failed)?;
+        session.lock().acks = Acks::new(&checkpoint.cursor, self.env.clock.now());
         let floor = cursor.seq;
         self.sessions.attach(&mut log_state, conn, session, cursor, floor, true)?;
         Ok(missed)
     }
 }
 
-/// Returns the cursor that a replay starts from, if the session can be resumed after `seq`.
-fn replay_start(session: &Session, seq: u64) -> Result<SessionCursor, ResumeError> {
+/// Returns the session's acknowledged cursor, if it can be resumed after `seq`. If that cursor is beyond `seq`, the
+/// dispatches in between are in the session's backlog.
+fn replay_start(log_state: &LogState, session: &Session, seq: u64) -> Result<SessionCursor, ResumeError> {
     let state = session.lock();
     if state.is_ended {
         return Err(ResumeError::Invalid(ResumeOutcome::Unknown));
     }
     // Below the checkpoint the cursor state is lost. Above the cursor, the client claims dispatches that were
     // never sent.
-    if seq < state.acks.seq() || seq > state.cursor.seq.max(state.floor) {
-        return Err(ResumeError::Invalid(ResumeOutcome::Uncertain));
+    let is_lost = seq < state.acks.seq() && !log_state.has_backlog(session.id, seq, state.acks.seq());
+    if is_lost || seq > state.cursor.seq.max(state.floor) {
+        return Err(uncertain());
     }
     Ok(state.acks.rewind(&state.cursor))
 }
 
-/// Runs the replay over this gateway's journal, up to its current end.
-fn replay_journal(mut replay: Replay, dir: &std::path::Path, boot_id: &str) -> Result<Replay, ResumeError> {
-    let uncertain = |error: journal::JournalError| {
+/// Runs the replay over this gateway's journal files, up to their current end.
+fn replay_files(mut replay: Replay, dir: &std::path::Path, boot_id: &str) -> Result<Replay, ResumeError> {
+    let unreadable = |error: journal::JournalError| {
         tracing::warn!(error = %chain(&error), "cannot read journal, the session must identify again");
-        ResumeError::Invalid(ResumeOutcome::Uncertain)
+        uncertain()
     };
-    let entries =
-        Reader::open(dir, boot_id).and_then(|reader| reader.entries(replay.cursor.lsn)).map_err(uncertain)?;
+    let entries = Reader::open(dir, boot_id)
+        .and_then(|reader| reader.entries(replay.cursor.lsn))
+        .map_err(unreadable)?;
     for entry in entries {
-        let entry = entry.map_err(uncertain)?;
+        let entry = entry.map_err(unreadable)?;
         if entry.body.is_numbered() {
-            replay.step(&Slot::new(entry))?;
+            replay.step(&Arc::new(Slot::new(entry)))?;
         }
     }
     Ok(replay)

@@ -5,7 +5,6 @@ use seawall_policy::Wall;
 use seawall_store::Sql;
 
 use super::changes::{self, SessionMove};
-use super::placement::{idempotency_key, short_hash};
 use super::rows::{expect_any, expect_one, id};
 use super::{Batch, Storage, StorageError, batch, hk_session};
 use crate::id::Id;
@@ -25,13 +24,17 @@ const FIND: Sql = Sql {
     text: "SELECT user_id, token_hash, gateway, generation, created_at FROM chat_sessions
            WHERE hk = $1 AND id = $2",
 };
+/// Also matches its own result, so that it can be repeated.
 const TAKE_OVER: Sql = Sql {
     name: "take over a session",
     text: "UPDATE chat_sessions SET gateway = $5, generation = $6, seen_at = $7
-           WHERE hk = $1 AND id = $2 AND gateway = $3 AND generation = $4",
+           WHERE hk = $1 AND id = $2
+               AND (gateway = $3 AND generation = $4 OR gateway = $5 AND generation = $6)",
 };
-const DELETE: Sql =
-    Sql { name: "delete a session", text: "DELETE FROM chat_sessions WHERE hk = $1 AND id = $2" };
+const DELETE: Sql = Sql {
+    name: "delete a session",
+    text: "DELETE FROM chat_sessions WHERE hk = $1 AND id = $2 AND gateway = $3",
+};
 const TOUCH: Sql = Sql {
     name: "touch the sessions of a gateway",
     text: "UPDATE chat_sessions SET seen_at = $2 WHERE gateway = $1",
@@ -114,15 +117,12 @@ impl Storage {
             next.cast_signed().into(),
             self.now().0.into(),
         ];
-        // Use an idempotency key, so that a retry does not conflict with its own first attempt.
-        let request = [session, gateway, &generation.to_string(), to_gateway].join("\n");
-        let key = idempotency_key(hk, short_hash(&[b"take", request.as_bytes()]), request.as_bytes());
         let session_move =
             SessionMove { session: session.to_owned(), gateway: to_gateway.to_owned(), generation: next };
         let events =
             if gateway == to_gateway { Vec::new() } else { vec![changes::session_move_event(&session_move)] };
         let take_over =
-            Batch { hk, key: Some(key), owned: None, ops: vec![expect_one(&TAKE_OVER, args)], tell: events };
+            Batch { hk, key: None, owned: None, ops: vec![expect_one(&TAKE_OVER, args)], tell: events };
         match self.write_resolved(take_over).await {
             Ok(committed) => {
                 self.hide_session(session, committed.at).await;
@@ -133,11 +133,16 @@ impl Storage {
         }
     }
 
-    pub async fn session_delete(&self, session: &str) -> Result<(), StorageError> {
+    /// Deletes a session's record, unless another gateway than `gateway` has taken it over.
+    pub async fn session_delete(&self, session: &str, gateway: &str) -> Result<(), StorageError> {
         let hk = hk_session(session);
-        self.write_resolved(batch(hk, None, vec![expect_any(&DELETE, vec![hk.into(), session.into()])]))
-            .await
-            .map(|_| ())
+        self.write_resolved(batch(
+            hk,
+            None,
+            vec![expect_any(&DELETE, vec![hk.into(), session.into(), gateway.into()])],
+        ))
+        .await
+        .map(|_| ())
     }
 
     /// Marks all sessions of a gateway as alive. Call it more often than the age at which

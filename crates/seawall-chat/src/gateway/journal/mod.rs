@@ -1,4 +1,5 @@
-//! The gateway's write-ahead journal: every entry is written here before it is sent to any client.
+//! The gateway's write-ahead journal: every entry is written here before it is sent to any client. With
+//! PostgreSQL it is in the [`database`]. The rest of this module is the journal in files, which SQLite uses.
 //!
 //! ```text
 //! <root>/gateway-<id>/lock              held while the gateway runs
@@ -25,6 +26,8 @@
 //! lowest checkpointed LSN on. A segment that no checkpoint needs is still kept for [`Options::retention`],
 //! because a reader may be using it.
 
+mod contents;
+pub(super) mod database;
 mod format;
 mod reader;
 mod sweep;
@@ -33,6 +36,7 @@ mod writer;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub(super) use contents::Contents;
 pub use format::{RECORD_MAX, VERSION};
 pub use reader::{Entries, LoadedJournal, Reader};
 pub use sweep::sweep;
@@ -61,6 +65,9 @@ pub enum JournalError {
     /// A batch exceeds [`RECORD_MAX`]. Nothing was written.
     #[error("batch of {bytes} bytes exceeds the journal's limit of {RECORD_MAX}")]
     TooLarge { bytes: usize },
+    /// Too much is waiting to be committed to the database. Nothing was written.
+    #[error("the database is not keeping up with the journal")]
+    Behind,
     #[error("{} has format {found}; this build reads up to {VERSION}", file.display())]
     TooNew { file: PathBuf, found: u32 },
     /// Written before the last reboot, so its tail may be missing.

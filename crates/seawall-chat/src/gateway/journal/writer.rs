@@ -36,7 +36,7 @@ pub struct Options {
 }
 
 impl Options {
-    fn header(&self, index: u64, after: u64, positions: Box<[Position]>) -> SegmentHeader {
+    pub(super) fn header(&self, index: u64, after: u64, positions: Box<[Position]>) -> SegmentHeader {
         let is_first_history = self.histories.iter().all(|history| *history == 0);
         let histories = if is_first_history { Box::default() } else { self.histories.clone() };
         let (gateway, boot_id) = (self.gateway.clone(), self.boot_id.clone());
