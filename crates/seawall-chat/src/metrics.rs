@@ -88,6 +88,7 @@ pub struct Metrics {
     /// Sessions opened.
     pub identifies: Counter,
     pub journal_bytes: Counter,
+    pub journal_commits: Counter,
     /// Slow consumers disconnected because they fell behind the in-memory buffer.
     pub slow_consumers: Counter,
     /// Events shed under load.
@@ -111,6 +112,7 @@ impl Metrics {
             dispatches: scope.counter("dispatches", "Dispatches written to sessions"),
             identifies: scope.counter("identifies", "Sessions opened"),
             journal_bytes: scope.counter("journal_bytes", "Bytes written to the journal"),
+            journal_commits: scope.counter("journal_commits", "Rows of the journal committed to PostgreSQL"),
             slow_consumers: scope.alias("slow_consumer_disconnects", "fallen").counter(
                 "slow_consumer_disconnects",
                 "Slow consumers disconnected because they fell behind the in-memory buffer",

@@ -11,7 +11,7 @@ use seawall_policy::Rng;
 use seawall_store::Position;
 use tokio::sync::watch;
 
-use super::adopt::{Adopter, JournalCache};
+use super::adopt::Adopter;
 use super::cut_off::{self, OtherGateways};
 use super::drain::drain;
 use super::env::Env;
@@ -20,6 +20,7 @@ use super::handler::{ConnectParams, ConnectionHandler};
 use super::housekeeping::Housekeeping;
 use super::identify::{IdentifyHandler, IdentifyLimiter};
 use super::journal;
+use super::journal_cache::JournalCache;
 use super::log::Log;
 use super::members::MembersHandler;
 use super::pacer::Pacer;
@@ -81,6 +82,7 @@ impl Hub {
         let feed = owner.subscribe_to(hub.replica.interest.clone(), env.gateway.clone(), positions);
         host.tasks.critical("chat-sequencer", hub.sequencer.clone().run(feed));
         host.tasks.critical("chat-gateway-presences", reporter.clone().run(Rng::new(host.seed)));
+        host.tasks.critical("chat-journal", super::committer::run(env.clone(), log.clone()));
         host.tasks.critical("chat-sessions", hub.housekeeping.clone().run());
         host.tasks.critical("chat-drain", drain(env.clone(), log.clone(), limiter.clone()));
         Ok(Arc::new(hub))

@@ -131,6 +131,7 @@ impl IdentifyHandler {
             self.sessions.end(&session);
             return Err(storage_unavailable(error));
         }
+        self.log.committed().await.inspect_err(|_| self.sessions.end(&session))?;
         self.sessions.recheck_token(&session, &request.token).await?;
         self.send_ready(conn, &session, &user, &directs, resume_url.unwrap_or(&self.url)).await;
         self.env.metrics.identifies.inc();

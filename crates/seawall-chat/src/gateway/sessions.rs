@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use seawall_net::host::chain;
 
+use super::backlog::Missed;
 use super::connection::Connection;
 use super::cursor::SessionCursor;
-use super::entry::{Entry, EntryBody, to_session};
+use super::entry::{EntryBody, to_session};
 use super::env::Env;
-use super::frame::{Slot, write_dispatch};
+use super::frame::write_dispatch;
 use super::log::{Log, LogState};
 use super::payload::{CloseReason, INVALID_SESSION};
 use super::replay::{ResumeError, append_failed};
@@ -18,6 +19,9 @@ use crate::api::admin::{KickMode, SessionInfo};
 use crate::event::EventKind;
 use crate::metrics::ResumeOutcome;
 use crate::storage::{SessionMove, StorageError, TokenReset};
+
+/// Missed dispatches sent in one write.
+const REPLAY_WRITE_DISPATCHES: usize = 32;
 
 /// The result of IDENTIFY or RESUME.
 pub(super) enum HandshakeOutcome {
@@ -87,24 +91,28 @@ impl Sessions {
         conn: &Arc<Connection>,
         session: &Arc<Session>,
         seq: u64,
-        missed: Vec<EntryBody>,
+        missed: Vec<Missed>,
     ) {
-        for (body, next_seq) in missed.into_iter().zip(seq + 1..) {
+        for (chunk, first_seq) in
+            missed.chunks(REPLAY_WRITE_DISPATCHES).zip((seq + 1..).step_by(REPLAY_WRITE_DISPATCHES))
+        {
             let (is_open, has_buffered) = {
                 let mut frame = Vec::new();
                 let mut writer = conn.writer();
-                let slot = Slot::new(Entry { lsn: 0, body });
-                write_dispatch(&mut frame, &slot, next_seq, true, writer.codec());
+                for (missed, seq) in chunk.iter().zip(first_seq..) {
+                    write_dispatch(&mut frame, &missed.slot, seq, missed.with_content, writer.codec());
+                }
                 writer.write(&frame);
                 (writer.is_open(), writer.has_buffered())
             };
             if !is_open {
                 break;
             }
-            self.env.metrics.dispatches.inc();
+            self.env.metrics.dispatches.inc_by(chunk.len() as u64);
             if has_buffered {
                 conn.drained().await;
             }
+            tokio::task::yield_now().await;
         }
         session.lock().is_corked = false;
         self.log.dirty.push([session.clone()]);
@@ -167,17 +175,13 @@ impl Sessions {
     /// Ends a session that has been disconnected beyond its TTL.
     pub(super) async fn expire(&self, session: &Arc<Session>) {
         self.end(session);
-        let id = session.id.to_string();
-        let record = self.env.storage.session(&id).await;
-        // Keep the record if another gateway has taken the session over.
-        if record.is_ok_and(|record| record.is_some_and(|record| record.gateway == self.env.gateway)) {
-            self.delete_record(session).await;
-        }
+        self.delete_record(session).await;
     }
 
     /// Deletes an ended session's record. A leftover record is harmless.
     pub(super) async fn delete_record(&self, session: &Session) {
-        if let Err(error) = self.env.storage.session_delete(&session.id.to_string()).await {
+        if let Err(error) = self.env.storage.session_delete(&session.id.to_string(), &self.env.gateway).await
+        {
             tracing::debug!(%error, "cannot delete the record of an ended session");
         }
     }

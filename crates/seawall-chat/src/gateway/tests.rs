@@ -335,7 +335,7 @@ fn replay_stops_at_the_byte_limit() {
     let d = bytes::Bytes::from(vec![b' '; 16 << 20]);
     let mut step = |lsn| {
         let body = to_session(session, EventKind::MembersChunk, d.clone());
-        replay.step(&Slot::new(Entry { lsn, body })).is_ok()
+        replay.step(&Arc::new(Slot::new(Entry { lsn, body }))).is_ok()
     };
     assert_eq!([1, 2, 3, 4].map(&mut step), [true, true, true, false]);
 }

@@ -14,6 +14,7 @@ mod error;
 mod guard;
 mod guilds;
 mod invites;
+mod journals;
 mod lookups;
 mod messages;
 pub mod ops;
@@ -50,6 +51,7 @@ pub use directs::DIRECTS_MAX;
 pub use encoded::EncodedChange;
 pub use error::{ChangeStreamError, Committed, StorageError};
 pub use invites::INVITES_MAX;
+pub use journals::{FENCES_MAX, Fence, JOURNAL_ROW_BYTES, JournalPage, JournalRow};
 pub(crate) use lookups::LookupScan;
 pub use messages::{PAGE_MAX, Page};
 pub use placement::{

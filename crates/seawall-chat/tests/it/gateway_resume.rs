@@ -139,15 +139,16 @@ async fn session_is_invalid_after_a_kill_without_journal() {
 }
 
 #[tokio::test]
-async fn view_change_in_the_gap_invalidates_the_session() {
+async fn overlapping_view_changes_in_the_gap_invalidate_the_session() {
     let data = tempdir().unwrap();
     let (server, other) = (Process::start(data.path()).await, Process::start(data.path()).await);
     let (ann, ben, guild) = server.seed().await;
     let client = server.session(&ben, NO_PRESENCES).await;
     server.kill();
     let path = format!("v10/channels/{}/permissions/{}", guild.channel, guild.id);
-    let hide = json!({"type": 0, "deny": "1024", "allow": "0"});
-    other.call_ok("PUT", &path, &ann.token, hide).await;
+    for deny in ["1024", "0"] {
+        other.call_ok("PUT", &path, &ann.token, json!({"type": 0, "deny": deny, "allow": "0"})).await;
+    }
     let mut client = client.resume(other.addr, &ben).await;
     expect_invalid_session(&mut client).await;
 }

@@ -364,11 +364,16 @@ impl Client {
     }
 
     pub(crate) async fn next(&mut self) -> Value {
+        self.next_or_close().await.expect("the server closed the connection")
+    }
+
+    /// Returns `None` at a close frame.
+    pub(crate) async fn next_or_close(&mut self) -> Option<Value> {
         let text = loop {
             let next = timeout(HANG, self.socket.next()).await.expect("timed out waiting for a frame");
             match next.expect("connection closed").unwrap() {
                 Message::Ping(_) | Message::Pong(_) => {}
-                Message::Close(frame) => panic!("closed: {frame:?}"),
+                Message::Close(_) => return None,
                 message => break self.decompressor.decode(message),
             }
         };
@@ -379,7 +384,7 @@ impl Client {
             }
             self.seq = seq;
         }
-        payload
+        Some(payload)
     }
 
     /// Returns the next dispatch named `t`, skipping others.

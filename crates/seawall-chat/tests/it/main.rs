@@ -12,6 +12,7 @@ mod gateway_closes;
 mod gateway_cluster;
 mod gateway_delivery;
 mod gateway_fuzz;
+mod gateway_journal;
 mod gateway_payloads;
 mod gateway_resume;
 mod gateway_rules;

@@ -37,8 +37,10 @@ async fn session_is_stored_taken_over_and_deleted() {
     assert!(storage.session_take_over("s", ("a", 4), "b").await.unwrap());
     assert_eq!(storage.session("s").await.unwrap(), Some(record("s", "b", 5)));
 
-    storage.session_delete("s").await.unwrap();
-    storage.session_delete("s").await.unwrap();
+    storage.session_delete("s", "a").await.unwrap();
+    assert!(storage.session("s").await.unwrap().is_some(), "its former gateway cannot delete it");
+    storage.session_delete("s", "b").await.unwrap();
+    storage.session_delete("s", "b").await.unwrap();
     assert_eq!(storage.session("s").await.unwrap(), None);
 }
 
