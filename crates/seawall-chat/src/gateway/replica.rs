@@ -224,7 +224,8 @@ impl Replica {
         self.guilds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn load(&self, id: Id) -> Result<Option<(SharedGuild, Position)>, StorageError> {
+    /// Also returns the position at which the state was loaded.
+    pub(super) async fn load(&self, id: Id) -> Result<Option<(SharedGuild, Position)>, StorageError> {
         loop {
             let mut waiting = match self.begin_load(id) {
                 LoadStart::Cached(state, loaded_at) => return Ok(Some((state, loaded_at))),
