@@ -36,8 +36,8 @@ use super::replay::{Replay, ResumeError, append_failed, concurrent_resume, uncer
 use super::reporter::PresenceReporter;
 use super::session::Session;
 use super::sessions::{Sessions, storage_unavailable};
-use super::view_loader::ViewLoader;
-use crate::storage::SessionRecord;
+use super::view_loader::{PinnedGuild, ViewLoader};
+use crate::storage::{SessionRecord, StorageError};
 
 /// The `large_threshold` of an adopted session, whose client's own value is unknown.
 const LARGE_THRESHOLD: usize = 50;
@@ -154,7 +154,7 @@ impl Adopter {
         journal: &CachedJournal,
     ) -> Result<(), ResumeError> {
         let (storage, SessionCursor { user, client_shard, .. }) = (&self.env.storage, &replay.cursor);
-        let guilds = self.views.load_guilds(*user, *client_shard).await.map_err(storage_unavailable)?;
+        let guilds = self.load_guilds(&replay.cursor, received).await.map_err(storage_unavailable)?;
         let (lsn, positions, present) = {
             let mut log_state = self.log.lock();
             let view = self.views.track_view(&mut log_state, *user, *client_shard, &guilds);
@@ -188,6 +188,32 @@ impl Adopter {
         replay.cursor.lsn = lsn;
         replay.cursor.skip = Some(later_of(received, &positions));
         Ok(())
+    }
+
+    /// Loads the user's guilds, and waits until the sequencer has caught up with them and with the session. Unlike an
+    /// IDENTIFY, it waits neither for the newest commit nor for presences, so with cached guilds it costs one read.
+    async fn load_guilds(
+        &self,
+        cursor: &SessionCursor,
+        received: &[Position],
+    ) -> Result<Vec<PinnedGuild>, StorageError> {
+        let (storage, replica) = (&self.env.storage, &self.views.replica);
+        let (mut pinned, mut targets) = (Vec::new(), received.to_vec());
+        for guild in storage.guilds_of(cursor.user).await? {
+            if cursor.client_shard.contains(guild)
+                && let Some((state, loaded_at)) = replica.load(guild).await?
+            {
+                let target = &mut targets[storage.shard_of_guild(guild) as usize];
+                *target = loaded_at.max(*target);
+                pinned.push((guild, Some(state)));
+            }
+        }
+        replica.interest.add([cursor.user]);
+        for (shard, target) in (0..).zip(targets) {
+            // After a timeout, the comparison of the views decides.
+            replica.wait_applied(shard, target).await;
+        }
+        Ok(pinned)
     }
 
     /// Registers the session and journals its missed dispatches. Also returns the cursor after them.
