@@ -281,7 +281,7 @@ pub const SCHEMA: &[Migration] = &[
     },
     Migration { version: 6, sql: seawall_store::outbox::SCHEMA },
     Migration { version: 7, sql: super::push::SCHEMA },
-    super::journals::migration(5),
+    super::journals::migration(8),
 ];
 
 /// Where the processes record who owns each range.
