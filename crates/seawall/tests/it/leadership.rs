@@ -283,9 +283,11 @@ fn feed_that_is_cut_off_from_the_graph_hands_over() {
         site.start(&["feed", "--set", &graph, "--set", "feed.shed.steps=[{}]", "--set", "feed.deadline=30s"])
     };
     let (first, second) = (start_feed(proxy.address()), start_feed(site.graph_resp));
-    wait_for_state(&[second.site.feed], "standby");
+    let owned =
+        |up: &UpProcess| http_get(up.site.feed, "/metrics").text().contains("feed_ranges_owned 256\n");
+    eventually("both have ranges", || !owned(&first));
     cut(&proxy);
-    wait_for_state(&[second.site.feed], "ready");
+    eventually("the second has all ranges", || owned(&second));
     let user = call(first.site.feed, "POST", "/api/v1/users", &[], &json!({"handle": "ada", "name": "Ada"}));
     assert_eq!(user.status, 201, "{user:?}");
 }

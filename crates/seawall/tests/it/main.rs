@@ -35,6 +35,7 @@ mod erasure;
 mod feed;
 mod feed_changes;
 mod feed_cli;
+mod feed_cluster;
 mod feed_crash;
 mod feed_delivery;
 mod feed_page;
