@@ -180,8 +180,8 @@ pub enum GraphError {
     /// The write may have been committed. Retrying with the same idempotency key resolves it.
     #[error("the outcome of the write is unknown; retry with the same idempotency key")]
     OutcomeUnknown,
-    /// Another process is the leader, or this one could not renew its lease.
-    #[error("this process is not the leader")]
+    /// This process reached no leader in time, or cannot confirm that its cache is current. Nothing was written.
+    #[error("this process cannot reach a leader or the store; try another one")]
     Standby,
     /// The storage engine failed, or an internal invariant was violated.
     #[error("the store failed: {0}")]

@@ -28,6 +28,8 @@ pub struct Config {
     pub schema: PathBuf,
     /// Number of databases that hold the 65,536 logical shards at creation. Each split adds one.
     pub shards: u32,
+    /// Take no ranges: serve reads from the cache, and send all misses and writes to other processes.
+    pub follower_only: bool,
     #[serde(with = "size")]
     pub follower_cache: u64,
     /// Size of the leader's cache. A quarter of the follower's by default: in one process it sees only the
@@ -69,6 +71,7 @@ impl Default for Config {
             resp_listen: SocketAddr::from(([127, 0, 0, 1], 6380)),
             schema: PathBuf::new(),
             shards: 1,
+            follower_only: false,
             follower_cache: 256 << 20,
             leader_cache: 64 << 20,
             follower_ttl: Duration::from_secs(60),

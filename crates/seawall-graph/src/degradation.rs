@@ -8,7 +8,7 @@
 //! | level 3 (pinned) | cache even if expired, else store | `read_only` | degraded |
 //! | read breaker open | cache even if expired, else `unavailable` | `read_only` | degraded |
 //! | write breaker open | normal | `read_only` | degraded |
-//! | change stream unreadable | normal, until the cache TTL expires | accepted | degraded |
+//! | change stream unreadable | marked or refused after 2 s, if other processes write | accepted | degraded |
 //!
 //! Reads and writes have separate breakers because a full disk rejects writes but still serves reads. The
 //! degradation policy sees both: its signal is the error ratio over 10 s, given at least 200 calls.
@@ -28,7 +28,6 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall_cluster::leadership::{Role, Status};
 use seawall_net::degradation::{Controller, Report};
 use seawall_net::host::State;
 use seawall_net::tasks::Tasks;
@@ -99,7 +98,8 @@ pub struct Degradation(Arc<Inner>);
 
 struct Inner {
     shards: Box<[ShardHealth]>,
-    election: Mutex<Status>,
+    /// Why the process is not ready: the ownership's reason, and the follower's.
+    problems: Mutex<[Option<&'static str>; 2]>,
     state: watch::Sender<State>,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
@@ -184,7 +184,7 @@ impl Degradation {
         };
         Degradation(Arc::new(Inner {
             shards: (0..shards).map(shard).collect(),
-            election: Mutex::new(Status { role: Role::Vacant, problem: Some(STARTING) }),
+            problems: Mutex::new([Some(STARTING), None]),
             state: watch::Sender::new(State::Starting(STARTING)),
             clock: clock.clone(),
             metrics: metrics.clone(),
@@ -197,11 +197,18 @@ impl Degradation {
         self.0.state.subscribe()
     }
 
-    /// Records this process's status in the election.
-    pub fn set_status(&self, status: Status) {
-        self.0.metrics.is_leader.set(i64::from(status.role == Role::Leader));
-        *self.0.election.lock().unwrap_or_else(PoisonError::into_inner) = status;
+    pub fn set_ownership_problem(&self, problem: Option<&'static str>) {
+        self.problems()[0] = problem;
         self.publish();
+    }
+
+    pub fn set_follower_problem(&self, problem: Option<&'static str>) {
+        self.problems()[1] = problem;
+        self.publish();
+    }
+
+    fn problems(&self) -> MutexGuard<'_, [Option<&'static str>; 2]> {
+        self.0.problems.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records whether a shard's change stream can be read. Idempotent.
@@ -211,10 +218,7 @@ impl Degradation {
             if is_ok {
                 tracing::info!(shard, "change stream recovered");
             } else {
-                tracing::warn!(
-                    shard,
-                    "cannot read the change stream; cache entries are served until their TTL expires"
-                );
+                tracing::warn!(shard, "cannot read the change stream");
             }
             self.publish();
         }
@@ -401,8 +405,8 @@ impl Degradation {
 
     fn publish(&self) {
         // Held to the end, so that an older state cannot overwrite a newer one.
-        let election = self.0.election.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = election.state().unwrap_or_else(|| self.readiness());
+        let problems = self.problems();
+        let state = problems[0].or(problems[1]).map_or_else(|| self.readiness(), State::Starting);
         self.0.state.send_if_modified(|old| {
             let is_new = *old != state;
             if is_new {

@@ -18,7 +18,7 @@
 //!
 //! ## What is absent
 //!
-//! No lock between processes: one process is the [`leader`], and the store fences writes from a deposed one.
+//! No lock between processes: each hash range has one [`leader`], and the store fences writes from a deposed one.
 //! No invalidation that can be lost: followers read the store's change stream and track their position in it.
 //! No query language: a query that spans two association lists takes two calls.
 
@@ -34,6 +34,7 @@ pub mod leader;
 pub mod limits;
 pub mod message;
 pub mod metrics;
+mod peer;
 pub mod schema;
 pub mod service;
 mod stack;
@@ -46,14 +47,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Method;
-use seawall_cluster::forward::Forwarder;
 use seawall_cluster::relay::Relay;
 use seawall_cluster::{Deps, Discovery, Registration};
 use seawall_net::host::{Drained, End, Endpoint, Fault, Host, Running, Starting, State};
 use seawall_net::listeners::Purpose;
 use seawall_net::load;
-use seawall_net::ops::Ops;
 use seawall_net::tasks::Tasks;
 use seawall_store::{Files, ShardSet};
 
@@ -96,29 +94,22 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let (http_addr, resp_addr) = (host.node().advertised(http.addr), host.node().advertised(resp.addr));
     let Components { service, degradation } =
         build(&config, &host, deps.files, format!("{http_addr} {resp_addr}")).await?;
-    let leadership = service.upstream().leadership().clone();
+    let ownership = service.upstream().ownership().clone();
     let discovery = Discovery::start(deps.discovery, &host);
     let (discovery, state) =
         discovery.for_store(NAME, http_addr, service.upstream().shard_set(), degradation.state()).await?;
 
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
-    let mut http_server = stack::http(&service, &config, &admission, &degradation, &host);
-    let forwarder =
-        Forwarder::new(leadership.clone(), &host).with_instances(discovery.watch(NAME), http_addr);
-    http_server.general =
-        forwarder.with_stale_reads(is_read).with_generated_keys(|_| true).wrap(http_server.general);
-    let election = leadership.clone();
-    http_server.ops =
-        Some(Ops::new(NAME, state.clone(), &host).with_check(move || election.status().condition()));
+    let http_server = stack::http(&service, &config, &admission, &degradation, state.clone(), &host);
     let relay = Relay::new(service.upstream().shard_set(), &host).with_client_keys();
     let resp_server = api::resp::server(service, admission, &config);
     let server_host = host.clone();
     host.tasks.critical("graph-serve", async move {
         let (http_drained, resp_drained) =
             tokio::join!(relay.serve(http_server, http), resp_server.serve(resp, &server_host));
-        // Without a standby to hand over to, the lease was kept until now.
-        leadership.resign().await;
+        // Without another member to hand over to, the ranges were kept until now.
+        ownership.resign().await;
         server_host.tasks.finish(End::Stopped(Drained { left: http_drained.left + resp_drained.left }));
     });
 
@@ -136,13 +127,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     Ok(Running::new(endpoints(http_addr, resp_addr, &host), state, &host.tasks))
 }
 
-/// Whether a request only reads, so that a stale response is better than none.
-fn is_read(method: &Method, path: &str) -> bool {
-    method.is_safe() || matches!(path, "/v1/objects/get" | "/v1/assocs/counts")
-}
-
-/// Builds the system without listeners. On return this process is the leader, unless another one holds the
-/// lease.
+/// Builds the system without listeners. On return this process leads all ranges, if it is the only one.
 ///
 /// # Errors
 /// The store cannot be opened, or the schema is unusable.
@@ -168,15 +153,17 @@ async fn build(config: &Config, host: &Host, files: Files, address: String) -> R
     let follower =
         Follower::new(config, upstream.clone(), host.clock.clone(), metrics.clone(), drop_invalidations);
     for shard in 0..upstream.shards() {
-        host.tasks.critical("graph-follow", follower.clone().follow(shard, host.tasks.clone()));
+        host.tasks.critical("graph-follow", follower.clone().follow(shard));
     }
-    let metrics_task = report_metrics(leader, follower.clone(), metrics.clone(), host.tasks.clone());
+    host.tasks.critical("graph-audit", follower.clone().audit(host.tasks.clone()));
+    let metrics_task =
+        report_metrics(leader, follower.clone(), degradation.clone(), metrics.clone(), host.tasks.clone());
     host.tasks.critical("graph-metrics", metrics_task);
     let parts = service::ServiceDeps { follower, upstream, clock: host.clock.clone(), metrics };
     Ok(Components { service: Service::new(parts), degradation })
 }
 
-/// Opens the store, chooses the schema, and acquires the lease if it is free.
+/// Opens the store, chooses the schema, and joins the other processes.
 async fn open_leader(
     config: &Config,
     host: &Host,
@@ -193,14 +180,20 @@ async fn open_leader(
     let degradation = Degradation::new(config, set.len(), &host.clock, metrics);
     let mut storage = Storage::new(set, host.clock.clone());
     storage.skips_fencing = host.plants.has("no-fencing");
-    let schema = leader::choose_schema(&storage, file?).await;
+    let file = file?;
+    let is_from_file = file.is_some();
+    let schema = leader::choose_schema(&storage, file).await;
     let schema = schema.map_err(|error| {
         let is_transient = matches!(error, leader::SchemaError::Store(_));
         let fault = Fault::because("cannot use the schema of the graph", error);
         if is_transient { fault.and_transient() } else { fault }
     })?;
-    let leader = Arc::new(Leader::new(config, storage, schema, degradation.clone(), host, metrics.clone()));
-    leader::start_election(&leader, address, host).await?;
+    let leader =
+        Arc::new(Leader::new(config, storage, schema.clone(), degradation.clone(), host, metrics.clone())?);
+    let reconciled = leader.reconcile_schema(schema, is_from_file).await;
+    reconciled
+        .map_err(|error| Fault::because("cannot store the schema of the graph", error).and_transient())?;
+    leader.join(address, config.follower_only, host).await?;
     leader.start(host);
     host.tasks.critical("graph-degradation", degradation.clone().run(host.tasks.clone()));
     Ok((leader, degradation))
@@ -222,10 +215,18 @@ fn placeholder_address() -> Result<String, Fault> {
     Ok(format!("nowhere: {}", seawall_net::random::hex_id()?))
 }
 
-/// Periodically exports the usage of both caches and the follower's lag.
-async fn report_metrics(leader: Arc<Leader>, follower: Arc<Follower>, metrics: Metrics, tasks: Tasks) {
+/// Periodically exports the usage of both caches and the follower's lag, and reports the follower's health.
+async fn report_metrics(
+    leader: Arc<Leader>,
+    follower: Arc<Follower>,
+    degradation: Degradation,
+    metrics: Metrics,
+    tasks: Tasks,
+) {
     let upstream = leader.upstream();
     loop {
+        degradation.set_follower_problem(follower.problem());
+        upstream.ownership().set_healthy(follower.unconfirmed_shard().is_none());
         metrics.set_usage(CacheTier::Follower, follower.usage());
         metrics.set_usage(CacheTier::Leader, leader.usage());
         for shard in 0..upstream.shards() {

@@ -1,5 +1,5 @@
-//! Messages between a follower and its leader. All are serializable, so the two can later run on different
-//! machines. Within one process they are passed directly and share their buffers.
+//! Messages between a follower and its leader. Between processes they are serialized (`peer`).
+//! Within one process they are passed directly and share their buffers.
 //!
 //! A follower sends cache misses ([`FillRequest`], [`RangeQuery`], [`PointQuery`]) and writes
 //! ([`WriteRequest`](crate::call::WriteRequest)), and gets a [`Changeset`] for each write. It learns of other

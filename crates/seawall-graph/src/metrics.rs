@@ -16,7 +16,7 @@ use crate::message::Changeset;
 pub enum CacheTier {
     /// The first tier, which every read tries first.
     Follower,
-    /// The second tier, in the elected process, which sees the first tier's misses.
+    /// The second tier, which sees the first tier's misses in its ranges.
     Leader,
 }
 
@@ -105,7 +105,18 @@ struct ShardLabel {
     shard: u32,
 }
 
-type SecondsGauge = gauge::Gauge<f64, AtomicU64>;
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct KindLabel {
+    kind: &'static str,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct AuditLabels {
+    cache: &'static str,
+    after: &'static str,
+}
+
+type FloatGauge = gauge::Gauge<f64, AtomicU64>;
 
 /// Metric handles, created at each start of the system.
 #[derive(Clone)]
@@ -119,16 +130,26 @@ pub struct Metrics {
     bytes: Family<CacheLabel, Gauge>,
     degradation_level: Family<ShardLabel, Gauge>,
     follower_lag: Family<ShardLabel, Gauge>,
-    follower_lag_seconds: Family<ShardLabel, SecondsGauge>,
+    follower_lag_seconds: Family<ShardLabel, FloatGauge>,
+    audit_checks: Family<AuditLabels, Counter>,
+    audit_violations: Family<AuditLabels, Counter>,
+    audit_nines: Family<AuditLabels, FloatGauge>,
+    /// Misses served as the leader, for any follower.
+    pub fills_led: Counter,
+    /// Writes executed as the leader, for any follower.
+    pub writes_led: Counter,
+    /// Misses that another process's leader did not serve.
+    pub fallbacks: Counter,
+    pub invalidation_lag_seconds: Histogram,
     /// Responses that may be stale because a shard was unavailable.
     pub stale_responses: Counter,
     /// Interrupted cross-shard writes that the repair scan completed.
     pub writes_repaired: Counter,
     /// Associations that were made to match their inverse after a shard lost commits.
     pub inverses_repaired: Counter,
-    /// 1 if this process is elected to run the leader tier, else 0.
+    /// 1 if this process leads any range, else 0.
     pub is_leader: Gauge,
-    /// Times that this process has been elected.
+    /// Times that this process has gained its first range.
     pub terms: Counter,
     pub store_read_seconds: Histogram,
     pub store_write_seconds: Histogram,
@@ -137,7 +158,29 @@ pub struct Metrics {
 impl Metrics {
     #[must_use]
     pub fn new(scope: &Scope) -> Metrics {
+        let led: Family<KindLabel, Counter> =
+            scope.counters("leader_operations", "Misses and writes served as the leader");
+        let led = |kind| led.get_or_create(&KindLabel { kind }).clone();
         Metrics {
+            audit_checks: scope
+                .counters("audit_checks", "Sampled changes that a cache was checked for, by delay"),
+            audit_violations: scope
+                .counters("audit_violations", "Checks that found an older version in the cache"),
+            audit_nines: scope.metric(
+                "audit_nines",
+                "Consistency that the checks since the start show, in nines",
+                Family::default,
+            ),
+            fills_led: led("fill"),
+            writes_led: led("write"),
+            fallbacks: scope.counter(
+                "leader_fallbacks",
+                "Misses that went to the store because their leader did not serve them",
+            ),
+            invalidation_lag_seconds: scope.seconds(
+                "invalidation_lag_seconds",
+                "Time from a write's acknowledgement until the change stream delivered it here",
+            ),
             fills: scope.counters("fills", "Reads from the store by the leader, by outcome"),
             writes: scope.counters("writes", "Writes, by outcome"),
             hits: scope.counters("cache_hits", "Cache lookups that hit"),
@@ -165,7 +208,7 @@ impl Metrics {
                 .counter("inverses_repaired", "Associations made to match their inverse after lost commits"),
             is_leader: scope
                 .alias("is_leader", "leads")
-                .gauge("is_leader", "1 if this process is elected to run the leader tier, else 0"),
+                .gauge("is_leader", "1 if this process leads any range, else 0"),
             terms: scope
                 .alias("leader_terms", "reigns")
                 .counter("leader_terms", "Leadership terms started by this process"),
@@ -180,6 +223,16 @@ impl Metrics {
 
     pub fn count_write(&self, outcome: WriteOutcome) {
         self.writes.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc();
+    }
+
+    pub fn count_audit(&self, tier: CacheTier, after: &'static str, checks: u64, violations: u64) {
+        let labels = AuditLabels { cache: tier.name(), after };
+        let checks = self.audit_checks.get_or_create(&labels).inc_by(checks) + checks;
+        let violations = self.audit_violations.get_or_create(&labels).inc_by(violations) + violations;
+        // Without a violation, the checks show no more than if the next were one.
+        self.audit_nines
+            .get_or_create(&labels)
+            .set((checks.max(1) as f64 / violations.max(1) as f64).log10());
     }
 
     /// Exports a cache's usage. Counters advance to the totals in `usage` and never decrease.

@@ -3,11 +3,8 @@
 
 use std::sync::Arc;
 
-use seawall_cluster::leadership::Role;
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
-use tokio::sync::RwLock;
-use tokio::time::timeout;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 use crate::call::{
@@ -43,15 +40,12 @@ pub struct ServiceDeps {
 pub struct Service {
     deps: ServiceDeps,
     times: TimeSource,
-    /// Writes hold it shared and a schema change exclusively, so a type cannot get its first row while it is
-    /// deemed unused.
-    schema_lock: RwLock<()>,
 }
 
 impl Service {
     #[must_use]
     pub fn new(deps: ServiceDeps) -> Arc<Service> {
-        Arc::new(Service { deps, times: TimeSource::default(), schema_lock: RwLock::new(()) })
+        Arc::new(Service { deps, times: TimeSource::default() })
     }
 
     #[must_use]
@@ -64,9 +58,6 @@ impl Service {
     /// # Errors
     /// [`GraphError::Invalid`] listing every loss; otherwise as [`Service::write`].
     pub async fn put_schema(&self, new: Schema, deadline: Deadline) -> Result<(), GraphError> {
-        let _exclusive = timeout(deadline.remaining(self.clock().now()), self.schema_lock.write())
-            .await
-            .map_err(|_| GraphError::DeadlineExceeded)?;
         self.deps.upstream.put_schema(new, deadline).await
     }
 
@@ -87,18 +78,10 @@ impl Service {
         &self.deps.upstream
     }
 
-    /// Why this process refuses RESP commands, naming the leader's RESP address if it is known.
-    #[must_use]
-    pub fn standby_reason(&self) -> String {
-        let leadership = self.upstream().leadership();
-        // A client that looks for the leader may be the first to know that it has changed.
-        leadership.refresh();
-        let role = leadership.status().role;
-        match role.leader_addr(1) {
-            Some(leader) => format!("this process is a standby; the leader is {leader}"),
-            None if role == Role::Lapsed => "this process cannot renew its lease in the store".to_owned(),
-            None => "this process is a standby; no leader is known".to_owned(),
-        }
+    /// The `index`-th address of the leader of a release without ranges, while there is one.
+    pub(crate) fn single_leader(&self, index: usize) -> Option<std::net::SocketAddr> {
+        let view = self.upstream().ownership().view();
+        view.members().iter().find(|member| member.is_single_leader())?.addr(index)
     }
 
     #[must_use]
@@ -140,14 +123,9 @@ impl Service {
         ticket: &mut Ticket,
         deadline: Deadline,
     ) -> Result<Changeset, GraphError> {
-        let _shared = self.schema_lock.read().await;
-        let schema = self.schema();
-        if !Arc::ptr_eq(&schema, encoded_with) && !schema.losses(encoded_with).is_empty() {
-            let message = "the schema changed while this write was waiting; nothing was written";
-            return Err(GraphError::Invalid(message.to_owned()));
-        }
-        validate(&schema, &write).map_err(GraphError::Invalid)?;
-        let changeset = self.deps.follower.write(WriteRequest { write, key }, deadline).await?;
+        validate(encoded_with, &write).map_err(GraphError::Invalid)?;
+        let changeset =
+            self.deps.follower.write_encoded(WriteRequest { write, key }, encoded_with, deadline).await?;
         ticket.record(&changeset, self.deps.clock.wall());
         Ok(changeset)
     }
@@ -177,7 +155,7 @@ impl Service {
     ) -> Result<Option<Version>, GraphError> {
         match tier {
             Tier::Follower => Ok(self.deps.follower.cached_version(key)),
-            Tier::Leader => Ok(self.deps.upstream.cached_version(key)),
+            Tier::Leader => self.deps.upstream.leader_version(key).await,
             Tier::Source => self.deps.upstream.source_version(key, deadline).await.map(Some),
         }
     }

@@ -12,24 +12,33 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use axum::routing::get;
+use axum::{Json, Router};
 use http::Method;
-use seawall_net::access::Requirement;
+use seawall_cluster::ownership::Range;
+use seawall_cluster::ownership::forward::Forwarder;
+use seawall_net::access::{Level, Requirement};
 use seawall_net::admission::Admission;
 use seawall_net::exchange::{Exchange, Finish, Head, InlineResponse, Next, Step, Upstream};
-use seawall_net::host::Host;
-use seawall_net::ops::Ops;
+use seawall_net::host::{Host, State};
+use seawall_net::ops::{Condition, Ops};
 use seawall_net::server::Server;
 use seawall_policy::Mono;
 use seawall_policy::priority::Priority;
+use tokio::sync::watch;
 
-use crate::NAME;
-use crate::api;
 use crate::config::Config;
 use crate::degradation::Degradation;
 use crate::service::Service;
+use crate::{NAME, api, peer};
 
-/// Assigns each request a priority and passes it to the router.
-pub(crate) struct PortHandler;
+const OWNERSHIP_PATH: &str = "/-/ownership";
+
+/// Assigns each request a priority, and passes it to the router unless it is another process's connection.
+pub(crate) struct PortHandler {
+    service: Arc<Service>,
+    host: Host,
+}
 
 impl Exchange for PortHandler {
     type Held = Infallible;
@@ -43,11 +52,19 @@ impl Exchange for PortHandler {
     }
 
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
-        api::http::requirement(method, path)
+        match path {
+            peer::PATH => Requirement::Internal,
+            OWNERSHIP_PATH => Requirement::Operator(Level::Admin),
+            _ => api::http::requirement(method, path),
+        }
     }
 
-    fn on_head(&self, _: &Head<'_>, _: Mono, _: &mut InlineResponse) -> Next<Infallible> {
-        Next::General
+    fn on_head(&self, head: &Head<'_>, _: Mono, out: &mut InlineResponse) -> Next<Infallible> {
+        if head.path == peer::PATH {
+            peer::accept(self.service.upstream(), &self.host, head, out)
+        } else {
+            Next::General
+        }
     }
 
     fn on_upstream(&self, held: &mut Infallible, _: Upstream<'_>, _: Mono) -> Step {
@@ -64,14 +81,32 @@ pub(crate) fn http(
     config: &Config,
     admission: &Arc<Admission>,
     degradation: &Degradation,
+    state: watch::Receiver<State>,
     host: &Host,
 ) -> Server<PortHandler> {
+    let (ownership, upstream) = (service.upstream().ownership().clone(), service.upstream().clone());
+    let range_of = Box::new(move |_: &_| upstream.has_single_leader().then_some(Range::FIRST));
+    let forwarder = Forwarder::new(ownership.clone(), range_of, host).with_generated_keys(|_| true);
+    let report = move || {
+        let report = ownership.view().report();
+        async { Json(report) }
+    };
+    let checked = service.clone();
     Server {
-        exchange: Arc::new(PortHandler),
-        general: api::http::router(service.clone(), config)
-            .merge(seawall_net::degradation::router(Box::new(degradation.clone()), host)),
+        exchange: Arc::new(PortHandler { service: service.clone(), host: host.clone() }),
+        general: forwarder
+            .wrap(api::http::router(service.clone(), config))
+            .merge(seawall_net::degradation::router(Box::new(degradation.clone()), host))
+            .merge(Router::new().route(OWNERSHIP_PATH, get(report))),
         admission: admission.clone(),
         limits: config.listener.limits(),
-        ops: Some(Ops::new(NAME, degradation.state(), host)),
+        ops: Some(Ops::new(NAME, state, host).with_check(move || condition(&checked))),
     }
+}
+
+fn condition(service: &Service) -> Option<Condition> {
+    let behind = || service.follower().problem().map(|problem| Condition::NotReady(problem.to_owned()));
+    let standby =
+        || Some(Condition::Standby(format!("forwarding to the leader at {}", service.single_leader(0)?)));
+    service.upstream().ownership().condition().or_else(behind).or_else(standby)
 }

@@ -16,7 +16,7 @@ impl Fixture {
         let degradation = seawall_policy::degradation::Policy::shard_errors();
         let config = Config { store_breaker, degradation, ..Config::default() };
         let degradation = Degradation::new(&config, 3, &clock, &Metrics::new(&Scope::new("graph")));
-        degradation.set_status(Status { role: Role::Leader, problem: None });
+        degradation.set_ownership_problem(None);
         Fixture { degradation, manual_clock }
     }
 
@@ -152,6 +152,6 @@ fn readiness_reflects_change_stream_and_lease() {
     assert_eq!(fixture.readiness(), "degraded: change stream unavailable (shard 0)");
     fixture.degradation.set_change_stream_ok(0, true);
     assert_eq!(fixture.readiness(), "ready");
-    fixture.degradation.set_status(Status { role: Role::Lapsed, problem: Some("no store") });
+    fixture.degradation.set_ownership_problem(Some("no store"));
     assert!(!fixture.degradation.state().borrow().is_ready());
 }

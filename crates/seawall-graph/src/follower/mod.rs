@@ -1,6 +1,6 @@
 //! The follower tier: serves reads from its cache, and forwards misses and writes to the leader.
 //!
-//! It reaches the leader only through messages ([`Upstream`]), so that it can later run on another machine. A
+//! It reaches each key's leader, in this process or another, through [`Upstream`]. A
 //! write's changeset is applied here before the response is sent, so clients of this follower read their own
 //! writes. Other writers' changes arrive through each shard's change stream (`tail`).
 //!
@@ -9,19 +9,21 @@
 //! A read can be as stale as the change stream lags: milliseconds. A client that must see writes it made
 //! elsewhere sends a [`Ticket`]. A client that tolerates no staleness makes a critical read, which goes to
 //! the store. While a shard is unavailable, cached entries are served regardless of age and marked as stale.
-//! Once the leader's lease has lapsed, every cached entry is marked, because another leader may have changed it.
+//! Every read of a shard is marked while its change stream is unconfirmed (`streams`), unless no other process writes.
 
+mod audit;
 mod change_log;
 mod lists;
+mod streams;
 mod tail;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Clock, Mono};
 use seawall_store::Position;
 use tokio::time::timeout;
 
@@ -34,6 +36,7 @@ use crate::leader::{FillResponse, Upstream};
 use crate::limits::MULTI_GET_BYTES_MAX;
 use crate::message::{Change, Changeset, FillRequest, KeyState, ListHead, ObjectState};
 use crate::metrics::Metrics;
+use crate::schema::Schema;
 use crate::ticket::Ticket;
 
 pub use self::change_log::{ChangeCursor, RecentChanges};
@@ -73,12 +76,8 @@ pub struct Follower {
     upstream: Upstream,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
-    /// Per shard, the change-stream position applied so far.
-    applied: Box<[AtomicU64]>,
-    /// Per shard, when the follower was last caught up, on the monotonic clock.
-    caught_up_at: Box<[AtomicU64]>,
-    /// The leader's term in which the cache was last cleared.
-    term_number: AtomicU64,
+    streams: streams::Streams,
+    samples: audit::Samples,
     /// Recently changed keys, for `GRAPH.CHANGES`.
     change_log: change_log::ChangeLog,
     /// The `drop-invalidation` failpoint.
@@ -94,8 +93,8 @@ struct Freshness {
 }
 
 impl Follower {
-    /// A follower with an empty cache. It sees other writers' changes only once [`Follower::follow`] runs for
-    /// each shard. `drop_invalidations` enables the `drop-invalidation` failpoint: one key in four never
+    /// A follower with an empty cache. It assumes that it is a shard's only writer until [`Follower::follow`] is
+    /// called for it. `drop_invalidations` enables the `drop-invalidation` failpoint: one key in four never
     /// receives changes.
     #[must_use]
     pub fn new(
@@ -106,17 +105,15 @@ impl Follower {
         drop_invalidations: bool,
     ) -> Arc<Follower> {
         let cache = Cache::new(config.follower_cache, config.follower_ttl);
-        let applied = (0..upstream.shards()).map(|_| AtomicU64::new(0)).collect();
-        let caught_up_at = (0..upstream.shards()).map(|_| AtomicU64::new(clock.now().0)).collect();
+        let streams = streams::Streams::new(upstream.shards());
         let change_log = change_log::ChangeLog::new();
         Arc::new(Follower {
             cache,
             upstream,
             clock,
             metrics,
-            applied,
-            caught_up_at,
-            term_number: AtomicU64::new(0),
+            streams,
+            samples: audit::Samples::default(),
             change_log,
             drop_invalidations,
         })
@@ -191,11 +188,22 @@ impl Follower {
     /// # Errors
     /// Any [`GraphError`]. After [`GraphError::OutcomeUnknown`], retry with the same idempotency key.
     pub async fn write(&self, command: WriteRequest, deadline: Deadline) -> Result<Changeset, GraphError> {
-        // Outside a term, the leader rejects and counts the write.
-        drop(self.join_term());
-        let changeset = self.upstream.write(command, deadline).await?;
+        self.write_encoded(command, &self.upstream.schema(), deadline).await
+    }
+
+    pub(crate) async fn write_encoded(
+        &self,
+        command: WriteRequest,
+        encoded_with: &Arc<Schema>,
+        deadline: Deadline,
+    ) -> Result<Changeset, GraphError> {
+        let changeset = self.upstream.write_encoded(command, encoded_with, deadline).await?;
         for record in &changeset.changes {
-            self.apply(&record.change);
+            self.apply(record.shard, record.position, &record.change);
+        }
+        if let Some(record) = changeset.changes.first().filter(|_| !changeset.replayed) {
+            self.streams.get(record.shard).probe_lag(record.position, self.clock.now());
+            self.observe_lag(record.shard);
         }
         Ok(changeset)
     }
@@ -208,27 +216,64 @@ impl Follower {
     /// The keys that this follower has seen change since the cursor `from`.
     ///
     /// # Errors
-    /// [`GraphError::Standby`] if this process is not the leader.
+    /// [`GraphError::Standby`] if no change stream is confirmed.
     pub fn changed_since(&self, from: Option<ChangeCursor>) -> Result<RecentChanges, GraphError> {
-        self.upstream.check_leader()?;
-        self.join_term()?;
-        Ok(self.change_log.since(from))
+        match self.unconfirmed_shard() {
+            None => Ok(self.change_log.since(from)),
+            Some(_) if self.problem().is_some() => Err(GraphError::Standby),
+            Some(_) => Ok(self.change_log.since(None)),
+        }
+    }
+
+    /// Why this follower can serve no current read at this instant.
+    #[inline]
+    #[must_use]
+    pub fn problem(&self) -> Option<&'static str> {
+        let is_cut_off = !self.streams.are_confirmed(self.clock.coarse())
+            && !(0..self.upstream.shards()).any(|shard| self.is_confirmed(shard));
+        is_cut_off.then_some("cannot confirm the change stream in the store")
+    }
+
+    /// A shard of which the cache may lack changes for longer than the staleness bound, if there is one.
+    #[must_use]
+    pub fn unconfirmed_shard(&self) -> Option<u32> {
+        if self.streams.are_confirmed(self.clock.coarse()) {
+            return None;
+        }
+        (0..self.upstream.shards()).find(|shard| !self.is_confirmed(*shard))
+    }
+
+    #[cold]
+    fn is_confirmed(&self, shard: u32) -> bool {
+        let stream = self.streams.get(shard);
+        self.clock.coarse().0 < stream.valid_until()
+            || self.upstream.is_only_writer_since(stream.confirmed_at())
+    }
+
+    #[inline]
+    fn is_current(&self, key: Key) -> bool {
+        self.streams.are_confirmed(self.clock.coarse()) || self.is_confirmed(self.upstream.shard_of(key.id()))
+    }
+
+    fn observe_lag(&self, shard: u32) {
+        if let Some(lag) = self.streams.get(shard).take_lag(self.clock.now()) {
+            self.metrics.invalidation_lag_seconds.observe(lag.as_secs_f64());
+        }
     }
 
     /// The position up to which a shard's change stream has been applied.
     #[must_use]
     pub fn applied(&self, shard: u32) -> Position {
-        Position(self.applied.get(shard as usize).map_or(0, |applied| applied.load(Ordering::Acquire)))
+        Position(self.streams.get(shard).applied.load(Ordering::Acquire))
     }
 
     /// Time since the follower was last caught up with a shard; zero while it is.
     #[must_use]
     pub fn lag(&self, shard: u32) -> Duration {
-        let Some(caught_up_at) = self.caught_up_at.get(shard as usize) else { return Duration::ZERO };
-        if self.applied(shard) >= *self.upstream.watch_position(shard).borrow() {
+        if self.applied(shard) >= *self.upstream.watch_position(shard).borrow() && self.is_confirmed(shard) {
             return Duration::ZERO;
         }
-        self.clock.now().since(Mono(caught_up_at.load(Ordering::Relaxed)))
+        self.clock.now().since(self.streams.get(shard).confirmed_at())
     }
 
     #[must_use]
@@ -236,23 +281,11 @@ impl Follower {
         self.cache.usage()
     }
 
-    /// Clears the cache when a term is first seen: the change stream may not have delivered the previous
-    /// leader's last writes yet.
-    #[inline]
-    fn join_term(&self) -> Result<(), GraphError> {
-        let current = self.upstream.term_number()?;
-        if self.term_number.load(Ordering::Acquire) != current {
-            self.cache.invalidate_where(|_| true);
-            self.change_log.reset();
-            self.term_number.store(current, Ordering::Release);
-        }
-        Ok(())
-    }
-
-    fn apply(&self, change: &Change) {
+    fn apply(&self, shard: u32, position: Position, change: &Change) {
         if self.drop_invalidations && change.key().hash().is_multiple_of(DROPS_ONE_IN) {
             return;
         }
+        self.streams.get(shard).note_change(change.key(), position);
         self.cache.apply(change);
         // Log it even if the cache already had it: a client may have read the key before that.
         self.change_log.add(change.key());
@@ -260,7 +293,9 @@ impl Follower {
 
     /// The read's freshness requirement, or `None` if the cache may not serve it.
     fn cache_freshness(&self, key: Key, options: &ReadOptions<'_>) -> Option<Freshness> {
-        self.upstream.check_leader().and_then(|()| self.join_term()).ok()?;
+        if !self.is_current(key) {
+            return None;
+        }
         let freshness = self.required_freshness(key, options);
         (!freshness.is_critical).then_some(freshness)
     }
@@ -282,21 +317,27 @@ impl Follower {
         edges: u32,
         options: &ReadOptions<'_>,
     ) -> Result<FillResponse, GraphError> {
-        let is_lapsed = self.upstream.check_leader().is_err();
-        self.join_term()?;
+        let is_lapsed = !self.is_current(key);
+        if self.upstream.shard_set().outdated().is_some() {
+            return Err(GraphError::Standby);
+        }
         let freshness = self.required_freshness(key, options);
         let now = self.clock.now();
         let remaining = options.deadline.at.since(now);
         let need = Requirement { edges, min_version: freshness.min_version };
         let result = if freshness.is_critical {
             self.read_critical(key, need, options).await
-        } else if is_lapsed && let Some(cached) = self.cache.fallback(key, need, now) {
+        } else if is_lapsed
+            && let Some(cached) = self.cache.fallback(key, need, now)
+            && cached.state.version() >= need.min_version
+        {
             Ok(cached)
         } else {
             let load = |need: Requirement| {
                 let fill =
                     FillRequest { key, edges: need.edges, min_version: need.min_version, critical: false };
-                self.upstream.fill(fill, options.deadline)
+                let seen = self.streams.get(self.upstream.shard_of(key.id())).last_change(key);
+                self.upstream.fill_after(fill, seen, options.deadline)
             };
             // The shared fill may belong to a caller with a later deadline.
             timeout(remaining, self.cache.fetch(key, need, now, load))

@@ -2,17 +2,22 @@
 //!
 //! The two directions of a cross-shard association are separate commits, so a shard can lose one while the other
 //! shard keeps its own, with no intent left to tell. The scan reads every association once. It sends one query at a
-//! time, which bounds its load, and runs beside normal traffic. An interrupted scan starts again in the next term.
+//! time, which bounds its load, and runs beside normal traffic. The leader of the first range runs it, and has
+//! each difference repaired by the leader of the pair. If that range moves, its next leader starts again.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_cluster::ownership::{Range, Term};
 use seawall_net::host::chain;
 use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
 
-use super::{Leader, Term};
+use super::Leader;
+use super::writes::write_error;
+use crate::call::GraphError;
 use crate::limits::INTENT_AGE;
+use crate::peer::{Request, Response};
 use crate::storage::{EdgeKey, IdPair, ShardError, StorageError};
 
 /// Associations read at a time.
@@ -31,19 +36,19 @@ struct Scan {
 }
 
 impl Leader {
-    /// Scans if necessary, once this process leads. Histories change only with a restart, so once is enough.
+    /// Scans if necessary, once this process leads the first range. Histories change only with a restart, so once is enough.
     pub(super) async fn repair_inverses(self: Arc<Leader>, tasks: Tasks) {
         if self.storage.set.topology().history() == 0 {
             return;
         }
-        let (mut scan, mut statuses) = (Scan::default(), self.leadership.subscribe());
+        let (mut scan, mut views) = (Scan::default(), self.ownership.subscribe());
         while !tasks.is_stopping() {
-            drop(statuses.wait_for(|_| self.leadership.is_held()).await);
-            let step = match self.term() {
-                Ok(term) => self.scan_step(&term, &mut scan).await,
-                Err(_) => Err(StorageError::Fenced),
+            let term = views.borrow_and_update().term(Range::FIRST).filter(|term| term.is_held()).cloned();
+            let Some(term) = term else {
+                drop(views.changed().await);
+                continue;
             };
-            match step {
+            match self.scan_step(&term, &mut scan).await {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => {
@@ -55,7 +60,7 @@ impl Leader {
     }
 
     /// Advances by a page at most. Returns whether the scan is complete.
-    async fn scan_step(&self, term: &Term, scan: &mut Scan) -> Result<bool, StorageError> {
+    async fn scan_step(self: &Arc<Leader>, term: &Term, scan: &mut Scan) -> Result<bool, StorageError> {
         let shards = self.storage.shards();
         if scan.is_intact.is_empty() {
             let (topology, verified) =
@@ -68,7 +73,7 @@ impl Leader {
         }
         // A single shard commits both directions together.
         if scan.shard == shards || shards == 1 {
-            self.storage.save_verified_histories(&term.epochs).await?;
+            self.storage.save_verified_histories(term).await?;
             tracing::info!(repaired = scan.repaired, "all associations match their inverses");
             return Ok(true);
         }
@@ -86,8 +91,15 @@ impl Leader {
             if let Some(inverse) = inverse.filter(|_| shards[0] != shards[1] && intact.contains(&None))
                 && !self.storage.has_edge(inverse, &found).await?
             {
-                scan.repaired +=
-                    self.match_directions(term, [edge, inverse], intact[0].or(intact[1])).await?;
+                let request = Request::MatchDirections([edge, inverse], intact[0].or(intact[1]));
+                let (schema, deadline) =
+                    (self.schema.load().schema.clone(), Deadline::after(self.clock.now(), INTENT_AGE));
+                let response = self.route(request, &schema, deadline).await;
+                if let Response::Repaired(count) =
+                    response.map_err(|error| StorageError::Internal(error.to_string()))?
+                {
+                    scan.repaired += count;
+                }
             }
             scan.after = Some(edge);
         }
@@ -96,17 +108,23 @@ impl Leader {
 
     /// Compares again under the pair's lock, because the difference may be a write in progress. Returns the number of
     /// repairs.
-    async fn match_directions(
+    pub(super) async fn match_directions(
         &self,
         term: &Term,
         edges: [EdgeKey; 2],
         intact: Option<u32>,
-    ) -> Result<u64, StorageError> {
-        let (pair, deadline) =
-            (IdPair::new(edges[0].id1, edges[0].id2), Deadline::after(self.clock.now(), INTENT_AGE));
-        let _guard = self.locks.lock(&pair, &*self.clock, deadline).await.map_err(|_| StorageError::Busy)?;
-        let matched = self.storage.match_directions(&term.epochs, edges, intact).await;
-        let changes = matched.map_err(|ShardError { error, .. }| error)?;
+        deadline: Deadline,
+    ) -> Result<u64, GraphError> {
+        let pair = IdPair::new(edges[0].id1, edges[1].id1);
+        let _guard = self.locks.lock(&pair, &*self.clock, deadline).await?;
+        let changes = match self.storage.match_directions(term, edges, intact).await {
+            Ok(changes) => changes,
+            Err(ShardError { error: StorageError::Fenced, .. }) => {
+                term.end();
+                return Err(GraphError::Standby);
+            }
+            Err(ShardError { shard, error }) => return Err(write_error(shard, error)),
+        };
         changes.iter().for_each(|record| _ = self.cache.apply(&record.change));
         self.metrics.inverses_repaired.inc_by(changes.len() as u64);
         Ok(changes.len() as u64)

@@ -1,4 +1,4 @@
-//! The leader tier: the only writer of a graph's shards, and the cache behind the followers.
+//! The leader tier: the only writer of its ranges, and the cache behind the followers.
 //!
 //! ```text
 //!  followers ── fill, range, points ──►  cache ── miss ──►  read permit, breaker ──►  store
@@ -6,42 +6,39 @@
 //!            ◄── change stream ────────  store ──► cache
 //! ```
 //!
-//! One process leads all shards of a data directory. It holds a lease (`lease`) and claims an epoch on each
-//! shard, so the database itself fences a late write from an earlier leader. Any other process returns
-//! [`GraphError::Standby`] to every request, and takes over when the leader stops. A leader whose lease
-//! has lapsed keeps its term and its cache, but accepts no write; its follower marks every read as stale.
+//! Each process leads a share of the hash ranges (`terms`), under epochs with which the database itself fences a late
+//! write from an earlier leader. `route` takes a follower's request to the right process.
 //!
 //! ## Why the leader's cache is consistent
 //!
-//! Every write passes through the leader and is applied to its cache before the response. A write that
-//! committed without being applied (its caller was cancelled, or its outcome was unknown) arrives through the
-//! change stream, which the leader applies to its own cache before passing it to a follower. Each term starts
-//! with an empty cache.
+//! A leader applies its writes to its cache before the response. All other changes arrive through the change stream:
+//! those of other leaders, which write the inverses of their associations, and those that committed without being
+//! applied. A follower may be further along that stream, so its fill names the position of the key's last change, and a
+//! leader that has not reached it reads the store.
 
 mod inverses;
-mod lease;
 mod locks;
 mod permits;
 mod reads;
 mod repair;
+mod route;
 mod schema;
+mod terms;
 mod writes;
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use seawall_cluster::leadership::Leadership;
-use seawall_net::host::Host;
+use arc_swap::ArcSwap;
+use seawall_cluster::ownership::Ownership;
+use seawall_net::host::{Fault, Host};
+use seawall_net::random;
 use seawall_net::tasks::Tasks;
 use seawall_policy::deadline::Deadline;
-use seawall_policy::degradation::UnknownLevel;
-use seawall_policy::{Clock, Rng};
-use seawall_store::{Epoch, Position, Topology};
+use seawall_policy::{Clock, Mono, Rng};
+use seawall_store::{Position, Topology};
 use tokio::sync::{Semaphore, watch};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use self::lease::start_election;
 use self::locks::StripedLocks;
 use self::permits::ReadPermits;
 use self::schema::CurrentSchema;
@@ -55,6 +52,7 @@ use crate::edges::Edges;
 use crate::id::Id;
 use crate::message::{Changeset, FillRequest, KeyState, PointQuery, RangeQuery};
 use crate::metrics::Metrics;
+use crate::peer::{Peers, Request, Response};
 use crate::schema::{Schema, TypesInUse};
 use crate::storage::{ChangeBatch, Storage, StorageError};
 
@@ -67,23 +65,29 @@ pub struct FillResponse {
     pub is_stale: bool,
 }
 
-/// A follower's handle to the leader. Only serializable values cross it. Cheap to clone.
+/// A follower's handle to the leaders, of which one is in its own process. Cheap to clone.
 #[derive(Clone)]
 pub struct Upstream(Arc<Leader>);
 
-/// Leads the shards of one data directory, or waits on standby.
+/// Leads this process's ranges, of which there may be none.
 pub struct Leader {
     storage: Storage,
     cache: Cache,
     schema: ArcSwap<CurrentSchema>,
     /// Serializes schema changes.
     schema_lock: tokio::sync::Mutex<()>,
-    term: ArcSwapOption<Term>,
-    /// The number of the current term, or 0 if `term` is not set; checked on every request.
-    term_number: AtomicU64,
-    leadership: Leadership,
-    /// Incremented when a term begins or ends.
-    term_changes: watch::Sender<u64>,
+    /// Serializes loads of the schema.
+    schema_loading: tokio::sync::Mutex<()>,
+    ownership: Ownership,
+    peers: Peers,
+    /// The number of ranges that it leads.
+    ranges: AtomicUsize,
+    /// It has gained ranges since the last repair scan.
+    has_new_ranges: AtomicBool,
+    /// A process of a release without ranges leads them all.
+    has_single_leader: AtomicBool,
+    /// When another process last may have written, or had this one write, on the monotonic clock.
+    last_shared: AtomicU64,
     degradation: Degradation,
     read_permits: ReadPermits,
     locks: StripedLocks,
@@ -96,42 +100,18 @@ pub struct Leader {
     scans_due: AtomicU8,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
-    seed: u64,
-}
-
-/// A leadership term: from this process's claim until another process claims.
-struct Term {
-    /// One per shard.
-    epochs: Vec<Epoch>,
+    /// For ids.
     rng: Mutex<Rng>,
-    lost: watch::Sender<bool>,
-}
-
-impl Term {
-    fn new(epochs: Vec<Epoch>, seed: u64) -> Term {
-        // Epochs only increase within a history, and the seed depends on the history, so two terms never generate
-        // the same sequence of ids.
-        let epoch = epochs.first().copied().unwrap_or_default().0;
-        let rng = Rng::new(xxh3_64_with_seed(&epoch.to_le_bytes(), seed));
-        Term { epochs, rng: Mutex::new(rng), lost: watch::Sender::new(false) }
-    }
-
-    fn mark_lost(&self) {
-        self.lost.send_replace(true);
-    }
-
-    async fn lost(&self) {
-        drop(self.lost.subscribe().wait_for(|lost| *lost).await);
-    }
-
-    fn rng(&self) -> std::sync::MutexGuard<'_, Rng> {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    /// The random start of the idempotency keys for forwarded writes.
+    first_key: u128,
+    keys_generated: AtomicU64,
 }
 
 impl Leader {
-    /// A leader without a term. `schema` applies until the first term begins.
-    #[must_use]
+    /// A leader without ranges. `schema` applies until the stored one is loaded.
+    ///
+    /// # Errors
+    /// The operating system provides no random bytes.
     pub fn new(
         config: &Config,
         storage: Storage,
@@ -139,17 +119,19 @@ impl Leader {
         degradation: Degradation,
         host: &Host,
         metrics: Metrics,
-    ) -> Leader {
-        let shards = storage.shards();
-        let is_from_file = !config.schema.as_os_str().is_empty();
-        Leader {
+    ) -> Result<Leader, Fault> {
+        let (shards, ownership) = (storage.shards(), Ownership::new(host)?);
+        Ok(Leader {
             cache: Cache::new(config.leader_cache, config.leader_ttl),
-            schema: ArcSwap::from_pointee(CurrentSchema::unsaved(schema, is_from_file)),
+            schema: ArcSwap::from_pointee(CurrentSchema { revision: 0, schema: Arc::new(schema) }),
             schema_lock: tokio::sync::Mutex::new(()),
-            term: ArcSwapOption::empty(),
-            term_number: AtomicU64::new(0),
-            leadership: Leadership::new(host.clock.clone()),
-            term_changes: watch::Sender::new(0),
+            schema_loading: tokio::sync::Mutex::new(()),
+            peers: Peers::new(ownership.clone(), storage.set.topology().id(), host),
+            ownership,
+            ranges: AtomicUsize::new(0),
+            has_new_ranges: AtomicBool::new(false),
+            has_single_leader: AtomicBool::new(false),
+            last_shared: AtomicU64::new(0),
             read_permits: ReadPermits::new(shards, config.store_reads_max),
             locks: StripedLocks::new(),
             cross_shard_permits: Arc::new(Semaphore::new(CROSS_SHARD_MAX)),
@@ -157,11 +139,13 @@ impl Leader {
             applied: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             scans_due: AtomicU8::new(0),
             clock: host.clock.clone(),
-            seed: host.seed ^ storage.set.topology().history(),
+            rng: Mutex::new(Rng::new(u64::from_le_bytes(random::bytes()?))),
+            first_key: u128::from_le_bytes(random::bytes()?),
+            keys_generated: AtomicU64::new(0),
             storage,
             degradation,
             metrics,
-        }
+        })
     }
 
     #[must_use]
@@ -190,9 +174,6 @@ impl Leader {
     /// Probes a degraded shard so that its recovery is detected.
     async fn probe(self: Arc<Leader>, shard: u32, tasks: Tasks) {
         while tasks.sleep(STEP_INTERVAL).await {
-            if self.check_leader().is_err() {
-                continue;
-            }
             for _ in 0..self.degradation.probes_needed(shard) {
                 // `read_store` reports the outcome to the degradation policy.
                 drop(self.read_store(shard, self.storage.position(shard)).await);
@@ -200,42 +181,8 @@ impl Leader {
         }
     }
 
-    fn check_leader(&self) -> Result<(), GraphError> {
-        self.term_number()?;
-        if self.leadership.is_held() { Ok(()) } else { Err(GraphError::Standby) }
-    }
-
-    /// Succeeds also while the lease has lapsed.
-    fn term_number(&self) -> Result<u64, GraphError> {
-        Some(self.term_number.load(Ordering::Acquire))
-            .filter(|number| *number != 0)
-            .ok_or(GraphError::Standby)
-    }
-
-    fn term(&self) -> Result<Arc<Term>, GraphError> {
-        self.check_leader()?;
-        self.term.load_full().ok_or(GraphError::Standby)
-    }
-
-    fn begin_term(&self, term: Arc<Term>) {
-        // Another leader may have written since these entries were cached.
-        self.cache.invalidate_where(|_| true);
-        self.term.store(Some(term));
-        self.term_changes.send_modify(|changes| {
-            *changes += 1;
-            self.term_number.store(*changes, Ordering::Release);
-        });
-        self.metrics.terms.inc();
-    }
-
-    /// Ends `term` immediately. A later term is not affected.
-    fn end_term(&self, term: &Term) {
-        term.mark_lost();
-        if self.term.load().as_ref().is_some_and(|current| std::ptr::eq(&**current, term)) {
-            self.term_number.store(0, Ordering::Release);
-            self.term.store(None);
-            self.term_changes.send_modify(|term| *term += 1);
-        }
+    fn rng(&self) -> std::sync::MutexGuard<'_, Rng> {
+        self.rng.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn shard_statuses(&self) -> Vec<ShardStatus> {
@@ -249,13 +196,19 @@ impl Leader {
 
     /// Reads the change stream and applies it to the leader's cache before returning it.
     async fn changes(&self, shard: u32, from: Position, max: usize) -> Result<ChangeBatch, GraphError> {
-        if from.0 > self.applied[shard as usize].load(Ordering::Acquire) {
+        let has_skipped = from.0 > self.applied[shard as usize].load(Ordering::Acquire);
+        if has_skipped {
             // The changes before `from` were skipped, so the cache has missed them.
             self.cache.invalidate_where(|key| self.storage.shard_of(key.id()) == shard);
         }
         let batch = self.storage.changes(shard, from, max).await;
         self.degradation.set_change_stream_ok(shard, batch.is_ok());
         let batch = batch.map_err(|error| self.read_error(shard, &error))?;
+        if shard == 0 && (has_skipped || matches!(batch, ChangeBatch::Missed { .. })) {
+            self.load_schema().await?;
+        } else if shard == 0 {
+            self.sync_schema(self.storage.schema_announced()).await?;
+        }
         let up_to = match &batch {
             ChangeBatch::Changes { changes, up_to } => {
                 for (_, change) in changes {
@@ -290,34 +243,60 @@ impl Upstream {
         &self.0.storage.set
     }
 
-    /// Checks that this process is the leader and that its lease has not lapsed.
-    ///
-    /// # Errors
-    /// [`GraphError::Standby`] if it is not.
-    pub fn check_leader(&self) -> Result<(), GraphError> {
-        self.0.check_leader()
-    }
-
-    /// A number that differs for every term of this process, whether or not its lease has lapsed.
-    ///
-    /// # Errors
-    /// [`GraphError::Standby`] outside a term.
-    pub fn term_number(&self) -> Result<u64, GraphError> {
-        self.0.term_number()
+    /// Whether this process leads any range, under a lease that has not lapsed.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.0.is_leader()
     }
 
     #[must_use]
-    pub fn leadership(&self) -> &Leadership {
-        &self.0.leadership
+    pub fn ownership(&self) -> &Ownership {
+        &self.0.ownership
     }
 
-    /// Reads a key's state from the leader's cache or the store.
+    /// Whether a process of a release without ranges leads, to which only whole HTTP requests can be forwarded.
+    #[inline]
+    pub(crate) fn has_single_leader(&self) -> bool {
+        self.0.has_single_leader.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_only_writer_since(&self, read_at: Mono) -> bool {
+        self.0.is_only_writer_since(read_at)
+    }
+
+    pub(crate) fn schema_revision(&self) -> u64 {
+        self.0.schema_revision()
+    }
+
+    pub(crate) async fn serve(
+        &self,
+        request: Request,
+        schema_revision: u64,
+        deadline: Deadline,
+    ) -> Result<Response, GraphError> {
+        self.0.serve(request, schema_revision, deadline).await
+    }
+
+    /// Reads a key's state from its leader's cache or the store.
     ///
     /// # Errors
     /// [`GraphError::Unavailable`] if the store cannot be read and the cache lacks the required version;
     /// [`GraphError::DeadlineExceeded`], [`GraphError::Busy`], [`GraphError::Standby`].
     pub async fn fill(&self, fill: FillRequest, deadline: Deadline) -> Result<FillResponse, GraphError> {
-        self.0.fill(fill, deadline).await
+        self.fill_after(fill, Position(0), deadline).await
+    }
+
+    /// Like [`Upstream::fill`], and includes the changes of the key's shard up to `seen`.
+    ///
+    /// # Errors
+    /// As [`Upstream::fill`].
+    pub async fn fill_after(
+        &self,
+        fill: FillRequest,
+        seen: Position,
+        deadline: Deadline,
+    ) -> Result<FillResponse, GraphError> {
+        self.0.route_fill(fill, seen, deadline).await
     }
 
     /// Reads a range of a list from the store.
@@ -336,15 +315,25 @@ impl Upstream {
         self.0.points(points, deadline).await
     }
 
-    /// Executes a write and returns after the commit.
+    /// Has a write executed by its leader, and returns after the commit.
     ///
     /// # Errors
     /// Any [`GraphError`]. After [`GraphError::OutcomeUnknown`], retry with the same idempotency key.
     pub async fn write(&self, request: WriteRequest, deadline: Deadline) -> Result<Changeset, GraphError> {
-        self.0.write(request, deadline).await
+        self.write_encoded(request, &self.schema(), deadline).await
     }
 
-    /// Reads at most `max` changes of a shard after `from`, for a follower. Also works on standby.
+    /// Like [`Upstream::write`], but rejected if an incompatible schema has replaced `encoded_with`.
+    pub(crate) async fn write_encoded(
+        &self,
+        request: WriteRequest,
+        encoded_with: &Arc<Schema>,
+        deadline: Deadline,
+    ) -> Result<Changeset, GraphError> {
+        self.0.route_write(request, encoded_with, deadline).await
+    }
+
+    /// Reads at most `max` changes of a shard after `from`, for a follower.
     ///
     /// # Errors
     /// [`GraphError::Unavailable`], [`GraphError::Busy`].
@@ -398,10 +387,18 @@ impl Upstream {
         saved.map_err(|error| self.0.read_error(shard, &error))
     }
 
-    /// The version of a key in the leader's cache, for audits.
+    /// The version of a key in this process's leader cache, for audits.
     #[must_use]
     pub fn cached_version(&self, key: Key) -> Option<Version> {
         self.0.cache.version(key)
+    }
+
+    /// The version of a key in the cache of its leader.
+    ///
+    /// # Errors
+    /// [`GraphError::Standby`] if the leader does not respond.
+    pub async fn leader_version(&self, key: Key) -> Result<Option<Version>, GraphError> {
+        self.0.leader_version(key).await
     }
 
     /// The version of a key in the store, for audits.
@@ -420,7 +417,7 @@ impl Upstream {
     /// What stored data would be lost or misread under `new`; empty if it can be applied.
     ///
     /// # Errors
-    /// [`GraphError::Standby`].
+    /// The stored schema cannot be read.
     pub async fn schema_losses(&self, new: &Schema) -> Result<Vec<String>, GraphError> {
         self.0.schema_losses(new).await
     }
@@ -469,13 +466,14 @@ impl Upstream {
         self.0.read_store(shard, self.0.storage.page_assocs(shard, after, max)).await
     }
 
-    /// Pins a shard's degradation level (0 is normal operation), or unpins it with `None`. Takes effect
-    /// before it returns and lasts until the process exits.
+    /// Pins a shard's degradation level (0 is normal operation), or unpins it with `None`, here and in all current
+    /// members. Takes effect before it returns and lasts until each process exits.
     ///
     /// # Errors
-    /// The level does not exist; the error lists the valid ones.
-    pub fn pin(&self, shard: u32, level: Option<u8>) -> Result<(), UnknownLevel> {
-        self.0.degradation.pin(shard, level, self.0.clock.now())
+    /// [`GraphError::Invalid`] lists the valid levels; [`GraphError::Standby`] if a member did not respond.
+    pub async fn pin(&self, shard: u32, level: Option<u8>) -> Result<(), GraphError> {
+        self.0.pin(shard, level)?;
+        self.0.broadcast(Request::Pin(shard, level)).await
     }
 
     #[must_use]

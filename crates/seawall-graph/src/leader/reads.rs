@@ -27,7 +27,6 @@ impl Leader {
         fill: FillRequest,
         deadline: Deadline,
     ) -> Result<FillResponse, GraphError> {
-        self.term_number()?;
         if fill.critical {
             let state = self.with_deadline(deadline, self.load_state(fill.key, fill.edges)).await?;
             self.cache.refresh(fill.key, &state, self.clock.now());
@@ -96,19 +95,16 @@ impl Leader {
     }
 
     pub(super) async fn range(&self, range: RangeQuery, deadline: Deadline) -> Result<Edges, GraphError> {
-        self.term_number()?;
         let shard = self.storage.shard_of(range.id1);
         self.with_deadline(deadline, self.read_store(shard, self.storage.range(&range))).await
     }
 
     pub(super) async fn points(&self, points: PointQuery, deadline: Deadline) -> Result<Edges, GraphError> {
-        self.term_number()?;
         let shard = self.storage.shard_of(points.id1);
         self.with_deadline(deadline, self.read_store(shard, self.storage.points(&points))).await
     }
 
     pub(super) async fn source_version(&self, key: Key, deadline: Deadline) -> Result<Version, GraphError> {
-        self.term_number()?;
         Ok(self.with_deadline(deadline, self.load_state(key, 1)).await?.version())
     }
 

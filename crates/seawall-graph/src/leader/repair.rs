@@ -1,18 +1,19 @@
 //! The repair scan: completes cross-shard writes that a crash or a shard failure interrupted.
 //!
-//! At the start of a term no write can still be in progress, so every intent is repaired. Later scans take
-//! only intents older than [`INTENT_AGE`]; younger ones are probably still in progress under their pair lock.
+//! Each leader repairs the intents in its ranges. After it has gained some, it takes every intent. Later scans take
+//! only those older than [`INTENT_AGE`]; younger ones are probably still in progress under their pair lock.
 //! They run only after a write or a scan has failed, so an idle leader sends no queries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use seawall_cluster::ownership::{Range, Route, Term};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 
+use super::Leader;
 use super::writes::report_outcome;
-use super::{Leader, Term};
 use crate::call::GraphError;
 use crate::limits::{INTENT_AGE, REPAIR_MAX};
 use crate::storage::Intent;
@@ -30,26 +31,32 @@ impl Drop for RepairOnDrop<'_> {
 }
 
 impl Leader {
-    /// Scans at the start of each term and after failures, until shutdown.
+    /// Scans after gaining ranges and after failures, until shutdown.
     pub(super) async fn repair(self: Arc<Leader>, tasks: Tasks) {
-        let mut term_changes = self.term_changes.subscribe();
-        let mut is_new_term = true;
+        let (mut views, mut next_scan) = (self.ownership.subscribe(), self.clock.now() + INTENT_AGE);
         loop {
-            term_changes.mark_unchanged();
-            if is_new_term {
-                // A term begins just before its lease is published.
-                let mut statuses = self.leadership.subscribe();
-                drop(statuses.wait_for(|_| self.leadership.is_held()).await);
+            views.mark_unchanged();
+            // New terms are prepared before the view has them.
+            let has_all_terms =
+                || self.ownership.view().terms().count() == self.ranges.load(Ordering::Acquire);
+            if self.has_new_ranges.swap(false, Ordering::AcqRel) {
+                if self.is_leader() && has_all_terms() {
+                    self.scan_all(Wall(i64::MAX)).await;
+                } else {
+                    self.has_new_ranges.store(true, Ordering::Release);
+                }
             }
-            match self.term() {
-                Ok(term) if is_new_term || self.take_scan() => self.scan_all(&term, is_new_term).await,
-                Err(_) if is_new_term => self.schedule_scans(),
-                _ => {}
+            if self.clock.now() >= next_scan {
+                next_scan = self.clock.now() + INTENT_AGE;
+                if self.is_leader() && self.take_scan() {
+                    let age = i64::try_from(INTENT_AGE.as_millis()).unwrap_or(i64::MAX);
+                    self.scan_all(Wall(self.clock.wall().0.saturating_sub(age))).await;
+                }
             }
-            is_new_term = tokio::select! {
-                _ = term_changes.changed() => true,
-                awake = tasks.sleep(INTENT_AGE) => if awake { false } else { return },
-            };
+            tokio::select! {
+                _ = views.changed() => {}
+                awake = tasks.sleep(next_scan.since(self.clock.now())) => if !awake { return },
+            }
         }
     }
 
@@ -61,29 +68,34 @@ impl Leader {
         self.scans_due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |due| due.checked_sub(1)).is_ok()
     }
 
-    async fn scan_all(&self, term: &Term, is_new_term: bool) {
-        let age = i64::try_from(INTENT_AGE.as_millis()).unwrap_or(i64::MAX);
-        let before = if is_new_term { Wall(i64::MAX) } else { Wall(self.clock.wall().0.saturating_sub(age)) };
+    async fn scan_all(&self, before: Wall) {
         for shard in 0..self.storage.shards() {
-            // A fully repaired page may be followed by more. After any failure, the rest waits for the next
-            // scan.
-            while self.scan(term, shard, before).await == REPAIR_MAX {}
+            let mut from = Some(i64::MIN);
+            while let Some(hk) = from {
+                from = self.scan(shard, hk, before).await;
+            }
         }
     }
 
-    /// Repairs one page of intents and returns how many were completed.
-    async fn scan(&self, term: &Term, shard: u32, before: Wall) -> usize {
-        let intents = match self.read_store(shard, self.storage.intents(shard, before, REPAIR_MAX)).await {
-            Ok(intents) => intents,
-            Err(error) => {
-                tracing::debug!(shard, %error, "cannot scan for interrupted writes");
-                self.schedule_scans();
-                return 0;
-            }
-        };
+    /// Repairs one page of intents and returns where the next begins, if there may be one.
+    async fn scan(&self, shard: u32, from: i64, before: Wall) -> Option<i64> {
+        let intents =
+            match self.read_store(shard, self.storage.intents_from(shard, from, before, REPAIR_MAX)).await {
+                Ok(intents) => intents,
+                Err(error) => {
+                    tracing::debug!(shard, %error, "cannot scan for interrupted writes");
+                    self.schedule_scans();
+                    return None;
+                }
+            };
         let mut completed = 0;
-        for intent in intents {
-            match self.complete(term, &intent).await {
+        for intent in &intents {
+            let result = match self.ownership.route(Range::of(intent.pair().hk())) {
+                Some(Route::Local(permit)) => self.complete(&permit, intent).await,
+                Some(Route::Remote(_)) => continue,
+                None => Err(GraphError::Standby),
+            };
+            match result {
                 Ok(()) => completed += 1,
                 Err(error) => {
                     tracing::debug!(shard, %error, "cannot repair an interrupted write; will retry in the next scan");
@@ -94,7 +106,9 @@ impl Leader {
         if completed > 0 {
             tracing::info!(shard, completed, "repaired interrupted cross-shard writes");
         }
-        completed
+        // More intents may share the last hash. Those that remain belong to another leader or wait for the next scan.
+        let last = intents.get(REPAIR_MAX - 1)?.pair().hk();
+        last.checked_add((completed == 0 && last == from).into())
     }
 
     async fn complete(&self, term: &Term, intent: &Intent) -> Result<(), GraphError> {
@@ -103,11 +117,11 @@ impl Leader {
         let _guard = self.locks.lock(&intent.pair(), &*self.clock, deadline).await?;
         let (first, second) = self.storage.shards_of(&intent.planned);
         let permits = self.admit(first, second, now)?;
-        let repaired = self.storage.repair(&term.epochs, intent, deadline).await;
+        let repaired = self.storage.repair(term, intent, deadline).await;
         report_outcome(permits, repaired.as_ref().err());
         let changeset = repaired.map_err(|error| self.handle_failure(term, &intent.planned, error))?;
         self.apply_to_cache(&changeset);
-        if !changeset.changes.is_empty() {
+        if !changeset.changes.is_empty() && !changeset.replayed {
             self.metrics.writes_repaired.inc();
         }
         Ok(())

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use seawall_cluster::ownership::Term;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Mono, Outcome};
 use tokio::sync::{MutexGuard, oneshot};
 
+use super::Leader;
 use super::repair::RepairOnDrop;
-use super::{Leader, Term};
 use crate::call::{
     AssocType, Data, GraphError, Idempotency, Key, ObjectType, Placement, Version, Write, WriteRequest,
 };
@@ -15,9 +16,8 @@ use crate::degradation::{CallKind, CallPermit};
 use crate::id::{Id, LogicalShard};
 use crate::limits::UPDATE_ATTEMPTS_MAX;
 use crate::message::{Changeset, FillRequest, KeyState, ObjectState};
-use crate::metrics::WriteOutcome;
 use crate::schema::{check_required, check_size, merge};
-use crate::storage::{PlannedWrite, ShardError, StorageError, shard_for_key};
+use crate::storage::{PlannedWrite, ShardError, StorageError};
 
 /// Maximum random ids tried for a new object. Each object in the logical shard adds a collision chance of 1
 /// in 2^47, so two collisions in a row indicate a bug.
@@ -36,30 +36,20 @@ struct Update {
 }
 
 impl Leader {
-    pub(super) async fn write(
+    pub(super) async fn execute(
         self: &Arc<Leader>,
+        term: &Arc<Term>,
         request: WriteRequest,
         deadline: Deadline,
     ) -> Result<Changeset, GraphError> {
-        let result = self.execute(request, deadline).await;
-        self.metrics.count_write(WriteOutcome::from_result(&result));
-        result
-    }
-
-    async fn execute(
-        self: &Arc<Leader>,
-        request: WriteRequest,
-        deadline: Deadline,
-    ) -> Result<Changeset, GraphError> {
-        let term = self.term()?;
         let WriteRequest { write, key } = request;
         let planned = match write {
             Write::ObjectAdd { otype, data, placement } => {
-                return self.add(&term, otype, &data, placement, key, deadline).await;
+                return self.add(term, otype, &data, placement, key, deadline).await;
             }
             Write::ObjectUpdate { id, set, unset, if_version } => {
                 let update = Update { id, set, unset, if_version };
-                return self.update(&term, &update, key, deadline).await;
+                return self.update(term, &update, key, deadline).await;
             }
             Write::ObjectDelete { id } => PlannedWrite::ObjectDelete { id },
             Write::AssocAdd { id1, atype, id2, time, data } => {
@@ -74,8 +64,8 @@ impl Leader {
             }
         };
         match self.storage.pair(&planned) {
-            None => self.commit(&term, &planned, key, deadline).await,
-            Some(_) => self.commit_cross_shard(term, planned, key, deadline).await,
+            None => self.commit(term, &planned, key, deadline).await,
+            Some(_) => self.commit_cross_shard(term.clone(), planned, key, deadline).await,
         }
     }
 
@@ -121,19 +111,17 @@ impl Leader {
         key: Option<Idempotency>,
         deadline: Deadline,
     ) -> Result<Changeset, GraphError> {
-        let shard = match (placement, key) {
-            (Placement::Exactly(id), _) => {
+        let shard = match placement {
+            Placement::Exactly(id) => {
                 let planned = PlannedWrite::ObjectAdd { id, otype, data: data.clone() };
                 return self.commit(term, &planned, key, deadline).await;
             }
-            (Placement::Near(id), _) => id.shard(),
-            // A retry must reach the same shard, or it would create a second object.
-            (Placement::Anywhere, Some(key)) => shard_for_key(&key),
-            (Placement::Anywhere, None) => self.random_shard(term),
+            Placement::Near(id) => id.shard(),
+            Placement::Anywhere => unreachable!("routing has chosen the shard"),
         };
         let mut result = Err(GraphError::Busy);
         for _ in 0..ID_ATTEMPTS_MAX {
-            let id = Id::random(shard, &mut term.rng());
+            let id = Id::random(shard, &mut self.rng());
             let planned = PlannedWrite::ObjectAdd { id, otype, data: data.clone() };
             result = self.commit(term, &planned, key, deadline).await;
             if !matches!(result, Err(GraphError::IdUsed(_))) {
@@ -144,8 +132,8 @@ impl Leader {
     }
 
     /// A random logical shard, preferably on a writable database.
-    fn random_shard(&self, term: &Term) -> LogicalShard {
-        let random = || LogicalShard(term.rng().next_u64() as u16);
+    pub(super) fn random_shard(&self) -> LogicalShard {
+        let random = || LogicalShard(self.rng().next_u64() as u16);
         let is_writable = |shard: &LogicalShard| {
             let database = self.storage.shard_of(Id::new(*shard, 1));
             self.degradation.check_writable(database, self.clock.now()).is_ok()
@@ -233,7 +221,7 @@ impl Leader {
         let now = self.clock.now();
         let (first, second) = self.storage.shards_of(planned);
         let permits = self.admit(first, second, now)?;
-        let written = self.storage.write(&term.epochs, planned, key, deadline).await;
+        let written = self.storage.write(term, planned, key, deadline).await;
         let end = self.clock.now();
         self.metrics.store_write_seconds.observe(end.since(now).as_secs_f64());
         report_outcome(permits, written.as_ref().err());
@@ -278,7 +266,7 @@ impl Leader {
         }
     }
 
-    /// Maps a failed write to the caller's error. Being fenced ends the term.
+    /// Maps a failed write to the caller's error. Being fenced ends the terms.
     pub(super) fn handle_failure(
         &self,
         term: &Term,
@@ -294,8 +282,10 @@ impl Leader {
             StorageError::IdUsed => GraphError::IdUsed(id),
             StorageError::KeyReused => GraphError::KeyReused,
             StorageError::Fenced => {
-                tracing::warn!(shard, "write fenced; another process is the leader");
-                self.end_term(term);
+                if !term.has_ended() {
+                    tracing::warn!(shard, "write fenced by another leader or a schema change");
+                    self.end_terms();
+                }
                 GraphError::Standby
             }
             // Clients wait for the next term, which begins in a moment.

@@ -11,18 +11,18 @@
 //! make each step happen once. TAO writes the inverse first and the edge itself last. Here the higher id goes
 //! first, so that writes from either end of a pair find the same intent.
 //!
-//! The leader runs one write per pair at a time, so any intent that a write finds is from an interrupted one.
+//! The lower id's leader runs one write per pair at a time, so any intent that a write finds is from an interrupted one.
 //! `hk` is the shard-key hash.
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Epoch, Op, Row, Sql, Value};
+use seawall_store::{Op, Row, Sql, Value};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::error::{CommitError, Committed};
 use super::plan::{EdgeKey, EdgeOps};
 use super::rows::{atype, data, id, one, opt_atype, time, time_columns};
-use super::{IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch, write};
+use super::{Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch, write};
 use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::id::Id;
 use crate::message::Changeset;
@@ -74,8 +74,19 @@ pub(super) enum RecordOutcome {
 impl Storage {
     /// At most `max` intents of a shard that started before `before`.
     pub async fn intents(&self, shard: u32, before: Wall, max: usize) -> Result<Vec<Intent>, StorageError> {
+        self.intents_from(shard, i64::MIN, before, max).await
+    }
+
+    /// Like [`Storage::intents`], in hash order from `hk`.
+    pub(crate) async fn intents_from(
+        &self,
+        shard: u32,
+        hk: i64,
+        before: Wall,
+        max: usize,
+    ) -> Result<Vec<Intent>, StorageError> {
         let shard = self.set.get(shard);
-        let args = vec![shard.hk_min().into(), before.0.into(), Value::Int(max as i64)];
+        let args = vec![hk.max(shard.hk_min()).into(), before.0.into(), Value::Int(max as i64)];
         let found = self.read(shard, &INTENTS, args).await?;
         found.rows.iter().map(|row| read_intent(shard.index(), row)).collect()
     }
@@ -86,19 +97,19 @@ impl Storage {
     /// See [`ShardError`]. The intent then remains.
     pub async fn repair(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         intent: &Intent,
         deadline: Deadline,
     ) -> Result<Changeset, ShardError> {
         if deadline.is_past(self.clock.now()) {
             return Err(ShardError { shard: intent.shard, error: StorageError::Timeout });
         }
-        self.complete(epochs, intent).await
+        self.complete(fence, intent).await
     }
 
     pub(super) async fn write_cross_shard(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         pair: IdPair,
         planned: &PlannedWrite,
         existing: (Time, Data),
@@ -107,9 +118,9 @@ impl Storage {
     ) -> Result<Changeset, ShardError> {
         let intent = self.new_intent(pair, planned, existing, key);
         for _ in 0..INTENT_ATTEMPTS_MAX {
-            let outcome = self.record_intent(epochs, &intent, deadline).await;
+            let outcome = self.record_intent(fence, &intent, deadline).await;
             match outcome.map_err(ShardError::on(intent.shard))? {
-                RecordOutcome::Recorded => return self.complete(epochs, &intent).await,
+                RecordOutcome::Recorded => return self.complete(fence, &intent).await,
                 RecordOutcome::Replayed(committed) if committed.rows.is_empty() => {
                     let result = WriteResult::AssocChanged(false);
                     return Ok(Changeset { result, changes: Vec::new(), replayed: true });
@@ -118,13 +129,13 @@ impl Storage {
                     // Use the recorded intent: the retry may differ, for example in its time.
                     return match self.pending(pair).await.map_err(ShardError::on(intent.shard))? {
                         Some(recorded) if recorded.uid == intent.uid => {
-                            let changeset = self.complete(epochs, &recorded).await?;
+                            let changeset = self.complete(fence, &recorded).await?;
                             Ok(Changeset { replayed: true, ..changeset })
                         }
-                        _ => self.replay(epochs, &intent).await,
+                        _ => self.replay(fence, &intent).await,
                     };
                 }
-                RecordOutcome::Occupied => self.complete_pending(epochs, pair).await?,
+                RecordOutcome::Occupied => self.complete_pending(fence, pair).await?,
             }
         }
         Err(ShardError { shard: intent.shard, error: StorageError::Busy })
@@ -159,7 +170,7 @@ impl Storage {
 
     pub(super) async fn record_intent(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         intent: &Intent,
         deadline: Deadline,
     ) -> Result<RecordOutcome, StorageError> {
@@ -167,7 +178,7 @@ impl Storage {
         let shard = self.shard_for(pair.low);
         let build = || {
             let ops = vec![one(&INTENT_ADD, intent_values(intent))];
-            batch(epochs, shard, pair.low.hk(), Some(intent.key()), ops, Vec::new())
+            batch(fence, shard, pair.low.hk(), Some(intent.key()), ops, Vec::new())
         };
         match self.commit(shard, deadline, false, build).await {
             // After a resubmission, a replay with rows is attributed to this call's first attempt.
@@ -188,10 +199,10 @@ impl Storage {
     }
 
     /// Completes the pair's interrupted write, if any, so that the next write finds both sides consistent.
-    pub(super) async fn complete_pending(&self, epochs: &[Epoch], pair: IdPair) -> Result<(), ShardError> {
+    pub(super) async fn complete_pending(&self, fence: &dyn Fence, pair: IdPair) -> Result<(), ShardError> {
         let low = self.shard_of(pair.low);
         let Some(intent) = self.pending(pair).await.map_err(ShardError::on(low))? else { return Ok(()) };
-        match self.complete(epochs, &intent).await {
+        match self.complete(fence, &intent).await {
             Ok(_) => Ok(()),
             // The unknown outcome is the other write's; the caller's own has not started.
             Err(ShardError { shard, error: StorageError::OutcomeUnknown }) => {
@@ -202,37 +213,41 @@ impl Storage {
     }
 
     /// Runs steps 2 and 3, even past the caller's deadline: a started write is always finished.
-    pub(super) async fn complete(&self, epochs: &[Epoch], intent: &Intent) -> Result<Changeset, ShardError> {
-        let high = self.high_step(epochs, intent).await?;
-        let low = self.low_step(epochs, intent).await?;
+    pub(super) async fn complete(&self, fence: &dyn Fence, intent: &Intent) -> Result<Changeset, ShardError> {
+        let high = self.high_step(fence, intent).await?;
+        let low = self.low_step(fence, intent).await?;
         write::build_changeset(&intent.planned, &[high, low]).map_err(ShardError::on(intent.shard))
     }
 
     /// Replays the result of a completed write. The low side goes first: if it knows neither the key nor an
     /// intent, it fails before anything is written.
-    pub(super) async fn replay(&self, epochs: &[Epoch], intent: &Intent) -> Result<Changeset, ShardError> {
-        let low = self.low_step(epochs, intent).await?;
-        let high = self.high_step(epochs, intent).await?;
+    pub(super) async fn replay(&self, fence: &dyn Fence, intent: &Intent) -> Result<Changeset, ShardError> {
+        let low = self.low_step(fence, intent).await?;
+        let high = self.high_step(fence, intent).await?;
         write::build_changeset(&intent.planned, &[high, low]).map_err(ShardError::on(intent.shard))
     }
 
     pub(super) async fn high_step(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         intent: &Intent,
     ) -> Result<StepResult, ShardError> {
-        self.step(epochs, intent, intent.pair().high, HIGH_STEP, Vec::new()).await
+        self.step(fence, intent, intent.pair().high, HIGH_STEP, Vec::new()).await
     }
 
-    pub(super) async fn low_step(&self, epochs: &[Epoch], intent: &Intent) -> Result<StepResult, ShardError> {
+    pub(super) async fn low_step(
+        &self,
+        fence: &dyn Fence,
+        intent: &Intent,
+    ) -> Result<StepResult, ShardError> {
         let IdPair { low, high } = intent.pair();
         let args = vec![low.hk().into(), low.into(), high.into(), intent.uid.into()];
-        self.step(epochs, intent, low, LOW_STEP, vec![one(&INTENT_DELETE, args)]).await
+        self.step(fence, intent, low, LOW_STEP, vec![one(&INTENT_DELETE, args)]).await
     }
 
     async fn step(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         intent: &Intent,
         id: Id,
         step: u8,
@@ -250,7 +265,7 @@ impl Storage {
         let key = Idempotency { key: step_key(intent.uid, step), fingerprint: intent.fingerprint };
         let build = || {
             let draft = edge_ops.draft(guards.clone(), is_local);
-            batch(epochs, shard, id.hk(), Some(key), draft.ops, draft.events)
+            batch(fence, shard, id.hk(), Some(key), draft.ops, draft.events)
         };
         let committed = self.commit(shard, self.internal_deadline(), false, build).await.0;
         let committed = committed.map_err(|error| shard_error(unknown_outcome(error)))?;

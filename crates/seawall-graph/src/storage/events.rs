@@ -22,6 +22,8 @@ use crate::id::Id;
 use crate::message::Change;
 
 const TOPIC: &str = "graph";
+/// The key is the new revision.
+const SCHEMA_TOPIC: &str = "graph-schema";
 
 const OBJECT: u8 = 0;
 /// Only decoded: events from earlier releases stay in the change stream after an upgrade.
@@ -48,6 +50,15 @@ pub(super) fn put(edge: EdgeKey, time: Time, data: &Data, op: usize) -> Event {
 
 pub(super) fn delete(edge: EdgeKey, op: usize) -> Event {
     new_event(key(edge), vec![DELETE], op)
+}
+
+pub(super) fn schema(revision: u64) -> Event {
+    Event::new(SCHEMA_TOPIC, &revision.to_be_bytes(), Vec::new())
+}
+
+/// The schema revision that an event announces, if any.
+pub(super) fn schema_revision(event: &Event) -> Option<u64> {
+    event.key.first_chunk().filter(|_| event.topic == SCHEMA_TOPIC).map(|key| u64::from_be_bytes(*key))
 }
 
 fn key(edge: EdgeKey) -> Vec<u8> {

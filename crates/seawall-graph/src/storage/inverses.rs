@@ -1,10 +1,10 @@
 //! Reads and writes single directions of an association, to make the two match after one shard has lost commits.
 
-use seawall_store::{Epoch, Sql, Value};
+use seawall_store::{Sql, Value};
 
 use super::plan::{self, EdgeKey, EdgeOps};
 use super::rows::one;
-use super::{IdPair, ShardError, Storage, StorageError, batch};
+use super::{Fence, IdPair, ShardError, Storage, StorageError, batch};
 use crate::call::{Data, Edge, Time};
 use crate::message::ChangeRecord;
 
@@ -26,11 +26,11 @@ impl Storage {
     }
 
     /// Records that all associations match their inverses in the current histories.
-    pub(crate) async fn save_verified_histories(&self, epochs: &[Epoch]) -> Result<(), StorageError> {
+    pub(crate) async fn save_verified_histories(&self, fence: &dyn Fence) -> Result<(), StorageError> {
         let first = self.set.get(0);
         let bytes: Vec<u8> = self.set.iter().flat_map(|shard| shard.history().to_le_bytes()).collect();
         let put = one(&VERIFIED_PUT, vec![first.hk_min().into(), Value::Blob(bytes)]);
-        let build = || batch(epochs, first, first.hk_min(), None, vec![put.clone()], Vec::new());
+        let build = || batch(fence, first, first.hk_min(), None, vec![put.clone()], Vec::new());
         self.commit(first, self.internal_deadline(), false, build).await.0?;
         Ok(())
     }
@@ -46,11 +46,11 @@ impl Storage {
     /// may be a lost add or a completed delete. The association is then kept, with its later time.
     pub(crate) async fn match_directions(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         [a, b]: [EdgeKey; 2],
         intact: Option<u32>,
     ) -> Result<Vec<ChangeRecord>, ShardError> {
-        self.complete_pending(epochs, IdPair::new(a.id1, a.id2)).await?;
+        self.complete_pending(fence, IdPair::new(a.id1, a.id2)).await?;
         let read =
             async |edge: EdgeKey| self.edge(edge).await.map_err(ShardError::on(self.shard_of(edge.id1)));
         let (found_a, found_b) = (read(a).await?, read(b).await?);
@@ -65,7 +65,7 @@ impl Storage {
         let (time, data) = right.unwrap_or_else(|| (Time::from_seconds(0), Data::default()));
         let draft = EdgeOps { puts, deletes, time, data }.draft(Vec::new(), |_| true);
         let shard = self.shard_for(wrong.id1);
-        let build = || batch(epochs, shard, wrong.id1.hk(), None, draft.ops.clone(), draft.events.clone());
+        let build = || batch(fence, shard, wrong.id1.hk(), None, draft.ops.clone(), draft.events.clone());
         let committed = self.commit(shard, self.internal_deadline(), false, build).await.0;
         let committed = committed.map_err(ShardError::on(shard.index()))?;
         plan::changes(&draft.lists, shard.index(), &committed).map_err(ShardError::on(shard.index()))

@@ -2,11 +2,11 @@
 //!
 //! `tables` has the migrations, `plan` turns a write into statements (pure), `write` commits on one shard,
 //! `cross_shard` on two, `read` has the queries, `events` encodes the change stream, and `metadata` holds the
-//! lease, schema and cursors. `resharded` handles writes that began before a split or its rollback, and `inverses`
+//! schema and cursors. `resharded` handles writes that began before a split or its rollback, and `inverses`
 //! associations of which one direction was lost.
 //!
-//! Every write carries the leader's epoch for [`OWNER_SCOPE`], so the store fences it once another leader has
-//! claimed. `hk` is the shard-key hash.
+//! Every write carries its range's epoch ([`Fence`]), so the store rejects it once another leader has
+//! claimed the range. `hk` is the shard-key hash.
 
 mod cross_shard;
 mod error;
@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use seawall_cluster::ownership::Term;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{
@@ -36,8 +37,8 @@ use seawall_store::{
 use tokio::sync::watch;
 
 pub use error::{ShardError, StorageError};
+pub use metadata::StoredSchema;
 pub(crate) use plan::EdgeKey;
-pub use seawall_cluster::election::Lease;
 pub use tables::{OWNER_SCOPE, OWNERSHIP, SCHEMA, SET};
 
 use crate::call::{AssocType, Data, Idempotency, ObjectType, Time, Version};
@@ -50,6 +51,27 @@ use error::{CommitError, Committed};
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one batch. It leaves part of a request's 5 s to resolve an unknown outcome.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The epochs under which a write commits.
+pub trait Fence: Sync {
+    fn on(&self, shard: u32) -> OwnerEpoch;
+}
+
+impl Fence for Term {
+    fn on(&self, shard: u32) -> OwnerEpoch {
+        self.fence(shard)
+    }
+}
+
+/// The result of [`Storage::claim`].
+impl Fence for Vec<Epoch> {
+    fn on(&self, shard: u32) -> OwnerEpoch {
+        OwnerEpoch {
+            scope: OWNER_SCOPE.to_owned(),
+            epoch: self.get(shard as usize).copied().unwrap_or_default(),
+        }
+    }
+}
 
 /// A write as planned by the leader, with ids and inverse types resolved.
 #[derive(Debug, Clone, PartialEq)]
@@ -147,6 +169,8 @@ pub struct Storage {
     clock: Arc<dyn Clock>,
     /// Counter for generating the keys of cross-shard writes that have no idempotency key.
     key_counter: Arc<AtomicU64>,
+    /// The newest schema revision that the change stream has announced.
+    schema_announced: Arc<AtomicU64>,
     /// The shards have not changed since.
     opened_at: Mono,
     /// The failpoint `no-fencing`.
@@ -163,6 +187,11 @@ pub fn shard_for_key(key: &Idempotency) -> LogicalShard {
 impl IdPair {
     pub(crate) fn new(a: Id, b: Id) -> IdPair {
         IdPair { low: a.min(b), high: a.max(b) }
+    }
+
+    /// The shard-key hash of the pair's intent. The leader of its range makes all writes of the pair.
+    pub(crate) fn hk(self) -> i64 {
+        self.low.hk()
     }
 }
 
@@ -206,7 +235,14 @@ impl PlannedWrite {
 impl Storage {
     #[must_use]
     pub fn new(set: ShardSet, clock: Arc<dyn Clock>) -> Storage {
-        Storage { set, opened_at: clock.now(), clock, key_counter: Arc::default(), skips_fencing: false }
+        Storage {
+            set,
+            opened_at: clock.now(),
+            clock,
+            key_counter: Arc::default(),
+            schema_announced: Arc::default(),
+            skips_fencing: false,
+        }
     }
 
     #[must_use]
@@ -321,15 +357,14 @@ impl Storage {
 
 /// Builds a batch that is fenced by the leader's epoch.
 fn batch(
-    epochs: &[Epoch],
+    fence: &dyn Fence,
     shard: &Shard,
     hk: i64,
     key: Option<Idempotency>,
     ops: Vec<Op>,
     events: Vec<Event>,
 ) -> Batch {
-    let epoch = epochs.get(shard.index() as usize).copied().unwrap_or_default();
-    let owned = Some(OwnerEpoch { scope: OWNER_SCOPE.to_owned(), epoch });
+    let owned = Some(fence.on(shard.index()));
     let key = key.map(|key| IdempotencyKey { hk, key: key.key, fingerprint: key.fingerprint });
     Batch { hk, key, owned, ops, tell: events }
 }

@@ -52,7 +52,7 @@ pub(super) const EDGE_GUARD: Sql = Sql {
            WHERE hk = $1 AND id1 = $2 AND atype = $3 AND id2 = $4 AND time = $5 AND micros = $6 AND data = $7",
 };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub(crate) struct EdgeKey {
     pub(crate) id1: Id,
     pub(crate) atype: AssocType,

@@ -1,5 +1,7 @@
 //! Store queries. Each is a single statement, so it sees a consistent snapshot. `hk` is the shard-key hash.
 
+use std::sync::atomic::Ordering;
+
 use seawall_store::{
     ChangesError, Freshness, Position, ReadError, ReadResponse, Row, Rows, Shard, Sql, Value,
 };
@@ -159,6 +161,9 @@ impl Storage {
             Ok(Err(ChangesError::Read(error))) => return Err(error.into()),
             Ok(Ok(events)) => events,
         };
+        if let Some(revision) = events.iter().rev().find_map(|(_, event)| events::schema_revision(event)) {
+            self.schema_announced.fetch_max(revision, Ordering::AcqRel);
+        }
         let last = events.last().map_or(from, |(at, _)| *at);
         // A short page is the end, because events are too small to hit the store's size limit (see
         // `EDGE_DATA_MAX`).

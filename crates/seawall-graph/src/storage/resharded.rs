@@ -6,12 +6,12 @@
 
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
+use seawall_store::Sql;
 use seawall_store::limits::{IDEMPOTENCY_KEPT, ROWS_MAX};
-use seawall_store::{Epoch, Sql};
 
 use super::error::CommitError;
 use super::rows::one;
-use super::{IdPair, PlannedWrite, ShardError, Storage, batch};
+use super::{Fence, IdPair, Intent, PlannedWrite, ShardError, Storage, StorageError, batch};
 use crate::call::{Data, Idempotency, Time, WriteResult};
 use crate::message::Changeset;
 
@@ -32,7 +32,7 @@ impl Storage {
     /// The result of an earlier attempt in the other form, if there was one.
     pub(super) async fn replay_other_form(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         planned: &PlannedWrite,
         key: Idempotency,
         deadline: Deadline,
@@ -41,7 +41,7 @@ impl Storage {
         let (pair, is_cross_shard) = (IdPair::new(id1, id2), self.pair(planned).is_some());
         let id = if is_cross_shard { id1 } else { pair.low };
         let shard = self.shard_for(id);
-        let probe = || batch(epochs, shard, id.hk(), Some(key), vec![one(&PROBE, Vec::new())], Vec::new());
+        let probe = || batch(fence, shard, id.hk(), Some(key), vec![one(&PROBE, Vec::new())], Vec::new());
         let committed = match self.commit(shard, deadline, false, probe).await.0 {
             Ok(committed) => committed,
             Err(CommitError::Conflict) => return Ok(None),
@@ -56,26 +56,21 @@ impl Storage {
             (1, false) => {
                 // A replay reports only versions, so it needs no time or data.
                 let unknown = (Time::from_seconds(0), Data::default());
-                self.replay(epochs, &self.new_intent(pair, planned, unknown, Some(key))).await.map(Some)
+                self.replay(fence, &self.new_intent(pair, planned, unknown, Some(key))).await.map(Some)
             }
             (2.., true) => self.replay_single_batch(planned, committed).map(Some),
             _ => Ok(None),
         }
     }
 
-    /// Completes the interrupted writes whose ids a rollback has put on one shard. Call it before the first write of
-    /// a term: writes of such a pair take no lock and look for no intent, so a later repair would undo them.
-    ///
-    /// # Errors
-    /// See [`ShardError`]. It is safe to call again.
-    pub(crate) async fn complete_merged_intents(&self, epochs: &[Epoch]) -> Result<(), ShardError> {
+    /// The interrupted writes whose ids a rollback has put on one shard. Complete them before the first write of a term:
+    /// writes of such a pair take no lock and look for no intent, so a later repair would undo them.
+    pub(crate) async fn merged_intents(&self) -> Result<Vec<Intent>, StorageError> {
+        let mut merged = Vec::new();
         for shard in self.set.iter().filter(|shard| shard.history() != 0).map(|shard| shard.index()) {
-            let intents =
-                self.intents(shard, Wall(i64::MAX), ROWS_MAX).await.map_err(ShardError::on(shard))?;
-            let merged = intents.iter().filter(|intent| self.pair(&intent.planned).is_none());
-            // Concurrently, so that they share commits. Each is of another pair.
-            futures_util::future::try_join_all(merged.map(|intent| self.complete(epochs, intent))).await?;
+            let intents = self.intents(shard, Wall(i64::MAX), ROWS_MAX).await?;
+            merged.extend(intents.into_iter().filter(|intent| self.pair(&intent.planned).is_none()));
         }
-        Ok(())
+        Ok(merged)
     }
 }

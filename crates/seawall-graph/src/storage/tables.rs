@@ -8,7 +8,7 @@ use seawall_store::Migration;
 /// The shard set's name; its files are `graph-0.db` and so on.
 pub const SET: &str = "graph";
 
-/// The ownership scope that the leader claims on each shard.
+/// The scope of a leader of all ranges. A range's own is `graph/N`.
 pub const OWNER_SCOPE: &str = "graph";
 
 pub const SCHEMA: &[Migration] = &[
@@ -107,6 +107,12 @@ pub const SCHEMA: &[Migration] = &[
         );",
     },
     Migration { version: 4, sql: concat!("ALTER TABLE graph_leader ADD COLUMN secret TEXT NOT NULL DEFAULT '';", seawall_cluster::ownership_migration!("graph_leader")) },
+    Migration {
+        version: 5,
+        sql: "
+        -- 1 while a schema change checks which types are in use. No term begins meanwhile.
+        ALTER TABLE graph_schema ADD COLUMN is_locked BIGINT NOT NULL DEFAULT 0;",
+    },
 ];
 
 /// Where the processes record who owns each range.

@@ -197,7 +197,9 @@ async fn intent_of_a_merged_pair_is_completed_once() {
         drop(old.storage.commit(shard, old.deadline(), false, build).await);
 
         let fixture = Fixture::open(old._dir, 1).await;
-        fixture.storage.complete_merged_intents(&fixture.epochs).await.unwrap();
+        for intent in fixture.storage.merged_intents().await.unwrap() {
+            fixture.storage.repair(&fixture.epochs, &intent, fixture.deadline()).await.unwrap();
+        }
         assert_eq!((fixture.time(id1, A, id2, B).await, fixture.intents().await), (Some(7), 0));
         let retry = fixture.write(&add(id1, id2, 8), key(1)).await;
         assert_eq!((retry.result, retry.replayed), (AssocAdded(true), true));
@@ -328,7 +330,6 @@ async fn storage_futures_are_send() {
     is_send(fixture.storage.write(&fixture.epochs, &planned, None, fixture.deadline()));
     let intent = fixture.write_partially(&planned, None, 1).await;
     is_send(fixture.storage.repair(&fixture.epochs, &intent, fixture.deadline()));
-    is_send(fixture.storage.put_schema(&fixture.epochs, 0, "", fixture.deadline()));
 }
 
 /// `EXPLAIN QUERY PLAN` shows that no statement scans a table or sorts.

@@ -1,12 +1,12 @@
 //! Executes writes. A single-shard write is one batch. `hk` is the shard-key hash.
 
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Epoch, Op, Position, Shard, Sql, Value};
+use seawall_store::{Op, Position, Shard, Sql, Value};
 
 use super::error::{CommitError, Committed, ShardError};
 use super::plan::{self, EdgeKey, EdgeOps};
 use super::rows::{any, id, one, version};
-use super::{PlannedWrite, Storage, StorageError, batch, events};
+use super::{Fence, PlannedWrite, Storage, StorageError, batch, events};
 use crate::call::{Data, Idempotency, Time, Version, WriteResult};
 use crate::id::Id;
 use crate::limits::UPDATE_ATTEMPTS_MAX;
@@ -30,7 +30,7 @@ pub(super) const OBJECT_DELETE: Sql = Sql {
 };
 
 impl Storage {
-    /// Executes a write under the leader's `epochs`, one per shard. A cross-shard write records an intent,
+    /// Executes a write under the leader's `fence`. A cross-shard write records an intent,
     /// writes one side, then writes the other side and deletes the intent. A batch with an unknown outcome is
     /// resubmitted if time remains.
     ///
@@ -38,14 +38,14 @@ impl Storage {
     /// See [`ShardError`]. Nothing was written unless the error is [`StorageError::OutcomeUnknown`].
     pub async fn write(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         planned: &PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
     ) -> Result<Changeset, ShardError> {
         if let Some(key) = key
             && self.may_have_changed_form(planned)
-            && let Some(changeset) = Box::pin(self.replay_other_form(epochs, planned, key, deadline)).await?
+            && let Some(changeset) = Box::pin(self.replay_other_form(fence, planned, key, deadline)).await?
         {
             return Ok(changeset);
         }
@@ -55,16 +55,16 @@ impl Storage {
                 let found = self.edge(edge).await.map_err(ShardError::on(self.shard_of(id1)))?.is_some();
                 return Ok(no_changes(WriteResult::AssocChanged(found), false));
             }
-            return self.change_type(epochs, planned, edge, key, deadline).await;
+            return self.change_type(fence, planned, edge, key, deadline).await;
         }
         let no_edge = (Time::from_seconds(0), Data::default());
         match (EdgeOps::from_write(planned, &no_edge), self.pair(planned)) {
-            (None, _) => self.write_object(epochs, planned, key, deadline).await,
+            (None, _) => self.write_object(fence, planned, key, deadline).await,
             (Some(_), Some(pair)) => {
-                self.write_cross_shard(epochs, pair, planned, no_edge, key, deadline).await
+                self.write_cross_shard(fence, pair, planned, no_edge, key, deadline).await
             }
             (Some(edge_ops), None) => {
-                let result = self.write_edges(epochs, planned, &edge_ops, Vec::new(), key, deadline).await;
+                let result = self.write_edges(fence, planned, &edge_ops, Vec::new(), key, deadline).await;
                 result.map_err(ShardError::on(self.shard_of(planned.id())))
             }
         }
@@ -74,7 +74,7 @@ impl Storage {
     /// on it.
     async fn change_type(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         planned: &PlannedWrite,
         old: EdgeKey,
         key: Option<Idempotency>,
@@ -85,17 +85,17 @@ impl Storage {
         for _ in 0..UPDATE_ATTEMPTS_MAX {
             if let Some(pair) = pair {
                 // An interrupted write may affect the edge that is read next.
-                self.complete_pending(epochs, pair).await?;
+                self.complete_pending(fence, pair).await?;
             }
             let Some(existing) = self.edge(old).await.map_err(ShardError::on(shard))? else {
-                return self.change_type_of_missing(epochs, planned, key, deadline).await;
+                return self.change_type_of_missing(fence, planned, key, deadline).await;
             };
             if let Some(pair) = pair {
-                return self.write_cross_shard(epochs, pair, planned, existing, key, deadline).await;
+                return self.write_cross_shard(fence, pair, planned, existing, key, deadline).await;
             }
             let Some(edge_ops) = EdgeOps::from_write(planned, &existing) else { break };
             let guards = vec![old.guard(&existing)];
-            match self.write_edges(epochs, planned, &edge_ops, guards, key, deadline).await {
+            match self.write_edges(fence, planned, &edge_ops, guards, key, deadline).await {
                 Err(CommitError::Conflict) => {}
                 other => return other.map_err(ShardError::on(shard)),
             }
@@ -107,7 +107,7 @@ impl Storage {
     /// original result if the key is known.
     async fn change_type_of_missing(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         planned: &PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
@@ -117,7 +117,7 @@ impl Storage {
         let pair = self.pair(planned);
         let id = pair.map_or(planned.id(), |pair| pair.low);
         let shard = self.shard_for(id);
-        let build = || batch(epochs, shard, id.hk(), Some(key), Vec::new(), Vec::new());
+        let build = || batch(fence, shard, id.hk(), Some(key), Vec::new(), Vec::new());
         let committed =
             self.commit(shard, deadline, false, build).await.0.map_err(ShardError::on(shard.index()))?;
         if committed.rows.is_empty() {
@@ -127,7 +127,7 @@ impl Storage {
             // The edge's old value is gone, and not needed: a replay reports only versions.
             let unknown = (Time::from_seconds(0), Data::default());
             let intent = self.new_intent(pair, planned, unknown, Some(key));
-            return self.replay(epochs, &intent).await;
+            return self.replay(fence, &intent).await;
         }
         self.replay_single_batch(planned, committed)
     }
@@ -156,7 +156,7 @@ impl Storage {
 
     async fn write_edges(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         planned: &PlannedWrite,
         edge_ops: &EdgeOps,
         guards: Vec<Op>,
@@ -169,7 +169,7 @@ impl Storage {
         let build = || {
             let draft = edge_ops.draft(guards.clone(), |_| true);
             lists = draft.lists;
-            batch(epochs, shard, id.hk(), key, draft.ops, draft.events)
+            batch(fence, shard, id.hk(), key, draft.ops, draft.events)
         };
         let committed = self.commit(shard, deadline, false, build).await.0?;
         if committed.replayed && committed.rows.is_empty() {
@@ -181,7 +181,7 @@ impl Storage {
 
     async fn write_object(
         &self,
-        epochs: &[Epoch],
+        fence: &dyn Fence,
         planned: &PlannedWrite,
         key: Option<Idempotency>,
         deadline: Deadline,
@@ -197,7 +197,7 @@ impl Storage {
         };
         let build = || {
             let (ops, events) = (vec![object_op(planned)], vec![events::object(id, 0)]);
-            batch(epochs, shard, id.hk(), key, ops, events)
+            batch(fence, shard, id.hk(), key, ops, events)
         };
         match self.commit(shard, deadline, conflicts_on_repeat, build).await {
             (Ok(committed), _) => object_committed(planned, shard, &committed),

@@ -52,8 +52,7 @@ impl TestFollower {
     /// Starts tailing the change streams, which clears the cache.
     pub(crate) fn start_tailing(&self, upstream: &Upstream) {
         for shard in 0..upstream.shards() {
-            let tasks = self.host.tasks.clone();
-            self.host.tasks.critical("graph-follow", self.follower.clone().follow(shard, tasks));
+            self.host.tasks.critical("graph-follow", self.follower.clone().follow(shard));
         }
     }
 

@@ -7,14 +7,14 @@ use seawall_graph::call::{
 use seawall_graph::id::Id;
 use seawall_graph::message::{Change, FillRequest, KeyState, ListHead};
 use seawall_graph::schema::{Schema, decode};
-use seawall_graph::storage::{self, Lease, OWNER_SCOPE, Storage};
-use seawall_store::Position;
+use seawall_graph::storage::{self, Storage};
+use seawall_store::{Position, Sql};
 use tempfile::tempdir;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    BLOCKS, FOLLOWED_BY, FOLLOWS, FRIEND, MUTES, TIMEOUT, TestLeader, USER, assert_invalid, config,
-    eventually, files, host, key, link, new_user, open_shard, set_fields, user,
+    BLOCKS, FOLLOWED_BY, FOLLOWS, FRIEND, MUTES, TestLeader, USER, assert_invalid, config, eventually, files,
+    host, key, link, new_user, open_shard, sabotage, set_fields, user,
 };
 
 const FILLS: &str = r#"seawall_graph_fills_total{outcome="answered"}"#;
@@ -329,68 +329,31 @@ async fn fenced_leader_steps_down_and_claims_again() {
     let leader = TestLeader::new(1, dir.path()).await;
     let ann = leader.add_user("ann", Placement::Anywhere).await;
     leader.object(ann).await;
-    // Another process claims an epoch without holding the lease.
-    open_shard(dir.path(), 1, 0).claim(OWNER_SCOPE).await.unwrap();
-    assert_eq!(leader.try_write(set_fields(ann, &[("about", "x")]), None).await, Err(GraphError::Standby));
-    eventually("leading again", async || leader.upstream.check_leader().is_ok()).await;
+    // Another process claims the epochs without holding a lease.
+    let set = files(dir.path(), &leader.host).open(storage::SET, 1, storage::SCHEMA).unwrap();
+    Storage::new(set, leader.host.clock.clone()).claim().await.unwrap();
+    assert_eq!(
+        leader.write(set_fields(ann, &[("about", "x")])).await,
+        WriteResult::ObjectUpdated(Version(2))
+    );
+    assert!(leader.metric("seawall_graph_range_terms_total") > 256);
+    leader.stop().await;
+}
+
+#[tokio::test]
+async fn leader_joins_again_after_losing_its_lease() {
+    const REVOKE: Sql = Sql { name: "revoke all leases", text: "DELETE FROM cluster_leases" };
+    let dir = tempdir().unwrap();
+    let leader = TestLeader::new(1, dir.path()).await;
+    let ann = leader.add_user("ann", Placement::Anywhere).await;
+    leader.object(ann).await;
+    sabotage(&open_shard(dir.path(), 1, 0), &REVOKE).await;
+    eventually("leading again", async || leader.metric("seawall_graph_reigns_total") == 2).await;
     assert_eq!(leader.upstream.cached_version(Key::Object(ann)), None, "the cache was cleared");
     assert_eq!(
         leader.write(set_fields(ann, &[("about", "x")])).await,
         WriteResult::ObjectUpdated(Version(2))
     );
-    assert_eq!(leader.metric("seawall_graph_reigns_total"), 2);
-    leader.stop().await;
-}
-
-#[tokio::test]
-async fn standby_sees_changes_and_takes_over() {
-    let dir = tempdir().unwrap();
-    let first = TestLeader::new(2, dir.path()).await;
-    let second = TestLeader::new(2, dir.path()).await;
-    let ann = first.add_user("ann", Placement::Anywhere).await;
-    let shard = second.upstream.shard_of(ann);
-    assert_eq!(second.try_fill(Key::Object(ann), false).await, Err(GraphError::Standby));
-    assert_eq!(second.try_write(set_fields(ann, &[]), None).await, Err(GraphError::Standby));
-    assert_eq!(second.try_link(ann, FOLLOWS, ann, 1).await, Err(GraphError::Standby));
-    let position = first.upstream.position(shard).await.unwrap();
-    let mut changed = second.upstream.watch_position(shard);
-    tokio::time::timeout(TIMEOUT, changed.wait_for(|at| *at >= position)).await.unwrap().unwrap();
-    first.stop().await;
-    eventually("taking over", async || second.upstream.check_leader().is_ok()).await;
-    assert_eq!(second.object(ann).await.version, Version(1));
-    assert_eq!(
-        second.write(set_fields(ann, &[("about", "x")])).await,
-        WriteResult::ObjectUpdated(Version(2))
-    );
-    assert_eq!(second.metric("seawall_graph_leads"), 1);
-    second.stop().await;
-}
-
-#[tokio::test]
-async fn leader_stands_by_after_losing_the_lease() {
-    let dir = tempdir().unwrap();
-    let leader = TestLeader::new(1, dir.path()).await;
-    let ann = leader.add_user("ann", Placement::Anywhere).await;
-    // Another process steals the lease and never renews it.
-    let set = files(dir.path(), &leader.host).open(storage::SET, 1, storage::SCHEMA).unwrap();
-    let thief = Storage::new(set, leader.host.clock.clone());
-    eventually("the lease is stolen", async || {
-        let current = thief.lease().await.unwrap();
-        let renewed_at = leader.host.clock.wall();
-        let lease = Lease {
-            holder: "thief".to_owned(),
-            address: "elsewhere".to_owned(),
-            key: String::new(),
-            renewed_at,
-        };
-        thief.acquire_lease(&lease, current.as_ref()).await.unwrap()
-    })
-    .await;
-    eventually("standing by", async || leader.upstream.check_leader().is_err()).await;
-    assert_eq!(leader.try_fill(Key::Object(ann), false).await, Err(GraphError::Standby));
-    eventually("leading again", async || leader.upstream.check_leader().is_ok()).await;
-    assert_eq!(leader.object(ann).await.version, Version(1));
-    assert_eq!(leader.metric("seawall_graph_reigns_total"), 2);
     leader.stop().await;
 }
 

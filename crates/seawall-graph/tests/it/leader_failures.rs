@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use seawall_graph::Config;
-use seawall_graph::call::{GraphError, Key, Placement, Version, Write, WriteResult};
+use seawall_graph::call::{GraphError, Key, Placement, Version, Write, WriteRequest, WriteResult};
 use seawall_graph::id::Id;
 use seawall_graph::leader::FillResponse;
 use seawall_graph::message::{FillRequest, PointQuery};
@@ -208,6 +208,8 @@ async fn fenced_shard_rejects_writes() {
     let ann = leader.add_user("ann", Placement::Anywhere).await;
     let fenced = open_shard(dir.path(), 1, 0).fence(Scope::Shard, Epoch(9)).await;
     assert!(matches!(fenced, WriteOutcome::Committed { .. }), "{fenced:?}");
-    assert_eq!(leader.try_write(set_about(ann), None).await, Err(GraphError::Standby));
+    let soon = Deadline::after(leader.host.clock.now(), Duration::from_secs(1));
+    let result = leader.upstream.write(WriteRequest { write: set_about(ann), key: None }, soon).await;
+    assert!(matches!(result, Err(GraphError::Standby | GraphError::DeadlineExceeded)), "{result:?}");
     leader.host.tasks.stop(Duration::ZERO);
 }

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap shows where the test stopped")]
 
+mod cluster;
 mod follower;
 mod http;
 mod leader;

@@ -22,7 +22,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_store::{Files, Options, Server};
 
 use crate::follower::TestFollower;
-use crate::support::{TIMEOUT, config, eventually, files, host};
+use crate::support::{TIMEOUT, config, files, host};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Engine<'a> {
@@ -32,7 +32,7 @@ pub(crate) enum Engine<'a> {
 }
 
 impl Engine<'_> {
-    fn files(self, dir: &Path, host: &Host) -> Files {
+    pub(crate) fn files(self, dir: &Path, host: &Host) -> Files {
         match self {
             Engine::Sqlite => files(dir, host),
             Engine::Postgres(url) => {
@@ -82,7 +82,7 @@ impl TestGraph {
         for host in [&self.followers[0].host, &self.followers[1].host, &self.host] {
             host.tasks.stop(Duration::ZERO);
         }
-        eventually("the leader has stepped down", async || self.upstream.check_leader().is_err()).await;
+        self.upstream.ownership().resign().await;
     }
 
     /// Makes the second follower tail the change streams, which clears its cache.

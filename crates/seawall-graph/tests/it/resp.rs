@@ -2,23 +2,24 @@
 
 use seawall_graph::Config;
 use seawall_net::listener_config::ListenerConfig;
+use seawall_net::transport::Stream;
 use seawall_policy::shed::{self, Shares, Step};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::support::{Process, TIMEOUT, config};
 
 /// A client that formats each reply on one line, like `redis-cli`.
-struct Client(TcpStream);
+pub(crate) struct Client(Stream);
 
 impl Client {
-    async fn connect(process: &Process) -> Client {
-        Client(TcpStream::connect(process.resp).await.unwrap())
+    pub(crate) async fn connect(process: &Process) -> Client {
+        Client(process.host.node().connector().connect(process.resp).await.unwrap())
     }
 
     async fn send(&mut self, line: &str) {
         self.0.write_all(format!("{line}\r\n").as_bytes()).await.unwrap();
+        self.0.flush().await.unwrap();
     }
 
     async fn line(&mut self) -> String {
@@ -56,12 +57,12 @@ impl Client {
         }
     }
 
-    async fn request(&mut self, line: &str) -> String {
+    pub(crate) async fn request(&mut self, line: &str) -> String {
         self.send(line).await;
         self.reply().await
     }
 
-    async fn assert_reply(&mut self, line: &str, expected: &str) {
+    pub(crate) async fn assert_reply(&mut self, line: &str, expected: &str) {
         assert_eq!(self.request(line).await, expected, "{line}");
     }
 
@@ -312,21 +313,6 @@ async fn invalid_commands_are_rejected_and_write_nothing() {
     let reused = "KEYREUSED the idempotency key was already used for a different request";
     c.assert_reply("OBJ.ADD user KEY k FIELDS name y", reused).await;
     process.stop().await;
-}
-
-#[tokio::test]
-async fn standby_replies_with_loading() {
-    let dir = tempfile::tempdir().unwrap();
-    let first = Process::start(config(1), dir.path()).await;
-    let second = Process::start(config(1), dir.path()).await;
-    let mut c = Client::connect(&second).await;
-    for line in ["OBJ.GET 1", "ASSOC.RANGE 1 likes 0 10", "OBJ.ADD user FIELDS name x"] {
-        let reply = c.request(line).await;
-        assert!(reply.starts_with("LOADING "), "{line}: {reply}");
-    }
-    c.assert_reply("PING", "PONG").await;
-    second.stop().await;
-    first.stop().await;
 }
 
 /// A bulk loader overloads the server, and should not have to resend each write.

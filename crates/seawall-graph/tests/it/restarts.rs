@@ -1,14 +1,17 @@
-//! Tests of startup, restarts, crashes and standby processes: acknowledged writes survive, and a leader is
+//! Tests of startup, restarts, crashes and hand-overs: acknowledged writes survive, and a leader is
 //! soon available.
 
 use seawall_cluster::lease::TTL;
 use seawall_graph::Config;
-use seawall_net::host::chain;
+use seawall_net::host::{Host, chain};
 use seawall_net::listener_config::ListenerConfig;
+use seawall_store::{Batch, Expect, Op, Sql};
+use seawall_testkit::clock::ManualClock;
 use serde_json::json;
 use tempfile::tempdir;
 
-use crate::support::{Process, TIMEOUT, TestLeader, config, eventually, files, host};
+use crate::model::Engine;
+use crate::support::{Process, TIMEOUT, TestLeader, config, eventually, files, host, open_shard};
 
 /// Creates a user over HTTP.
 async fn add(p: &Process, name: &str) -> String {
@@ -65,27 +68,34 @@ async fn cache_metrics_and_shard_status_are_reported() {
 }
 
 #[tokio::test]
-async fn standby_forwards_http_and_names_the_leader_on_resp_then_takes_over() {
-    let dir = tempdir().unwrap();
-    let first = Process::start(config(1), dir.path()).await;
-    let second = Process::start(config(1), dir.path()).await;
-    second.wait_for_state("degraded: standby").await;
-    let ann = add(&second, "ann").await;
-    assert_eq!(first.request("GET", &format!("/v1/objects/{ann}"), "").await.0, 200);
-    let refusal = second.redis(&format!("ASSOC.COUNT {ann} follows")).await;
-    assert_eq!(refusal, format!("-LOADING this process is a standby; the leader is {}", first.resp));
-    let (status, ready) = second.request("GET", "/-/ready", "").await;
-    assert_eq!((status, &ready["ready"]), (200, &json!(true)));
-    assert_eq!(ready["state"], format!("standby: forwarding to the leader at {}", first.http));
-    first.stop().await;
-    second.wait_for_state("ready").await;
-    assert_eq!(second.request("GET", &format!("/v1/objects/{ann}"), "").await.0, 200);
-    assert_eq!(second.request("GET", "/-/ready", "").await.0, 200);
-    second.stop().await;
+async fn leader_of_an_older_release_gets_http_and_is_named_on_resp() {
+    const LEAD: Sql = Sql {
+        name: "lead",
+        text: "INSERT INTO graph_leader (hk, holder, address, renewed_at) VALUES ($1, 'old', $2, 0)",
+    };
+    // A process on another store stands for it, and the stopped clock keeps its lease alive.
+    let (old_dir, dir) = (tempdir().unwrap(), tempdir().unwrap());
+    let (old, shard) = (Process::start(config(1), old_dir.path()).await, open_shard(dir.path(), 1, 0));
+    let args = vec![shard.hk_min().into(), format!("{} {}", old.http, old.resp).into()];
+    let ops = vec![Op { sql: &LEAD, args, expect: Expect::Any }];
+    drop(
+        shard
+            .write(
+                Batch { hk: shard.hk_min(), key: None, owned: None, ops, tell: Vec::new() },
+                host().clock.now() + TIMEOUT,
+            )
+            .await,
+    );
+    let host = Host { clock: ManualClock::new(), ..host() };
+    let new = Process::try_start_on(config(1), Engine::Sqlite, dir.path(), host).await.unwrap();
+    let ann = add(&new, "ann").await;
+    assert_eq!(old.request("GET", &format!("/v1/objects/{ann}"), "").await.0, 200);
+    let refusal = new.redis(&format!("ASSOC.COUNT {ann} follows")).await;
+    assert_eq!(refusal, format!("-LOADING this process is a standby; the leader is {}", old.resp));
 }
 
 #[tokio::test]
-async fn standby_takes_over_after_kill_without_losing_writes() {
+async fn survivor_takes_over_after_kill_without_losing_writes() {
     let dir = tempdir().unwrap();
     let first = Process::start(config(2), dir.path()).await;
     let second = Process::start(config(2), dir.path()).await;
@@ -96,6 +106,7 @@ async fn standby_takes_over_after_kill_without_losing_writes() {
     first.kill();
     // The lease was not released, so it must expire.
     assert!(TTL < TIMEOUT);
+    eventually("it leads all ranges", async || second.metric("seawall_graph_ranges_owned") == 256).await;
     second.wait_for_state("ready").await;
     for id in created {
         assert_eq!(second.request("GET", &format!("/v1/objects/{id}"), "").await.0, 200);
@@ -171,10 +182,9 @@ async fn service_without_listeners_leads_and_hands_over() {
     let dir = tempdir().unwrap();
     let host = host();
     let service = seawall_graph::open(&config(1), &host, files(dir.path(), &host)).await.unwrap();
-    assert!(service.upstream().check_leader().is_ok());
+    assert!(service.upstream().is_leader());
     let other = TestLeader::new(1, dir.path()).await;
-    assert!(other.upstream.check_leader().is_err());
     host.tasks.stop(std::time::Duration::ZERO);
-    eventually("taking over", async || other.upstream.check_leader().is_ok()).await;
+    eventually("taking over", async || other.upstream.ownership().view().terms().count() == 256).await;
     other.stop().await;
 }

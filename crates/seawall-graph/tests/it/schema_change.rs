@@ -57,15 +57,16 @@ async fn schema_file_replaces_unused_built_in_schema() {
 }
 
 #[tokio::test]
-async fn standby_keeps_the_applied_schema_on_takeover() {
+async fn successor_keeps_the_applied_schema() {
     let dir = tempdir().unwrap();
-    let (first, standby) = (TestLeader::new(1, dir.path()).await, TestLeader::new(1, dir.path()).await);
+    let (first, second) = (TestLeader::new(1, dir.path()).await, TestLeader::new(1, dir.path()).await);
     let books = Schema::parse(BOOKS).unwrap();
     first.upstream.put_schema(books.clone(), first.deadline()).await.unwrap();
     first.stop().await;
-    eventually("the standby leads", async || standby.upstream.check_leader().is_ok()).await;
-    assert_eq!(*standby.upstream.schema(), books);
-    standby.stop().await;
+    eventually("it leads all ranges", async || second.upstream.ownership().view().terms().count() == 256)
+        .await;
+    assert_eq!(*second.upstream.schema(), books);
+    second.stop().await;
 }
 
 #[tokio::test]

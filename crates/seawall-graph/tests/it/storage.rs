@@ -1,5 +1,4 @@
-//! Tests of the storage layer: objects, associations, idempotency keys, change streams, the schema and the
-//! lease.
+//! Tests of the storage layer: objects, associations, idempotency keys, change streams and the schema.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +12,10 @@ use seawall_graph::id::{Id, LogicalShard};
 use seawall_graph::limits::{EDGE_DATA_MAX, OBJECT_DATA_MAX, RANGE_MAX};
 use seawall_graph::message::{Change, Changeset, ListHead, ObjectState, PointQuery, RangeQuery};
 use seawall_graph::storage::{
-    ChangeBatch, Lease, PlannedWrite, SCHEMA, SET, ShardError, Storage, StorageError, shard_for_key,
+    ChangeBatch, PlannedWrite, SCHEMA, SET, Storage, StorageError, StoredSchema, shard_for_key,
 };
 use seawall_policy::deadline::Deadline;
-use seawall_policy::{Clock, Mono, Wall};
+use seawall_policy::{Clock, Mono};
 use seawall_store::{Epoch, Failpoints, Files, Options, Position};
 use seawall_testkit::clock::TestClock;
 use tempfile::TempDir;
@@ -506,13 +505,12 @@ async fn writes_with_an_old_epoch_are_fenced() {
         for planned in [object(a, "x"), add(a, LIKES, b, 2), delete(a, LIKES, b), add(a, READ, b, 3)] {
             assert_eq!(fixture.try_write(&planned, None).await, Err(StorageError::Fenced), "{planned:?}");
         }
-        let put = fixture.storage.put_schema(&fixture.epochs, 0, "x", fixture.deadline()).await;
-        assert_eq!(put, Err(ShardError { shard: 0, error: StorageError::Fenced }));
         assert_eq!(fixture.list(a, LIKES).await, (1, 1, vec![(b, 1)]));
         let by_new =
             fixture.storage.write(&new, &add(a, LIKES, b, 2), None, fixture.deadline()).await.unwrap();
         assert_eq!(by_new.result, AssocAdded(false));
-        let without_epoch = fixture.storage.write(&[], &add(a, LIKES, b, 2), None, fixture.deadline()).await;
+        let without_epoch =
+            fixture.storage.write(&Vec::new(), &add(a, LIKES, b, 2), None, fixture.deadline()).await;
         assert_eq!(without_epoch.unwrap_err().error, StorageError::Fenced, "a missing epoch is fenced");
     }
 }
@@ -537,11 +535,10 @@ async fn change_stream_advances_past_empty_events() {
         ChangeBatch::Changes { changes, up_to } => (changes.len(), up_to),
         ChangeBatch::Missed { .. } => panic!("nothing was trimmed"),
     };
-    // A delete in a missing list emits an empty event, and a lease write emits none.
+    // A delete in a missing list emits an empty event, and a schema change one of another topic.
     fixture.write(delete(a, READ, b)).await;
-    let lease =
-        Lease { holder: "x".to_owned(), address: String::new(), key: String::new(), renewed_at: Wall(1) };
-    assert!(fixture.storage.acquire_lease(&lease, None).await.unwrap());
+    let schema = StoredSchema { revision: 1, text: String::new(), is_locked: false };
+    assert!(fixture.storage.put_schema(&schema, fixture.deadline()).await.unwrap());
     let now = fixture.storage.position(0).await.unwrap();
     assert_eq!(read_changes(Position(0), 10).await, (0, now));
     assert_eq!(read_changes(now, 10).await, (0, now));
@@ -584,41 +581,18 @@ async fn trimmed_changes_are_reported_as_missed() {
 async fn schema_is_updated_by_compare_and_swap() {
     let fixture = StorageFixture::new(2).await;
     assert_eq!(fixture.storage.schema().await.unwrap(), None);
-    let put = async |expected, text| {
-        fixture.storage.put_schema(&fixture.epochs, expected, text, fixture.deadline()).await.unwrap()
+    let schema = |revision, text: &str| StoredSchema { revision, text: text.to_owned(), is_locked: false };
+    let put = async |expected: u64, text| {
+        fixture.storage.put_schema(&schema(expected + 1, text), fixture.deadline()).await.unwrap()
     };
     assert!(!put(1, "too early").await);
     assert!(put(0, "one").await);
     assert!(!put(0, "also one").await);
     assert!(put(1, "two").await);
     assert!(!put(1, "two").await);
-    assert_eq!(fixture.storage.schema().await.unwrap(), Some((2, "two".to_owned())));
+    assert_eq!(fixture.storage.schema().await.unwrap(), Some(schema(2, "two")));
     let reopened = open(&fixture.dir, fixture.shards, &fixture.clock);
-    assert_eq!(reopened.schema().await.unwrap(), Some((2, "two".to_owned())));
-}
-
-#[tokio::test]
-async fn lease_is_acquired_by_compare_and_swap() {
-    let fixture = StorageFixture::new(2).await;
-    let lease = |holder: &str, ms| Lease {
-        holder: holder.to_owned(),
-        address: "127.0.0.1:6380".to_owned(),
-        key: String::new(),
-        renewed_at: Wall(ms),
-    };
-    let (ann, renewed, bob) = (lease("ann", 1), lease("ann", 2), lease("bob", 3));
-    let acquire = async |new, expected| fixture.storage.acquire_lease(new, expected).await.unwrap();
-    assert_eq!(fixture.storage.lease().await.unwrap(), None);
-    assert!(acquire(&ann, None).await);
-    assert!(!acquire(&bob, None).await);
-    assert!(acquire(&renewed, Some(&ann)).await);
-    assert!(!acquire(&bob, Some(&ann)).await, "it was renewed meanwhile");
-    assert!(acquire(&bob, Some(&renewed)).await);
-    assert_eq!(fixture.storage.lease().await.unwrap(), Some(bob.clone()));
-    fixture.storage.release_lease("ann").await.unwrap();
-    assert_eq!(fixture.storage.lease().await.unwrap(), Some(bob));
-    fixture.storage.release_lease("bob").await.unwrap();
-    assert_eq!(fixture.storage.lease().await.unwrap(), None);
+    assert_eq!(reopened.schema().await.unwrap(), Some(schema(2, "two")));
 }
 
 #[tokio::test]

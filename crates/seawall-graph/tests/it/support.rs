@@ -30,6 +30,8 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
+use crate::model::Engine;
+
 pub(crate) const USER: ObjectType = ObjectType(1);
 pub(crate) const FOLLOWS: AssocType = AssocType(1);
 pub(crate) const FOLLOWED_BY: AssocType = AssocType(2);
@@ -137,7 +139,7 @@ impl TestLeader {
     /// Stops gracefully, which releases the lease.
     pub(crate) async fn stop(self) {
         self.host.tasks.stop(Duration::ZERO);
-        eventually("the leader has stepped down", async || self.upstream.check_leader().is_err()).await;
+        self.upstream.ownership().resign().await;
     }
 
     pub(crate) fn deadline(&self) -> Deadline {
@@ -233,12 +235,21 @@ impl Process {
     }
 
     pub(crate) async fn try_start(config: Config, dir: &Path) -> Result<Process, Fault> {
+        Process::try_start_on(config, Engine::Sqlite, dir, host()).await
+    }
+
+    pub(crate) async fn try_start_on(
+        config: Config,
+        engine: Engine<'_>,
+        dir: &Path,
+        host: Host,
+    ) -> Result<Process, Fault> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (sender, started) = oneshot::channel();
-        let host = Host { tasks: Tasks::new(runtime.handle().clone()), ..host() };
+        let host = Host { tasks: Tasks::new(runtime.handle().clone()), ..host };
         let deps = Deps {
             host: host.clone(),
-            files: files(dir, &host),
+            files: engine.files(dir, &host),
             discovery: no_registry(dir),
             config: watch::channel(Arc::new(config.clone())).1,
         };
@@ -273,6 +284,14 @@ impl Process {
         let ended = tokio::time::timeout(TIMEOUT, self.running.ended()).await.unwrap();
         assert!(matches!(ended, End::Stopped(_)), "{ended:?}");
         self.end();
+    }
+
+    /// Blocks its runtime's only thread until the result is dropped.
+    pub(crate) fn freeze(&self) -> std::sync::mpsc::Sender<()> {
+        let ((thaw, thawed), (frozen, is_frozen)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel());
+        self.host.tasks.connection("freeze", async move { _ = (frozen.send(()), thawed.recv()) });
+        is_frozen.recv().unwrap();
+        thaw
     }
 
     /// Kills it without releasing the lease or draining.

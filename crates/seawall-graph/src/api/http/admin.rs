@@ -17,7 +17,7 @@ use seawall_store::Position;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::problems::{bad_query, bad_request, invalid, problem};
+use super::problems::{bad_query, bad_request, problem};
 use super::wire::{Change, Changes, TierVersion, WireId, WireKey};
 use super::{Api, assoc_type, deadline, parse_query, parse_segment, request_parts};
 use crate::call::Key;
@@ -191,7 +191,7 @@ pub(super) struct PinRequest {
     level: Option<u8>,
 }
 
-/// The pin lasts until the process exits.
+/// The pin applies to all current members, and lasts until each exits.
 pub(super) async fn pin(
     State(api): State<Arc<Api>>,
     Path(shard): Path<String>,
@@ -202,7 +202,7 @@ pub(super) async fn pin(
     let shard = parse_segment(&shard)?;
     let upstream = api.service.upstream();
     check_shard(shard, upstream).map_err(|message| bad_request("bad_id", message))?;
-    upstream.pin(shard, pin.level).map_err(|unknown| invalid(format!("level: {unknown}")))?;
+    upstream.pin(shard, pin.level).await.map_err(problem)?;
     tracing::info!(shard, level = pin.level, "degradation level pin changed by an operator");
     Ok(shards(State(api)).await)
 }

@@ -25,7 +25,7 @@
 //! | 503 | `read_only` | the shard is rejecting writes but serving reads; retry after `Retry-After` |
 //! | 503 | `unavailable` | neither the cache nor the store can serve the read; retry after `Retry-After` |
 //! | 503 | `overloaded` | retry after `Retry-After` |
-//! | 503 | `standby` | another process is the leader |
+//! | 503 | `standby` | no leader could be reached before the deadline; nothing was written |
 //! | 503 | `unknown_outcome` | the write may have been committed; retry with the same Idempotency-Key |
 //! | 504 | `deadline_exceeded` | the deadline passed before the request completed |
 //!

@@ -117,11 +117,15 @@ fn add_admin(routes: &mut Routes<Arc<Api>>) {
     let op = Operation::new("get", "/v1/shards", "getShards", "Read the status of every shard");
     routes.add(op.returns::<Shards>(200, "The status."), admin::shards);
 
-    let op =
-        Operation::new("put", "/v1/shards/{shard}/ladder", "pinLadder", "Pin a shard's degradation level")
-            .description(
-                "Lasts until the process exits. `PUT /-/degradation` does the same on every system.",
-            );
+    let op = Operation::new(
+        "put",
+        "/v1/shards/{shard}/ladder",
+        "pinLadder",
+        "Pin a shard's degradation level",
+    )
+    .description(
+        "Applies to all processes that lead ranges, until each exits. `PUT /-/degradation` pins one process.",
+    );
     routes.add(op.body::<PinRequest>().returns::<Shards>(200, "The new status."), admin::pin);
 
     let mut op = Operation::new("get", "/v1/export", "exportGraph", "Export the graph as JSON lines");

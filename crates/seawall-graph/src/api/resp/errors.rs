@@ -5,7 +5,7 @@ use seawall_net::resp::Reply;
 use crate::call::GraphError;
 
 /// Retry delay in milliseconds for an error that carries none.
-const RETRY_MS: u64 = 1000;
+pub(super) const RETRY_MS: u64 = 1000;
 
 /// An option name or value is missing or unexpected.
 pub(super) const SYNTAX: &str = "ERR syntax error";

@@ -149,7 +149,9 @@ impl Commands for GraphCommands {
                 session.choose_ids(command, reply);
                 return Next::Answered;
             }
-            _ if self.service.upstream().check_leader().is_err() => {
+            _ if self.service.upstream().has_single_leader()
+                || self.service.follower().problem().is_some() =>
+            {
                 self.reply_standby(reply);
                 return Next::Answered;
             }
@@ -208,10 +210,9 @@ impl Commands for GraphCommands {
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
             Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
-            Deferred::Write(write, schema, deadline) => match self.service.upstream().leadership().admit() {
-                Some(_permit) => self.write(write, &schema, session, deadline, &mut reply).await,
-                None => self.reply_standby(&mut reply),
-            },
+            Deferred::Write(write, schema, deadline) => {
+                self.write(write, &schema, session, deadline, &mut reply).await
+            }
         }
         output
     }
@@ -238,7 +239,10 @@ impl Commands for GraphCommands {
 impl GraphCommands {
     #[cold]
     fn reply_standby(&self, reply: &mut Reply<'_>) {
-        reply.error(format!("LOADING {}", self.service.standby_reason()));
+        match self.service.single_leader(1) {
+            Some(leader) => reply.error(format!("LOADING this process is a standby; the leader is {leader}")),
+            None => reply.error("LOADING this process cannot confirm the change stream; try another one"),
+        }
     }
 
     /// `GRAPH.CHANGES`: the follower's current cursor, and the keys that changed since the client's cursor.

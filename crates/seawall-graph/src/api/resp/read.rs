@@ -4,12 +4,12 @@ use seawall_net::resp::{Command, Reply};
 use seawall_policy::deadline::Deadline;
 
 use super::encode::Format;
-use super::errors::{SYNTAX, reply_error};
+use super::errors::{RETRY_MS, SYNTAX, reply_error};
 use super::parse::{Args, ParseError, TimeUnit, echo};
 use super::table::Verb;
 use super::{GraphCommands, Session, encode};
 use crate::call::{AssocType, GraphError, Key, Time};
-use crate::follower::ReadOptions;
+use crate::follower::{ReadOptions, ReadResult};
 use crate::id::Id;
 use crate::limits::{MULTI_GET_BYTES_MAX, MULTI_GET_MAX, POINT_QUERY_MAX};
 use crate::schema::{AssocKind, Schema};
@@ -276,6 +276,16 @@ impl GraphCommands {
         }
     }
 
+    /// RESP cannot mark a reply, so it refuses one that may be older than the staleness bound.
+    fn unmarked<T>(&self, result: ReadResult<T>) -> Result<T, GraphError> {
+        let follower = self.service.follower();
+        match result.is_stale.then(|| follower.unconfirmed_shard()).flatten() {
+            None => Ok(result.value),
+            Some(_) if follower.problem().is_some() => Err(GraphError::Standby),
+            Some(shard) => Err(GraphError::Unavailable { shard, retry_ms: RETRY_MS }),
+        }
+    }
+
     async fn try_read(
         &self,
         read: &ReadCommand,
@@ -291,36 +301,37 @@ impl GraphCommands {
         let schema = || self.service.schema();
         match &read.query {
             Query::Object(id) => {
-                let state = follower.object(*id, &options).await?.value;
+                let state = self.unmarked(follower.object(*id, &options).await?)?;
                 encode::object(&state, Format { schema: &schema(), ids }, reply);
             }
             Query::Objects(object_ids) => {
-                let states = follower.objects(object_ids, &options).await?.value;
+                let states = self.unmarked(follower.objects(object_ids, &options).await?)?;
                 let schema = schema();
                 reply.array(states.len());
                 states.iter().for_each(|state| encode::object(state, Format { schema: &schema, ids }, reply));
             }
             Query::Count { id1, atype } => {
-                encode::count(follower.count(*id1, *atype, &options).await?.value, reply);
+                encode::count(self.unmarked(follower.count(*id1, *atype, &options).await?)?, reply);
             }
             Query::Counts { id1s, atype } => {
-                let counts = follower.counts(id1s, *atype, &options).await?.value;
+                let counts = self.unmarked(follower.counts(id1s, *atype, &options).await?)?;
                 reply.array(counts.len());
                 counts.iter().for_each(|count| encode::count(*count, reply));
             }
             Query::Range { id1, atype, pos, limit, with_data } => {
-                let slice = follower.range(*id1, *atype, *pos, *limit, &options).await?.value;
+                let slice = self.unmarked(follower.range(*id1, *atype, *pos, *limit, &options).await?)?;
                 let format = Format { schema: &schema(), ids };
                 encode::edges(&slice, *atype, *with_data, read.unit, format, reply);
             }
             Query::TimeRange { id1, atype, high, low, limit, with_data } => {
-                let slice = follower.time_range(*id1, *atype, *high, *low, *limit, &options).await?.value;
+                let slice =
+                    self.unmarked(follower.time_range(*id1, *atype, *high, *low, *limit, &options).await?)?;
                 let format = Format { schema: &schema(), ids };
                 encode::edges(&slice, *atype, *with_data, read.unit, format, reply);
             }
             Query::Points { id1, atype, id2s, high, low } => {
-                let slice =
-                    follower.points(*id1, *atype, id2s.as_slice(), *high, *low, &options).await?.value;
+                let slice = self
+                    .unmarked(follower.points(*id1, *atype, id2s.as_slice(), *high, *low, &options).await?)?;
                 encode::edges(&slice, *atype, true, read.unit, Format { schema: &schema(), ids }, reply);
             }
             Query::Version(tier, key) => match self.service.version(*tier, *key, deadline).await? {

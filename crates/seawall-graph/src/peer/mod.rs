@@ -1,0 +1,73 @@
+//! The protocol between a follower and a leader in another process.
+//!
+//! A follower opens one connection to each leader, by an HTTP upgrade on [`PATH`], and pipelines its calls on it.
+//! Replies come in any order, so a miss never waits for a commit. Everything that is ready is sent in one system call.
+//!
+//! ```text
+//! frame: length: u32, little-endian | Call or Reply, as MessagePack
+//! ```
+//!
+//! Fields are positional: add new ones at the end, with a serde default.
+
+mod client;
+mod connection;
+mod server;
+mod tls;
+
+use http::HeaderName;
+use seawall_store::Position;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::client::Peers;
+pub(crate) use self::server::accept;
+use crate::call::{GraphError, Key, Version, WriteRequest};
+use crate::leader::FillResponse;
+use crate::message::{Changeset, FillRequest};
+use crate::storage::EdgeKey;
+
+/// It requires the key of the callee's lease, and with TLS a node certificate.
+pub(crate) const PATH: &str = "/-/peer";
+const PROTOCOL: &str = "seawall-graph/1";
+/// The caller's shards. Positions and versions mean nothing between processes that disagree on them.
+const TOPOLOGY: HeaderName = HeaderName::from_static("seawall-topology");
+/// Unanswered calls per connection: the capacity of the store's write queue.
+const CALLS_MAX: usize = 4096;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// The response must include the key's changes up to the position.
+    Fill(FillRequest, Position),
+    CachedVersion(Key),
+    Write(WriteRequest),
+    /// Makes the two directions of an association equal. Names the shard that has lost nothing, if any.
+    MatchDirections([EdgeKey; 2], Option<u32>),
+    /// A shard and its degradation level.
+    Pin(u32, Option<u8>),
+    /// Does nothing but carry the caller's schema revision.
+    Ping,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Fill(FillResponse),
+    CachedVersion(Option<Version>),
+    Write(Changeset),
+    Repaired(u64),
+    Done,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Call {
+    id: u64,
+    timeout_ms: u32,
+    /// The sender's. A receiver that is behind loads the schema first.
+    schema_revision: u64,
+    request: Request,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Reply {
+    id: u64,
+    pub(crate) schema_revision: u64,
+    pub(crate) result: Result<Response, GraphError>,
+}
