@@ -113,6 +113,9 @@ pub struct GraphTargets {
     pub add: Target,
     /// Our stale reads across all mixed workloads.
     pub stale: CountTarget,
+    /// Mixed workloads in which our p99 latency exceeds that of cache-aside.
+    #[serde(rename = "slow-mixes")]
+    pub slow_mixes: CountTarget,
 }
 
 /// An upper limit on a number of events or bytes.
@@ -291,7 +294,7 @@ mod tests {
             instances,
         } = registry;
         assert!(watchers.at_most <= 200_000_000 && instances.at_most <= 1 << 30);
-        let GraphTargets { get, range, range_data, multi_get, add, stale } = graph;
+        let GraphTargets { get, range, range_data, multi_get, add, stale, slow_mixes } = graph;
         for (target, measure, threshold) in [
             (links.redirects.clone(), Measure::RelativePerCpuSecond, 0.85),
             (group_commit, Measure::PerSync, 16.0),
@@ -314,7 +317,7 @@ mod tests {
         ] {
             assert!(target.measure == measure && target.limit >= threshold, "{target:?}");
         }
-        assert_eq!(stale.at_most, 0);
+        assert_eq!((stale.at_most, slow_mixes.at_most), (0, 0));
         let ChatTargets { fan_out, idle } = chat;
         assert!(fan_out.measure == Measure::RelativePerCpuSecond && fan_out.limit >= 2.0, "{fan_out:?}");
         assert!(idle.at_most <= 1536, "{idle:?}");

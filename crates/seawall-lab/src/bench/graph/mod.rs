@@ -18,8 +18,8 @@
 //! # Microbenchmarks and mixes
 //!
 //! A microbenchmark repeats one operation, served from memory except for the durable write, and has a target.
-//! A mix is a realistic workload with caches too small for the dataset. Its only target is that none of our
-//! reads is stale.
+//! A mix is a realistic workload with caches too small for the dataset. Its targets are that none of our
+//! reads is stale, and that our p99 latency is no worse than that of cache-aside.
 //!
 //! # Validating the benchmark
 //!

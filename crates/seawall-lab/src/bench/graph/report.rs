@@ -6,7 +6,7 @@ use super::side::{CacheSizes, Side};
 use super::{MicrobenchResults, MixResults, RunSize};
 use crate::LabError;
 use crate::bench::evaluation::{self, Evaluation, RoundPair, SPREAD_MAX, Verdict, median};
-use crate::bench::outcome::{Outcome, header_row, pairs, result_row, verdict_label};
+use crate::bench::outcome::{Outcome, header_row, median_of, pairs, result_row, verdict_label};
 use crate::bench::targets::{GraphTargets, Target};
 use crate::bench::{InjectedFault, MISS_HINT, Options, Print};
 use seawall_testkit::servers::memory::Cgroup;
@@ -156,6 +156,12 @@ fn staleness_totals(mixes: &[MixResults], side: usize) -> (u64, u64) {
     mixes.iter().map(|mix| mix.checks[side]).fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
 }
 
+/// Our p99 latency as a multiple of that of cache-aside, which is the second side.
+fn p99_ratio(mix: &MixResults) -> f64 {
+    let p99 = |side: usize| median_of(mix.sides[side].iter().map(|outcome| outcome.latency(0.99)));
+    p99(0) / p99(1)
+}
+
 /// Prints the summary line and returns the overall verdict.
 pub(super) fn summary(
     targets: &GraphTargets,
@@ -170,11 +176,15 @@ pub(super) fn summary(
     let inconclusive = verdicts().find(|verdict| matches!(verdict, Verdict::Inconclusive(_)));
     let (checked, stale) = staleness_totals(mixes, 0);
     let is_stale = stale > targets.stale.at_most && !options.faults.contains(&InjectedFault::Itself);
+    let cells = Vec::from_iter(mixes.iter().map(|mix| format!("{} {:.2} ×", mix.mix.name(), p99_ratio(mix))));
+    print(&format!("  p99 against Redis + PostgreSQL, target ≤ 1.00: {}", cells.join(", ")));
+    let slow = mixes.iter().filter(|mix| p99_ratio(mix) > 1.0).count() as u64;
+    let is_slow = slow > targets.slow_mixes.at_most && !options.faults.contains(&InjectedFault::Itself);
     let verdict = match inconclusive {
         // A stale read is a failure even in a smoke run.
         _ if is_stale => Verdict::Missed,
         _ if !options.full => Verdict::NotEvaluated,
-        _ if missed > 0 => Verdict::Missed,
+        _ if missed > 0 || is_slow => Verdict::Missed,
         Some(inconclusive) => inconclusive,
         None => Verdict::Met,
     };
@@ -215,7 +225,7 @@ mod tests {
         };
         let mixes = [MixResults {
             mix: Mix::LinkBench,
-            sides: Vec::new(),
+            sides: vec![vec![Outcome::for_test(1)]; 2],
             checks: vec![(100, stale), (100, 7), (100, 0), (100, 0)],
         }];
         let mut lines = Vec::new();
@@ -238,6 +248,15 @@ mod tests {
         assert_eq!(render([99_000; 3], 0, true).0, Verdict::Missed);
         assert_eq!(render([100_000; 3], 1, true).0, Verdict::Missed);
         assert_eq!(render([100_000; 3], 1, false).0, Verdict::Missed);
+    }
+
+    #[test]
+    fn mix_with_a_worse_p99_than_cache_aside_is_a_miss() {
+        let slow = Outcome { latencies: vec![1_100_000], ..Outcome::for_test(1) };
+        let sides = vec![vec![slow], vec![Outcome::for_test(1)]];
+        let mixes = [MixResults { mix: Mix::LinkBench, sides, checks: vec![(1, 0)] }];
+        let targets = Targets::read().unwrap().graph;
+        assert_eq!(summary(&targets, &[], &mixes, &Options::for_test(true), &mut |_| {}), Verdict::Missed);
     }
 
     #[test]
