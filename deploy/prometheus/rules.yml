@@ -384,6 +384,13 @@ groups:
           summary: "{{ $labels.instance }}: a blocklist file cannot be loaded, and the next start may fail"
           action: Find the cause in the log, then replace the file
 
+      - alert: SeawallGraphStaleCache
+        expr: increase(seawall_graph_audit_violations_total{after="10s"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the graph's {{ $labels.cache }} cache held a version that was replaced 10 s earlier"
+          action: Restart the process to empty its caches, and report the fault with its log
+
       - alert: SeawallReputation
         expr: increase(seawall_links_reputation_rechecks_failed_total[15m]) > 0
         for: 20m

@@ -401,6 +401,16 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'seawall_graph_audit_violations_total{instance="a", cache="follower", after="10s"}', values: '3x40'}
+      - {series: 'seawall_graph_audit_violations_total{instance="b", cache="follower", after="10s"}', values: '0x25 1x15'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SeawallGraphStaleCache", instance="b"}', value: 1}
+
+  - interval: 1m
+    input_series:
       - {series: 'seawall_links_analytics_failing{instance="a"}', values: '0x29 1x11'}
       - {series: 'seawall_links_analytics_failing{instance="b"}', values: '1x40'}
       - {series: 'seawall_chat_cache_redis_up{instance="a"}', values: '1x28 0x12'}

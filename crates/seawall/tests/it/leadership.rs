@@ -101,7 +101,8 @@ impl Hosts {
 
     fn start_standby(&self) -> UpProcess {
         let second = start_host(self.registry.site.registry, &self.server.url());
-        wait_for_state(&[second.site.graph, second.site.feed], "standby");
+        wait_for_state(&[second.site.graph], "ready");
+        wait_for_state(&[second.site.feed], "standby");
         second
     }
 
@@ -182,7 +183,7 @@ fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
     assert_contains(http_get(first.graph, "/metrics").text(), &["seawall_graph_reigns_total 1\n"]);
 
     let second = hosts.start_standby();
-    assert_contains(&hosts.data.resp_get(&second.site), &["-LOADING", &first.graph_resp.to_string()]);
+    eventually("the second serves RESP", || hosts.data.resp_get(&second.site).starts_with('*'));
     hosts.data.wait_for_unmarked(&second.site, "old");
     hosts.cut();
     hosts.data.write_eventually(&second.site, "new");
@@ -196,7 +197,8 @@ fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
     assert_eq!(history.header("seawall-stale"), Some("true"), "{history:?}");
 
     hosts.proxy.clear_all();
-    wait_for_state(&[first.graph, first.feed], "standby");
+    wait_for_state(&[first.graph], "ready");
+    wait_for_state(&[first.feed], "standby");
     hosts.data.wait_for_unmarked(first, "new");
     hosts.data.write_eventually(first, "newer");
 }
