@@ -273,7 +273,8 @@ impl Follower {
         if self.applied(shard) >= *self.upstream.watch_position(shard).borrow() && self.is_confirmed(shard) {
             return Duration::ZERO;
         }
-        self.clock.now().since(self.streams.get(shard).confirmed_at())
+        let confirmed_at = Some(self.streams.get(shard).confirmed_at()).filter(|at| at.0 != u64::MAX);
+        self.clock.now().since(confirmed_at.unwrap_or_default())
     }
 
     #[must_use]

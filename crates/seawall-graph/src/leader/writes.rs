@@ -22,6 +22,8 @@ use crate::storage::{PlannedWrite, ShardError, StorageError};
 /// Maximum random ids tried for a new object. Each object in the logical shard adds a collision chance of 1
 /// in 2^47, so two collisions in a row indicate a bug.
 const ID_ATTEMPTS_MAX: u32 = 4;
+/// Maximum random shards tried for a new object while some are read-only.
+const SHARD_ATTEMPTS_MAX: u32 = 32;
 /// Maximum concurrent cross-shard writes: the capacity of the store's queue. Further ones are rejected as
 /// overloaded.
 pub(super) const CROSS_SHARD_MAX: usize = 4096;
@@ -138,7 +140,7 @@ impl Leader {
             let database = self.storage.shard_of(Id::new(*shard, 1));
             self.degradation.check_writable(database, self.clock.now()).is_ok()
         };
-        (1..ID_ATTEMPTS_MAX).map(|_| random()).find(is_writable).unwrap_or_else(random)
+        (1..SHARD_ATTEMPTS_MAX).map(|_| random()).find(is_writable).unwrap_or_else(random)
     }
 
     async fn update(

@@ -65,9 +65,14 @@ fn ids() -> impl Iterator<Item = Id> {
 }
 
 async fn ids_led_by(process: &Process) -> impl Iterator<Item = Id> + use<> {
-    let report = process.request("GET", "/-/ownership", "").await.1;
-    let own = report["members"].as_array().unwrap().iter().find(|member| member["is_self"] == true).unwrap();
-    let ranges = own["ranges"].as_array().unwrap().clone();
+    let mut ranges = Vec::new();
+    eventually("it leads a range", async || {
+        let report = process.request("GET", "/-/ownership", "").await.1;
+        let own = report["members"].as_array().unwrap().iter().find(|member| member["is_self"] == true);
+        ranges = own.and_then(|own| own["ranges"].as_array()).cloned().unwrap_or_default();
+        !ranges.is_empty()
+    })
+    .await;
     ids().filter(move |id| ranges.contains(&json!(Range::of(id.hk()).index())))
 }
 
@@ -194,6 +199,7 @@ async fn frozen_leader_is_bypassed_and_replaced() {
     let thaw = frozen.freeze();
     assert!(retried(&mut client, &get).await.contains("old"));
     assert_eq!(retried(&mut client, &format!("OBJ.UPDATE {id} KEY update FIELDS name new")).await, ":2");
+    settle(&[&other], 1).await;
     drop(thaw);
     let reply = waiting.request(&get).await;
     assert!(!reply.contains("old"), "{reply}");
@@ -203,7 +209,7 @@ async fn frozen_leader_is_bypassed_and_replaced() {
         "[type, user, version, 2, name, new]"
     );
 
-    let id = ids_led_by(&frozen).await.nth(1).unwrap();
+    let id = ids_led_by(&frozen).await.find(|next| *next != id).unwrap();
     retried(&mut waiting, &format!("OBJ.ADD user ID {id} KEY last FIELDS name last")).await;
     frozen.kill();
     assert_eq!(retried(&mut client, &format!("OBJ.UPDATE {id} KEY after FIELDS name after")).await, ":2");
