@@ -15,6 +15,7 @@ mod audit;
 mod change_log;
 mod lists;
 mod streams;
+mod sync;
 mod tail;
 
 use std::sync::Arc;

@@ -196,7 +196,7 @@ fn string_literals(source: &str) -> Vec<&str> {
 fn looks_like_a_key(word: &str, config: &Value) -> bool {
     const NOT_KEYS: &str =
         "md rs db toml json jsonl ndjson csv tsv txt js css log new html localhost example stdout stderr pem";
-    const RESP_COMMANDS: [&str; 3] = ["graph.changes", "graph.ids", "graph.version"];
+    const RESP_COMMANDS: [&str; 4] = ["graph.changes", "graph.ids", "graph.sync", "graph.version"];
     let Some((section, _)) = word.split_once('.') else { return false };
     config[section].is_object()
         && !RESP_COMMANDS.contains(&word)

@@ -96,6 +96,7 @@ pub enum Deferred {
     /// A read that missed or bypasses the cache.
     Read(ReadCommand, Deadline),
     Write(WriteCommand, Arc<Schema>, Deadline),
+    Sync(Deadline),
 }
 
 impl Commands for GraphCommands {
@@ -159,6 +160,7 @@ impl Commands for GraphCommands {
                 self.changes(command, format, reply);
                 return Next::Answered;
             }
+            Verb::GraphSync => return Next::Later(Deferred::Sync(*deadline)),
             Verb::GraphSchema => {
                 reply.bulk(schema.text().as_bytes());
                 return Next::Answered;
@@ -195,7 +197,9 @@ impl Commands for GraphCommands {
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
             Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
-            Deferred::Write(..) => reply.error("ERR a write must wait for the commands before it"),
+            Deferred::Write(..) | Deferred::Sync(_) => {
+                reply.error("ERR this command must wait for the commands before it")
+            }
         }
         output
     }
@@ -210,6 +214,10 @@ impl Commands for GraphCommands {
         let mut reply = Reply::new(&mut output, protocol);
         match deferred {
             Deferred::Read(read, deadline) => self.read(&read, session, deadline, &mut reply).await,
+            Deferred::Sync(deadline) => match self.service.follower().sync(deadline).await {
+                Ok(()) => reply.ok(),
+                Err(error) => reply_error(&error, &mut reply),
+            },
             Deferred::Write(write, schema, deadline) => {
                 self.write(write, &schema, session, deadline, &mut reply).await
             }

@@ -23,6 +23,7 @@ pub enum Verb {
     GraphVersion,
     GraphSchema,
     GraphIds,
+    GraphSync,
 }
 
 impl Verb {
@@ -50,6 +51,7 @@ impl Verb {
             b"graph.version" => Verb::GraphVersion,
             b"graph.schema" => Verb::GraphSchema,
             b"graph.ids" => Verb::GraphIds,
+            b"graph.sync" => Verb::GraphSync,
             _ => return None,
         })
     }
@@ -81,7 +83,8 @@ impl Verb {
             | Verb::Ticket
             | Verb::GraphChanges
             | Verb::GraphSchema
-            | Verb::GraphIds => false,
+            | Verb::GraphIds
+            | Verb::GraphSync => false,
         }
     }
 }
@@ -317,6 +320,15 @@ pub const SPECS: &[Spec] = &[
         }],
         order: Order::Alone,
         ..Spec::NONE
+    },
+    Spec {
+        name: "graph.sync",
+        summary: "Waits until this process has applied the earlier writes of all clients",
+        arity: 1,
+        keys: None,
+        flags: &["readonly"],
+        order: Order::Alone,
+        ..READ
     },
 ];
 
