@@ -219,7 +219,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
         tasks: host.tasks.clone(),
         depth: metrics.request_queue_depth.clone(),
-        page_lanes: Lanes::new(api::home::BATCH_PATH, ownership.clone(), host.tasks.clone()),
+        page_lanes: Lanes::new(cluster::PAGES_PATH, ownership.clone(), host.tasks.clone()),
     });
     let checked = ownership.clone();
     let server = Server {

@@ -33,7 +33,6 @@ use crate::stack::InFlight;
 use crate::storage::token_user;
 
 pub(crate) const PATH: &str = "/api/v1/home";
-pub(crate) const BATCH_PATH: &str = "/-/owner/pages";
 
 /// How long one page may delay its batch. It is then forwarded alone.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(50);

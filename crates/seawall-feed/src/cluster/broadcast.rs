@@ -15,10 +15,10 @@ use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
 use serde::{Deserialize, Serialize};
 
+use super::BROADCAST_PATH;
 use crate::id::Id;
 use crate::service::Service;
 
-pub(super) const PATH: &str = "/-/owner/broadcast";
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 const BODY_MAX: usize = 1_024;
 /// Pause before a process that has joined asks for the pinned level again.
@@ -66,7 +66,8 @@ fn others(view: &View) -> Vec<Arc<Member>> {
 async fn call(service: &Service, member: &Member, message: Message) -> Result<Option<u8>, CallError> {
     // Serialising our own types cannot fail.
     let body = serde_json::to_vec(&message).unwrap_or_default().into();
-    let response = service.deps().ownership.call(member, PATH, body, CALL_TIMEOUT, BODY_MAX).await?;
+    let response =
+        service.deps().ownership.call(member, BROADCAST_PATH, body, CALL_TIMEOUT, BODY_MAX).await?;
     serde_json::from_slice(&response).map_err(|_| CallError::OutcomeUnknown)
 }
 

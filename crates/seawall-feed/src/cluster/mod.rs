@@ -34,6 +34,9 @@ use crate::storage::hk_user;
 
 /// The prefix of the routes that only other feed processes may call.
 pub(crate) const PEER_PATHS: &str = "/-/owner/";
+const UPDATE_PATH: &str = "/-/owner/update";
+const BROADCAST_PATH: &str = "/-/owner/broadcast";
+pub(crate) const PAGES_PATH: &str = "/-/owner/pages";
 pub(crate) const REPORT_PATH: &str = "/-/ownership";
 /// How long a process that gains ranges waits for its graph follower, before it tries again.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,10 +63,10 @@ pub(crate) async fn until_first(ownership: &Ownership, is_first: bool) {
 pub(crate) fn router(api: &Arc<Api>, host: &Host) -> Router {
     let ownership = api.service.deps().ownership.clone();
     let calls = Router::new()
-        .route(readers::PATH, post(readers::receive))
-        .route(broadcast::PATH, post(broadcast::receive))
+        .route(UPDATE_PATH, post(readers::receive))
+        .route(BROADCAST_PATH, post(broadcast::receive))
         .with_state(api.service.clone())
-        .route(api::home::BATCH_PATH, post(api::home::receive).with_state(api.clone()));
+        .route(PAGES_PATH, post(api::home::receive).with_state(api.clone()));
     peers::restrict(ownership.protect(calls), PEER_PATHS, host)
         .route(REPORT_PATH, get(async move || Json(ownership.view().report())))
         .method_not_allowed_fallback(api::method_not_allowed)

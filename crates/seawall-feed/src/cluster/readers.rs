@@ -14,15 +14,13 @@ use seawall_net::tasks::Tasks;
 use serde::{Deserialize, Serialize};
 
 use super::lanes::{self, Lanes};
-use super::{is_local, range_of};
+use super::{UPDATE_PATH, is_local, range_of};
 use crate::cache::FeedCache;
 use crate::cache::message::{Audience, Entry, Push};
 use crate::home::HomeFeeds;
 use crate::id::Id;
 use crate::metrics::Metrics;
 use crate::service::Service;
-
-pub(super) const PATH: &str = "/-/owner/update";
 
 /// A change for some readers. Each is safe to apply twice.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -67,7 +65,7 @@ impl Readers {
         metrics: Metrics,
         tasks: Tasks,
     ) -> Arc<Readers> {
-        let lanes = Lanes::new(PATH, ownership.clone(), tasks);
+        let lanes = Lanes::new(UPDATE_PATH, ownership.clone(), tasks);
         Arc::new(Readers { ownership, cache, home_feeds, metrics, lanes })
     }
 
