@@ -102,7 +102,11 @@ impl Hosts {
     fn start_standby(&self) -> UpProcess {
         let second = start_host(self.registry.site.registry, &self.server.url());
         wait_for_state(&[second.site.graph], "ready");
-        wait_for_state(&[second.site.feed], "standby");
+        eventually("the feed's ranges are shared", || {
+            let report = http_get(second.site.feed, "/-/ownership").json();
+            report["is_settled"] == true
+                && report["members"].as_array().unwrap().iter().all(|m| m["ranges"] != json!([]))
+        });
         second
     }
 
@@ -191,14 +195,14 @@ fn leader_that_is_cut_off_from_the_store_serves_no_unmarked_read() {
     assert_contains(&hosts.data.resp_get(first), &["-LOADING"]);
     let short = "X-Seawall-Deadline-Ms: 500";
     let home = request(first.feed, "GET", "/api/v1/home", "localhost", &[&hosts.data.feed_user, short], b"");
-    assert!(home.status >= 500, "{home:?}");
+    // If the user belonged to the second process all along, the first still forwards to it.
+    assert!(home.status >= 500 || home.text().contains("\"new\""), "{home:?}");
     let history =
         request(first.chat, "GET", &hosts.data.messages, "localhost", &[&hosts.data.chat_user, short], b"");
     assert_eq!(history.header("seawall-stale"), Some("true"), "{history:?}");
 
     hosts.proxy.clear_all();
-    wait_for_state(&[first.graph], "ready");
-    wait_for_state(&[first.feed], "standby");
+    wait_for_state(&[first.graph, first.feed], "ready");
     hosts.data.wait_for_unmarked(first, "new");
     hosts.data.write_eventually(first, "newer");
 }
@@ -222,7 +226,7 @@ fn stopped_leader_is_replaced_and_serves_no_unmarked_read_when_it_continues() {
 fn sigterm_hands_over_without_a_failed_request() {
     let mut hosts = Hosts::start();
     let second = hosts.start_standby();
-    let mut events = Connection::open(second.site.feed).unwrap();
+    let mut events = Connection::open(hosts.first.site.feed).unwrap();
     events
         .send("GET", "/api/v1/events", &format!("{}\r\nConnection: close\r\n", hosts.data.feed_user), b"")
         .unwrap();
