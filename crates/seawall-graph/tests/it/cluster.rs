@@ -200,6 +200,8 @@ async fn frozen_leader_is_bypassed_and_replaced() {
     assert!(retried(&mut client, &get).await.contains("old"));
     assert_eq!(retried(&mut client, &format!("OBJ.UPDATE {id} KEY update FIELDS name new")).await, ":2");
     settle(&[&other], 1).await;
+    // Only a write that is older than the staleness bound must be visible.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     drop(thaw);
     let reply = waiting.request(&get).await;
     assert!(!reply.contains("old"), "{reply}");
