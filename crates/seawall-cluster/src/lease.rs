@@ -1,4 +1,4 @@
-//! Leader election through a lease row in the store, which the holder renews.
+//! When a lease in the store, which its holder renews, has expired. [`crate::ownership`] builds on it.
 //!
 //! The epochs claimed with the lease decide whose writes commit, but only the lease protects reads from a cache. So
 //! two terms must not overlap. The holder counts [`VALIDITY`] from before it sent a renewal, and a successor counts
@@ -22,7 +22,7 @@ use seawall_policy::{Mono, Wall};
 pub const TTL: Duration = Duration::from_secs(3);
 /// How long the holder relies on a renewal. The difference to [`TTL`] covers clock drift and the coarse clock's lag.
 pub const VALIDITY: Duration = Duration::from_millis(2_900);
-/// How often the holder renews the lease, and how often a standby reads it.
+/// How often the holder renews the lease, and how often others read it.
 pub const RENEW: Duration = Duration::from_secs(1);
 /// How often the row is polled while no live holder is known, or after an error.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,16 +1,13 @@
 //! Service discovery and coordination for Seawall's systems and for programs that run beside them.
 //!
 //! Start at [`discovery`], which lists a service's instances and defines the fallback when the registry is
-//! unreachable. [`pool`] picks an instance to call, [`election`] elects one leader among several processes,
-//! [`forward`] lets the others serve through it, and [`shards`] records which database holds each shard. [`relay`] keeps
+//! unreachable. [`pool`] picks an instance to call, [`ownership`] spreads a system's keys over its processes
+//! and forwards requests to their owners, and [`shards`] records which database holds each shard. [`relay`] keeps
 //! a port serving while its system reopens the shards. [`Deps`] is the argument of a system's `start`.
 
 #![warn(missing_docs)]
 
 pub mod discovery;
-pub mod election;
-pub mod forward;
-pub mod leadership;
 pub mod lease;
 pub mod ownership;
 pub mod peers;
@@ -25,6 +22,9 @@ use seawall_net::host::Host;
 use tokio::sync::watch;
 
 pub use discovery::{Discovery, Freshness, Instance, Registration, Settings, Snapshot};
+
+/// The header that marks a response that may not reflect the latest writes.
+pub const STALE: http::HeaderName = http::HeaderName::from_static("seawall-stale");
 
 /// The dependencies of a system, created at each start.
 pub struct Deps<C> {

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use percent_encoding::percent_decode;
-use seawall_cluster::forward::STALE;
+use seawall_cluster::STALE;
 use seawall_policy::Wall;
 use seawall_policy::deadline::Deadline;
 use serde::Serialize;

@@ -9,7 +9,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderValue;
-use seawall_cluster::forward::STALE;
+use seawall_cluster::STALE;
 use seawall_cluster::lease::TTL;
 use seawall_net::ops::Condition;
 use seawall_policy::{Clock, Mono};

@@ -7,8 +7,8 @@ use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use http::{HeaderMap, StatusCode};
+use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{HeaderMap, Method, StatusCode};
 use seawall_net::problem::Problem;
 use subtle::ConstantTimeEq;
 use tokio::time::sleep;
@@ -102,12 +102,16 @@ impl Ownership {
         seawall_net::auth::bearer(headers).is_some_and(|presented| self.is_key(presented.as_bytes()))
     }
 
-    /// Refuses requests to the routes of `router` that are not from a member. Also see [`crate::peers::restrict`].
+    /// Refuses requests to the routes of `router` that are not a POST from a member. Also see [`crate::peers::restrict`].
     pub fn protect(&self, router: Router) -> Router {
         let ownership = self.clone();
         router.route_layer(from_fn(move |request: Request, next: Next| {
             let is_allowed = ownership.is_from_member(request.headers());
             async move {
+                if request.method() != Method::POST {
+                    let refusal = Problem::method_not_allowed("this path accepts only POST");
+                    return ([(ALLOW, "POST")], refusal).into_response();
+                }
                 if is_allowed {
                     return next.run(request).await;
                 }

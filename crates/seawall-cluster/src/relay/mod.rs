@@ -42,7 +42,7 @@ use tokio::time::timeout;
 use tower::ServiceExt;
 
 use self::recording::Recording;
-use crate::forward::add_key;
+use crate::ownership::forward::add_key;
 
 /// How long a request waits for the successor, unless its deadline is sooner. One that takes longer to start is
 /// waiting for its database, and the client had better try another instance.

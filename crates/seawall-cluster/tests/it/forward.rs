@@ -1,16 +1,15 @@
-//! Forwarding to the leader, and routes for peers only, between real HTTP ports.
+//! Forwarding to the owner, and routes for peers only, between real HTTP ports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
-use axum::routing::{any, get};
+use axum::routing::{any, get, post};
 use bytes::Bytes;
 use http::{HeaderMap, Request};
-use seawall_cluster::forward::Forwarder;
-use seawall_cluster::lease::TTL;
+use seawall_cluster::ownership::forward::Forwarder;
+use seawall_cluster::ownership::{RANGES, Range};
 use seawall_cluster::peers;
 use seawall_net::admission::Admission;
 use seawall_net::client::Client;
@@ -18,19 +17,17 @@ use seawall_net::exchange::RouterOnly;
 use seawall_net::host::Host;
 use seawall_net::listeners::{Bound, Exposure, Listeners, Purpose};
 use seawall_net::node::Node;
-use seawall_net::problem::Problem;
 use seawall_net::server::{Limits, Server};
 use seawall_net::tls::{ClientOptions, NodeTls, client_config};
 use seawall_net::transport::Connector;
-use seawall_policy::Wall;
 use seawall_testkit::http::request;
 use seawall_testkit::tls::Authority;
-use seawall_testkit::wait::{HANG, eventually};
+use seawall_testkit::wait::HANG;
 use tokio::net::TcpListener;
 
-use crate::election::{Member, Store};
+use crate::ownership::{Process, Store, bind};
 
-fn bind(host: &Host) -> Bound {
+fn bind_on(host: &Host) -> Bound {
     host.listeners.tcp("test", SocketAddr::from(([127, 0, 0, 1], 0)), Purpose::Proxy).unwrap()
 }
 
@@ -43,63 +40,70 @@ pub(crate) fn serve(general: Router, bound: Bound, host: &Host) -> SocketAddr {
     addr
 }
 
-/// Serves a route that returns the process's name and what it received.
-fn serve_echo(name: &'static str, member: &Member, bound: Bound) -> SocketAddr {
+/// Serves a route that returns the process's name and what it received. Every request belongs to the first range.
+fn serve_echo(name: &'static str, process: &Process, bound: Bound) -> SocketAddr {
     let echo = async move |headers: HeaderMap, body: Bytes| {
         let header = |name| headers.get(name).map_or("-", |value| value.to_str().unwrap());
         format!("{name}|{}|{}|{}", header("authorization"), header("x-forwarded-for"), body.len())
     };
     let router = Router::new().fallback(any(echo)).layer(DefaultBodyLimit::disable());
     let forwarder =
-        Forwarder::new(member.leadership.clone(), &member.host).with_generated_keys(|path| path == "/keyed");
-    serve(forwarder.with_stale_reads(|method, _| method.is_safe()).wrap(router), bound, &member.host)
+        Forwarder::new(process.ownership.clone(), Box::new(|_| Some(Range::FIRST)), &process.host);
+    serve(forwarder.with_generated_keys(|path| path == "/keyed").wrap(router), bound, &process.host)
+}
+
+/// The first process keeps all ranges, because the second is unhealthy.
+async fn owner_and_other(store: &Store, owner_addr: SocketAddr) -> (Process, Process) {
+    let (a, b) = (store.join(&owner_addr.to_string()).await, store.join("b").await);
+    b.ownership.set_healthy(false);
+    store.run_until(&[&a, &b], || a.ranges().len() == RANGES && b.ranges().is_empty()).await;
+    store.settle(&[&a, &b]).await;
+    (a, b)
 }
 
 #[tokio::test]
-async fn standby_forwards_credentials_client_addresses_and_bodies_once() {
-    let store = Store::new();
-    let bound = bind(&seawall_testkit::host("test"));
-    let (a, _) = store.join(&bound.addr.to_string()).await;
-    let (b, _) = store.join("b").await;
-    let (leader, standby) = (serve_echo("a", &a, bound), serve_echo("b", &b, bind(&b.host)));
-    let client = Client::for_peers(&b.host);
+async fn credentials_client_addresses_and_bodies_are_forwarded_once() {
+    let (store, bound) = (Store::new(None), bind());
+    let (a, b) = owner_and_other(&store, bound.addr).await;
+    serve_echo("a", &a, bound);
+    let (other, client) = (serve_echo("b", &b, bind()), Client::for_peers(&b.host));
     for size in [0, 10, 3 << 20] {
         let post = Request::post("/").header("host", "test").header("authorization", "Bearer secret");
         let post = post.header("x-forwarded-for", "192.0.2.1").body(vec![b'x'; size].into()).unwrap();
-        let response = client.call(standby, post, HANG, 1024).await.unwrap();
+        let response = client.call(other, post, HANG, 1024).await.unwrap();
         assert_eq!(response.body(), &format!("a|Bearer secret|192.0.2.1|{size}"));
     }
-    let again = request(standby, "GET", "/", "Seawall-Forwarded: true\r\n", b"").await;
-    assert_eq!((again.status, &*again.error_code()), (503, "standby"));
-
-    assert_eq!(request(leader, "GET", "/", "", b"").await.header("seawall-stale"), None);
-    store.clock.advance(TTL);
-    assert_eq!(request(leader, "GET", "/", "", b"").await.header("seawall-stale"), Some("true"));
+    let live = [&a, &b];
+    tokio::select! {
+        again = request(other, "GET", "/", "Seawall-Forwarded: true\r\n", b"") => {
+            assert_eq!((again.status, &*again.error_code()), (503, "standby"));
+        }
+        () = store.run_until(&live, || false) => {}
+    }
 }
 
 #[tokio::test]
-async fn requests_to_a_silent_leader_end_when_it_is_replaced() {
-    let store = Store::new();
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    store.set_row("silent", &silent.local_addr().unwrap().to_string(), Wall(0));
-    let (b, mut election) = store.join("b").await;
-    let standby = serve_echo("b", &b, bind(&b.host));
+async fn requests_to_a_silent_owner_go_to_its_successor_if_they_may_be_repeated() {
+    let (store, silent) = (Store::new(None), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (a, b) = owner_and_other(&store, silent.local_addr().unwrap()).await;
+    let other = serve_echo("b", &b, bind());
     let take_over = async {
         let mut received = Vec::new();
-        for _ in 0..4 {
-            let (connection, _) = silent.accept().await.unwrap();
-            connection.peek(&mut [0]).await.unwrap();
-            received.push(connection);
+        while received.len() < 4 {
+            let ((connection, _), mut start) = (silent.accept().await.unwrap(), [0; 6]);
+            connection.peek(&mut start).await.unwrap();
+            // Probes are not counted.
+            received.extend((&start != b"GET /-").then_some(connection));
         }
-        store.clock.advance(TTL);
-        election.poll().await;
+        drop(a);
+        store.settle(&[&b]).await;
         received
     };
     let (read, keyed, generated, unkeyed, _open) = tokio::join!(
-        request(standby, "GET", "/", "", b""),
-        request(standby, "POST", "/", "Idempotency-Key: k\r\n", b"abc"),
-        request(standby, "POST", "/keyed", "", b"abcd"),
-        request(standby, "POST", "/", "", b"abc"),
+        request(other, "GET", "/", "", b""),
+        request(other, "POST", "/", "Idempotency-Key: k\r\n", b"abc"),
+        request(other, "POST", "/keyed", "", b"abcd"),
+        request(other, "POST", "/", "", b"abc"),
         take_over,
     );
     assert_eq!((read.text(), keyed.text(), generated.text()), ("b|-|-|0", "b|-|-|3", "b|-|-|4"));
@@ -107,36 +111,14 @@ async fn requests_to_a_silent_leader_end_when_it_is_replaced() {
 }
 
 #[tokio::test]
-async fn request_that_outlasts_the_term_is_sent_again() {
-    let store = Store::new();
-    let bound = bind(&seawall_testkit::host("test"));
-    let (a, _) = store.join(&bound.addr.to_string()).await;
-    let (b, _) = store.join("b").await;
-    let is_fenced = Arc::new(AtomicBool::new(true));
-    let fenced_once = async move || match is_fenced.swap(false, Ordering::SeqCst) {
-        true => Err(Problem::unavailable("fenced").with_code("standby")),
-        false => Ok("written"),
-    };
-    let router = Router::new().fallback(fenced_once);
-    serve(Forwarder::new(a.leadership.clone(), &a.host).wrap(router), bound, &a.host);
-    let standby = serve_echo("b", &b, bind(&b.host));
-    assert_eq!(request(standby, "POST", "/", "", b"").await.text(), "written");
-}
-
-#[tokio::test]
-async fn request_without_a_leader_fails_at_its_deadline() {
-    let store = Store::new();
-    let (a, _) = store.join("a").await;
-    let addr = serve_echo("a", &a, bind(&a.host));
-    store.clock.advance(TTL);
-    let time_passes = eventually("the response", async || {
-        store.clock.advance(TTL);
-        false
-    });
-    tokio::select! {
-        response = request(addr, "POST", "/", "", b"") => assert_eq!(response.error_code(), "standby"),
-        () = time_passes => {}
-    }
+async fn protected_routes_need_the_members_key() {
+    let (store, bound) = (Store::new(None), bind());
+    let (a, b) = owner_and_other(&store, bound.addr).await;
+    let addr = serve(a.ownership.protect(Router::new().route("/x", post(async || "done"))), bound, &a.host);
+    let owner = b.ownership.view().owner(Range::FIRST).unwrap().clone();
+    assert_eq!(b.ownership.call(&owner, "/x", Bytes::new(), HANG, 16).await.unwrap(), "done");
+    assert_eq!(request(addr, "POST", "/x", "Authorization: Bearer guess\r\n", b"").await.status, 401);
+    assert_eq!(request(addr, "GET", "/x", "", b"").await.status, 405);
 }
 
 #[tokio::test]
@@ -145,7 +127,7 @@ async fn with_tls_restricted_routes_accept_only_direct_calls_from_peers() {
     node.tls = Some(NodeTls::load(seawall_testkit::node::files(&ca), host.clock.clone()).unwrap());
     let host = Host { listeners: Listeners::for_node(Exposure::default(), node), ..host };
     let router = Router::new().route("/private/x", get(async || "")).route("/public", get(async || ""));
-    let addr = serve(peers::restrict(router, "/private/", &host), bind(&host), &host);
+    let addr = serve(peers::restrict(router, "/private/", &host), bind_on(&host), &host);
     let options = ClientOptions { ca_file: Some(ca.ca_file().into()), ..ClientOptions::default() };
     let anonymous = Connector::tls(client_config(&options).unwrap(), "localhost".try_into().unwrap());
     let peer = host.node().connector();

@@ -1,7 +1,6 @@
 //! Tests discovery, elections and forwarding against registries and stores that can fail on demand.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod election;
 mod failover;
 mod forward;
 mod ownership;

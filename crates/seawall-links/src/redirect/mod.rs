@@ -307,7 +307,7 @@ pub(crate) async fn slow_path(
     if is_stale {
         // The link may have changed since, so the response must not be cached.
         out.header(CACHE_CONTROL, NO_STORE);
-        out.header(seawall_cluster::forward::STALE, HeaderValue::from_static("true"));
+        out.header(seawall_cluster::STALE, HeaderValue::from_static("true"));
     }
     out.into()
 }

@@ -7,6 +7,8 @@
 //! An owner may close the connection or fall silent after a write was sent. The write can be sent to the next owner only
 //! if it is idempotent, so the sender gives it an idempotency key if it has none.
 
+mod message;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,15 +20,14 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use seawall_net::client::Payload;
 use seawall_net::host::{Host, chain};
-use seawall_net::idempotency;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
+use seawall_net::{idempotency, random};
 use seawall_policy::deadline::{self, Deadline};
 use tokio::sync::Semaphore;
 
 use super::call::FORMER_OWNER_WAIT;
 use super::{CallError, Member, Ownership, Permit, Range, Route};
-use crate::forward::{add_key, message};
 use crate::lease;
 
 /// Marks a request that another process has forwarded.
@@ -181,6 +182,19 @@ async fn handle(State(forwarder): State<Arc<Forwarder>>, mut request: Request, n
     }
     let tasks = forwarder.tasks.clone();
     message::end_events_on(response, || async move { _ = tasks.stopping().await })
+}
+
+/// Adds an idempotency key if the request needs one and its path accepts one. Returns whether it did.
+pub(crate) fn add_key(request: &mut Request, accepts_key: fn(&str) -> bool) -> bool {
+    let is_needed = !request.method().is_idempotent() && !request.headers().contains_key(idempotency::KEY);
+    if is_needed
+        && accepts_key(request.uri().path())
+        && let Some(key) = random::hex_id().ok().and_then(|key| HeaderValue::try_from(key).ok())
+    {
+        request.headers_mut().insert(idempotency::KEY, key);
+        return true;
+    }
+    false
 }
 
 fn standby(message: &'static str) -> Problem {

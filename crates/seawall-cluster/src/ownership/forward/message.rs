@@ -14,10 +14,10 @@ use seawall_net::access::ClientAddr;
 use seawall_net::client::{Payload, ResponseBody};
 use seawall_net::problem::Problem;
 
-/// A request body up to this size is kept, so that it can be sent to another leader. A larger one is streamed.
+/// A request body up to this size is kept, so that it can be sent to another owner. A larger one is streamed.
 const BUFFERED_MAX: usize = 1 << 20;
 
-pub(crate) async fn buffer(body: Body) -> Result<Payload, Problem> {
+pub(super) async fn buffer(body: Body) -> Result<Payload, Problem> {
     let (mut rest, mut start) = (body.into_data_stream(), BytesMut::new());
     while let Some(chunk) = rest.next().await {
         let incomplete =
@@ -31,7 +31,7 @@ pub(crate) async fn buffer(body: Body) -> Result<Payload, Problem> {
     Ok(Payload::Kept(start.freeze()))
 }
 
-pub(crate) fn take(payload: &mut Payload) -> Body {
+pub(super) fn take(payload: &mut Payload) -> Body {
     match payload {
         Payload::Kept(bytes) => Body::from(bytes.clone()),
         Payload::Stream(body) => body.take().unwrap_or_default(),
@@ -39,14 +39,14 @@ pub(crate) fn take(payload: &mut Payload) -> Body {
 }
 
 /// Undoes [`take`] for a body that was not read.
-pub(crate) fn put_back(payload: &mut Payload, unread: Body) {
+pub(super) fn put_back(payload: &mut Payload, unread: Body) {
     if let Payload::Stream(body) = payload {
         *body = Some(unread);
     }
 }
 
 /// The caller's head, without hop-by-hop headers and with the real client in `X-Forwarded-For`.
-pub(crate) fn forwarded_head(original: &Parts) -> Parts {
+pub(super) fn forwarded_head(original: &Parts) -> Parts {
     let mut head = original.clone();
     head.version = Version::HTTP_11;
     head.extensions.clear();
@@ -58,7 +58,7 @@ pub(crate) fn forwarded_head(original: &Parts) -> Parts {
     head
 }
 
-/// Headers that `Connection` names are kept: otherwise a caller could remove those that the leader checks.
+/// Headers that `Connection` names are kept: otherwise a caller could remove those that the owner checks.
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
     for name in [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE] {
         headers.remove(name);
@@ -66,8 +66,8 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     headers.remove("keep-alive");
 }
 
-/// Streams the leader's response. Once `replaced` has completed, a silence of `silence_max` fails the body.
-pub(crate) fn relay(
+/// Streams the owner's response. Once `replaced` has completed, a silence of `silence_max` fails the body.
+pub(super) fn relay(
     response: Response<ResponseBody>,
     replaced: impl Future<Output = ()> + Send + 'static,
     silence_max: Duration,
@@ -82,7 +82,7 @@ pub(crate) fn relay(
         let silent = replaced.clone().then(|()| tokio::time::sleep(silence_max));
         let chunk = tokio::select! {
             chunk = body.next() => chunk?.map_err(BoxError::from),
-            () = silent => Err("the former leader stopped responding".into()),
+            () = silent => Err("the former owner stopped responding".into()),
         };
         Some((chunk, (body, replaced)))
     });
@@ -90,7 +90,7 @@ pub(crate) fn relay(
 }
 
 /// Ends a stream of server-sent events when the future from `end` completes, which makes the client reconnect.
-pub(crate) fn end_events_on<F>(response: Response, end: impl FnOnce() -> F) -> Response
+pub(super) fn end_events_on<F>(response: Response, end: impl FnOnce() -> F) -> Response
 where
     F: Future<Output = ()> + Send + 'static,
 {
