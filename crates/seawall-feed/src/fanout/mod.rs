@@ -27,9 +27,8 @@ use futures_util::StreamExt;
 use futures_util::stream::iter;
 use seawall_cluster::ownership::Ownership;
 use seawall_net::resp::client::Pipeline;
-use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
-use tokio::time::{Instant, sleep_until};
+use seawall_policy::{Clock, Mono};
 
 use crate::cache::message::{Audience, Entry};
 use crate::cluster::is_local;
@@ -93,16 +92,19 @@ impl Worker {
     async fn follow_queue(&self, shard: u32) {
         let (mut changed, mut views) = (self.storage.changed(shard), self.ownership.subscribe());
         // Failed jobs are skipped until `retry_at`, or every commit would run them all again.
-        let (mut cursor, mut retry_at) = (QueueCursor::default(), None);
+        let (mut cursor, mut retry_at) = (QueueCursor::default(), None::<Mono>);
         loop {
             changed.borrow_and_update();
             if !self.run_pass(shard, self.storage.queue(shard), &mut cursor).await {
-                retry_at = retry_at.or(Some(Instant::now() + RETRY_DELAY));
+                retry_at = retry_at.or(Some(self.clock.now() + RETRY_DELAY));
             }
+            let retry_in = retry_at.map(|at| at.since(self.clock.now()));
             tokio::select! {
                 biased;
                 _ = views.changed() => {}
-                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
+                // A timer of zero is not ready at once, so steady commits could keep it from firing.
+                () = std::future::ready(()), if retry_in == Some(Duration::ZERO) => {}
+                () = tokio::time::sleep(retry_in.unwrap_or_default()), if retry_in.is_some() => {}
                 _ = changed.changed() => continue,
             }
             (cursor, retry_at) = (QueueCursor::default(), None);
