@@ -337,6 +337,13 @@ impl Shard {
         await_reply(core, receiver).await?
     }
 
+    /// A time before which [`Shard::changes`] now misses no commit.
+    #[must_use]
+    pub fn changes_as_of(&self) -> Mono {
+        let now = self.core().clock.now();
+        self.core().tail.polled_at(now).unwrap_or(now)
+    }
+
     /// Reads the newest position, and reports it to the subscribers of [`Shard::changed`] at once. For a caller that is
     /// about to wait until a follower has reached it.
     pub async fn poll_newest(&self) -> Result<Position, ReadError> {

@@ -38,6 +38,12 @@ impl Tail {
         self.lock().is_valid(now)
     }
 
+    /// When the poll began that stands for the database at `now`, if one does.
+    pub(crate) fn polled_at(&self, now: Mono) -> Option<Mono> {
+        let until = self.lock().valid_until.filter(|until| now < *until)?;
+        Some(Mono(until.0.saturating_sub(limits::POLL_VALID_FOR.as_nanos() as u64)))
+    }
+
     /// Records a poll that began at `started`. Returns whether it found events that were unknown here.
     pub(crate) fn record_poll(&self, started: Mono, last_event: Position, newest: Position) -> bool {
         let mut state = self.lock();

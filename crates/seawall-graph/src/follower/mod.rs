@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
+use seawall_policy::{Clock, Mono};
 use seawall_store::Position;
 use tokio::time::timeout;
 
@@ -42,6 +42,9 @@ use crate::ticket::Ticket;
 
 pub use self::change_log::{ChangeCursor, RecentChanges};
 
+/// How long a read waits for a late confirmation before it is marked as stale.
+const CONFIRMATION_WAIT: Duration = Duration::from_millis(200);
+const CONFIRMATION_POLL: Duration = Duration::from_millis(10);
 /// Maximum concurrent fills per request.
 const CONCURRENT_FILLS_MAX: usize = 32;
 /// With the `drop-invalidation` failpoint, one key in this many never receives changes.
@@ -235,7 +238,7 @@ impl Follower {
         is_cut_off.then_some("cannot confirm the change stream in the store")
     }
 
-    /// A shard of which the cache may lack changes for longer than the staleness bound, if there is one.
+    /// A shard whose confirmation is overdue, if there is one.
     #[must_use]
     pub fn unconfirmed_shard(&self) -> Option<u32> {
         if self.streams.are_confirmed(self.clock.coarse()) {
@@ -253,7 +256,30 @@ impl Follower {
 
     #[inline]
     fn is_current(&self, key: Key) -> bool {
-        self.streams.are_confirmed(self.clock.coarse()) || self.is_confirmed(self.upstream.shard_of(key.id()))
+        self.streams.are_fresh(self.clock.coarse()) || self.is_fresh(self.upstream.shard_of(key.id()))
+    }
+
+    #[cold]
+    fn is_fresh(&self, shard: u32) -> bool {
+        let stream = self.streams.get(shard);
+        stream.is_fresh(self.clock.coarse()) || self.upstream.is_only_writer_since(stream.confirmed_at())
+    }
+
+    /// A shard that is beyond the staleness bound, if there is one.
+    #[must_use]
+    pub fn stale_shard(&self) -> Option<u32> {
+        (0..self.upstream.shards()).find(|shard| !self.is_fresh(*shard))
+    }
+
+    /// Waits until `until` at most for the confirmations that are late, but not yet overdue.
+    pub async fn wait_for_confirmations(&self, until: Mono) {
+        let is_late = |shard: u32| !self.is_fresh(shard) && self.is_confirmed(shard);
+        while !self.streams.are_fresh(self.clock.coarse())
+            && (0..self.upstream.shards()).any(is_late)
+            && self.clock.now() < until
+        {
+            tokio::time::sleep(CONFIRMATION_POLL).await;
+        }
     }
 
     fn observe_lag(&self, shard: u32) {
@@ -319,6 +345,9 @@ impl Follower {
         edges: u32,
         options: &ReadOptions<'_>,
     ) -> Result<FillResponse, GraphError> {
+        if !self.is_current(key) {
+            self.wait_for_confirmations(options.deadline.at.min(self.clock.now() + CONFIRMATION_WAIT)).await;
+        }
         let is_lapsed = !self.is_current(key);
         if self.upstream.shard_set().outdated().is_some() {
             return Err(GraphError::Standby);

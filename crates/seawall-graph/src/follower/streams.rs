@@ -12,7 +12,9 @@ use seawall_store::Position;
 
 use crate::call::Key;
 
-/// How long a confirmation lasts. The store may respond from a poll that is a second old, so reads are at most 3 s stale.
+/// The staleness bound: a read that is neither marked nor refused reflects every write that is this old.
+const STALENESS_MAX: Duration = Duration::from_secs(1);
+/// After this long without a confirmation, the shard counts as unavailable and reads no longer wait for one.
 const CONFIRMATION_VALID: Duration = Duration::from_secs(2);
 /// Slots of `changed_at`, for all shards. A collision costs a read of the store, and only while the leader is behind.
 const SLOTS: usize = 1 << 16;
@@ -22,7 +24,9 @@ pub(super) struct Streams {
     shards: Box<[Stream]>,
     /// Until when all shards count as confirmed.
     current_until: AtomicU64,
-    /// Serializes updates of `current_until`.
+    /// Until when all shards are within the staleness bound.
+    fresh_until: AtomicU64,
+    /// Serializes updates of both.
     confirming: Mutex<()>,
 }
 
@@ -30,6 +34,7 @@ pub(super) struct Stream {
     pub(super) applied: AtomicU64,
     /// When the last read that reached the end began; the maximum until the follower starts to tail the shard.
     confirmed_at: AtomicU64,
+    fresh_until: AtomicU64,
     /// The position of the last change, by the hash of its key.
     changed_at: Box<[AtomicU64]>,
     /// A write that the stream has yet to deliver, and when it was acknowledged.
@@ -42,12 +47,14 @@ impl Streams {
         let stream = |_| Stream {
             applied: AtomicU64::new(0),
             confirmed_at: AtomicU64::new(u64::MAX),
+            fresh_until: AtomicU64::new(u64::MAX),
             changed_at: (0..slots).map(|_| AtomicU64::new(0)).collect(),
             lag_probe: Mutex::new(None),
         };
         Streams {
             shards: (0..shards).map(stream).collect(),
             current_until: AtomicU64::new(u64::MAX),
+            fresh_until: AtomicU64::new(u64::MAX),
             confirming: Mutex::new(()),
         }
     }
@@ -61,9 +68,18 @@ impl Streams {
         now.0 < self.current_until.load(Ordering::Acquire)
     }
 
-    pub(super) fn confirm(&self, shard: u32, at: Mono) {
+    #[inline]
+    pub(super) fn are_fresh(&self, now: Mono) -> bool {
+        now.0 < self.fresh_until.load(Ordering::Acquire)
+    }
+
+    /// A read that began `at` reached the end of the stream as it was at `as_of`.
+    pub(super) fn confirm(&self, shard: u32, at: Mono, as_of: Mono) {
         let _guard = self.confirming.lock().unwrap_or_else(PoisonError::into_inner);
         self.get(shard).confirmed_at.store(at.0, Ordering::Release);
+        self.get(shard).fresh_until.store((as_of + STALENESS_MAX).0, Ordering::Release);
+        let fresh_until = self.shards.iter().map(|stream| stream.fresh_until.load(Ordering::Acquire)).min();
+        self.fresh_until.store(fresh_until.unwrap_or(0), Ordering::Release);
         self.current_until
             .store(self.shards.iter().map(Stream::valid_until).min().unwrap_or(0), Ordering::Release);
     }
@@ -72,6 +88,10 @@ impl Streams {
 impl Stream {
     pub(super) fn confirmed_at(&self) -> Mono {
         Mono(self.confirmed_at.load(Ordering::Acquire))
+    }
+
+    pub(super) fn is_fresh(&self, now: Mono) -> bool {
+        now.0 < self.fresh_until.load(Ordering::Acquire)
     }
 
     pub(super) fn valid_until(&self) -> u64 {

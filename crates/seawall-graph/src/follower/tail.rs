@@ -20,8 +20,8 @@ use crate::limits::CHANGE_BATCH_MAX;
 use crate::storage::ChangeBatch;
 
 const CURSOR: &str = "follower-local";
-/// Also the delay after a failure.
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+/// With the store's poll every 500 ms, this leaves 300 ms of the staleness bound. Also the delay after a failure.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum time between cursor saves.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,12 +40,12 @@ enum PollOutcome {
 impl Follower {
     /// Tails one shard's change stream. It continues while the system drains, because reads do.
     pub fn follow(self: Arc<Follower>, shard: u32) -> impl Future<Output = ()> + Send {
-        self.streams.confirm(shard, self.clock.now());
+        self.streams.confirm(shard, self.clock.now(), self.clock.now());
         async move {
             tokio::select! {
                 () = self.keep_polling(shard) => {}
                 () = self.keep_saving_cursor(shard) => {}
-                _ = self.upstream.shard_set().until_outdated() => self.streams.confirm(shard, Mono(0)),
+                _ = self.upstream.shard_set().until_outdated() => self.streams.confirm(shard, Mono(0), Mono(0)),
             }
         }
     }
@@ -79,6 +79,7 @@ impl Follower {
             self.reset(tail, now);
             return Ok(PollOutcome::More);
         };
+        let as_of = self.upstream.shard_set().get(shard).changes_as_of();
         match self.upstream.changes(shard, from, CHANGE_BATCH_MAX).await? {
             ChangeBatch::Changes { changes, up_to } => {
                 for (position, change) in &changes {
@@ -92,7 +93,7 @@ impl Follower {
                 // drained.
                 let is_caught_up = changes.len() < CHANGE_BATCH_MAX && (up_to >= latest || up_to == from);
                 if is_caught_up {
-                    self.streams.confirm(shard, started);
+                    self.streams.confirm(shard, started, as_of);
                 }
                 Ok(if is_caught_up { PollOutcome::CaughtUp } else { PollOutcome::More })
             }

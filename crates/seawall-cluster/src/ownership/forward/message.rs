@@ -38,13 +38,6 @@ pub(super) fn take(payload: &mut Payload) -> Body {
     }
 }
 
-/// Undoes [`take`] for a body that was not read.
-pub(super) fn put_back(payload: &mut Payload, unread: Body) {
-    if let Payload::Stream(body) = payload {
-        *body = Some(unread);
-    }
-}
-
 /// The caller's head, without hop-by-hop headers and with the real client in `X-Forwarded-For`.
 pub(super) fn forwarded_head(original: &Parts) -> Parts {
     let mut head = original.clone();

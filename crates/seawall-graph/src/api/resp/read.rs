@@ -271,6 +271,8 @@ impl GraphCommands {
         deadline: Deadline,
         reply: &mut Reply<'_>,
     ) {
+        // It would otherwise be refused.
+        self.service.follower().wait_for_confirmations(deadline.at).await;
         if let Err(error) = self.try_read(read, session, deadline, reply).await {
             reply_error(&error, reply);
         }
@@ -279,7 +281,7 @@ impl GraphCommands {
     /// RESP cannot mark a reply, so it refuses one that may be older than the staleness bound.
     fn unmarked<T>(&self, result: ReadResult<T>) -> Result<T, GraphError> {
         let follower = self.service.follower();
-        match result.is_stale.then(|| follower.unconfirmed_shard()).flatten() {
+        match result.is_stale.then(|| follower.stale_shard()).flatten() {
             None => Ok(result.value),
             Some(_) if follower.problem().is_some() => Err(GraphError::Standby),
             Some(shard) => Err(GraphError::Unavailable { shard, retry_ms: RETRY_MS }),
