@@ -25,8 +25,10 @@ use crate::endpoint::{self, Endpoint};
 const INTENTS: u64 = 1 | 1 << 9 | 1 << 15;
 /// Range of the reconnect delay in milliseconds, jittered to avoid a thundering herd.
 const RECONNECT_DELAY_MS: (u64, u64) = (50, 1_000);
-/// Timeout for each of connect, WebSocket handshake and HELLO.
+/// Timeout for each of connect and HELLO.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stock library waits for the WebSocket handshake, which a balancer may delay.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
 /// With several servers: the longest heartbeat interval, which is half of the gateway's limit on commands.
 const FAILOVER_HEARTBEAT: Duration = Duration::from_secs(1);
 /// With several servers: replaces [`TIMEOUT`], and is also the longest silence of a connection.
@@ -66,8 +68,18 @@ impl Listener {
         let rng = Rng::new(seed);
         let endpoint = endpoint.into();
         let server = endpoint.next();
-        let state =
-            State { endpoint, server, token, clock, log: log.clone(), session: None, seq: 0, rng, stopped };
+        let state = State {
+            endpoint,
+            server,
+            token,
+            clock,
+            log: log.clone(),
+            session: None,
+            path: String::new(),
+            seq: 0,
+            rng,
+            stopped,
+        };
         let mut task = JoinSet::new();
         let reconnect = Arc::<Notify>::default();
         task.spawn(state.run(reconnect.clone()));
@@ -141,6 +153,8 @@ struct State {
     log: Arc<Mutex<SessionLog>>,
     /// Id of the session to resume.
     session: Option<String>,
+    /// The path of its `resume_gateway_url`, without the first slash.
+    path: String,
     seq: u64,
     rng: Rng,
     stopped: watch::Receiver<bool>,
@@ -177,9 +191,13 @@ impl State {
         let limit = if fails_over { FAILOVER_TIMEOUT } else { TIMEOUT };
         let Ok(Ok(stream)) = timeout(limit, self.endpoint.connect(self.server, limit)).await else { return };
         let addr = self.endpoint.addr(self.server).to_string();
-        let url = format!("ws://{}/?v=10&encoding=json", self.endpoint.host().unwrap_or(&addr));
+        let url = format!("ws://{}/{}?v=10&encoding=json", self.endpoint.host().unwrap_or(&addr), self.path);
         let handshake = tokio_tungstenite::client_async(url, stream);
-        let Ok(Ok((mut socket, _))) = timeout(limit, handshake).await else { return };
+        let Ok(Ok((mut socket, _))) =
+            timeout(if fails_over { limit } else { UPGRADE_TIMEOUT }, handshake).await
+        else {
+            return;
+        };
         let Ok(Some(hello)) = timeout(limit, next_payload(&mut socket)).await else { return };
         let interval = Duration::from_millis(hello["d"]["heartbeat_interval"].as_u64().unwrap_or(41_250));
         let interval = if fails_over { interval.min(FAILOVER_HEARTBEAT) } else { interval };
@@ -236,6 +254,8 @@ impl State {
         let now = self.clock.now();
         match name {
             "READY" => {
+                let url = frame["d"]["resume_gateway_url"].as_str().unwrap_or_default();
+                self.path = url.splitn(4, '/').nth(3).unwrap_or_default().to_owned();
                 self.session = frame["d"]["session_id"].as_str().map(str::to_owned);
                 self.update_log(|log| {
                     log.identified += 1;

@@ -116,7 +116,7 @@ pub enum Mechanism {
     Cache,
     /// There is no further datacenter to fall back to.
     Fallback,
-    /// Links admits requests regardless of priority while permits last.
+    /// Links admits requests regardless of priority while permits last, or reconnects to chat are not paced.
     Shed,
     /// Chat gateways lose their record of sent events in a crash.
     Journal,

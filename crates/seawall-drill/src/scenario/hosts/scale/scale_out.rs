@@ -22,11 +22,30 @@ use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario,
 const FAILED: &str = "failed requests";
 const MOVED: &str = "ranges moved, 3 to 4: off 25 %";
 const BUSIEST: &str = "busiest of 4 processes";
-/// For each system: the growth, CPU per operation on one process, on four, and in the database then.
-const MEASURES: [[&str; 4]; 3] = [
-    ["chat: CPU growth", "chat: 1 process", "chat: 4 processes", "chat: PostgreSQL"],
-    ["graph: CPU growth", "graph: 1 process", "graph: 4 processes", "graph: PostgreSQL"],
-    ["feed: CPU growth", "feed: 1 process", "feed: 4 processes", "feed: PostgreSQL"],
+/// For each system: the growth; then CPU per operation on one process, on four, in the database then, and on one
+/// process with the load that each of the four gets.
+const MEASURES: [[&str; 5]; 3] = [
+    [
+        "chat: CPU growth",
+        "chat: 1 process",
+        "chat: 4 processes",
+        "chat: PostgreSQL",
+        "chat: 1 process, 1/4 load",
+    ],
+    [
+        "graph: CPU growth",
+        "graph: 1 process",
+        "graph: 4 processes",
+        "graph: PostgreSQL",
+        "graph: 1 process, 1/4 load",
+    ],
+    [
+        "feed: CPU growth",
+        "feed: 1 process",
+        "feed: 4 processes",
+        "feed: PostgreSQL",
+        "feed: 1 process, 1/4 load",
+    ],
 ];
 const GUILDS: usize = 100;
 const MESSAGES_PER_SECOND: f64 = 400.0;
@@ -62,12 +81,15 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         cpu(0, 1),
         cpu(0, 2),
         cpu(0, 3),
+        cpu(0, 4),
         cpu(1, 1),
         cpu(1, 2),
         cpu(1, 3),
+        cpu(1, 4),
         cpu(2, 1),
         cpu(2, 2),
         cpu(2, 3),
+        cpu(2, 4),
     ],
     controls: &[NegativeControl { control: Control::Without(Mechanism::Balancing), breaks: &[BUSIEST] }],
     repeats: 1,
@@ -86,13 +108,17 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     let mut totals = Totals::default();
     site.launch(&["chat"], 1, &[]).await?;
     let guilds = Guilds::create(site, GUILDS).await?;
-    let pacers = vec![Pacer::start(site, guilds.clone(), GUILDS, MESSAGES_PER_SECOND)];
-    grow(site, pacers, Some(&guilds), MEASURES[0], &mut totals).await?;
+    let load = |site: &Site<'_>, share: f64| {
+        vec![Pacer::start(site, guilds.clone(), GUILDS, MESSAGES_PER_SECOND * share)]
+    };
+    grow(site, &load, Some(&guilds), MEASURES[0], &mut totals).await?;
 
     site.launch(&["graph"], 1, &[]).await?;
     let mix = Arc::new(GraphMix { ids: create_objects(site, OBJECTS).await?, seed: site.ctx.seed });
-    let pacers = vec![Pacer::start(site, mix, GRAPH_WORKERS, GRAPH_PER_SECOND)];
-    grow(site, pacers, None, MEASURES[1], &mut totals).await?;
+    let load = |site: &Site<'_>, share: f64| {
+        vec![Pacer::start(site, mix.clone(), GRAPH_WORKERS, GRAPH_PER_SECOND * share)]
+    };
+    grow(site, &load, None, MEASURES[1], &mut totals).await?;
 
     site.launch(&["feed"], 1, &["graph"]).await?;
     let users = Users::create(site, AUTHORS, READERS, "").await?;
@@ -100,9 +126,11 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
     // Fills the pages, so that they are as long in both measurements.
     sleep(Duration::from_secs(10)).await;
     posting.stop(site).await;
-    let posting = Pacer::start(site, Arc::new(Posting(users.clone())), AUTHORS, POSTS_PER_SECOND);
-    let reading = Pacer::start(site, Arc::new(Reading(users)), READERS, PAGES_PER_SECOND);
-    grow(site, vec![posting, reading], None, MEASURES[2], &mut totals).await?;
+    let load = |site: &Site<'_>, share: f64| {
+        let posting = Pacer::start(site, Arc::new(Posting(users.clone())), AUTHORS, POSTS_PER_SECOND * share);
+        vec![posting, Pacer::start(site, Arc::new(Reading(users.clone())), READERS, PAGES_PER_SECOND * share)]
+    };
+    grow(site, &load, None, MEASURES[2], &mut totals).await?;
 
     site.count(FAILED, totals.failed);
     site.record(MOVED, Value::Measured(totals.moved));
@@ -112,13 +140,17 @@ async fn script(site: &mut Site<'_>) -> Result<(), DrillError> {
 
 async fn grow(
     site: &mut Site<'_>,
-    pacers: Vec<Pacer>,
+    load: &dyn Fn(&Site<'_>, f64) -> Vec<Pacer>,
     guilds: Option<&Guilds>,
-    measures: [&str; 4],
+    measures: [&str; 5],
     totals: &mut Totals,
 ) -> Result<(), DrillError> {
     let mut sessions = connect(site, guilds).await?;
+    let pacers = load(site, 1.0);
     let (one, _) = cpu_per_operation(site, &pacers).await;
+    drop(pacers);
+    let (quarter, _) = cpu_per_operation(site, &load(site, 1.0 / APPS as f64)).await;
+    let pacers = load(site, 1.0);
     let mut owners = Vec::new();
     for app in 1..APPS {
         site.start(app)?;
@@ -142,7 +174,7 @@ async fn grow(
     site.note(format!("{}: {moved:.1} % of the ranges moved; CPU shares {shares:.1?} %", site.system()));
     totals.moved = totals.moved.max((moved - 25.0).abs());
     totals.busiest = shares.into_iter().fold(totals.busiest, f64::max);
-    for (measure, value) in measures.into_iter().zip([total / one[0], one[0], total, database]) {
+    for (measure, value) in measures.into_iter().zip([total / one[0], one[0], total, database, quarter[0]]) {
         site.record(measure, Value::Measured(value));
     }
     Ok(())
@@ -165,9 +197,9 @@ async fn cpu_per_operation(site: &Site<'_>, pacers: &[Pacer]) -> (Vec<f64>, f64)
         )
     };
     // Time for the caches to fill.
-    sleep(Duration::from_secs(site.pick(4, 10))).await;
+    sleep(Duration::from_secs(site.pick(8, 20))).await;
     let (cpu_before, before) = sample();
-    sleep(Duration::from_secs(site.pick(6, 30))).await;
+    sleep(Duration::from_secs(site.pick(6, 20))).await;
     let (cpu_after, after) = sample();
     let per_operation = |(a, b): (&Duration, Duration)| {
         a.saturating_sub(b).as_secs_f64() * 1e6 / (after - before).max(1) as f64
@@ -184,13 +216,13 @@ struct GraphMix {
 }
 
 impl Work for GraphMix {
-    fn call<'a>(&'a self, caller: &'a mut Caller, worker: usize, turn: u64, _: Mono) -> BoxFuture<'a, ()> {
-        let mut rng = Rng::new(self.seed ^ (worker as u64) << 32 ^ turn);
+    fn call<'a>(&'a self, caller: &'a mut Caller, worker: usize, _: u64, due: Mono) -> BoxFuture<'a, ()> {
+        let mut rng = Rng::new(self.seed ^ due.0);
         let [a, b] = [(); 2].map(|()| self.ids[rng.below(self.ids.len() as u64) as usize]);
         let request = match rng.below(OPERATIONS_PER_WRITE) {
             0 => {
                 let add = api::request(Method::PUT, &format!("/v1/assocs/{a}/follows/{b}"), &json!({}));
-                with_header(add, "idempotency-key", &format!("drill-{worker}-{turn}"))
+                with_header(add, "idempotency-key", &format!("drill-{worker}-{}", due.0))
             }
             n if n % 2 == 0 => {
                 api::request(Method::GET, &format!("/v1/assocs/{a}/follows?limit=10"), &Json::Null)

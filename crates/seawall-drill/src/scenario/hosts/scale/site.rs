@@ -18,6 +18,14 @@ pub(super) const NAMES: [&str; 7] = ["app1", "app2", "app3", "app4", "client", "
 pub(super) const APPS: usize = 4;
 const RANGES: usize = 256;
 
+/// All clients have one address.
+const SETTINGS: &[&str] = &[
+    "discovery.registry=[\"edge:8500\"]",
+    "feed.sign_up_rate.rate=60000/m",
+    "feed.sign_up_rate.burst=60000",
+];
+const UNPACED: &[&str] = &["balancer.gateway_upgrades_per_second=0", "chat.handshakes.resumes_per_second=0"];
+
 /// Only keeps a broken build from hanging the drill.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the balancer to learn of a new instance and to probe it.
@@ -30,8 +38,6 @@ pub(super) struct Site<'a> {
     setup: Setup,
     /// The systems of each app host, and the one whose ranges are watched.
     systems: &'static [&'static str],
-    /// `--set` for the app hosts.
-    pub(super) settings: Vec<&'static str>,
     pub(super) apps: [Option<Process>; APPS],
     edge: Option<Process>,
     _postgres: Postgres,
@@ -51,7 +57,6 @@ impl<'a> Site<'a> {
             network,
             setup,
             systems: &[],
-            settings: vec!["discovery.registry=[\"edge:8500\"]"],
             apps: Default::default(),
             edge: None,
             _postgres: postgres,
@@ -82,7 +87,8 @@ impl<'a> Site<'a> {
         let no_journal = options.without.contains(&Mechanism::Journal).then_some("no-journal");
         let failpoints =
             options.failpoint.as_deref().into_iter().chain(no_journal).flat_map(|f| ["--failpoint", f]);
-        let settings = self.settings.iter().flat_map(|setting| ["--set", setting]);
+        let unpaced = if options.without.contains(&Mechanism::Shed) { UNPACED } else { &[] };
+        let settings = SETTINGS.iter().chain(unpaced).flat_map(|setting| ["--set", setting]);
         let args =
             args.iter().map(String::as_str).chain(systems.iter().copied()).chain(settings).chain(failpoints);
         Ok(host.start("seawall", &options.binary, &args.collect::<Vec<_>>())?)

@@ -36,10 +36,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
         Target::informational(DURATION, "s", "from the loss of the connections"),
         chat::DELIVERIES,
     ],
-    controls: &[NegativeControl {
-        control: Control::Without(Mechanism::Journal),
-        breaks: &[chat::LOST.name, chat::SESSIONS_LOST.name],
-    }],
+    controls: &[NegativeControl { control: Control::Without(Mechanism::Shed), breaks: &[RATIO] }],
     repeats: 1,
     run_repeat: |ctx| Box::pin(async move { super::run(&ctx, &SCENARIO, script) }),
 };
