@@ -31,6 +31,7 @@ mod latency;
 pub mod live;
 pub mod metrics;
 mod own_services;
+mod owner_hints;
 pub mod pick;
 pub mod pool;
 mod resolver;
@@ -41,6 +42,7 @@ mod stack;
 mod stale;
 pub mod table;
 mod updater;
+mod upgrade_pacer;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -43,6 +43,8 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
         return;
     }
     settings.is_gateway = service == "chat";
+    settings.upgrade_rate = if settings.is_gateway { config.gateway_upgrades_per_second } else { 0 };
+    settings.has_owners = matches!(service, "chat" | "feed") && settings.own.sticky_cookie.is_none();
     // Only links has no leader, for which a copy would have to wait as well.
     let spans_hosts = instances.iter().any(|instance| instance.addr.ip() != instances[0].addr.ip());
     if service == "links" && spans_hosts && settings.own.hedge.is_none() {

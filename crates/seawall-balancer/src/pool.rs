@@ -16,7 +16,9 @@ use seawall_proxy::Endpoint;
 use crate::backend::Backend;
 use crate::config::{self, Config, Probe, Timeout};
 use crate::latency;
+use crate::owner_hints::OwnerHints;
 use crate::pick::{PoolHealth, Selector};
+use crate::upgrade_pacer::UpgradePacer;
 
 /// Weights are scaled by this, so that a fraction of weight 1 is a whole number.
 pub(crate) const WEIGHT_UNIT: u32 = 1_000;
@@ -59,6 +61,10 @@ pub struct Settings {
     pub trusts_probe: bool,
     /// Whether the backends are Seawall's chat gateways, whose clients stay connected and return to their gateway.
     pub is_gateway: bool,
+    /// The upgrades per second that each backend gets in a burst; 0 for any number.
+    pub upgrade_rate: u32,
+    /// Whether responses name the backend that owns the client's data.
+    pub has_owners: bool,
     pub breaker: Arc<breaker::Policy>,
     pub retry: retry::Policy,
     pub retry_connect: retry::Policy,
@@ -78,6 +84,8 @@ impl Settings {
             probe: config.probe.for_pool(&own.probe, own.service.as_deref()),
             trusts_probe: false,
             is_gateway: false,
+            upgrade_rate: 0,
+            has_owners: false,
             breaker: Arc::new(own.breaker.as_ref().unwrap_or(&config.breaker).clone()),
             retry: own.retry.as_ref().unwrap_or(&config.retry).clone(),
             retry_connect: own.retry_connect.as_ref().unwrap_or(&config.retry_connect).clone(),
@@ -102,6 +110,8 @@ pub struct Member {
     /// The value of the sticky cookie: the same on every balancer, without spelling out the address. Chat
     /// computes the same value for its resume URL.
     pub sticky_id: String,
+    /// The same as a number.
+    pub(crate) address_hash: u64,
     /// The share of its weight that its latency leaves it, as the bits of an `f32`.
     latency_factor: AtomicU32,
 }
@@ -115,7 +125,8 @@ impl Member {
         zone: Option<String>,
         is_backup: bool,
     ) -> Member {
-        let sticky_id = format!("{:016x}", hash::of(backend.address().to_string().as_bytes()));
+        let address_hash = hash::of(backend.address().to_string().as_bytes());
+        let sticky_id = format!("{address_hash:016x}");
         Member {
             backend,
             flow_endpoint: endpoint.clone(),
@@ -124,6 +135,7 @@ impl Member {
             zone,
             is_backup,
             sticky_id,
+            address_hash,
             latency_factor: AtomicU32::new(1_f32.to_bits()),
         }
     }
@@ -163,6 +175,8 @@ pub struct Pool {
     pub budget: Arc<Budget>,
     pub hedge: Option<Arc<Hedge>>,
     pub adaptive: Option<Arc<Adaptive>>,
+    pub(crate) owner_hints: Option<Arc<OwnerHints>>,
+    pub(crate) upgrades: Arc<UpgradePacer>,
     pub(crate) selector: Selector,
     pub(crate) has_backups: bool,
     /// Monotonic nanoseconds.
@@ -185,7 +199,12 @@ impl Pool {
         let budget = same(|a, b| a.retry_budget == b.retry_budget).map(|pool| pool.budget.clone());
         let hedge = same(|a, b| a.own.hedge == b.own.hedge).and_then(|pool| pool.hedge.clone());
         let adaptive = same(|a, b| a.own.adaptive == b.own.adaptive).and_then(|pool| pool.adaptive.clone());
+        let hints = || {
+            previous.and_then(|pool| pool.owner_hints.clone()).unwrap_or_else(|| Arc::new(OwnerHints::new()))
+        };
         Pool {
+            owner_hints: (settings.has_owners && members.len() > 1).then(hints),
+            upgrades: previous.map(|pool| pool.upgrades.clone()).unwrap_or_default(),
             budget: budget.unwrap_or_else(|| Arc::new(Budget::new(settings.retry_budget))),
             hedge: hedge.or_else(|| settings.own.hedge.clone().map(|policy| Arc::new(Hedge::new(policy)))),
             adaptive: adaptive

@@ -30,6 +30,8 @@ use crate::{http2, proxy_protocol};
 
 /// The pause when no connection can be accepted: at the limit, or out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// TLS connections accepted before the open ones are served again, so that a burst of handshakes cannot delay those.
+const HANDSHAKES_PER_TURN: u32 = 4;
 /// How long an idle connection stays open while draining. A request that is already on its way would fail if
 /// it closed at once; within this time it is served, with `Connection: close`.
 const DRAIN_IDLE: Duration = Duration::from_secs(1);
@@ -176,8 +178,13 @@ pub(crate) async fn run<H: Handler>(
 }
 
 async fn accept<H: Handler>(port: &Rc<Port<H>>, socket: &TcpListener) -> std::convert::Infallible {
-    let mut is_failing = false;
+    let (mut is_failing, mut in_turn) = (false, 0);
     loop {
+        in_turn += u32::from(port.frontend.borrow().tls.is_some());
+        if in_turn > HANDSHAKES_PER_TURN {
+            in_turn = 1;
+            tokio::task::yield_now().await;
+        }
         // At the limit, new connections wait in the kernel's queue.
         let accepted = if port.worker.has_room() {
             socket.accept().await

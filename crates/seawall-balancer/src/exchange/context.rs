@@ -16,6 +16,7 @@ use super::forwarded::FORWARDED_FOR;
 use super::outcome::Refusal;
 use crate::config::HashKey;
 use crate::metrics::RequestOutcome;
+use crate::owner_hints::OwnerHints;
 use crate::pick::Affinity;
 use crate::pool::Pool;
 use crate::table::parameter;
@@ -126,5 +127,8 @@ pub(super) fn affinity(pool: &Pool, request: &Request, client: IpAddr) -> Affini
         HashKey::Cookie(name) => request.cookie(name).map(hash::of),
         HashKey::Query(name) => parameter(request, name).map(|value| hash::of(&value)),
     });
-    Affinity { sticky: sticky_member(pool, request), key: key.flatten() }
+    let hints = pool.owner_hints.as_ref().filter(|_| request.upgrade.is_none());
+    let hint_key = hints.and_then(|_| OwnerHints::key(request));
+    let owner = || hints?.find(hint_key?, pool.members.iter().map(|member| member.address_hash));
+    Affinity { sticky: sticky_member(pool, request).or_else(owner), key: key.flatten(), hint_key }
 }

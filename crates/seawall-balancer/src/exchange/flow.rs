@@ -84,7 +84,7 @@ impl FlowSession {
         // The same key as for HTTP, so that a client meets the same backend on every listener.
         let key = pool.settings.own.algorithm.is_hashed().then(|| hash::of(client.peer_ip.as_bytes()));
         let mut attempts =
-            Attempts::new(Affinity { sticky: None, key }, false, Attempt::FIRST, now, None, rng);
+            Attempts::new(Affinity { key, ..Affinity::default() }, false, Attempt::FIRST, now, None, rng);
         record.pool = Some(pool.clone());
         let Some(Choice { index: member, permit }) = attempts.first(pool, now) else {
             if pool.may_warn(now) {

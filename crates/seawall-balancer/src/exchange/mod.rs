@@ -232,6 +232,7 @@ impl Router {
             deadline,
             attempt,
             is_https,
+            is_upgrade: request.upgrade.is_some(),
             at: now,
             addresses,
             stale,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use seawall_cluster::ownership::OWNER_HINT;
 use seawall_net::admission::AdmissionPermit;
 use seawall_policy::inflight::OwnedPermit;
 use seawall_policy::{Mono, Outcome, Rng, retry};
@@ -44,6 +45,7 @@ pub(super) struct Start {
     /// The client's own attempt number.
     pub(super) attempt: retry::Attempt,
     pub(super) is_https: bool,
+    pub(super) is_upgrade: bool,
     pub(super) at: Mono,
     /// For the PROXY header, if the pool sends one.
     pub(super) addresses: Option<Arc<Addresses>>,
@@ -138,8 +140,31 @@ impl RequestSession {
             log_info,
         };
         session.schedule_hedge(now);
-        let first = session.attempt(choice, Duration::ZERO, now);
+        let delay = session.pace_upgrade(now);
+        let first = session.attempt(choice, delay, now);
         Decision::Forward(session, first)
+    }
+
+    /// How long an upgrade waits for its turn. Meanwhile it counts as a stream, so that it causes no shedding.
+    fn pace_upgrade(&mut self, now: Mono) -> Duration {
+        if !self.start.is_upgrade {
+            return Duration::ZERO;
+        }
+        let pool = self.pool();
+        let delay =
+            pool.upgrades.reserve(pool.settings.upgrade_rate.saturating_mul(pool.members.len() as u32), now);
+        if !delay.is_zero() {
+            (self.admitted.in_flight, self.admitted.adaptive, self.hedge_at) = (None, None, None);
+        }
+        delay
+    }
+
+    fn learn_owner(&self, response: &mut Response) {
+        let Some(hints) = &self.pool().owner_hints else { return };
+        if let Some(owner) = response.fields.get_str(OWNER_HINT).and_then(|owner| owner.parse().ok()) {
+            self.start.affinity.hint_key.into_iter().for_each(|key| hints.learn(key, owner));
+            response.fields.remove(OWNER_HINT);
+        }
     }
 
     fn pool(&self) -> &Pool {
@@ -313,6 +338,7 @@ impl Session for RequestSession {
             stale.on_relay(response, |fields| rewrite::response(route, fields), now);
         }
         self.set_sticky_cookie(attempt.member, response);
+        self.learn_owner(response);
         rewrite::response(self.route(), &mut response.fields);
     }
 

@@ -157,10 +157,12 @@ impl Choice {
 /// What ties a request to a particular backend.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Affinity {
-    /// The index of the member that the sticky cookie names.
+    /// The index of the member that the sticky cookie or an owner hint names.
     pub(crate) sticky: Option<usize>,
     /// The hash of the pool's `hash_on`.
     pub(crate) key: Option<u64>,
+    /// The key under which to remember the owner that the response names.
+    pub(crate) hint_key: Option<u64>,
 }
 
 thread_local! {

@@ -35,7 +35,7 @@ fn first(pool: &Pool, affinity: Affinity, rng: &mut Rng, now: Mono) -> usize {
 }
 
 fn keyed(key: u64) -> Affinity {
-    Affinity { key: Some(hash::of(&key.to_le_bytes())), sticky: None }
+    Affinity { key: Some(hash::of(&key.to_le_bytes())), ..Affinity::default() }
 }
 
 /// Each member's percentage of 10,000 requests with distinct hash keys.
@@ -257,7 +257,7 @@ fn losing_a_backend_moves_only_its_keys() {
 
 #[test]
 fn sticky_backend_is_kept_at_weight_zero_but_not_when_drained() {
-    let (pool, sticky) = (weighted_pool("", &[1, 0]), Affinity { sticky: Some(1), key: None });
+    let (pool, sticky) = (weighted_pool("", &[1, 0]), Affinity { sticky: Some(1), ..Affinity::default() });
     assert_eq!(first(&pool, sticky, &mut Rng::new(1), NOW), 1);
     pool.members[1].backend.set_drained(true);
     assert_eq!(first(&pool, sticky, &mut Rng::new(1), NOW), 0);

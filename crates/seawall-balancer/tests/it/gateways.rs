@@ -62,6 +62,14 @@ impl Gateway {
                     Mode::Silent => shared.held.lock().unwrap().push(peer),
                     Mode::NotReady => peer.send("HTTP/1.1 503 Draining\r\ncontent-length: 0\r\n\r\n"),
                     Mode::Ready if is_probe => peer.respond(""),
+                    Mode::Ready if head.starts_with(b"GET /owned-by/") => {
+                        let owner = String::from_utf8_lossy(head.split(|byte| *byte == b'/').nth(2).unwrap());
+                        let fields = format!(
+                            "seawall-owner: {owner}\r\nx-gateway: {}",
+                            listener.local_addr().unwrap()
+                        );
+                        peer.send(&format!("HTTP/1.1 204 OK\r\nconnection: close\r\n{fields}\r\n\r\n"));
+                    }
                     Mode::Ready => {
                         let mut tunnels = shared.tunnels.lock().unwrap();
                         let addr = listener.local_addr().unwrap();
@@ -195,4 +203,25 @@ fn websockets_of_a_draining_gateway_stay_open() {
     gateway.wait_for_probes(|| gateway.send("."));
     gateway.send("end");
     client.read_to("end");
+}
+
+#[test]
+fn request_goes_to_the_owner_that_an_earlier_response_named() {
+    let (a, b) = (Gateway::start(), Gateway::start());
+    let fixture = balancer(&[&a, &b], "1s");
+    let send = |owner: &Gateway| {
+        let mut client = peer(TcpStream::connect(fixture.data).unwrap());
+        let hash = hash::of(owner.addr.to_string().as_bytes());
+        client.send(&format!(
+            "GET /owned-by/{hash}/ HTTP/1.1\r\nhost: one.test\r\nauthorization: Bot x\r\n\r\n"
+        ));
+        client.head()
+    };
+    for owner in [&a, &b] {
+        assert!(!send(owner).contains("seawall-owner"));
+        (0..20).for_each(|_| owner.assert_served(&send(owner)));
+    }
+    a.set(Mode::NotReady);
+    a.wait_for_probes(|| {});
+    b.assert_served(&send(&a));
 }

@@ -50,6 +50,8 @@ pub(super) enum Reply {
     Empty,
     /// The same, marked as possibly out of date.
     Stale(Box<Reply>),
+    /// The same, with further headers.
+    WithHeaders(Box<(Reply, HeaderMap)>),
 }
 
 impl Reply {
@@ -77,6 +79,11 @@ impl From<Reply> for Response {
             Reply::Stale(reply) => {
                 let mut response = Response::from(*reply);
                 response.headers_mut().insert(STALE, HeaderValue::from_static("true"));
+                response
+            }
+            Reply::WithHeaders(parts) => {
+                let mut response = Response::from(parts.0);
+                response.headers_mut().extend(parts.1);
                 response
             }
             Reply::Empty => {

@@ -138,7 +138,11 @@ async fn create(mut ctx: RequestContext) -> HandlerResult {
         None => ctx.api.keys.next(),
     };
     let command = Command::CreateMessage { channel, message };
-    Ok(Reply::Raw(ctx.submit_keyed(command, key).await?.body))
+    let reply = Reply::Raw(ctx.submit_keyed(command, key).await?.body);
+    Ok(match ctx.api.owner.hint_for(channel).await {
+        Some(hint) => Reply::WithHeaders(Box::new((reply, hint))),
+        None => reply,
+    })
 }
 
 fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {

@@ -3,6 +3,7 @@
 use super::actors::ActorKey;
 use crate::command::{Command, CommandRequest};
 use crate::error::ApiError;
+use crate::id::Id;
 use crate::storage::{ChannelLocation, Storage, Subject, hk_name};
 
 pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Result<ActorKey, ApiError> {
@@ -50,16 +51,20 @@ pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Res
         | Command::Pin { channel, .. }
         | Command::AddReaction { channel, .. }
         | Command::RemoveReactions { channel, .. }
-        | Command::Typing { channel } => match storage.channel_location(*channel).await? {
-            Some(ChannelLocation::Guild(guild)) => ActorKey::Guild(guild),
-            Some(ChannelLocation::Direct) => ActorKey::Direct(*channel),
-            None => return Err(ApiError::UnknownChannel),
-        },
+        | Command::Typing { channel } => of_channel(storage, *channel).await?,
         Command::DeleteInvite { code } | Command::UseInvite { code } => {
             let invite = storage.invite(code).await?.ok_or(ApiError::UnknownInvite)?;
             ActorKey::Guild(invite.guild_id)
         }
         // Sent straight to their actors, never routed.
         Command::SyncProfile | Command::Purge(_) => return Err(ApiError::Internal),
+    })
+}
+
+pub(super) async fn of_channel(storage: &Storage, channel: Id) -> Result<ActorKey, ApiError> {
+    Ok(match storage.channel_location(channel).await? {
+        Some(ChannelLocation::Guild(guild)) => ActorKey::Guild(guild),
+        Some(ChannelLocation::Direct) => ActorKey::Direct(channel),
+        None => return Err(ApiError::UnknownChannel),
     })
 }

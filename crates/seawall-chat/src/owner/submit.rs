@@ -25,6 +25,17 @@ impl Client {
         self.submit_to(actor_key, &request, deadline).await
     }
 
+    /// The headers that lead a balancer to the owner of a channel, if that is another process.
+    pub(crate) async fn hint_for(&self, channel: crate::id::Id) -> Option<http::HeaderMap> {
+        if self.0.ownership.view().members().len() == 1 {
+            return None;
+        }
+        let (actor_key, mut headers) =
+            (routing::of_channel(&self.0.storage, channel).await.ok()?, http::HeaderMap::new());
+        self.0.ownership.add_hint(actor_key.range(), &mut headers);
+        Some(headers).filter(|headers| !headers.is_empty())
+    }
+
     pub(super) fn deadline_of(&self, request: &CommandRequest) -> Mono {
         self.0.clock.now() + Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX)
     }

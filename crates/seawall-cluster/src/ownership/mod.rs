@@ -29,10 +29,12 @@ mod view;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use http::{HeaderMap, HeaderValue};
 use seawall_net::client::Client;
 use seawall_net::host::{Fault, Host};
 use seawall_net::ops::Condition;
 use seawall_policy::Mono;
+use seawall_policy::placement::hash;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -45,6 +47,9 @@ pub use self::table::Statements;
 use self::term::OwnLease;
 pub use self::term::{Permit, Term};
 pub use self::view::View;
+
+/// The name of a response header with the [hash](hash::of) of an owner's address, in decimal.
+pub const OWNER_HINT: &str = "seawall-owner";
 
 /// Pause before a request is routed again, unless the view changes earlier.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -152,6 +157,16 @@ impl Ownership {
         match view.term(range) {
             Some(term) => term.admit().map(Route::Local),
             None => view.owner(range).filter(|owner| !view.is_own(owner)).cloned().map(Route::Remote),
+        }
+    }
+
+    /// If another process owns `range`, adds the header from which Seawall's balancer learns to send it the client's
+    /// next request for the same path.
+    pub fn add_hint(&self, range: Range, headers: &mut HeaderMap) {
+        let view = self.view();
+        let owner = view.owner(range).filter(|owner| !view.is_own(owner)).and_then(|owner| owner.addr(0));
+        if let Some(owner) = owner {
+            headers.insert(OWNER_HINT, HeaderValue::from(hash::of(owner.to_string().as_bytes())));
         }
     }
 

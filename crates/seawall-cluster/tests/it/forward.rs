@@ -20,6 +20,7 @@ use seawall_net::node::Node;
 use seawall_net::server::{Limits, Server};
 use seawall_net::tls::{ClientOptions, NodeTls, client_config};
 use seawall_net::transport::Connector;
+use seawall_policy::placement::hash;
 use seawall_testkit::http::request;
 use seawall_testkit::tls::Authority;
 use seawall_testkit::wait::HANG;
@@ -65,12 +66,13 @@ async fn owner_and_other(store: &Store, owner_addr: SocketAddr) -> (Process, Pro
 async fn credentials_client_addresses_and_bodies_are_forwarded_once() {
     let (store, bound) = (Store::new(None), bind());
     let (a, b) = owner_and_other(&store, bound.addr).await;
-    serve_echo("a", &a, bound);
+    let owner = serve_echo("a", &a, bound);
     let (other, client) = (serve_echo("b", &b, bind()), Client::for_peers(&b.host));
     for size in [0, 10, 3 << 20] {
         let post = Request::post("/").header("host", "test").header("authorization", "Bearer secret");
         let post = post.header("x-forwarded-for", "192.0.2.1").body(vec![b'x'; size].into()).unwrap();
         let response = client.call(other, post, HANG, 1024).await.unwrap();
+        assert_eq!(response.headers()["seawall-owner"], hash::of(owner.to_string().as_bytes()).to_string());
         assert_eq!(response.body(), &format!("a|Bearer secret|192.0.2.1|{size}"));
     }
     let live = [&a, &b];

@@ -85,14 +85,18 @@ pub(crate) async fn try_shortcut(api: &Api, head: &http::request::Parts) -> Opti
     let token = auth::bearer(&head.headers).filter(|_| head.method == Method::GET)?;
     let (deps, deadline) = (api.service.deps(), *head.extensions.get::<Deadline>()?);
     let _in_flight = InFlight::new(&api.depth);
-    let page = match deps.ownership.route(range_of(token_user(token)?))? {
+    let range = range_of(token_user(token)?);
+    let page = match deps.ownership.route(range)? {
         Route::Local(_permit) => serve(api, token, &head.uri, deadline).await?,
         Route::Remote(owner) if owner.is_single_leader() || route::is_forwarded(&head.headers) => {
             return None;
         }
         Route::Remote(owner) => {
             let wait_max = deadline.remaining(deps.clock.now());
-            timeout(wait_max, fetch(api, &owner, token, &head.uri)).await.ok()??
+            let page = timeout(wait_max, fetch(api, &owner, token, &head.uri)).await.ok()??;
+            let mut response = tagged(&head.headers, "application/json", page.json, page.etag);
+            deps.ownership.add_hint(range, response.headers_mut());
+            return Some(response);
         }
     };
     Some(tagged(&head.headers, "application/json", page.json, page.etag))

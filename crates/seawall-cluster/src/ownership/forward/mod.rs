@@ -177,6 +177,7 @@ async fn handle(State(forwarder): State<Arc<Forwarder>>, mut request: Request, n
     }
     let has_own_key = add_key(&mut request, forwarder.accepts_key);
     let mut response = forwarder.serve_through_owner(range, request, &next).await.into_response();
+    forwarder.ownership.add_hint(range, response.headers_mut());
     if has_own_key {
         response.headers_mut().remove(idempotency::REPLAYED);
     }
