@@ -32,8 +32,8 @@ pub use tickets::TicketKeys;
 pub use verify::explain;
 
 /// ring's algorithms with AES-128-GCM first: it has fewer rounds than AES-256, and its key schedule uses
-/// SHA-256, which CPUs accelerate, instead of SHA-384. X25519 comes first too, because a client's first key share
-/// decides the exchange, and ring's P-384 is portable code that takes many times as long.
+/// SHA-256, which CPUs accelerate, instead of SHA-384. X25519 comes first too, because a client sends a key share
+/// for its first group only, and ring's P-384 is portable code that takes many times as long.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let preferred = [
         CipherSuite::TLS13_AES_128_GCM_SHA256,

@@ -37,7 +37,11 @@ pub struct ClientAuth {
 /// # Errors
 /// The client CA file is unreadable or invalid.
 pub fn server_config(options: &ServerOptions) -> Result<Arc<ServerConfig>, TlsError> {
-    let builder = ServerConfig::builder_with_provider(PROVIDER.clone())
+    // rustls picks P-384 whenever a client lists it, as nearly all do, whatever the order. That costs a further round
+    // trip and several times the CPU. Every client has P-256 (RFC 8446, 9.1).
+    let mut provider = PROVIDER.as_ref().clone();
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::new("TLS versions", error))?;
     let keys = options.tickets.clone();

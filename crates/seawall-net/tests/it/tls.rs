@@ -243,3 +243,15 @@ async fn challenge_is_served_only_to_acme_validation() {
         ClientOptions { alpn: vec![ACME_ALPN.into()], insecure_skip_verify: true, ..Default::default() };
     assert_eq!(connect(&server, &client_config(&validator).unwrap(), "a.test").await, None);
 }
+
+#[tokio::test]
+async fn client_that_also_lists_p384_gets_x25519_in_one_round_trip() {
+    let ca = Authority::new();
+    let server = server_config(&serving(vec![issue(&ca, &["a.test"])])).unwrap();
+    let (client, (near, far)) = (client_config(&trusting(&ca)).unwrap(), tokio::io::duplex(1 << 16));
+    let connect = TlsConnector::from(client).connect("a.test".try_into().unwrap(), near);
+    let (_accepted, stream) = tokio::join!(TlsAcceptor::from(server).accept(far), connect);
+    let session = stream.unwrap().into_inner().1;
+    let group = session.negotiated_key_exchange_group().unwrap().name();
+    assert_eq!((group, session.handshake_kind()), (rustls::NamedGroup::X25519, Some(HandshakeKind::Full)));
+}
