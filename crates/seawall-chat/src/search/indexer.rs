@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_cluster::ownership::Member;
 use seawall_cluster::ownership::Ownership;
 use seawall_net::host::{Host, chain};
 use seawall_net::telemetry::{Counter, Gauge};
@@ -125,11 +126,19 @@ impl Indexer {
 
     async fn maintain(&self, slot: &mut Option<Slot>, mode: OpenMode) -> Result<Infallible, StopReason> {
         let (dir, topology, held) = (self.dir.clone(), self.storage.topology(), slot.clone());
-        let members = self.ownership.view().members().len();
+        let (own, members) = {
+            let view = self.ownership.view();
+            let address = |member: &Arc<Member>| format!("{:?}", member.addr(0));
+            (
+                view.own().map(address).unwrap_or("none".to_owned()),
+                Vec::from_iter(view.members().iter().map(address)),
+            )
+        };
         let acquiring = self.host.tasks.blocking(move || match held {
             Some(slot) => Ok(slot),
             None => {
-                let acquired = Slot::acquire(&dir, members).map_err(|source| IndexError::Io { dir, source });
+                let acquired =
+                    Slot::acquire(&dir, &own, &members).map_err(|source| IndexError::Io { dir, source });
                 acquired?.ok_or(IndexError::Locked)
             }
         });

@@ -1,7 +1,7 @@
 //! Gives each process that uses a data directory an index directory of its own.
 //!
 //! ```text
-//! <data>/chat/search/lock      held by the writer
+//! <data>/chat/search/lock      held by the writer; has its address
 //! <data>/chat/search/index/    tantivy's files; safe to delete, they are rebuilt
 //! <data>/chat/search/1/…       the same for a second process, and so on
 //! ```
@@ -19,14 +19,22 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Locks the first free one of `count` directories.
-    pub(super) fn acquire(root: &Path, count: usize) -> io::Result<Option<Slot>> {
-        (0..count).find_map(|number| Slot::lock(dir(root, number)).transpose()).transpose()
+    /// Locks the directory that the process at `own` used last, which has its ranges, or else a free one. There are as
+    /// many as `members`, and those of the other members come last.
+    pub(super) fn acquire(root: &Path, own: &str, members: &[String]) -> io::Result<Option<Slot>> {
+        let user = |dir: &PathBuf| std::fs::read_to_string(dir.join("lock")).unwrap_or_default();
+        let mut dirs = Vec::from_iter((0..members.len()).map(|number| dir(root, number)));
+        if dirs.iter().any(|dir| user(dir) == own) {
+            dirs.retain(|dir| user(dir) == own);
+        }
+        dirs.sort_by_key(|dir| members.contains(&user(dir)));
+        let slot = dirs.into_iter().find_map(|dir| Slot::lock(dir).transpose()).transpose()?;
+        slot.map(|slot| std::fs::write(slot.dir.join("lock"), own).map(|()| slot)).transpose()
     }
 
     fn lock(dir: PathBuf) -> io::Result<Option<Slot>> {
         std::fs::create_dir_all(&dir)?;
-        let lock = File::create(dir.join("lock"))?;
+        let lock = File::options().create(true).append(true).open(dir.join("lock"))?;
         match lock.try_lock() {
             Ok(()) => Ok(Some(Slot { dir, _lock: Arc::new(lock) })),
             Err(TryLockError::WouldBlock) => Ok(None),
