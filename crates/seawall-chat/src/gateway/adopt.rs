@@ -75,8 +75,9 @@ impl Adopter {
         let (mut replay, received) = journal.read(&self.env, (id, seq), replay).await?;
         let watch = self.views.watch(replay.cursor.user);
         self.replay_gap(&mut replay, &received, &journal).await?;
+        let presence = self.env.storage.session_presence(&record.id).await.map_err(storage_unavailable)?;
         ensure_connected(conn).await?;
-        let (session, cursor, missed) = self.register(replay, record)?;
+        let (session, cursor, missed) = self.register(replay, record, ClientPresence::decode(&presence))?;
         drop(watch);
 
         self.claim(&session, record).await?;
@@ -221,6 +222,7 @@ impl Adopter {
         &self,
         replay: Replay,
         record: &SessionRecord,
+        presence: ClientPresence,
     ) -> Result<(Arc<Session>, SessionCursor, Vec<Missed>), ResumeError> {
         let mut log_state = self.log.lock();
         if log_state.index.sessions.contains_key(&replay.cursor.session) {
@@ -231,8 +233,7 @@ impl Adopter {
             Checkpoint { token_hash: record.token_hash, generation: record.generation + 1, cursor };
         let (checkpoint, cursor) =
             self.log.append_missed(&mut log_state, checkpoint, &missed).map_err(append_failed)?;
-        let session =
-            Session::new(checkpoint, LARGE_THRESHOLD, ClientPresence::default(), self.env.clock.now());
+        let session = Session::new(checkpoint, LARGE_THRESHOLD, presence, self.env.clock.now());
         self.log.register(&mut log_state, &session, Vec::new()).map_err(append_failed)?;
         Ok((session, cursor, missed))
     }

@@ -405,7 +405,10 @@ impl ConnectionHandler {
                 conn.send(HEARTBEAT_ACK);
             }
             Op::Presence(presence) => {
-                session.lock().presence = presence;
+                let mut state = session.lock();
+                state.is_presence_unsaved |= state.presence != presence;
+                state.presence = presence;
+                drop(state);
                 let is_allowed =
                     reader.presences.try_acquire(self.env.clock.now(), PRESENCES_MAX, PRESENCES_WINDOW);
                 if is_allowed {

@@ -20,6 +20,7 @@ use super::cursor::SessionCursor;
 use super::entry::{Checkpoint, EntryBody, SessionId};
 use super::env::Env;
 use super::log::Log;
+use super::payload::ClientPresence;
 use super::payload::{CloseReason, Identify};
 use super::presence::Presences;
 use super::ready;
@@ -127,7 +128,17 @@ impl IdentifyHandler {
             generation: 0,
             created: self.env.clock.wall(),
         };
-        if let Err(error) = self.env.storage.session_put(&record).await {
+        let saving = async {
+            self.env.storage.session_put(&record).await?;
+            if request.presence == ClientPresence::default() {
+                return Ok(());
+            }
+            self.env
+                .storage
+                .session_set_presence(&record.id, &record.gateway, request.presence.encode())
+                .await
+        };
+        if let Err(error) = saving.await {
             self.sessions.end(&session);
             return Err(storage_unavailable(error));
         }

@@ -125,6 +125,19 @@ pub(super) struct ClientPresence {
     pub(super) activities: Vec<Box<RawValue>>,
 }
 
+impl ClientPresence {
+    /// In the form in which a client sends it.
+    pub(super) fn encode(&self) -> String {
+        let activities = Vec::from_iter(self.activities.iter().map(|activity| activity.get())).join(",");
+        format!(r#"{{"status":"{}","activities":[{activities}]}}"#, self.status)
+    }
+
+    /// The default for an empty text.
+    pub(super) fn decode(text: &str) -> ClientPresence {
+        parse_presence(text).unwrap_or_default()
+    }
+}
+
 impl Default for ClientPresence {
     fn default() -> ClientPresence {
         ClientPresence { status: "online", activities: Vec::new() }

@@ -101,9 +101,23 @@ impl PresenceReporter {
     }
 
     async fn report_one(&self, session: &Session, key: [u8; 16]) -> Result<(), crate::error::ApiError> {
-        let (status, activities) = {
+        let unsaved = {
             let mut state = session.lock();
             state.is_report_queued = false;
+            (std::mem::take(&mut state.is_presence_unsaved) && !state.is_ended)
+                .then(|| state.presence.encode())
+        };
+        // First, so that what others have seen also holds after a takeover.
+        if let Some(presence) = unsaved {
+            let saved = self
+                .env
+                .storage
+                .session_set_presence(&session.id.to_string(), &self.env.gateway, presence)
+                .await;
+            saved.inspect_err(|_| session.lock().is_presence_unsaved = true)?;
+        }
+        let (status, activities) = {
+            let state = session.lock();
             if state.is_ended {
                 ("offline", Vec::new())
             } else {

@@ -51,6 +51,8 @@ pub(super) struct SessionState {
     pub(super) is_report_queued: bool,
     /// The presence changed too often and will be reported after a delay.
     pub(super) is_presence_delayed: bool,
+    /// The session's record has an earlier presence.
+    pub(super) is_presence_unsaved: bool,
     /// The session cannot be resumed.
     pub(super) is_ended: bool,
     /// Recent requests for a guild's full member list, for rate limiting.
@@ -85,6 +87,7 @@ impl Session {
                 presence,
                 is_report_queued: false,
                 is_presence_delayed: false,
+                is_presence_unsaved: false,
                 is_ended: false,
                 member_requests: Vec::new(),
             })),

@@ -282,6 +282,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 6, sql: seawall_store::outbox::SCHEMA },
     Migration { version: 7, sql: super::push::SCHEMA },
     super::journals::migration(8),
+    Migration { version: 9, sql: "ALTER TABLE chat_sessions ADD COLUMN presence TEXT NOT NULL DEFAULT ''" },
 ];
 
 /// Where the processes record who owns each range.

@@ -35,6 +35,14 @@ const DELETE: Sql = Sql {
     name: "delete a session",
     text: "DELETE FROM chat_sessions WHERE hk = $1 AND id = $2 AND gateway = $3",
 };
+const SET_PRESENCE: Sql = Sql {
+    name: "set a session's presence",
+    text: "UPDATE chat_sessions SET presence = $4 WHERE hk = $1 AND id = $2 AND gateway = $3",
+};
+const PRESENCE: Sql = Sql {
+    name: "a session's presence",
+    text: "SELECT presence FROM chat_sessions WHERE hk = $1 AND id = $2",
+};
 const TOUCH: Sql = Sql {
     name: "touch the sessions of a gateway",
     text: "UPDATE chat_sessions SET seen_at = $2 WHERE gateway = $1",
@@ -131,6 +139,24 @@ impl Storage {
             Err(StorageError::Conflict { .. }) => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    /// Saves the presence that a client has set, for a gateway that takes its session over from `gateway`.
+    pub async fn session_set_presence(
+        &self,
+        session: &str,
+        gateway: &str,
+        presence: String,
+    ) -> Result<(), StorageError> {
+        let hk = hk_session(session);
+        let set = expect_any(&SET_PRESENCE, vec![hk.into(), session.into(), gateway.into(), presence.into()]);
+        self.write_resolved(batch(hk, None, vec![set])).await.map(|_| ())
+    }
+
+    /// Empty if none was saved.
+    pub async fn session_presence(&self, session: &str) -> Result<String, StorageError> {
+        let found = self.read(&PRESENCE, hk_session(session), vec![session.into()]).await?;
+        Ok(found.rows.first().map(|row| row.text(0)).transpose()?.unwrap_or_default().to_owned())
     }
 
     /// Deletes a session's record, unless another gateway than `gateway` has taken it over.

@@ -375,3 +375,39 @@ async fn session_is_invalid_elsewhere_once_its_journal_is_gone() {
     site.postgres.psql(b"DELETE FROM chat_0.chat_journals;").unwrap();
     assert_eq!(resume(client, &b, &ben).await.1["op"], 9);
 }
+
+#[tokio::test]
+async fn presence_moves_with_the_session() {
+    let site = Site::new().await;
+    let (a, b) = (site.start().await, site.start().await);
+    let (ann, ben, _) = b.seed().await;
+    let (mut watcher, mut client) = (b.session(&ann, ALL_INTENTS).await, a.session(&ben, INTENTS).await);
+    let mut next_of_ben = async |status: &str| loop {
+        let update = watcher.next_dispatch("PRESENCE_UPDATE").await;
+        if update["user"]["id"] == ben.id && update["status"] == status {
+            return update;
+        }
+    };
+    client.send(3, json!({"status": "dnd", "activities": [{"name": "chess", "type": 0}]})).await;
+    next_of_ben("dnd").await;
+    let _moved = resume(client, &b, &ben).await;
+    // Another session's short visit makes the owner announce the user's presence again.
+    let mut visitor = b.session(&ben, 0).await;
+    visitor.send(3, json!({"status": "idle", "activities": [{"name": "go", "type": 0}]})).await;
+    loop {
+        let update = watcher.next_dispatch("PRESENCE_UPDATE").await;
+        if update["activities"].to_string().contains("go") || update["status"] == "idle" {
+            break;
+        }
+    }
+    visitor.close(1000).await;
+    loop {
+        let update = watcher.next_dispatch("PRESENCE_UPDATE").await;
+        if update["status"] == "dnd"
+            && update["activities"][0]["name"] == "chess"
+            && update["activities"][1].is_null()
+        {
+            break;
+        }
+    }
+}
