@@ -26,9 +26,11 @@ pub(crate) fn accept(
     head: &Head<'_>,
     out: &mut InlineResponse,
 ) -> Next<Infallible> {
-    if !upstream.ownership().is_from_member(head.headers) || head.headers.contains_key("x-forwarded-for") {
+    let is_proxied = head.headers.contains_key("x-forwarded-for");
+    if is_proxied || !upstream.ownership().is_from_member(head.headers) {
+        let status = if is_proxied { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
         let message = "this path accepts only direct calls from processes that share the store";
-        return Next::Refuse(Problem::new(StatusCode::UNAUTHORIZED, "peers_only", message));
+        return Next::Refuse(Problem::new(status, "peers_only", message));
     }
     if head.headers.get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
         return Next::Refuse(Problem::bad_request(format!("use Upgrade: {PROTOCOL}")));

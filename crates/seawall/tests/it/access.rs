@@ -131,6 +131,9 @@ fn config_keys_in_messages_and_docs_exist() {
     for section in ["webhooks", "cdn_purge"] {
         config["links"][section] = Value::Array(Vec::new());
     }
+    config["chat"]["push"]["webhooks"] = Value::Array(Vec::new());
+    // The type of a webhook's event.
+    config["chat"]["notification"] = Value::Bool(true);
     // A pool's messages name the keys of its own `tls` table, and get the pool's name in front later.
     for key in ["server_name", "insecure_skip_verify"] {
         config["tls"][key] = Value::Bool(true);

@@ -46,8 +46,13 @@ fn metrics(rules: &str, system: &str) -> BTreeSet<String> {
     let owner = |name: &str| SYSTEMS.into_iter().find(|owner| name.starts_with(&format!("seawall_{owner}_")));
     // The balancer's own tests check its metrics.
     let names = names.filter(|name| !name.starts_with("seawall_balancer_"));
-    // So do those of agents, gossip mode and federation.
-    let elsewhere = ["seawall_agent_", "seawall_registry_gossip_", "seawall_registry_datacenter_"];
+    // So do those of agents, gossip mode, federation and chat's Redis cache.
+    let elsewhere = [
+        "seawall_agent_",
+        "seawall_registry_gossip_",
+        "seawall_registry_datacenter_",
+        "seawall_chat_cache_redis_",
+    ];
     let names = names.filter(|name| !elsewhere.iter().any(|prefix| name.starts_with(prefix)));
     let names = names.filter(|name| name.starts_with("seawall_registry_") == (system == "registry"));
     let names = names.filter(|name| owner(name).is_none_or(|owner| owner == system));

@@ -64,14 +64,19 @@ fn chat_history_comes_from_a_standby_unless_it_is_behind() {
     let ann = chat.user("ann");
     let (_, channel) = chat.guild("town", "ann");
     let (path, token) = (format!("/api/v10/channels/{channel}/messages"), format!("Authorization: {ann}"));
-    let count =
-        || request(chat.addr, "GET", &path, "localhost", &[&token], b"").json().as_array().map(Vec::len);
+    let read =
+        |query: &str| request(chat.addr, "GET", &format!("{path}{query}"), "localhost", &[&token], b"");
+    // The newest page comes from the cache of hot messages instead.
+    let count = || read("?after=1").json().as_array().map(Vec::len);
     chat.json(Some(&ann), &["send", &channel, "one"]);
     // Polling may run into the rate limit.
     until_standby_serves(chat.addr, "the history", || assert!(matches!(count(), Some(1) | None)));
     pair.pause_replay();
     chat.json(Some(&ann), &["send", &channel, "two"]);
     eventually("the history is read", || count().inspect(|count| assert_eq!(*count, 2)).is_some());
+    eventually("the newest page is read", || {
+        read("").json().as_array().inspect(|page| assert_eq!(page.len(), 2)).is_some()
+    });
 }
 
 #[test]

@@ -12,9 +12,9 @@ use seawall_net::host::Host;
 use seawall_policy::{Clock, Mono};
 use tokio::sync::{mpsc, oneshot};
 
+use super::cluster::PATH;
 use super::cluster::{Charge, Verdict};
 
-pub(super) const PATH: &str = "/-/owner/rates";
 /// Charges in one call, and in the queue to the task that makes the calls.
 const CHARGES_MAX: usize = 1024;
 /// A charge or a verdict takes under 256 bytes.

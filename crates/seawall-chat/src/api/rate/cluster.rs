@@ -19,11 +19,12 @@ use seawall_net::telemetry::Counter;
 use seawall_policy::{Clock, Mono};
 use serde::{Deserialize, Serialize};
 
-use super::calls::{BYTES_MAX, Calls, PATH};
+use super::calls::{BYTES_MAX, Calls};
 use super::{Bucket, KEYS_MAX, RateLimitStatus, RateLimited, RateLimiters, Rates, key};
 use crate::id::Id;
 use crate::storage::hk_user;
 
+pub(super) const PATH: &str = "/-/owner/rates";
 /// Unused permits of a chunk are lost after this long. Shorter, and a client that sends a request a second through each
 /// process would need a call for every one.
 const LEASE_TIME: Duration = Duration::from_secs(5);
