@@ -14,6 +14,8 @@ use seawall_policy::retry::hedge;
 use crate::config::{Config, ProbeKind};
 use crate::pool::Settings;
 
+/// Upgrades without TLS that count as one with it.
+const PLAIN_UPGRADES: u32 = 4;
 /// The registry services that are Seawall's own HTTP systems. `registry` is recognised by its metadata instead,
 /// because other software uses that name too.
 pub(crate) const NAMES: [&str; 6] = ["links", "links-edge", "chat", "graph", "feed", "feed-ranker"];
@@ -43,7 +45,12 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
         return;
     }
     settings.is_gateway = service == "chat";
-    settings.upgrade_rate = if settings.is_gateway { config.gateway_upgrades_per_second } else { 0 };
+    if settings.is_gateway {
+        let has_tls =
+            instances.iter().any(|instance| instance.meta.iter().any(|(key, _)| key == PEER_TLS_KEY));
+        settings.upgrade_rate =
+            config.gateway_upgrades_per_second.saturating_mul(if has_tls { 1 } else { PLAIN_UPGRADES });
+    }
     settings.has_owners = matches!(service, "chat" | "feed") && settings.own.sticky_cookie.is_none();
     // Only links has no leader, for which a copy would have to wait as well.
     let spans_hosts = instances.iter().any(|instance| instance.addr.ip() != instances[0].addr.ip());

@@ -80,7 +80,7 @@ pub struct Config {
     /// If less than this fraction of a pool is usable, health is ignored and all backends get traffic; 0
     /// disables this. The default is 0.5, as in Envoy: below that the remaining backends would be overloaded.
     pub panic_threshold: f64,
-    /// The rate at which a burst of WebSocket connections starts to reach each of chat's gateways; 0 for no pacing.
+    /// The rate at which a burst of WebSocket connections starts to reach each of chat's gateways over TLS; 0 for no pacing.
     pub gateway_upgrades_per_second: u32,
     /// Peers whose `X-Forwarded-*` headers and PROXY headers are believed.
     pub trusted_proxies: Vec<Network>,
@@ -187,7 +187,7 @@ impl Default for Config {
             backend_keepalive: Duration::from_millis(900),
             resolve_interval: Duration::from_secs(5),
             panic_threshold: 0.5,
-            gateway_upgrades_per_second: 75,
+            gateway_upgrades_per_second: 40,
             trusted_proxies: Vec::new(),
             zone: String::new(),
             ticket_key_file: PathBuf::new(),
