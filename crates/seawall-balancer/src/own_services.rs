@@ -46,8 +46,7 @@ pub(crate) fn adjust(settings: &mut Settings, instances: &[Instance], config: &C
     }
     settings.is_gateway = service == "chat";
     if settings.is_gateway {
-        let has_tls =
-            instances.iter().any(|instance| instance.meta.iter().any(|(key, _)| key == PEER_TLS_KEY));
+        let has_tls = instances.iter().any(|instance| instance.meta.contains_key(PEER_TLS_KEY));
         settings.upgrade_rate =
             config.gateway_upgrades_per_second.saturating_mul(if has_tls { 1 } else { PLAIN_UPGRADES });
     }
