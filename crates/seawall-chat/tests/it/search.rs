@@ -279,7 +279,8 @@ async fn unusable_index_is_rebuilt() {
         s.wait_indexed(sent.len() as u64 + 4).await;
     }
     let damages: [(&str, Damage); 5] = [
-        ("missing", |index| fs::remove_dir_all(index).unwrap()),
+        // A merge thread of the stopped writer may still be creating files, which would fail a deletion.
+        ("missing", |index| fs::rename(index, index.with_extension("moved")).unwrap()),
         ("another format", |index| {
             let meta = fs::read_to_string(index.join("meta.json")).unwrap();
             let other = meta.replace("\\\"format\\\":1", "\\\"format\\\":0");
@@ -296,8 +297,9 @@ async fn unusable_index_is_rebuilt() {
             for entry in fs::read_dir(index).unwrap() {
                 let path = entry.unwrap().path();
                 if path.extension().is_some_and(|e| e == "idx" || e == "term") {
-                    let mut bytes = fs::read(&path).unwrap();
-                    bytes[0] ^= 0xFF;
+                    let mut bytes = fs::read(&path).unwrap_or_default();
+                    let Some(first) = bytes.first_mut() else { continue };
+                    *first ^= 0xFF;
                     fs::write(&path, bytes).unwrap();
                 }
             }
