@@ -1,0 +1,1 @@
+//! The operator: collects the cluster's state and metrics, shows them in a console, evaluates alerts and scales.
