@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 /// The systems that a scope can name. `all` stands for each of them.
-pub const SYSTEMS: [&str; 6] = ["registry", "balancer", "links", "chat", "graph", "feed"];
+pub const SYSTEMS: [&str; 7] = ["registry", "balancer", "links", "chat", "graph", "feed", "operator"];
 const ALL: &str = "all";
 
 /// Each level includes the ones before it.
