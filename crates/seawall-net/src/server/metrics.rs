@@ -7,10 +7,14 @@ use prometheus_client::encoding::EncodeLabelSet;
 
 use crate::telemetry::{Counter, Histogram, Scope};
 
-/// A response extension that excludes the request from the latency histogram: long polls and operational
-/// endpoints.
+/// A response extension that excludes the request from the latency histogram: long polls.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Untimed;
+
+/// A response extension that excludes the request from all metrics: operational endpoints. Probes would look like
+/// traffic on an idle port, and like errors on one that is not ready.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Uncounted;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClassLabel {

@@ -61,7 +61,7 @@ use guard::{Guard, Verdict};
 use handoff::{HandoffStream, Socket};
 use handshake::Remote;
 pub use metrics::RequestMetrics;
-use metrics::Untimed;
+use metrics::{Uncounted, Untimed};
 use pace::Pacer;
 use parse_errors::ParseErrorStream;
 use upgrade::PendingUpgrade;
@@ -310,8 +310,10 @@ impl<E: Exchange> Port<E> {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
-        let is_timed = response.extensions().get::<Untimed>().is_none();
-        self.metrics.record(response.status(), is_timed.then(|| self.clock.now().since(start)));
+        if response.extensions().get::<Uncounted>().is_none() {
+            let is_timed = response.extensions().get::<Untimed>().is_none();
+            self.metrics.record(response.status(), is_timed.then(|| self.clock.now().since(start)));
+        }
         // Keep a backend's own `Server` header.
         response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("seawall"));
         response
@@ -341,7 +343,7 @@ impl<E: Exchange> Port<E> {
         if let Some(mut response) =
             ops.and_then(|o| o.handle_request(request.method(), request.uri().path(), request.headers()))
         {
-            response.extensions_mut().insert(Untimed);
+            response.extensions_mut().insert(Uncounted);
             return Ok(redact(response));
         }
         let controls = head::Controls::of(request.headers());

@@ -138,7 +138,7 @@ async fn operational_endpoints_are_served() {
 }
 
 #[tokio::test]
-async fn operational_endpoints_are_counted_but_not_timed() {
+async fn operational_endpoints_are_neither_counted_nor_timed() {
     let server = start_server();
     for path in ["/fast", "/fast", "/slow", "/-/ready"] {
         server.get(path).await;
@@ -146,7 +146,7 @@ async fn operational_endpoints_are_counted_but_not_timed() {
     server.send_raw(b"GET /fast HTTP/1.1\r\n\r\n").await;
     let metrics = server.get("/metrics").await;
     for line in [
-        r#"seawall_test_http_requests_total{class="2xx"} 2"#,
+        r#"seawall_test_http_requests_total{class="2xx"} 1"#,
         r#"seawall_test_http_requests_total{class="3xx"} 2"#,
         r#"seawall_test_http_requests_total{class="4xx"} 1"#,
         r#"seawall_test_http_requests_total{class="5xx"} 0"#,
