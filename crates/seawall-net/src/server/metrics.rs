@@ -14,7 +14,7 @@ pub(super) struct Untimed;
 /// A response extension that excludes the request from all metrics: operational endpoints. Probes would look like
 /// traffic on an idle port, and like errors on one that is not ready.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Uncounted;
+pub(crate) struct Uncounted;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClassLabel {
