@@ -9,31 +9,80 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, X_CONTENT_T
 use http::{HeaderMap, StatusCode, Uri};
 use seawall_policy::placement::hash;
 
-const ASSETS: [(&str, &str, &str); 3] = [
-    ("/static/icon.svg", "image/svg+xml", include_str!("icon.svg")),
-    ("/static/page.css", "text/css; charset=utf-8", include_str!("page.css")),
-    ("/static/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
-];
+const CSS: &str = "text/css; charset=utf-8";
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The query of an asset's URL, so that browsers fetch new assets right after an upgrade.
-pub(super) static VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{:016x}", hash::of(ASSETS.map(|(.., text)| text).concat().as_bytes())));
+/// What every page refers to.
+pub(super) static SHARED: LazyLock<Assets> = LazyLock::new(|| {
+    let mut files = files("page", include_str!("page.css"), include_str!("page.js"));
+    files.push(("/static/icon.svg".to_owned(), "image/svg+xml", include_str!("icon.svg")));
+    Assets::of("page", files)
+});
+
+/// A path, its media type and its content.
+type File = (String, &'static str, &'static str);
+
+/// A stylesheet and a script that a site adds to the shared ones. See [`super::Layout::assets`].
+#[derive(Debug)]
+pub struct Assets {
+    name: &'static str,
+    files: Vec<File>,
+    /// The query of an asset's URL, so that browsers fetch new assets right after an upgrade.
+    pub(super) version: String,
+}
+
+impl Assets {
+    /// The contents of `/static/{name}.css` and `/static/{name}.js`.
+    #[must_use]
+    pub fn new(name: &'static str, stylesheet: &'static str, script: &'static str) -> Assets {
+        Assets::of(name, files(name, stylesheet, script))
+    }
+
+    fn of(name: &'static str, files: Vec<File>) -> Assets {
+        let contents: String = files.iter().map(|(.., text)| *text).collect();
+        Assets { name, files, version: format!("{:016x}", hash::of(contents.as_bytes())) }
+    }
+
+    /// Serves the files. The port must make `/static/` public.
+    pub fn router(&'static self) -> Router {
+        self.files.iter().fold(Router::new(), |router, (path, content_type, text)| {
+            let handler = move |uri: Uri, headers: HeaderMap| {
+                std::future::ready(respond(&uri, &headers, &self.version, content_type, text))
+            };
+            router.route(path, get(handler))
+        })
+    }
+
+    /// The elements that load the files.
+    pub(super) fn elements(&self) -> String {
+        let Assets { name, version, .. } = self;
+        format!(
+            "<link rel=\"stylesheet\" href=\"/static/{name}.css?{version}\">\n\
+             <script src=\"/static/{name}.js?{version}\" defer></script>\n"
+        )
+    }
+}
+
+fn files(name: &str, stylesheet: &'static str, script: &'static str) -> Vec<File> {
+    vec![(format!("/static/{name}.css"), CSS, stylesheet), (format!("/static/{name}.js"), JAVASCRIPT, script)]
+}
 
 /// Serves the stylesheet, script and icon that every page refers to. The port must make `/static/` public.
 pub fn assets() -> Router {
-    ASSETS.into_iter().fold(Router::new(), |router, (path, content_type, text)| {
-        let handler = move |uri: Uri, headers: HeaderMap| {
-            std::future::ready(respond(&uri, &headers, content_type, text))
-        };
-        router.route(path, get(handler))
-    })
+    SHARED.router()
 }
 
-fn respond(uri: &Uri, request: &HeaderMap, content_type: &str, text: &'static str) -> Response {
+fn respond(
+    uri: &Uri,
+    request: &HeaderMap,
+    version: &str,
+    content_type: &str,
+    text: &'static str,
+) -> Response {
     // During a rolling upgrade, a process may be asked for another version than it has.
-    let is_current = uri.query() == Some(VERSION.as_str());
+    let is_current = uri.query() == Some(version);
     let caching = if is_current { "public, max-age=31536000, immutable" } else { "no-cache" };
-    let etag = format!("\"{}\"", *VERSION);
+    let etag = format!("\"{version}\"");
     let headers = [
         (CONTENT_TYPE, content_type),
         (CACHE_CONTROL, caching),

@@ -9,8 +9,8 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::assets::VERSION;
-use super::{Escaped, Session, sentence};
+use super::assets::SHARED;
+use super::{Assets, Escaped, Session, sentence};
 use crate::exchange::InlineResponse;
 use crate::problem::Problem;
 
@@ -44,13 +44,14 @@ pub struct Layout<'a> {
     path: &'a str,
     session: Option<&'a Session>,
     user: Option<&'a str>,
+    assets: Option<&'a Assets>,
 }
 
 impl<'a> Layout<'a> {
     /// A page without navigation. `title` is the window's; the content has its own `<h1>`.
     #[must_use]
     pub fn new(site: Site, title: &'a str) -> Layout<'a> {
-        Layout { site, title, navigation: &[], path: "", session: None, user: None }
+        Layout { site, title, navigation: &[], path: "", session: None, user: None, assets: None }
     }
 
     /// Adds entries of a label and a path, and marks the one with the longest prefix of `path` as current.
@@ -63,6 +64,12 @@ impl<'a> Layout<'a> {
     #[must_use]
     pub fn session(self, session: &'a Session, user: Option<&'a str>) -> Layout<'a> {
         Layout { session: Some(session), user, ..self }
+    }
+
+    /// Loads the site's own stylesheet and script after the shared ones.
+    #[must_use]
+    pub fn assets(self, assets: &'a Assets) -> Layout<'a> {
+        Layout { assets: Some(assets), ..self }
     }
 
     /// Renders the page around `content`, which is HTML. It is not cached.
@@ -113,12 +120,13 @@ impl<'a> Layout<'a> {
     }
 
     fn write(&self, html: &mut String, content: &dyn Display) -> fmt::Result {
-        let (Site { name, home }, version) = (self.site, VERSION.as_str());
+        let (Site { name, home }, version) = (self.site, SHARED.version.as_str());
         write_head(html, &format!("{} · {name}", self.title))?;
+        let own_assets = self.assets.map(Assets::elements).unwrap_or_default();
         write!(
             html,
             r##"<script src="/static/page.js?{version}" defer></script>
-</head>
+{own_assets}</head>
 <body>
 <a class="skip" href="#content">Skip to content</a>
 <header class="top"><div>
@@ -172,7 +180,7 @@ pub fn write_bare(title: &str, content: &dyn Display, out: &mut InlineResponse) 
 
 /// Leaves `<head>` open.
 fn write_head(html: &mut String, title: &str) -> fmt::Result {
-    let (title, version) = (Escaped(title), VERSION.as_str());
+    let (title, version) = (Escaped(title), SHARED.version.as_str());
     write!(
         html,
         r#"<!doctype html>

@@ -21,7 +21,7 @@ mod login;
 pub mod origin;
 mod text;
 
-pub use assets::assets;
+pub use assets::{Assets, assets};
 pub use form::Form;
 pub use layout::{Layout, Site, accepts_html, redirect, write_bare};
 pub use login::{Credential, Login, Session};
