@@ -205,6 +205,13 @@ impl Listeners {
         Ok(Bound { listener, addr: claimed.addr, writes })
     }
 
+    /// The address to which this process has bound the configuration key `key`, if it has.
+    #[must_use]
+    pub fn bound(&self, key: &str) -> Option<SocketAddr> {
+        let entries = self.0.table.entries();
+        entries.iter().find(|entry| entry.name == key && entry.claim.is_some()).map(|entry| entry.bound)
+    }
+
     /// Drops the process's copies of the TCP sockets bound to `bound_addr`. The port is free once the caller
     /// has dropped its own.
     pub fn release_tcp(&self, bound_addr: SocketAddr) {
