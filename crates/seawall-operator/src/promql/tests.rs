@@ -1,0 +1,73 @@
+//! What is refused. `tests/it/prometheus.rs` compares results with Prometheus's.
+
+use super::*;
+
+#[test]
+fn what_is_invalid_or_unsupported_is_named_with_its_position() {
+    for (text, position, message) in [
+        ("", 1, "found the end"),
+        ("1 + holt_winters(a[5m], 1, 1)", 5, "the function `holt_winters` is not supported"),
+        ("count_values by (a) (\"x\", b)", 1, "`count_values` is not supported"),
+        ("rate(a[5m])[1h:1m]", 12, "subqueries are not supported"),
+        ("max_over_time(a[1h:1m])", 19, "subqueries are not supported"),
+        ("a @ 100", 3, "the @ modifier is not supported"),
+        ("a atan2 b", 3, "`atan2` is not supported"),
+        ("a offset -5m", 10, "expected a duration"),
+        ("rate(a[5])", 8, "expected a duration"),
+        ("rate(a[999999999999999999y])", 8, "expected a duration"),
+        ("rate(a)", 6, "argument 1 of `rate` must be a range vector"),
+        ("a[5m]", 1, "a range must be the argument of a function"),
+        ("clamp(a, 1)", 11, "too few arguments"),
+        ("sum(a, b)", 8, "too many arguments"),
+        ("a{x=\"é\" y=\"\"}", 9, "expected `,` or `}`, found `y`"),
+        ("a{x=~\"(\"}", 6, "invalid regular expression: unclosed group"),
+        ("a{x=~\"(.{999}){999}\"}", 6, "invalid regular expression"),
+        ("{x=\"\"}", 1, "a selector needs a name"),
+        ("1 < 2", 3, "needs `bool`"),
+        ("a and 1", 3, "needs a vector on each side"),
+        ("a b", 3, "expected an operator, found `b`"),
+        (&"(".repeat(100), 33, "32 levels"),
+        (&"-".repeat(100), 33, "32 levels"),
+        (&"1+".repeat(300), 513, "256 terms"),
+        (&" ".repeat(9000), 1, "longer than 8192 bytes"),
+    ] {
+        let error = text.parse::<Expr>().expect_err(text);
+        assert!(error.message.contains(message) && error.position == position, "{text}: {error}");
+    }
+}
+
+#[test]
+fn ambiguous_and_expensive_queries_fail() {
+    let tsdb = Tsdb::default();
+    let many: String = (0..2000).map(|n| format!("many{{n=\"{n}\"}} 1\n")).collect();
+    tsdb.record(
+        &Labels::default(),
+        Wall(0),
+        Some(&format!("a{{x=\"1\"}} 1\na{{x=\"2\"}} 2\nb{{x=\"1\"}} 3\n{many}")),
+    );
+    let query = |text: &str| tsdb.query(&text.parse().unwrap(), Wall(0));
+    assert!(matches!(query("{x=\"1\"} * 2"), Err(QueryError::DuplicateSeries(_))));
+    assert!(matches!(query("a + on () b"), Err(QueryError::AmbiguousMatch(_))));
+    assert!(matches!(query("b + on () a"), Err(QueryError::AmbiguousMatch(_))));
+    assert_eq!(query(&["1"; 256].join("+")).unwrap()[0].value, 256.0);
+    let range = |text: &str, end| {
+        tsdb.query_range(&text.parse().unwrap(), Wall(0), Wall(end), Duration::from_millis(1))
+    };
+    assert_eq!(range("b", 1).unwrap()[0].points, [(Wall(0), 3.0), (Wall(1), 3.0)]);
+    assert_eq!(range("b", 11_000), Err(QueryError::Steps));
+    assert_eq!(range("many and b", 10_000), Err(QueryError::TooManySamples));
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_expression_panics(
+        text in "(a|1|é|\"x\"|[-+*<(){},=~\\[\\]\"#\\\\ ]|5m|\\[1m\\]| or | bool |on|by|sum\\(|rate\\(|round\\(|topk\\(){0,12}"
+    ) {
+        let tsdb = Tsdb::default();
+        tsdb.record(&Labels::default(), Wall(0), Some("a 1"));
+        match text.parse::<Expr>() {
+            Ok(expr) => drop(tsdb.query(&expr, Wall(0))),
+            Err(error) => proptest::prop_assert!(error.position <= text.chars().count() + 1),
+        }
+    }
+}
