@@ -1,4 +1,96 @@
 //! The operator: collects the cluster's state and metrics, shows them in a console, evaluates alerts and scales.
+//!
+//! Start at [`Context`], which all parts share. [`collect`] fills its cluster state and its series ([`tsdb`]), and
+//! [`promql`] reads the series for charts, alerts, scaling and planning.
+//!
+//! Every operator collects and serves; only the holder of the [`Lease`] acts. It uses no database, because it must work
+//! when the database is down, and no other system depends on it.
 
+mod api;
+pub mod collect;
+mod config;
+mod lease;
+mod metrics;
+pub mod peers;
 pub mod promql;
+pub mod records;
+mod service;
+mod stack;
 pub mod tsdb;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use seawall_cluster::{Deps, Discovery};
+use seawall_net::host::{End, Endpoint, Fault, Host, Running, Starting, State};
+use seawall_net::listeners::Purpose;
+use tokio::sync::watch;
+
+use crate::collect::{Collector, Layout};
+pub use crate::config::Config;
+pub use crate::lease::Lease;
+pub use crate::peers::Peers;
+pub use crate::records::Records;
+pub use crate::service::Context;
+use crate::tsdb::Tsdb;
+
+/// The system's name in scopes, metrics and the configuration.
+pub const NAME: &str = "operator";
+/// The configuration key of its port.
+pub const LISTEN_KEY: &str = "operator.listen";
+
+/// Starts the system and returns once its port accepts connections. It waits for no other system.
+///
+/// # Errors
+/// The address cannot be bound.
+pub fn start(config: Config, layout: Layout, deps: Deps<Config>) -> Starting {
+    Box::pin(async move { start_system(&config, layout, deps) })
+}
+
+fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Result<Running, Fault> {
+    let host = deps.host;
+    let bound = host.listeners.tcp(LISTEN_KEY, config.listener.listen, Purpose::Api)?;
+    let addr = host.node().advertised(bound.addr);
+    // The port may have been chosen by the kernel.
+    layout.listeners.iter_mut().filter(|own| own.system == NAME).for_each(|own| own.addr = bound.addr);
+
+    let peers = Peers::new(&host, Discovery::start(deps.discovery, &host).registries().clone());
+    let collector = Collector::start(config, layout, &host, peers.clone());
+    let lease = Lease::new(&host, peers.clone(), addr.to_string());
+    let context = Context {
+        host: host.clone(),
+        tsdb: Arc::new(Tsdb::new(config.series.clone())),
+        cluster: collector.subscribe(),
+        records: Records::new(peers.clone(), lease.clone()),
+        lease: lease.clone(),
+        peers,
+    };
+    let interval = config.scrape_interval;
+    host.tasks.critical("operator-scrape", collect::scrape::run(context.clone(), interval));
+    for job in &config.scrape {
+        host.tasks
+            .critical("operator-scrape", collect::external::run(context.clone(), job.clone(), interval));
+    }
+    let routes = api::routes(&context, collector);
+
+    // Always ready: it is needed most when other systems are not.
+    let (_, state) = watch::channel(State::Ready);
+    let (server, server_host) = (stack::http(routes, config, state.clone(), &host), host.clone());
+    host.tasks.critical("operator-serve", async move {
+        let release = async {
+            server_host.tasks.stopping().await;
+            lease.release().await;
+        };
+        let (drained, ()) = tokio::join!(server.serve(bound, &server_host), release);
+        server_host.tasks.finish(End::Stopped(drained));
+    });
+    Ok(Running::new(vec![endpoint(addr, &host)], state, &host.tasks))
+}
+
+fn endpoint(addr: SocketAddr, host: &Host) -> Endpoint {
+    Endpoint {
+        what: "console",
+        addr,
+        try_it: format!("open {}://{addr}/ in a browser", host.node().scheme()),
+    }
+}

@@ -104,6 +104,10 @@ impl Expr {
     pub fn as_str(&self) -> &str {
         &self.0.0
     }
+
+    pub fn is_scalar(&self) -> bool {
+        self.0.1.kind() == ast::Type::Scalar
+    }
 }
 
 impl FromStr for Expr {

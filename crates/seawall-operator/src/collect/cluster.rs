@@ -1,0 +1,127 @@
+//! The state of the cluster, as this operator last saw it.
+
+use std::net::SocketAddr;
+
+use seawall_net::degradation::Report;
+use seawall_policy::Wall;
+use serde::Serialize;
+
+#[derive(Debug, Clone, Default)]
+pub struct Cluster {
+    /// Sorted by system, host and port.
+    pub instances: Vec<Instance>,
+    /// The registry's members, sorted by name. Empty while there is an `error`.
+    pub members: Vec<Member>,
+    /// Why instances may be missing: the registry cannot be read, or has not been read yet.
+    pub error: Option<String>,
+}
+
+/// One system in one process.
+#[derive(Debug, Clone, Default)]
+pub struct Instance {
+    /// As on the command line, such as `links`.
+    pub system: &'static str,
+    /// A name if one is known, otherwise an IP address.
+    pub host: String,
+    /// `IP:PORT`, or `HOST:PORT` while the name does not resolve. Its series have this as their `instance` label.
+    pub address: String,
+    /// The port with `/-/ready`. `None` while the name does not resolve.
+    pub addr: Option<SocketAddr>,
+    pub health: Health,
+    /// The state that it reports, or why it is down.
+    pub state: String,
+    pub version: Option<String>,
+    pub restarts: Option<u64>,
+    /// `None` if the system has no degradation levels, or if they cannot be read.
+    pub degradation: Option<Report>,
+    /// Why they cannot be read.
+    pub degradation_error: Option<String>,
+    /// Whether its checks pass in the registry. `None` if it is not registered, or that is unknown.
+    pub is_passing: Option<bool>,
+    /// When it last responded.
+    pub last_seen: Option<Wall>,
+    /// Whether it may get this process's token: TLS or the configuration vouches for its address.
+    pub is_trusted: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Health {
+    /// Not probed yet.
+    #[default]
+    Unknown,
+    Ready,
+    /// Serving, with a loss of function.
+    Degraded,
+    /// Responding, but starting or unable to serve.
+    NotReady,
+    Draining,
+    /// Not responding.
+    Down,
+}
+
+/// A server of the registry.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Member {
+    pub name: String,
+    #[serde(skip)]
+    pub host: String,
+    /// Of its Raft port.
+    pub address: String,
+    pub alive: bool,
+    pub voter: bool,
+    pub leader: bool,
+}
+
+impl Cluster {
+    pub fn instances_of<'a>(&'a self, system: &'a str) -> impl Iterator<Item = &'a Instance> {
+        self.instances.iter().filter(move |instance| instance.system == system)
+    }
+
+    /// The instance with this [`Instance::address`].
+    pub fn instance(&self, address: &str) -> Option<&Instance> {
+        self.instances.iter().find(|instance| instance.address == address)
+    }
+}
+
+impl Instance {
+    /// The highest active degradation level, if it is known; 0 is normal operation.
+    pub fn degradation_level(&self) -> Option<u8> {
+        self.degradation.as_ref().map(|report| report.level)
+    }
+
+    /// Why that level is active.
+    pub fn degradation_reason(&self) -> Option<&str> {
+        let report = self.degradation.as_ref()?;
+        let level = report.levels.iter().find(|level| level.active && level.level == report.level)?;
+        Some(&level.reason)
+    }
+}
+
+impl Health {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Health::Unknown => "unknown",
+            Health::Ready => "ready",
+            Health::Degraded => "degraded",
+            Health::NotReady => "not ready",
+            Health::Draining => "draining",
+            Health::Down => "down",
+        }
+    }
+
+    /// Whether the instance takes requests.
+    pub fn is_serving(self) -> bool {
+        matches!(self, Health::Ready | Health::Degraded)
+    }
+}
+
+impl Member {
+    pub fn role(&self) -> &'static str {
+        match self {
+            Member { alive: false, .. } => "failed",
+            Member { leader: true, .. } => "leader",
+            Member { voter: true, .. } => "follower",
+            _ => "learner",
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Scrapes targets into the series store.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use http::Method;
+
+use super::{Health, Instance, ticks};
+use crate::tsdb::Labels;
+use crate::{Context, metrics, peers};
+
+/// The `job` label of Seawall's own instances.
+pub(crate) const OWN_JOB: &str = "seawall";
+/// Scrapes of one job at a time, and so also the responses in memory.
+const CONCURRENT_MAX: usize = 32;
+
+/// A target's labels, and the request for its metrics.
+pub(super) type Scrape<'a> = (Labels, BoxFuture<'a, Result<Bytes, String>>);
+
+/// The targets of one job's last round.
+#[derive(Default)]
+pub(super) struct Rounds {
+    known: BTreeSet<Labels>,
+    failing: BTreeSet<Labels>,
+}
+
+impl Rounds {
+    /// Records each scrape, and ends the series of the targets that are gone.
+    pub(super) async fn run(&mut self, context: &Context, scrapes: Vec<Scrape<'_>>) {
+        let Context { host, tsdb, .. } = context;
+        let current: BTreeSet<Labels> = scrapes.iter().map(|(labels, _)| labels.clone()).collect();
+        let mut recordings = Vec::new();
+        for (labels, request) in scrapes {
+            let record = async move {
+                let (at, result) = (host.clock.wall(), request.await);
+                let (error, tsdb, target) = (result.as_ref().err().cloned(), tsdb.clone(), labels.clone());
+                // A query may hold the store's lock, and probes must not wait for it.
+                let record = move || {
+                    tsdb.record(&target, at, result.as_deref().ok().map(String::from_utf8_lossy).as_deref())
+                };
+                drop(host.tasks.blocking(record).await);
+                Some((labels, error?))
+            };
+            recordings.push(record.boxed());
+        }
+        let results: Vec<_> = stream::iter(recordings).buffer_unordered(CONCURRENT_MAX).collect().await;
+        let was_failing = std::mem::take(&mut self.failing);
+        for (target, error) in results.into_iter().flatten() {
+            if !error.is_empty() && !was_failing.contains(&target) {
+                tracing::warn!(%target, error, "cannot scrape");
+            }
+            self.failing.insert(target);
+        }
+        let gone: Vec<Labels> = self.known.difference(&current).cloned().collect();
+        self.known = current;
+        if !gone.is_empty() {
+            let (tsdb, at) = (tsdb.clone(), host.clock.wall());
+            drop(host.tasks.blocking(move || gone.iter().for_each(|target| tsdb.remove(target, at))).await);
+        }
+    }
+}
+
+/// Scrapes the cluster's own instances until the system stops.
+pub(crate) async fn run(context: Context, interval: Duration) {
+    let (tasks, mut updates) = (&context.host.tasks, context.cluster.clone());
+    let scraping = async {
+        drop(updates.wait_for(|cluster| cluster.instances.iter().any(|i| i.health != Health::Unknown)).await);
+        let (mut ticks, mut rounds) = (ticks(interval), Rounds::default());
+        loop {
+            ticks.tick().await;
+            let cluster = updates.borrow().clone();
+            metrics::update(&context.host.metrics, &cluster, context.tsdb.usage());
+            let probed = cluster.instances.iter().filter(|instance| instance.health != Health::Unknown);
+            rounds.run(&context, probed.map(|instance| scrape(&context, instance)).collect()).await;
+        }
+    };
+    tokio::select! {
+        _ = scraping => {}
+        _ = tasks.stopping() => {}
+    }
+}
+
+fn scrape<'a>(context: &'a Context, instance: &'a Instance) -> Scrape<'a> {
+    let Instance { system, host, address, .. } = instance;
+    let labels = Labels::new([("job", OWN_JOB), ("instance", address), ("system", system), ("host", host)]);
+    let request = async move {
+        // Waiting for a silent host would delay the others. The probe has logged the reason.
+        if instance.health == Health::Down {
+            return Err(String::new());
+        }
+        peers::success(context.peers.call(instance, Method::GET, "/metrics", Bytes::new()).await?)
+    };
+    (labels, request.boxed())
+}

@@ -1,0 +1,97 @@
+//! The `[operator]` section of the configuration file.
+
+use std::time::Duration;
+
+use seawall_net::access::SYSTEMS;
+use seawall_net::listener_config::ListenerConfig;
+use seawall_policy::duration;
+use serde::{Deserialize, Serialize};
+
+use crate::collect::external::Job;
+
+const JOBS_MAX: usize = 64;
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Queries look back five minutes, and rates need two samples in their range.
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    #[serde(flatten, deserialize_with = "listener")]
+    pub listener: ListenerConfig,
+    /// The systems to watch.
+    pub systems: Vec<String>,
+    #[serde(with = "duration")]
+    pub probe_interval: Duration,
+    #[serde(with = "duration")]
+    pub scrape_interval: Duration,
+    /// How long a lost instance is shown as down, if neither the configuration nor the registry lists it.
+    #[serde(with = "duration")]
+    pub forget_after: Duration,
+    /// Users' own targets.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scrape: Vec<Job>,
+    pub series: crate::tsdb::Config,
+}
+
+fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
+    Config::default().listener.overlay(input)
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            listener: ListenerConfig {
+                in_flight_max: 256,
+                deadline: Duration::from_secs(15),
+                ..ListenerConfig::loopback(7000)
+            },
+            systems: SYSTEMS.map(str::to_owned).into(),
+            probe_interval: Duration::from_secs(1),
+            scrape_interval: Duration::from_secs(5),
+            forget_after: Duration::from_secs(24 * 3600),
+            scrape: Vec::new(),
+            series: Default::default(),
+        }
+    }
+}
+
+impl Config {
+    /// Returns every invalid value as `KEY: advice`.
+    pub fn check(&self) -> Vec<String> {
+        let mut problems = self.listener.check("operator");
+        for name in self.systems.iter().filter(|name| !SYSTEMS.contains(&name.as_str())) {
+            problems.push(format!("operator.systems: unknown system {name:?}; use {}", SYSTEMS.join(", ")));
+        }
+        for (key, interval) in [("probe", self.probe_interval), ("scrape", self.scrape_interval)] {
+            if !(INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
+                problems.push(format!("operator.{key}_interval: use 100ms to 1m"));
+            }
+        }
+        if self.series.memory_max < 16 << 20 {
+            problems.push("operator.series.memory_max: use 16MiB or more".into());
+        }
+        if self.scrape.len() > JOBS_MAX {
+            problems.push(format!("operator.scrape: list at most {JOBS_MAX} jobs"));
+        }
+        for (index, job) in self.scrape.iter().enumerate() {
+            if self.scrape[..index].iter().any(|earlier| earlier.job == job.job) {
+                problems
+                    .push(format!("operator.scrape[{index}].job: {:?} is used twice; rename one", job.job));
+            }
+        }
+        problems.extend(self.job_problems(Job::check));
+        problems
+    }
+
+    /// Returns the files that are unusable on this machine, as `KEY: advice`.
+    pub fn check_files(&self) -> Vec<String> {
+        self.job_problems(Job::check_files)
+    }
+
+    fn job_problems(&self, check: fn(&Job) -> Vec<String>) -> Vec<String> {
+        let located =
+            |(index, job)| check(job).into_iter().map(move |text| format!("operator.scrape[{index}].{text}"));
+        self.scrape.iter().enumerate().flat_map(located).collect()
+    }
+}
