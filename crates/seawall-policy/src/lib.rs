@@ -13,6 +13,7 @@
 //! | admission control | [`admission`], which combines [`inflight`], [`adaptive`], [`rate`] and [`shed`] |
 //! | request priorities | [`priority`] |
 //! | graceful degradation | [`degradation`], driven by [`signal`] and [`quantile`] |
+//! | autoscaling | [`autoscale`] |
 //! | health checks | [`probe`] |
 //! | lease expiry | [`lease`] |
 //! | key placement | [`placement`] |
@@ -28,6 +29,7 @@
 pub mod adaptive;
 pub mod admission;
 mod alias;
+pub mod autoscale;
 pub mod breaker;
 pub mod cache;
 mod counter;

@@ -65,7 +65,7 @@ mod core;
 mod explain;
 mod policy;
 mod presets;
-mod tracker;
+pub(crate) mod tracker;
 
 pub use self::condition::Condition;
 pub use self::core::{Core, LevelStatus, Pin, STEP_MAX, Transition, UnknownLevel};

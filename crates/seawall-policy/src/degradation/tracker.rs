@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::condition::{Clause, Condition, Signal, Value};
 
 #[derive(Debug)]
-pub(super) struct ConditionTracker {
+pub(crate) struct ConditionTracker {
     any: Vec<Vec<TimedClause>>,
 }
 
@@ -21,16 +21,16 @@ struct TimedClause {
     held_for: Option<Duration>,
 }
 
-pub(super) struct Evaluation {
+pub(crate) struct Evaluation {
     /// Whether all clauses of some alternative are true now, ignoring their `for` durations.
-    pub(super) holds: bool,
+    pub(crate) holds: bool,
     /// The first alternative whose clauses have all held for their `for` durations.
-    pub(super) sustained: Option<usize>,
+    pub(crate) sustained: Option<usize>,
 }
 
 impl ConditionTracker {
     /// Adds the condition's signals to `signals`, without duplicates.
-    pub(super) fn new(condition: Option<&Condition>, signals: &mut Vec<Signal>) -> Self {
+    pub(crate) fn new(condition: Option<&Condition>, signals: &mut Vec<Signal>) -> Self {
         let mut timed = |clause: &Clause| {
             let known = signals.iter().position(|signal| *signal == clause.signal);
             let reading = known.unwrap_or_else(|| {
@@ -46,7 +46,7 @@ impl ConditionTracker {
     }
 
     /// Evaluates one reading per signal, taken `elapsed` after the previous one.
-    pub(super) fn evaluate(&mut self, readings: &[Option<Value>], elapsed: Duration) -> Evaluation {
+    pub(crate) fn evaluate(&mut self, readings: &[Option<Value>], elapsed: Duration) -> Evaluation {
         for timed in self.any.iter_mut().flatten() {
             let holds = timed.clause.holds(readings[timed.reading].as_ref()) == Some(true);
             timed.held_for = holds.then(|| timed.held_for.map_or(Duration::ZERO, |held| held + elapsed));
@@ -59,7 +59,7 @@ impl ConditionTracker {
     }
 
     /// Formats an alternative's clauses with the current signal values.
-    pub(super) fn describe(&self, alternative: usize, readings: &[Option<Value>]) -> String {
+    pub(crate) fn describe(&self, alternative: usize, readings: &[Option<Value>]) -> String {
         let parts = self.any[alternative].iter().filter_map(|TimedClause { clause, reading, .. }| {
             let value = clause.unit.show(readings[*reading].as_ref()?);
             Some(format!("{} is {value} ({clause})", clause.signal))

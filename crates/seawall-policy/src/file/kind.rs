@@ -11,7 +11,7 @@ use toml::de::{DeTable, Deserializer};
 
 use super::call::Call;
 use crate::retry::{self, BudgetPolicy, hedge};
-use crate::{adaptive, breaker, degradation, inflight, rate, shed};
+use crate::{adaptive, autoscale, breaker, degradation, inflight, rate, shed};
 
 /// A type-erased policy. Its [`Kind`] knows the concrete type.
 pub(super) type Policy = Arc<dyn Any + Send + Sync>;
@@ -28,6 +28,7 @@ pub(super) static KINDS: &[&dyn Kind] = &[
     &TypedKind::new("policy.rate", rate::PRESETS, rate::preset, rate::Policy::check, rate::Policy::explain),
     &TypedKind::new("policy.shed", shed::PRESETS, shed::preset, shed::Policy::check, shed::Policy::explain),
     &TypedKind::new("policy.adaptive", &[], |_| None, adaptive::Policy::check, adaptive::Policy::explain),
+    &TypedKind::new("policy.autoscale", autoscale::PRESETS, autoscale::preset, autoscale::Policy::check, autoscale::Policy::explain),
     &TypedKind::new("degradation", degradation::PRESETS, degradation::preset, degradation::Policy::check, degradation::Policy::explain),
 ];
 

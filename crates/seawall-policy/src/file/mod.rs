@@ -84,7 +84,7 @@ use crate::alias;
 
 /// Maximum size of the text in bytes. A typical policy takes about 300.
 pub const TEXT_MAX: usize = 1 << 20;
-/// Maximum number of policies in one text. All presets together are fewer than 50.
+/// Maximum number of policies in one text. All presets together are fewer than 100.
 pub const POLICIES_MAX: usize = 1_000;
 /// Maximum number of values in one policy. The largest preset, with five degradation levels, has 40.
 pub const VALUES_MAX: usize = 1_000;

@@ -4,6 +4,7 @@
 
 mod adaptive;
 mod admission;
+mod autoscale;
 mod breaker;
 mod breaker_properties;
 mod budget;
