@@ -34,6 +34,7 @@ use tokio::time::timeout;
 use crate::host::Host;
 use crate::idempotency;
 use crate::tasks::Tasks;
+use crate::trace::{Kind, Span};
 use crate::transport::Connector;
 
 /// Idle connections kept per address; more are closed.
@@ -172,13 +173,28 @@ impl Client {
     pub async fn send(
         &self,
         addr: SocketAddr,
-        head: http::request::Parts,
+        mut head: http::request::Parts,
         payload: &mut Payload,
         connect_timeout: Duration,
         response_timeout: Duration,
     ) -> Result<Response<ResponseBody>, ClientError> {
+        let span = Span::start(Kind::Client, "HTTP");
+        span.set_http_method(&head.method);
+        span.set_server(addr);
+        if self.0.connector.sends_trace_context {
+            span.write_headers(&mut head.headers);
+        }
+        // Stands if the caller stops waiting.
+        span.fail("cancelled");
         let response_future = self.send_untimed(addr, head, payload, connect_timeout);
-        timeout(response_timeout, response_future).await.unwrap_or_else(|_| Err(ClientError::timed_out()))
+        let result = timeout(response_timeout, response_future)
+            .await
+            .unwrap_or_else(|_| Err(ClientError::timed_out()));
+        match &result {
+            Ok(response) => span.set_http_status(Kind::Client, response.status()),
+            Err(error) => span.fail(error.outcome.as_str()),
+        }
+        result
     }
 
     async fn send_untimed(

@@ -8,7 +8,7 @@
 //! Both share one origin, so their readings are comparable: the coarse one lags by less than a tick or two
 //! and is never ahead. See [`Clock::coarse`] for when to use it.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use seawall_policy::{Clock, Mono, Wall};
@@ -59,17 +59,23 @@ impl Clock for SystemClock {
         self.since_zero(clock_gettime(ClockId::MonotonicCoarse))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the clock that all other code uses")]
     fn wall(&self) -> Wall {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Wall(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+        Wall(i64::try_from(since_epoch().as_millis()).unwrap_or(i64::MAX))
     }
+}
+
+/// The wall clock for spans, most of which are shorter than the millisecond of a [`Wall`].
+pub(crate) fn unix_nanos() -> u64 {
+    u64::try_from(since_epoch().as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the clock that all other code uses")]
+fn since_epoch() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// One tick of the slowest kernels (100 Hz).

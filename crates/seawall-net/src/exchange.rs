@@ -43,6 +43,12 @@ pub trait Exchange: Send + Sync + 'static {
         Requirement::ByMethod
     }
 
+    /// The route template for a sampled request's span, such as `/{code}`. Needed only for paths that the router does not
+    /// match by pattern: those of a fast path or a fallback.
+    fn route_template(&self, _path: &str) -> Option<String> {
+        None
+    }
+
     /// Whether the request carries a key that the system issues itself. It then passes a [`Requirement::Level`] or
     /// [`Requirement::Operator`] unchecked, and the system's router must verify the key and its level. Return true only
     /// for paths on which it does: this is also asked for `/metrics`.

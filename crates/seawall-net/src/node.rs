@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::access::{Network, Tokens};
 use crate::tls::NodeTls;
+use crate::trace::Tracer;
 use crate::transport::Connector;
 
 /// Settings that all systems of a process share. The default has no TLS and no tokens.
@@ -34,6 +35,8 @@ pub struct Node {
     pub fallback_registries: Vec<String>,
     /// Discovery settings by service name.
     pub services: BTreeMap<String, ServiceOptions>,
+    /// If set, requests are traced, and calls to other Seawall processes carry their trace context.
+    pub tracer: Option<Tracer>,
 }
 
 /// How one service is discovered. `None` means the setting of the whole process.
@@ -61,6 +64,7 @@ impl Default for Node {
             static_services: BTreeMap::new(),
             fallback_registries: Vec::new(),
             services: BTreeMap::new(),
+            tracer: None,
         }
     }
 }
@@ -69,7 +73,7 @@ impl Node {
     /// Opens connections to other Seawall processes.
     #[must_use]
     pub fn connector(&self) -> Connector {
-        Connector::peers(self.tls.clone())
+        Connector::peers(self.tls.clone()).with_trace_context(self.tracer.is_some())
     }
 
     /// The URL scheme of this process's HTTP ports.

@@ -39,6 +39,8 @@ pub enum Stream {
 pub struct Connector {
     tls: Option<Trust>,
     detects_silence: bool,
+    /// Whether requests carry the trace context. Servers outside the cluster do not get it.
+    pub(crate) sends_trace_context: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -51,13 +53,17 @@ impl Connector {
     /// Connects to other Seawall processes: by mutual TLS if `tls` is set, and with [`detect_silence`].
     #[must_use]
     pub fn peers(tls: Option<Arc<NodeTls>>) -> Connector {
-        Connector { tls: tls.map(Trust::Peer), detects_silence: true }
+        Connector { tls: tls.map(Trust::Peer), detects_silence: true, ..Connector::default() }
     }
 
     /// Connects by TLS to servers whose certificate is valid for `name`.
     #[must_use]
     pub fn tls(config: Arc<ClientConfig>, name: ServerName<'static>) -> Connector {
-        Connector { tls: Some(Trust::Name(config, name)), detects_silence: false }
+        Connector { tls: Some(Trust::Name(config, name)), ..Connector::default() }
+    }
+
+    pub(crate) fn with_trace_context(self, sends_trace_context: bool) -> Connector {
+        Connector { sends_trace_context, ..self }
     }
 
     /// Connects and completes the handshake. The caller sets the time limit.

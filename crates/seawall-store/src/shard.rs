@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use seawall_net::trace::{Kind, Span};
 use seawall_policy::{Clock, Mono};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -236,6 +237,7 @@ impl Shard {
 
     async fn submit(&self, work: Work, deadline: Mono, grace: Duration) -> WriteOutcome {
         let (core, state, bytes) = (self.core(), JobState::new(), work.size());
+        let span = self.start_span("commit");
         let (reply, receiver) = oneshot::channel();
         let job = Job { work, epoch: self.epoch, deadline, state: state.clone(), reply };
         let outcome = if core.is_read_only {
@@ -247,8 +249,17 @@ impl Shard {
         };
         match &outcome {
             WriteOutcome::Committed { .. } => {}
-            WriteOutcome::Rejected(_) => _ = core.metrics.rejected.inc(),
-            WriteOutcome::Unknown => _ = core.metrics.unknown.inc(),
+            WriteOutcome::Rejected(reason) => {
+                core.metrics.rejected.inc();
+                // A conflict is a result that callers expect.
+                if !matches!(reason, RejectReason::Conflict { .. }) {
+                    span.fail("rejected");
+                }
+            }
+            WriteOutcome::Unknown => {
+                core.metrics.unknown.inc();
+                span.fail("outcome_unknown");
+            }
         }
         outcome
     }
@@ -292,9 +303,23 @@ impl Shard {
             }
             subscription
         });
-        let (reply, receiver) = oneshot::channel();
-        self.enqueue_read(ReadKind::Rows { freshness, sql, args, reply })?;
-        await_reply(self.core(), receiver).await?
+        let (span, (reply, receiver)) = (self.start_span(sql.name), oneshot::channel());
+        self.enqueue_read(ReadKind::Rows { freshness, sql, args, reply })
+            .inspect_err(|_| span.fail("busy"))?;
+        await_reply(self.core(), receiver)
+            .await
+            .and_then(|result| result)
+            .inspect_err(|_| span.fail("failed"))
+    }
+
+    /// Includes the time in the shard's queue. The engine is not named, because a shard can move while it is open.
+    fn start_span(&self, name: &'static str) -> Span {
+        let span = Span::start(Kind::Client, name);
+        if span.is_recording() {
+            span.set("db.system.name", "other_sql");
+            span.set("db.namespace", self.core().name.clone());
+        }
+        span
     }
 
     /// The freshness that includes everything this process has written, read or been notified of. A standby can

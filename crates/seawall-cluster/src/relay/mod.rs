@@ -29,11 +29,11 @@ use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use seawall_net::exchange::Exchange;
 use seawall_net::host::{Drained, Host};
-use seawall_net::idempotency;
 use seawall_net::listeners::Bound;
 use seawall_net::problem::Problem;
 use seawall_net::server::Server;
 use seawall_net::tasks::Tasks;
+use seawall_net::{idempotency, trace};
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use seawall_store::ShardSet;
@@ -118,7 +118,8 @@ impl Relay {
     /// Like [`Server::serve`], but once the set is outdated, stops accepting and returns without draining. From then
     /// on the server's exchange must pass every request to the router.
     pub async fn serve<E: Exchange>(&self, mut server: Server<E>, bound: Bound) -> Drained {
-        let serving = self.publish(server.exchange.system(), bound.addr, server.general);
+        let router = trace::record_routes(server.general, &self.host);
+        let serving = self.publish(server.exchange.system(), bound.addr, router);
         server.general = Router::new().fallback(handle).with_state(serving.0.clone());
         tokio::select! {
             biased;
@@ -219,12 +220,14 @@ impl Incarnation {
     /// A connection that a handler opens for later requests must not end with the caller's runtime.
     async fn call_on_own_runtime(self: Arc<Self>, request: Request) -> Response {
         let (mut reply, response) = oneshot::channel();
-        self.tasks.clone().connection("relay", async move {
+        let tasks = self.tasks.clone();
+        let serving = async move {
             tokio::select! {
                 response = self.call(request) => drop(reply.send(response)),
                 () = reply.closed() => {}
             }
-        });
+        };
+        tasks.connection("relay", trace::inherit(serving));
         response.await.unwrap_or_else(|_| {
             Problem::outcome_unknown("the system restarted; retry with the same Idempotency-Key")
                 .into_response()

@@ -11,6 +11,7 @@ use super::encoder::{Protocol, Reply};
 use super::number::parse_int;
 use super::server::{Commands, Port};
 use super::session::{Session, parse_name};
+use super::trace::{self, Announced};
 use super::transaction::Transaction;
 use crate::access::Level;
 
@@ -32,6 +33,7 @@ pub(super) enum Builtin {
     Multi,
     Exec,
     Discard,
+    TraceParent,
     /// `POST` or `Host:`: an HTTP request that a web page made a browser send (cross-protocol scripting).
     HttpRequest,
 }
@@ -227,6 +229,7 @@ impl Builtin {
             b"multi" => Builtin::Multi,
             b"exec" => Builtin::Exec,
             b"discard" => Builtin::Discard,
+            b"traceparent" => Builtin::TraceParent,
             b"host:" | b"post" => Builtin::HttpRequest,
             _ => return None,
         })
@@ -237,6 +240,7 @@ impl Builtin {
         match self {
             // Not a real command, so it is not in the table.
             Builtin::HttpRequest => &HTTP_REQUEST,
+            Builtin::TraceParent => &trace::SPEC,
             Builtin::Multi => Transaction::Multi.spec(),
             Builtin::Exec => Transaction::Exec.spec(),
             Builtin::Discard => Transaction::Discard.spec(),
@@ -309,6 +313,10 @@ impl<C: Commands> BuiltinContext<'_, C> {
             Builtin::Multi => Transaction::Multi.run(&mut self.session.in_multi, reply),
             Builtin::Exec => Transaction::Exec.run(&mut self.session.in_multi, reply),
             Builtin::Discard => Transaction::Discard.run(&mut self.session.in_multi, reply),
+            Builtin::TraceParent => {
+                let (tracer, system) = (self.port.tracer.as_ref(), self.port.commands.system());
+                self.session.announced = Announced::start(tracer, system, command, reply);
+            }
             Builtin::HttpRequest => {
                 tracing::warn!(
                     "HTTP request on the RESP port, possibly a cross-protocol attack; closing the connection"

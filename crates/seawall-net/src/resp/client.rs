@@ -28,8 +28,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::number::{Digits, push_int};
-use super::parser::{Replies, ReplyScanner};
+use super::parser::{Replies, ReplyScanner, Value};
+use super::trace;
 use crate::tasks::Tasks;
+use crate::trace::{Kind, Span};
 use crate::transport::{Connector, Stream};
 
 /// Pipelines queued for sending on one connection. Further callers wait.
@@ -146,6 +148,8 @@ type PendingReplies = Arc<Mutex<VecDeque<(usize, oneshot::Sender<PipelineReplies
 pub struct Connection {
     queue: mpsc::Sender<QueuedPipeline>,
     is_closed: Arc<AtomicBool>,
+    /// The server, if sampled pipelines carry their trace context to it.
+    traced: Option<SocketAddr>,
 }
 
 impl Connection {
@@ -175,7 +179,8 @@ impl Connection {
             let mut stream = connector.connect(addr).await?;
             authenticate(&mut stream, token).await.map(|()| stream)
         };
-        Ok(Connection::start(timeout(connect_timeout, connect).await??, addr, tasks))
+        let connection = Connection::start(timeout(connect_timeout, connect).await??, addr, tasks);
+        Ok(Connection { traced: connector.sends_trace_context.then_some(addr), ..connection })
     }
 
     fn start(stream: Stream, addr: SocketAddr, tasks: &Tasks) -> Connection {
@@ -211,7 +216,7 @@ impl Connection {
             // Dropping the senders fails the pending callers.
             lock(&reader_pending).clear();
         });
-        Connection { queue, is_closed }
+        Connection { queue, is_closed, traced: None }
     }
 
     /// Whether the connection has failed or was closed.
@@ -229,6 +234,33 @@ impl Connection {
         if pipeline.is_empty() {
             return Ok(PipelineReplies(Bytes::new()));
         }
+        if let Some(addr) = self.traced {
+            let span = Span::start(Kind::Client, "RESP");
+            if span.is_recording() {
+                span.set_server(addr);
+                return Box::pin(self.send_traced(pipeline, span)).await;
+            }
+        }
+        self.send_plain(pipeline).await
+    }
+
+    async fn send_traced(&self, pipeline: Pipeline, span: Span) -> Result<PipelineReplies, PipelineError> {
+        let Some(context) = span.context() else { return self.send_plain(pipeline).await };
+        let first = Replies::new(&pipeline.bytes).nth(1).and_then(Value::text);
+        trace::describe(&span, first.unwrap_or_default(), pipeline.commands);
+        let mut announced = trace::announce(context, pipeline.commands);
+        announced.bytes.extend_from_slice(&pipeline.bytes);
+        announced.commands += pipeline.commands;
+        // Stands if the caller stops waiting.
+        span.fail("cancelled");
+        let PipelineReplies(all) =
+            self.send_plain(announced).await.inspect_err(|_| span.fail("unreachable"))?;
+        span.clear_failure();
+        let announcement_end = ReplyScanner::new(1).end(&all).ok().flatten();
+        Ok(PipelineReplies(all.slice(announcement_end.ok_or(PipelineError::Unanswered)?..)))
+    }
+
+    async fn send_plain(&self, pipeline: Pipeline) -> Result<PipelineReplies, PipelineError> {
         if self.is_closed() {
             return Err(PipelineError::Unsent);
         }
@@ -396,7 +428,6 @@ impl Connection {
 mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
-    use super::super::parser::Value;
     use super::*;
 
     #[tokio::test]

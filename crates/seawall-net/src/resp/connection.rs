@@ -42,8 +42,10 @@ use super::encoder::{Protocol, Reply};
 use super::join_all::JoinAll;
 use super::server::{Commands, DisconnectReason, Next, Port};
 use super::session::{ClientInfo, Session};
+use super::trace::Announced;
 use super::transaction::NOT_QUEUED;
 use crate::access::Level;
+use crate::trace::{Scoped, Span};
 
 /// Bytes per read. A short read shows that the socket is drained, which saves a system call.
 const READ_SIZE: usize = 64 * 1024;
@@ -64,7 +66,7 @@ const SHED_WRITE_DELAY: Duration = Duration::from_millis(100);
 /// Capacity of the partial-command buffer that is retained between commands.
 const UNREAD_RETAINED: usize = 4096;
 /// Prefixes of errors that are not the client's fault: the equivalents of HTTP 503 and 504.
-const SERVER_ERROR_PREFIXES: [&[u8]; 4] = [b"-TRYAGAIN ", b"-LOADING ", b"-LATE ", b"-UNKNOWN "];
+const SERVER_ERROR_PREFIXES: [&str; 4] = ["-TRYAGAIN ", "-LOADING ", "-LATE ", "-UNKNOWN "];
 
 thread_local! {
     static BUFFERS: RefCell<Buffers> = RefCell::new(Buffers { input: vec![0; READ_SIZE], output: Vec::new() });
@@ -115,6 +117,7 @@ struct Deferred<L> {
     /// Delay imposed by load shedding before the command starts.
     delay: Duration,
     protocol: Protocol,
+    span: Option<Arc<Span>>,
 }
 
 enum ServeOutcome<L> {
@@ -135,7 +138,13 @@ impl<C: Commands> Connection<C> {
         Connection {
             idle: Box::pin(tokio::time::sleep(port.limits.idle_max)),
             draining: Some(Box::pin(port.draining())),
-            session: Session { client, protocol: Protocol::default(), identity, in_multi: false },
+            session: Session {
+                client,
+                protocol: Protocol::default(),
+                identity,
+                in_multi: false,
+                announced: None,
+            },
             port,
             stream,
             decoder,
@@ -288,6 +297,7 @@ impl<C: Commands> Connection<C> {
                 None => match Builtin::find(command.name()) {
                     Some(builtin) => Err(builtin),
                     None => {
+                        drop(Announced::next(&mut session.announced, "unknown"));
                         unknown_command(&command, &mut reply);
                         consumed += decoded.bytes;
                         commands += 1;
@@ -305,6 +315,7 @@ impl<C: Commands> Connection<C> {
             }
             consumed += decoded.bytes;
             commands += 1;
+            let span = Announced::next(&mut session.announced, spec.name);
             if !spec.accepts_arity(command.len()) {
                 wrong_arity(spec.name, &mut reply);
                 continue;
@@ -340,6 +351,7 @@ impl<C: Commands> Connection<C> {
                 Decision::Reject => {
                     drop(port.admission.reject(Rejection::Shed, now));
                     port.metrics.failures.inc();
+                    span.inspect(|span| span.fail("TRYAGAIN"));
                     write_overloaded(&mut reply);
                     continue;
                 }
@@ -349,7 +361,7 @@ impl<C: Commands> Connection<C> {
                     Next::Answered => {}
                     Next::Later(command) => {
                         let protocol = session.protocol;
-                        deferred.push((reply.len(), Deferred { command, delay, protocol }));
+                        deferred.push((reply.len(), Deferred { command, delay, protocol, span }));
                         if spec.order != Order::Free {
                             is_exclusive = true;
                             break;
@@ -394,15 +406,15 @@ impl<C: Commands> Connection<C> {
         let (offsets, deferred): (Vec<_>, Vec<_>) = deferred.into_iter().unzip();
         let mut results = if is_exclusive {
             let mut results = Vec::with_capacity(1);
-            for Deferred { command, delay, protocol } in deferred {
+            for Deferred { command, delay, protocol, span } in deferred {
                 let reply_future = port.commands.wait_alone(command, &mut self.state, protocol);
-                results.push(with_permit(port, delay, reply_future).await);
+                results.push(with_permit(port, delay, span, reply_future).await);
             }
             results
         } else {
             let state = &self.state;
-            let futures = deferred.into_iter().map(|Deferred { command, delay, protocol }| {
-                with_permit(port, delay, port.commands.wait(command, state, protocol))
+            let futures = deferred.into_iter().map(|Deferred { command, delay, protocol, span }| {
+                with_permit(port, delay, span, port.commands.wait(command, state, protocol))
             });
             JoinAll::new(futures).await
         };
@@ -535,6 +547,7 @@ impl<C: Commands> Drop for Connection<C> {
 async fn with_permit<C: Commands>(
     port: &Port<C>,
     delay: Duration,
+    span: Option<Arc<Span>>,
     reply_future: impl Future<Output = Vec<u8>>,
 ) -> Vec<u8> {
     if !delay.is_zero() {
@@ -543,7 +556,7 @@ async fn with_permit<C: Commands>(
     let now = port.clock.now();
     // The shedding decision was made when the command was read.
     let reply = match port.admission.admit(&AdmissionRequest::new(Priority::P0), now) {
-        Ok(_permit) => reply_future.await,
+        Ok(_permit) => Scoped::new(span.as_deref().and_then(Span::context).cloned(), reply_future).await,
         Err(rejection) => {
             drop(port.admission.reject(rejection, now));
             let mut reply = Vec::new();
@@ -552,8 +565,9 @@ async fn with_permit<C: Commands>(
         }
     };
     port.metrics.wait_seconds.observe((delay + port.clock.now().since(now)).as_secs_f64());
-    if SERVER_ERROR_PREFIXES.iter().any(|prefix| reply.starts_with(prefix)) {
+    if let Some(prefix) = SERVER_ERROR_PREFIXES.iter().find(|prefix| reply.starts_with(prefix.as_bytes())) {
         port.metrics.failures.inc();
+        span.inspect(|span| span.fail(prefix.trim_matches(['-', ' '])));
     }
     reply
 }

@@ -47,6 +47,7 @@ mod parser;
 pub mod server;
 mod session;
 mod stream;
+mod trace;
 mod transaction;
 
 pub use command::{Argument, Kind, NAME_MAX, Order, Spec, fold_case, is_word};

@@ -33,6 +33,7 @@ use crate::load::{self, WaitWindow};
 use crate::tasks::Tasks;
 use crate::telemetry::{Counter, Gauge, Histogram};
 use crate::tls::NodeTls;
+use crate::trace::Tracer;
 
 /// A system's RESP commands, in addition to the built-in ones.
 pub trait Commands: Send + Sync + 'static {
@@ -165,6 +166,7 @@ pub(super) struct Port<C> {
     /// Bytes of unsent replies, over all connections.
     pub(super) unsent: AtomicUsize,
     pub(super) access: PortAccess,
+    pub(super) tracer: Option<Tracer>,
     tls: Option<Arc<NodeTls>>,
     tasks: Tasks,
     started_at: Mono,
@@ -239,6 +241,7 @@ impl<C: Commands> Server<C> {
         };
         let port = Arc::new(Port {
             access: PortAccess::new(self.commands.system(), &bound.writes, host),
+            tracer: host.node().tracer.clone(),
             tls: host.node().tls.clone(),
             commands: self.commands,
             admission: self.admission,

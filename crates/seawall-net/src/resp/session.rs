@@ -9,6 +9,7 @@ use seawall_policy::Mono;
 
 use super::access::Identity;
 use super::encoder::Protocol;
+use super::trace::Announced;
 
 /// Maximum length of a client name, library name or library version. Redis has no limit.
 const NAME_MAX: usize = 256;
@@ -23,6 +24,7 @@ pub struct Session {
     pub(super) identity: Identity,
     /// Between `MULTI` and `EXEC` or `DISCARD`, where commands are rejected.
     pub(super) in_multi: bool,
+    pub(super) announced: Option<Box<Announced>>,
 }
 
 #[derive(Debug)]

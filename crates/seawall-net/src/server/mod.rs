@@ -21,6 +21,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::mem;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -54,7 +55,8 @@ use crate::node::Node;
 use crate::ops::Ops;
 use crate::problem::Problem;
 use crate::tasks::Tasks;
-use crate::transport::Stream;
+use crate::trace::{self, Kind, Span, Tracer};
+use crate::transport::{Connector, Stream};
 pub use connected::Connected;
 use connected::Connections;
 use guard::{Guard, Verdict};
@@ -146,13 +148,15 @@ type UpgradeSlot = Mutex<Option<PendingUpgrade>>;
 
 impl<E: Exchange> Server<E> {
     /// Serves until the system is told to stop, then drains within the grace period.
-    pub async fn serve(self, bound: Bound, host: &Host) -> Drained {
+    pub async fn serve(mut self, bound: Bound, host: &Host) -> Drained {
+        self.general = trace::record_routes(self.general, host);
+        let connector = Connector::default().with_trace_context(host.node().tracer.is_some());
         let port = Arc::new(Port {
             connections: Connections::new(self.limits.connections_max),
             metrics: RequestMetrics::new(&host.metrics),
             server: self,
             clock: host.clock.clone(),
-            client: Client::new(host.clock.clone(), host.tasks.clone()),
+            client: Client::with_connector(host.clock.clone(), host.tasks.clone(), connector),
             node: host.node().clone(),
             guard: Guard::new(&bound, &host.listeners),
             handshakes: Pacer::new(host.workers),
@@ -307,10 +311,14 @@ impl<E: Exchange> Port<E> {
         upgrade: &UpgradeSlot,
     ) -> Response<Body> {
         let start = self.clock.now();
-        let mut response = match self.dispatch(request, start, remote, upgrade).await {
+        let span =
+            self.node.tracer.as_ref().map_or_else(Span::default, |tracer| self.start_span(tracer, request));
+        let dispatching = pin!(self.dispatch(request, start, remote, upgrade));
+        let mut response = match span.run(dispatching).await {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
+        span.set_http_status(Kind::Server, response.status());
         if response.extensions().get::<Uncounted>().is_none() {
             let is_timed = response.extensions().get::<Untimed>().is_none();
             self.metrics.record(response.status(), is_timed.then(|| self.clock.now().since(start)));
@@ -318,6 +326,25 @@ impl<E: Exchange> Port<E> {
         // Keep a backend's own `Server` header.
         response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("seawall"));
         response
+    }
+
+    /// Inert for the operational endpoints, whose probes would outnumber the real traces.
+    #[inline(never)]
+    fn start_span(&self, tracer: &Tracer, request: &Request<Body>) -> Span {
+        let (exchange, path) = (&self.server.exchange, request.uri().path());
+        if Requirement::of_ops(path).is_some() {
+            return Span::default();
+        }
+        let span =
+            tracer.server_span(exchange.system(), "HTTP", trace::Context::from_headers(request.headers()));
+        if span.is_recording() {
+            span.set_http_method(request.method());
+            span.set_http_protocol(request.version(), self.node.tls.is_some());
+            if let Some(template) = exchange.route_template(path) {
+                span.set_http_route(&template);
+            }
+        }
+        span
     }
 
     async fn dispatch(

@@ -14,6 +14,7 @@ mod resp;
 mod server;
 mod simple;
 mod tls;
+mod trace;
 mod upgrade;
 
 use std::net::SocketAddr;

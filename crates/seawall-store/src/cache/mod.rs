@@ -238,7 +238,7 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
         F: Future<Output = Result<(Option<Bytes>, Position), E>> + Send + 'static,
     {
         let (cache, key) = (self.clone(), key.clone());
-        self.tasks.connection("cache-fetch", async move {
+        let fetch = async move {
             if let Some(lookup) = cache.get_shared(shard, &key, is_following).await {
                 return flight.complete(Ok(lookup));
             }
@@ -253,7 +253,8 @@ impl<E: Clone + From<LoadAborted> + Send + Sync + 'static> Cache<E> {
                 }
                 Err(error) => flight.complete(cache.get_stale(shard, &key).await.ok_or(error)),
             }
-        });
+        };
+        self.tasks.connection("cache-fetch", seawall_net::trace::inherit(fetch));
     }
 
     async fn get_shared(&self, shard: u32, key: &Arc<str>, is_following: bool) -> Option<Lookup> {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Response;
-use http::header::RETRY_AFTER;
 use seawall_policy::{Outcome, Wall};
 
 use super::options::DELAY_MAX;
@@ -94,22 +93,15 @@ impl Failure {
             400..500 => Failure::new(Outcome::Success, &reason),
             _ => Failure::new(Outcome::Failed, &reason),
         };
-        let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        let retry_after = header.and_then(|text| parse_retry_after(text, now)).unwrap_or_default();
+        let retry_after = seawall_net::endpoint::retry_after(response.headers(), now).unwrap_or_default();
         Err(Failure { retry_after: retry_after.min(DELAY_MAX), ..failure })
     }
 }
 
-/// Seconds, or an HTTP date.
-fn parse_retry_after(text: &str, now: Wall) -> Option<Duration> {
-    text.parse().map(Duration::from_secs).ok().or_else(|| {
-        let at = httpdate::parse_http_date(text).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-        at.checked_sub(Duration::from_millis(now.0.try_into().ok()?))
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use http::header::RETRY_AFTER;
+
     use super::*;
 
     #[test]

@@ -5,6 +5,7 @@ mod differential;
 mod redis;
 mod secure;
 mod server;
+mod trace;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
