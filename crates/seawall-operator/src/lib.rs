@@ -12,9 +12,11 @@ mod config;
 mod lease;
 mod metrics;
 pub mod peers;
+pub mod plan;
 pub mod promql;
 pub mod records;
 mod service;
+pub mod simulate;
 mod stack;
 pub mod tsdb;
 

@@ -1,0 +1,24 @@
+//! Capacity planning, for `seawall plan`: a [`Workload`] in, a [`Plan`] out.
+//!
+//! A workload comes from a file or from the series (`measure`). Each of its parts becomes a `Pool` of equal
+//! instances, which one formula sizes. [`redundancy`] reports the live cluster's single points of failure.
+
+mod api;
+mod components;
+mod horizons;
+mod measure;
+mod pool;
+mod published;
+mod redundancy;
+#[cfg(test)]
+mod tests;
+mod units;
+mod workload;
+
+pub use self::api::Live;
+pub(crate) use self::api::routes;
+pub use self::horizons::{Horizon, Plan, plan};
+pub use self::pool::Sizing;
+pub use self::redundancy::{Finding, Status, redundancy};
+pub use self::units::{number, percent};
+pub use self::workload::{Service, Workload};
