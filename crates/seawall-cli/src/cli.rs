@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::{System, Up};
 
-/// Keeps online services up: registry, balancer, link shortener, chat, graph and feed in one binary.
+/// Keeps online services up: registry, balancer, link shortener, chat, graph, feed and operator in one binary.
 #[derive(Parser)]
 #[command(name = "seawall", version, after_help = EXIT_CODES)]
 pub(crate) struct Cli {

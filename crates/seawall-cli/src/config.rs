@@ -7,6 +7,7 @@
 mod advice;
 mod environment;
 pub(crate) mod examples;
+mod layout;
 mod node;
 pub(crate) mod paths;
 pub(crate) mod policies;
@@ -53,6 +54,7 @@ pub(crate) struct Config {
     pub(crate) chat: seawall_chat::Config,
     pub(crate) graph: seawall_graph::Config,
     pub(crate) feed: seawall_feed::Config,
+    pub(crate) operator: seawall_operator::Config,
     /// The raw `[policy.KIND.NAME]` sections.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(crate) policy: Table,
@@ -78,6 +80,9 @@ pub(crate) struct Origin {
     file: Option<PathBuf>,
     /// Whether the file, the environment or an override sets `discovery.registry`.
     pub(crate) sets_registry: bool,
+    /// The same for any key in `[operator]`. A configuration without one may be older than the operator, and must not
+    /// fail because of it.
+    pub(crate) sets_operator: bool,
 }
 
 impl PartialEq for Origin {
@@ -312,7 +317,8 @@ impl Config {
         (config.policy, config.ladder, config.policies) = (policy, ladder, loaded.set);
         config.degradation = degradation;
         let sets_registry = table.get("discovery").is_some_and(|section| section.get("registry").is_some());
-        config.origin = Origin { file: source.map(|source| source.path.clone()), sets_registry };
+        let file = source.map(|source| source.path.clone());
+        config.origin = Origin { file, sets_registry, sets_operator: table.contains_key("operator") };
         Ok(config)
     }
 
@@ -342,6 +348,7 @@ impl Config {
             System::Chat => self.chat.check(),
             System::Graph => self.graph.check(),
             System::Feed => self.feed.check(),
+            System::Operator => self.operator.check(),
         }));
         problems
     }

@@ -12,7 +12,7 @@ use toml::{Table, Value};
 use crate::exit::Failure;
 
 /// The configuration keys that hold a policy, each with the policy's kind.
-pub(crate) const POLICY_KEYS: [(&str, &str); 23] = [
+pub(crate) const POLICY_KEYS: [(&str, &str); 24] = [
     ("balancer.breaker", "breaker"),
     ("balancer.retry", "retry"),
     ("balancer.retry_connect", "retry"),
@@ -36,6 +36,7 @@ pub(crate) const POLICY_KEYS: [(&str, &str); 23] = [
     ("feed.sign_up_rate", "rate"),
     ("feed.follow_rate", "rate"),
     ("feed.write_rate", "rate"),
+    ("operator.shed", "shed"),
 ];
 
 /// Policy keys inside arrays of tables, as (array, key, kind).

@@ -60,6 +60,7 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
                 ));
             }
             System::Chat => problems.extend(config.chat.push.check_files()),
+            System::Operator => problems.extend(config.operator.check_files()),
             System::Graph | System::Feed => {}
         }
     }
@@ -80,7 +81,7 @@ fn unreadable(key: &str, file: &Path) -> Option<String> {
 }
 
 /// The addresses that a system binds, each with its key.
-fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpose)> {
+pub(super) fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpose)> {
     let Config { registry, balancer, links, chat, graph, feed, .. } = config;
     let api = |key: &str, addr| (key.to_owned(), addr, Purpose::Api);
     let proxy = |key: &str, addr| (key.to_owned(), addr, Purpose::Proxy);
@@ -92,6 +93,7 @@ fn listeners(config: &Config, system: System) -> Vec<(String, SocketAddr, Purpos
                 registry.dns.listen.address(registry.listen).map(|addr| proxy("registry.dns.listen", addr));
             [api("registry.listen", registry.listen), raft].into_iter().chain(dns).collect()
         }
+        System::Operator => vec![api(seawall_operator::LISTEN_KEY, config.operator.listener.listen)],
         System::Agent => vec![api("agent.listen", config.agent.listen)],
         System::Balancer => {
             let traffic = balancer.listeners().into_iter().map(|(key, l)| (key, l.listen, l.purpose()));

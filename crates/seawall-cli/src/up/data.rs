@@ -123,7 +123,7 @@ impl Storage {
     /// not depend on a database.
     pub(super) fn for_system(&self, system: System) -> &Files {
         match system {
-            System::Registry | System::Agent | System::Balancer => &self.local,
+            System::Registry | System::Agent | System::Balancer | System::Operator => &self.local,
             System::Links | System::Chat | System::Graph | System::Feed => &self.store,
         }
     }

@@ -78,11 +78,17 @@ pub(crate) struct Up {
 impl Up {
     /// Runs until a shutdown signal arrives.
     pub(crate) fn run(mut self) -> Result<ExitCode, Failure> {
-        let systems = self.systems()?;
+        let mut systems = self.systems()?;
         self.source.set.extend(self.shortcut.settings());
         let config = self.load(&systems)?;
         logging::init(&config.log)?;
         log_warnings(&config);
+        if let Some(key) = config.rival_of_operator().filter(|_| self.is_operator_optional(&config)) {
+            warn_without_operator(&format!(
+                "{key} has its port; choose another with --set operator.listen=ADDR"
+            ));
+            systems.retain(|system| *system != System::Operator);
+        }
         if !self.shortcut.to.is_empty()
             && let Some(file) = crate::config::file_with_routes(self.source.file.as_deref())
         {
@@ -108,6 +114,7 @@ impl Up {
             listeners.node(),
         );
         let shared = Arc::new(Shared {
+            systems: systems.clone(),
             storage: storage.map_err(Failure::Failed)?,
             listeners,
             own_registry: own_registry::settings(&config, &systems, &discovery),
@@ -155,6 +162,11 @@ impl Up {
         Ok(systems)
     }
 
+    /// Whether the operator runs only by default. The other systems then start even if it cannot.
+    fn is_operator_optional(&self, config: &Config) -> bool {
+        self.systems.is_empty() && self.shortcut.to.is_empty() && !config.origin.sets_operator
+    }
+
     async fn supervise_all(
         &self,
         systems: Vec<System>,
@@ -184,6 +196,7 @@ impl Up {
 
         let mut ready: BTreeMap<System, Vec<Endpoint>> = BTreeMap::new();
         let mut outcome = Ok(ExitCode::SUCCESS);
+        let is_operator_optional = self.is_operator_optional(&config);
         let mut upgrading = Box::pin(Fuse::terminated());
         let (mut is_upgrade_requested, mut is_replaced) = (false, false);
         loop {
@@ -199,7 +212,7 @@ impl Up {
                 }
             }
             tokio::select! {
-                event = events.recv() => match event {
+                event = events.recv() => match event.map(|event| skip_operator(event, is_operator_optional, &mut threads)) {
                     Some(Event::Started(system, endpoints)) => {
                         let first = ready.insert(system, endpoints).is_none();
                         if first && ready.len() == systems.len() {
@@ -302,6 +315,22 @@ impl Up {
             }
         }
     }
+}
+
+/// Turns the failed start of an optional operator into a start without endpoints.
+fn skip_operator(event: Event, is_optional: bool, threads: &mut BTreeMap<System, SystemThread>) -> Event {
+    match event {
+        Event::StartFailed(System::Operator, error) if is_optional => {
+            warn_without_operator(&error);
+            threads.remove(&System::Operator);
+            Event::Started(System::Operator, Vec::new())
+        }
+        other => other,
+    }
+}
+
+fn warn_without_operator(reason: &str) {
+    tracing::warn!(reason, "running without the operator and its console");
 }
 
 /// Logs warnings about policies that are valid but suspicious.

@@ -25,7 +25,8 @@ pub(super) fn settings(config: &Config, systems: &[System], discovery: &Settings
         }
         return settings;
     }
-    let has_clients = systems.iter().any(|system| !matches!(system, System::Registry | System::Agent));
+    let has_clients =
+        systems.iter().any(|system| !matches!(system, System::Registry | System::Agent | System::Operator));
     if has_clients {
         tracing::warn!(
             %own,

@@ -18,7 +18,7 @@ use seawall_net::host::{Drained, End, Endpoint, Failpoints, Fault, Host, Restart
 use seawall_net::listeners::Listeners;
 use seawall_net::process;
 use seawall_net::tasks::{Tasks, panic_text};
-use seawall_net::telemetry::{Registry, Scope};
+use seawall_net::telemetry::{Gauge, Registry, Scope};
 use seawall_policy::{Clock, Rng, restart};
 use seawall_store::{Outdated, ShardSet};
 use tokio::runtime::{Builder, Runtime};
@@ -41,11 +41,12 @@ const START_RETRIES_MAX: u64 = 6;
 
 /// Resources shared by all systems in the process.
 pub(super) struct Shared {
+    pub(super) systems: Vec<System>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) listeners: Listeners,
     pub(super) storage: Storage,
     pub(super) discovery: seawall_cluster::Settings,
-    /// Like `discovery`, for the shared tokens and for the registry itself.
+    /// Like `discovery`, for the shared tokens, the operator and the registry itself.
     pub(super) own_registry: seawall_cluster::Settings,
     pub(super) seed: u64,
     pub(super) failpoints: Failpoints,
@@ -80,7 +81,7 @@ impl SystemThread {
     ) -> io::Result<SystemThread> {
         let (stop, stopped) = watch::channel(None);
         let metrics = Scope::new(system.name());
-        metrics.attach(process::metrics());
+        metrics.attach(process_metrics(system, &shared.systems));
         metrics.attach(shared.backup_metrics.registry());
         if system.stores_data() {
             let mut store = Registry::default();
@@ -97,6 +98,19 @@ impl SystemThread {
     pub(super) fn stop(&self, grace: Duration) {
         self.stop.send_replace(Some(grace));
     }
+}
+
+/// All systems of a process repeat its series, so one of them is marked for queries that count each process once.
+fn process_metrics(system: System, all: &[System]) -> Registry {
+    let (mut registry, is_primary) = (process::metrics(), <Gauge>::default());
+    // One with the store's series, if any has them.
+    is_primary.set((all.iter().max_by_key(|system| system.stores_data()) == Some(&system)).into());
+    registry.register(
+        "seawall_process_primary",
+        "1 on one system of each process, 0 on the others",
+        is_primary,
+    );
+    registry
 }
 
 /// Why an incarnation is over.

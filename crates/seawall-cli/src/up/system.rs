@@ -5,6 +5,7 @@ use std::sync::Arc;
 use clap::ValueEnum;
 use seawall_cluster::Deps;
 use seawall_net::host::{Fault, Host, Running, chain};
+use seawall_operator::collect::Layout;
 use tokio::sync::watch;
 
 use super::supervise::Shared;
@@ -13,6 +14,8 @@ use crate::config::Config;
 /// A system. The ready table lists them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum System {
+    /// Console, alerts and autoscaling.
+    Operator,
     /// Service discovery and key-value store with the Consul API.
     Registry,
     /// This machine's agent for a registry on other machines; runs only if named.
@@ -31,12 +34,19 @@ pub(crate) enum System {
 
 impl System {
     /// The systems that run by default. The agent takes the place of the registry, so it is not among them.
-    pub(crate) const ALL: [System; 6] =
-        [System::Registry, System::Balancer, System::Links, System::Chat, System::Graph, System::Feed];
+    pub(crate) const ALL: [System; 7] = [
+        System::Operator,
+        System::Registry,
+        System::Balancer,
+        System::Links,
+        System::Chat,
+        System::Graph,
+        System::Feed,
+    ];
 
     /// Shutdown order. Systems in the same group stop concurrently.
     pub(super) const STOP_ORDER: &[&[System]] = &[
-        &[System::Links, System::Chat, System::Feed],
+        &[System::Operator, System::Links, System::Chat, System::Feed],
         // After its clients.
         &[System::Graph],
         &[System::Balancer],
@@ -47,6 +57,7 @@ impl System {
     /// The name used on the command line, in metrics and in logs.
     pub(crate) fn name(self) -> &'static str {
         match self {
+            System::Operator => "operator",
             System::Registry => "registry",
             System::Agent => "agent",
             System::Balancer => "balancer",
@@ -59,12 +70,13 @@ impl System {
 
     /// Whether the system stores its own data in the data directory.
     pub(super) fn stores_data(self) -> bool {
-        !matches!(self, System::Balancer)
+        !matches!(self, System::Balancer | System::Operator)
     }
 
     /// The address of the system's operational endpoints, such as `/-/ready`.
     pub(crate) fn ops_addr(self, config: &Config) -> std::net::SocketAddr {
         match self {
+            System::Operator => config.operator.listener.listen,
             System::Registry => config.registry.listen,
             System::Agent => config.agent.listen,
             System::Balancer => config.balancer.admin.listen,
@@ -83,6 +95,11 @@ impl System {
     ) -> Result<Running, Fault> {
         let current = live_config.borrow().clone();
         match self {
+            System::Operator => {
+                let layout = operator_layout(&current, shared);
+                let deps = deps(self, host, shared, live_config, |c| c.operator.clone());
+                seawall_operator::start(current.operator.clone(), layout, deps).await
+            }
             System::Registry => {
                 let deps = deps(self, host, shared, live_config, |c| c.registry.clone());
                 seawall_registry::start(current.registry.clone().on_host(&current.up.advertise), deps)
@@ -118,6 +135,18 @@ impl System {
     }
 }
 
+fn operator_layout(config: &Config, shared: &Shared) -> Layout {
+    let is_watched = |system: &System| config.operator.systems.iter().any(|name| name == system.name());
+    let mut layout =
+        config.layout(&Vec::from_iter(System::ALL.into_iter().filter(is_watched)), &shared.systems);
+    // As for its other calls to the registry: this host's comes first.
+    layout.registries.clone_from(&shared.listeners.node().registries);
+    if layout.registries.is_empty() {
+        layout.registries.extend(shared.own_registry.config.registry.iter().map(ToString::to_string));
+    }
+    layout
+}
+
 /// Builds a system's dependencies. The system sees only its own section of the live configuration.
 fn deps<C: PartialEq + Send + Sync + 'static>(
     system: System,
@@ -142,6 +171,7 @@ fn deps<C: PartialEq + Send + Sync + 'static>(
         }
     });
     let files = shared.storage.for_system(system).clone();
-    let discovery = if system == System::Registry { &shared.own_registry } else { &shared.discovery };
+    let is_own = matches!(system, System::Registry | System::Operator);
+    let discovery = if is_own { &shared.own_registry } else { &shared.discovery };
     Deps { host, files, discovery: discovery.clone(), config }
 }

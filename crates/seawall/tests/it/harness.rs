@@ -102,6 +102,7 @@ pub(crate) struct Site {
     pub(crate) graph_resp: SocketAddr,
     pub(crate) feed: SocketAddr,
     pub(crate) feed_ranker: SocketAddr,
+    pub(crate) operator: SocketAddr,
     pub(crate) dir: PathBuf,
     /// Deleted once every copy of the site and every process started from it is dropped.
     pub(crate) _temp_dir: Option<Arc<TempDir>>,
@@ -114,7 +115,7 @@ impl Site {
     }
 
     pub(crate) fn new(dir: &Path) -> Site {
-        let ports = free_ports(9).unwrap();
+        let ports = free_ports(10).unwrap();
         let addr = |i: usize| SocketAddr::from(([127, 0, 0, 1], ports[i]));
         Site {
             registry: addr(0),
@@ -126,6 +127,7 @@ impl Site {
             graph_resp: addr(6),
             feed: addr(7),
             feed_ranker: addr(8),
+            operator: addr(9),
             dir: dir.to_owned(),
             _temp_dir: None,
         }
@@ -151,6 +153,7 @@ impl Site {
             format!("graph.resp_listen={}", self.graph_resp),
             format!("feed.listen={}", self.feed),
             format!("feed.ranker_listen={}", self.feed_ranker),
+            format!("operator.listen={}", self.operator),
             format!("discovery.registry=[\"{}\"]", self.registry),
         ]
         .into_iter()
@@ -194,6 +197,7 @@ impl Site {
             "chat" => Some(self.chat),
             "graph" => Some(self.graph),
             "feed" => Some(self.feed),
+            "operator" => Some(self.operator),
             _ => None,
         };
         let mut up = self.up(args);
@@ -204,7 +208,15 @@ impl Site {
     /// Starts all systems in one process and waits until they serve requests.
     pub(crate) fn up_all(&self, args: &[&str]) -> UpProcess {
         let mut up = self.up(args);
-        up.wait_ready(&[self.registry, self.admin, self.links, self.chat, self.graph, self.feed]);
+        up.wait_ready(&[
+            self.registry,
+            self.admin,
+            self.links,
+            self.chat,
+            self.graph,
+            self.feed,
+            self.operator,
+        ]);
         eventually("the ready table is printed", || !up.output().is_empty());
         self.wait_until_routed();
         up

@@ -15,7 +15,10 @@ fn up_starts_everything_and_sigterm_stops_it_cleanly() {
     let table: serde_json::Value = serde_json::from_str(&up.output()).unwrap();
     let systems: Vec<&str> =
         table["ready"].as_array().unwrap().iter().map(|r| r["system"].as_str().unwrap()).collect();
-    assert_eq!(systems, ["registry", "balancer", "balancer", "links", "chat", "graph", "graph", "feed"]);
+    assert_eq!(
+        systems,
+        ["operator", "registry", "balancer", "balancer", "links", "chat", "graph", "graph", "feed"]
+    );
     for row in table["ready"].as_array().unwrap() {
         assert!(row["try"].as_str().unwrap().len() > 10, "{row}");
     }
@@ -36,7 +39,7 @@ fn up_starts_everything_and_sigterm_stops_it_cleanly() {
     assert!(export.status.success() && export.stderr.is_empty(), "{export:?}");
 
     let status = json_of(&site.run(&["status", "--json"]));
-    assert_eq!(status["systems"].as_array().unwrap().len(), 6);
+    assert_eq!(status["systems"].as_array().unwrap().len(), 7);
     assert!(status["systems"].as_array().unwrap().iter().all(|s| s["ready"]["ready"] == true), "{status}");
 
     up.process.terminate().unwrap();
@@ -55,6 +58,7 @@ fn start_up_failure_stops_all_systems_with_reason() {
         (Site { graph: taken, ..Site::temporary() }, "graph.listen"),
         (Site { graph_resp: taken, ..Site::temporary() }, "graph.resp_listen"),
         (Site { admin: taken, ..Site::temporary() }, "balancer.admin.listen"),
+        (Site { operator: taken, ..Site::temporary() }, "operator.listen"),
         (Site { registry: taken, ..Site::temporary() }, "registry.listen"),
     ] {
         let mut up = conflicting.up(&["--set", "up.drain=100ms"]);

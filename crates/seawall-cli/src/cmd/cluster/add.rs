@@ -112,7 +112,7 @@ fn share(token: &Token, config: &Config, hosts: &[String], token_file: &Path) ->
         let response = client.call(addr, (Method::PUT, &path), Some(&admin), token.to_line().into()).await?;
         peers::success(response).map_err(|error| format!("{host}: {error}"))
     };
-    PeerClient::run(config, REQUEST_TIMEOUT, async |client| {
+    peers::run(config, REQUEST_TIMEOUT, async |client| {
         let mut errors = Vec::new();
         for host in hosts {
             match put(client, host).await {

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use seawall_net::access::Token;
+use seawall_net::resolve::with_port;
 use seawall_net::tls::PEER_NAME;
 use toml::{Table, Value};
 
 use super::authority::Authority;
 use super::{directory, names};
-use crate::cmd::peers::with_port;
 use crate::config::{self, Config};
 use crate::exit::Failure;
 
@@ -23,8 +23,11 @@ pub(super) const OWN_TOKEN: &str = "host.token";
 pub(super) const TOKENS: &str = "tokens.jsonl";
 
 /// What one host's systems do on the others: register and hold leases, store the feed's posts, and rank them.
-/// `seawall status` needs the last one to see more than a verdict.
-const SCOPES: [&str; 4] = ["registry:write", "graph:write", "feed:read", "all:metrics"];
+/// `seawall status` and the operator read all metrics. The operator also reads and pins degradation levels, shows who
+/// owns each range, and drains backends. Only names that every release knows are used, or an older host would refuse
+/// the token during an upgrade.
+const SCOPES: [&str; 6] =
+    ["registry:write", "balancer:write", "chat:admin", "graph:admin", "feed:admin", "all:metrics"];
 /// Of RFC 5280.
 const COMMON_NAME_LEN_MAX: usize = 64;
 
@@ -109,6 +112,11 @@ fn own_keys(shared: &Table, host: &str, hosts: &[String]) -> Vec<(&'static str, 
     ];
     if get("balancer.pool.registry").is_some() {
         keys.push(("balancer.pool.registry.backends", registries.into()));
+    }
+    if get("balancer.pool.operator").is_some() {
+        let port = port("operator.listen", Config::default().operator.listener.listen);
+        let operators: Vec<_> = hosts.iter().map(|host| with_port(host, port)).collect();
+        keys.push(("balancer.pool.operator.backends", operators.into()));
     }
     if get("backup.url").is_some() {
         keys.push(("backup.host", plain_name(host).into()));

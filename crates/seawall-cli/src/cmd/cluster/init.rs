@@ -45,7 +45,7 @@ pub(crate) struct InitArgs {
     /// The CA of the Redis server's certificate (default: the system's roots)
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_ca_file: Option<PathBuf>,
-    /// The balancers serve links.DOMAIN, chat.DOMAIN, feed.DOMAIN, graph.DOMAIN and registry.DOMAIN
+    /// The balancers serve links.DOMAIN, chat.DOMAIN, feed.DOMAIN, graph.DOMAIN, registry.DOMAIN and operator.DOMAIN
     #[arg(long, value_parser = names::domain)]
     domain: String,
     #[command(flatten)]
@@ -166,6 +166,7 @@ fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &I
     print_start_steps(out, "HOST", &hosts[0]);
     println!(
         "4. Point these names at the hosts, which serve them on port 8443:\n     {public}\n\n\
+         The console is at https://operator.{domain}:8443/.\n\
          Clients trust {ca}, and {token} has every scope.\n\
          Keep {dir} private and backed up: it holds the CA's key.\n\
          Before {expiry}, run: seawall cluster renew --dir {dir}",

@@ -11,7 +11,7 @@ const NAME_LEN_MAX: usize = 253;
 const LABEL_LEN_MAX: usize = 63;
 
 /// The systems that the balancer serves, each as `NAME.DOMAIN`.
-pub(super) const PUBLIC: [&str; 5] = ["links", "chat", "feed", "graph", "registry"];
+pub(super) const PUBLIC: [&str; 6] = ["links", "chat", "feed", "graph", "registry", "operator"];
 
 /// A DNS name or an IP address, in its canonical spelling.
 pub(super) fn host(text: &str) -> Result<String, String> {

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use seawall_net::access::Token;
+use seawall_net::resolve::with_port;
 use toml::Table;
 
 use super::authority::{Authority, CA_CERTIFICATE};
 use super::database::Databases;
 use super::directory::{self, Manifest};
 use super::{host, names};
-use crate::cmd::peers::with_port;
 use crate::config::Config;
 use crate::exit::Failure;
 

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use seawall_net::resolve::with_port;
+
 use super::authority::CA_CERTIFICATE;
 use super::directory::{self, METRICS_TOKEN};
-use crate::cmd::peers::with_port;
 use crate::config::Config;
 use crate::exit::Failure;
 use crate::up::System;
@@ -23,8 +24,12 @@ pub(super) fn write(dir: &Path, hosts: &[String], config: &Config) -> Result<(),
              authorization: {{ credentials_file: {METRICS_TOKEN} }}\n    \
              static_configs:\n"
     );
+    let mut systems = System::ALL.to_vec();
+    // A directory from before the operator leaves it on loopback.
+    systems.retain(|system| *system != System::Operator || config.origin.sets_operator);
     for host in hosts {
-        let targets = System::ALL.map(|system| with_port(host, system.ops_addr(config).port()));
+        let targets: Vec<_> =
+            systems.iter().map(|system| with_port(host, system.ops_addr(config).port())).collect();
         text += &format!("      - targets: {targets:?}\n        labels: {{ host: {host:?} }}\n");
     }
     directory::write_public(&dir.join(FILE), text)

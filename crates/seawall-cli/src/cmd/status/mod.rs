@@ -1,9 +1,7 @@
 //! `seawall status`: finds the cluster's instances and queries each one's readiness endpoint.
 
 mod backups;
-mod catalog;
 mod report;
-mod targets;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -14,13 +12,13 @@ use clap::Args;
 use futures_util::{StreamExt, stream};
 use http::{HeaderValue, Method};
 use seawall_net::clock::SystemClock;
+use seawall_operator::collect::{Catalog, Layout, Readiness, Target};
 use seawall_policy::Clock;
 
 use self::backups::Backups;
-use self::catalog::Catalog;
-use self::report::{Readiness, Report, Row};
+use self::report::{Report, Row};
 use super::http::bearer;
-use super::peers::PeerClient;
+use super::peers::{self, PeerClient};
 use super::terminal::print_line;
 use crate::cli::ConfigSource;
 use crate::config::{self, Config};
@@ -56,7 +54,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
     if args.systems == [System::Agent] && config.agent.plain_http {
         config.tls = Default::default();
     }
-    let report = PeerClient::run(&config, REQUEST_TIMEOUT, async |client| {
+    let report = peers::run(&config, REQUEST_TIMEOUT, async |client| {
         let mut deadline = std::pin::pin!(tokio::time::sleep(args.wait.unwrap_or_default()));
         loop {
             let report = query(client, &config, args).await;
@@ -76,14 +74,18 @@ pub(crate) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
 
 async fn query(client: &PeerClient, config: &Config, args: &StatusArgs) -> Report {
     let systems = if args.systems.is_empty() { &System::ALL[..] } else { &args.systems };
-    let token = token(config);
+    // An operator that is neither named nor configured is shown only if it runs.
+    let is_optional =
+        |system| system == System::Operator && args.systems.is_empty() && !config.origin.sets_operator;
+    let required: Vec<System> = systems.iter().copied().filter(|system| !is_optional(*system)).collect();
+    let (layout, token) = (config.layout(systems, &required), token(config));
     let is_local = args.local || systems == [System::Agent];
-    let catalog = if is_local { None } else { Catalog::read(client, config, systems, &token).await };
-    let targets = targets::list(client, config, systems, catalog.as_ref()).await;
+    let catalog = if is_local { None } else { read_catalog(client, config, &layout, &token).await };
+    let targets = layout.targets(client, catalog.as_ref()).await;
     let token = token.ok().flatten();
+    let is_missed = |target: &Target| target.is_required || target.system != System::Operator.name();
     let rows = stream::iter(targets).map(async |target| {
-        // Any service can register an address, and only TLS proves that a peer listens there.
-        let token = token.as_ref().filter(|_| config.tls.files().is_some() || target.is_configured);
+        let token = token.as_ref().filter(|_| target.is_trusted && is_missed(&target));
         let result = match &target.addr {
             Ok(addr) => fetch_readiness(client, *addr, token).await,
             Err(error) => Err(error.clone()),
@@ -94,7 +96,26 @@ async fn query(client: &PeerClient, config: &Config, args: &StatusArgs) -> Repor
         };
         Row { target, result, backups }
     });
-    Report { rows: rows.buffered(CONCURRENT_REQUESTS_MAX).collect().await, catalog }
+    let mut rows: Vec<Row> = rows.buffered(CONCURRENT_REQUESTS_MAX).collect().await;
+    let is_running =
+        |row: &Row| row.result.as_ref().is_ok_and(|r| r.is_ready() && r.system() == row.target.system);
+    rows.retain(|row| is_missed(&row.target) || is_running(row));
+    Report { rows, catalog }
+}
+
+/// `None` if no registry responds and the configuration does not describe a cluster: a single system runs without one.
+async fn read_catalog(
+    client: &PeerClient,
+    config: &Config,
+    layout: &Layout,
+    token: &Token,
+) -> Option<Catalog> {
+    let catalog = match token {
+        Ok(token) => Catalog::read(client, layout, token.as_ref()).await,
+        Err(error) => Catalog::failed(error.clone()),
+    };
+    let is_cluster = layout.registries.len() > 1 || !config.registry.cluster.join.is_empty();
+    (is_cluster || catalog.error.is_none()).then_some(catalog)
 }
 
 /// The token that the configured process presents, if it has one, or why that is unreadable.
@@ -112,16 +133,11 @@ async fn fetch_readiness(
     addr: SocketAddr,
     token: Option<&HeaderValue>,
 ) -> Result<Readiness, String> {
-    let response = client.call(addr, (Method::GET, "/-/ready"), token, Bytes::new()).await;
-    let response = response.map_err(|error| match error.contains("TLS") {
-        true => error,
-        false => format!("{error}; is `seawall up` running?"),
-    })?;
-    if String::from_utf8_lossy(response.body()).contains("tls_required") {
-        return Err("this port speaks TLS; pass the server's configuration with --config".into());
-    }
-    serde_json::from_slice(response.body())
-        .map_err(|_| "unexpected response; another program is listening on this address".into())
+    // Only the errors of the call itself start with the address.
+    let is_silent = |error: &str| error.starts_with(&addr.to_string()) && !error.contains("TLS");
+    let advise =
+        |error: String| if is_silent(&error) { format!("{error}; is `seawall up` running?") } else { error };
+    Readiness::fetch(client, addr, token).await.map_err(advise)
 }
 
 async fn fetch_backups(

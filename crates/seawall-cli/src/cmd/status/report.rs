@@ -1,12 +1,11 @@
 //! Judges and prints the responses.
 
+use clap::ValueEnum;
 use seawall_net::ops::Ready;
-use serde::{Deserialize, Serialize};
+use seawall_operator::collect::{Catalog, Readiness, Target, registers};
 use serde_json::{Value, json};
 
 use super::backups::Backups;
-use super::catalog::{Catalog, Member, registers};
-use super::targets::Target;
 use crate::cmd::terminal::{self, escape};
 use crate::up::System;
 
@@ -22,22 +21,10 @@ pub(super) struct Row {
     pub(super) backups: Vec<Backups>,
 }
 
-/// A response of `/-/ready`.
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-pub(super) enum Readiness {
-    Detailed(Ready),
-    /// What a caller gets that may not read the system's metrics.
-    Verdict {
-        system: String,
-        ready: bool,
-    },
-}
-
 impl Row {
-    /// Empty if it is unknown.
+    /// Empty without a response.
     fn state(&self) -> &str {
-        if let Ok(Readiness::Detailed(ready)) = &self.result { &ready.state } else { "" }
+        self.result.as_ref().map_or("", Readiness::state)
     }
 
     fn is_standby(&self) -> bool {
@@ -45,10 +32,7 @@ impl Row {
     }
 
     fn is_active(&self) -> bool {
-        matches!(
-            self.result,
-            Ok(Readiness::Detailed(Ready { ready: true, .. }) | Readiness::Verdict { ready: true, .. })
-        ) && !self.is_standby()
+        self.result.as_ref().is_ok_and(Readiness::is_ready) && !self.is_standby()
     }
 
     fn is_healthy(&self) -> bool {
@@ -59,10 +43,7 @@ impl Row {
     fn columns(&self) -> [String; 3] {
         match &self.result {
             Err(error) => ["-".into(), "-".into(), format!("no response: {error}")],
-            Ok(Readiness::Verdict { ready, .. }) => {
-                let state = if *ready { "ready" } else { "not ready" };
-                ["-".into(), "-".into(), format!("{state} (details need a token that may read metrics)")]
-            }
+            Ok(verdict @ Readiness::Verdict { .. }) => ["-".into(), "-".into(), verdict.state().into()],
             Ok(Readiness::Detailed(Ready { version, life, state, .. })) => {
                 let last = life.last_end.as_ref().map(|reason| format!(" (last run {reason})"));
                 [version.clone(), life.restarts.to_string(), format!("{state}{}", last.unwrap_or_default())]
@@ -74,7 +55,7 @@ impl Row {
     fn json(&self) -> Value {
         let Target { system, host, .. } = &self.target;
         let mut row = json!({
-            "system": system.name(),
+            "system": system,
             "host": host,
             "address": self.target.address(),
             "healthy": self.is_healthy(),
@@ -110,7 +91,7 @@ impl Report {
     }
 
     fn rows_of(&self, system: System) -> impl Iterator<Item = &Row> {
-        self.rows.iter().filter(move |row| row.target.system == system)
+        self.rows.iter().filter(move |row| row.target.system == system.name())
     }
 
     /// What is wrong with the cluster that no single row shows.
@@ -127,10 +108,8 @@ impl Report {
         for Row { target, .. } in
             self.rows.iter().filter(|row| row.is_active() && registers(row.target.system))
         {
-            if catalog.error.is_none()
-                && !catalog.instances.iter().any(|i| i.is_passing && target.is_registered_as(i))
-            {
-                let (system, host) = (target.system.name(), &target.host);
+            if catalog.error.is_none() && target.is_passing(catalog) != Some(true) {
+                let (system, host) = (target.system, &target.host);
                 problems.push(format!(
                     "{system} on {host} is not passing in the registry, so balancers do not use it"
                 ));
@@ -176,28 +155,21 @@ impl Report {
         };
         let rows = self.rows.iter().map(|row| {
             let [_, restarts, state] = row.columns();
-            line(row.target.system.name(), &row.target.address(), &restarts, &state)
+            line(row.target.system, &row.target.address(), &restarts, &state)
         });
         [line("system", "address", "restarts", "state")].into_iter().chain(rows).collect()
     }
 
     fn cluster_lines(&self, catalog: &Catalog) -> Vec<String> {
         let mut rows: Vec<&Row> = self.rows.iter().collect();
-        rows.sort_by_key(|row| (&row.target.host, row.target.system));
+        rows.sort_by_key(|row| (&row.target.host, System::from_str(row.target.system, false).ok()));
         let cells = rows.iter().map(|row @ Row { target, .. }| {
             let [version, restarts, state] = row.columns();
-            [
-                escape(&target.host),
-                target.system.name().into(),
-                escape(&target.address()),
-                version,
-                restarts,
-                state,
-            ]
+            [escape(&target.host), target.system.into(), escape(&target.address()), version, restarts, state]
         });
         let mut lines = table(["host", "system", "address", "version", "restarts", "state"], cells);
         if !catalog.members.is_empty() {
-            let cells = catalog.members.iter().map(|m| [&m.name, &m.address, role(m)].map(escape));
+            let cells = catalog.members.iter().map(|m| [&m.name, &m.address, m.role()].map(escape));
             lines.push(String::new());
             lines.extend(table(["registry member", "address", "role"], cells));
         }
@@ -205,15 +177,6 @@ impl Report {
         lines.push(format!("\n{healthy} of {} instances are healthy", rows.len()));
         lines.extend(self.problems().iter().map(|problem| escape(problem)));
         lines
-    }
-}
-
-fn role(member: &Member) -> &'static str {
-    match member {
-        Member { alive: false, .. } => "failed",
-        Member { leader: true, .. } => "leader",
-        Member { voter: true, .. } => "follower",
-        _ => "learner",
     }
 }
 

@@ -46,7 +46,7 @@ enum Verb {
         /// Name for lists and errors: letters, digits, `.`, `_` and `-`
         #[arg(value_parser = name)]
         name: String,
-        /// SYSTEM:LEVEL (repeatable). SYSTEM is registry, balancer, links, chat, graph, feed or all; LEVEL is metrics,
+        /// SYSTEM:LEVEL (repeatable). SYSTEM is registry, balancer, links, chat, graph, feed, operator or all; LEVEL is metrics,
         /// read, write or admin. registry:read and registry:write may end in :KIND:PREFIX or :exact-KIND:NAME,
         /// where KIND is key, service, node or event
         #[arg(long, value_name = "SCOPE", required = true)]

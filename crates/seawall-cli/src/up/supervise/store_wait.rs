@@ -53,7 +53,7 @@ impl SystemStore {
     pub(super) fn of(system: System, config: &Config, files: &Files) -> Option<SystemStore> {
         let Config { links, chat, graph, feed, .. } = config;
         let (set, shards, listener, port) = match system {
-            System::Registry | System::Agent | System::Balancer => return None,
+            System::Registry | System::Agent | System::Balancer | System::Operator => return None,
             System::Links => {
                 use seawall_links::storage::{SCHEMA, SET};
                 ((SET, SCHEMA), links.shards, &links.listener, ("links.listen", Purpose::Api))

@@ -35,7 +35,7 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
     ];
     let Some((network, [hosts @ .., db, laptop])) = rig(names) else { return };
     for (system, host) in
-        ["links", "chat", "feed", "graph", "registry"].into_iter().zip(hosts[..3].iter().cycle())
+        ["links", "chat", "feed", "graph", "registry", "operator"].into_iter().zip(hosts[..3].iter().cycle())
     {
         network.add_name(&format!("{system}.example.org"), host).unwrap();
     }

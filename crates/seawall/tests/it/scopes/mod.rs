@@ -48,7 +48,7 @@ fn text(response: &Response) -> String {
     String::from_utf8_lossy(response.body()).into_owned()
 }
 
-fn ports(site: &Site) -> [(&'static str, SocketAddr); 7] {
+fn ports(site: &Site) -> [(&'static str, SocketAddr); 8] {
     [
         ("registry", site.registry),
         ("balancer", site.admin),
@@ -56,6 +56,7 @@ fn ports(site: &Site) -> [(&'static str, SocketAddr); 7] {
         ("chat", site.chat),
         ("graph", site.graph),
         ("feed", site.feed),
+        ("operator", site.operator),
         ("ranker", site.feed_ranker),
     ]
 }

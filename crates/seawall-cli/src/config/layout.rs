@@ -1,0 +1,33 @@
+//! What a configuration says about the cluster, for the operator and `seawall status`.
+
+use seawall_operator::collect::{Layout, Listener};
+
+use super::{Config, preflight};
+use crate::up::System;
+
+impl Config {
+    /// Describes `systems`, of which those in `required` are known to run on this host.
+    pub(crate) fn layout(&self, systems: &[System], required: &[System]) -> Layout {
+        let listener = |system: &System| Listener {
+            system: system.name(),
+            addr: system.ops_addr(self),
+            is_required: required.contains(system),
+        };
+        Layout {
+            listeners: systems.iter().map(listener).collect(),
+            advertise: self.up.advertise.clone(),
+            registries: self.discovery.registry.clone(),
+            are_hosts_alike: self.registry.listen.ip().is_unspecified(),
+            has_tls: self.tls.files().is_some(),
+        }
+    }
+
+    /// The key of another system's listener that has the operator's port.
+    pub(crate) fn rival_of_operator(&self) -> Option<String> {
+        let others = System::ALL.into_iter().filter(|system| *system != System::Operator);
+        let mut listeners = others.flat_map(|system| preflight::listeners(self, system));
+        listeners
+            .find(|(_, addr, _)| addr.port() == self.operator.listener.listen.port())
+            .map(|(key, ..)| key)
+    }
+}
