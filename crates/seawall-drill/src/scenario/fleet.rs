@@ -429,7 +429,11 @@ impl DisableArgs {
                 | Mechanism::Handover => {}
                 // Handled by the scenarios on several hosts.
                 Mechanism::Fallback => {}
-                Mechanism::Consistency | Mechanism::Reconnect | Mechanism::Synchronous => {}
+                Mechanism::Consistency
+                | Mechanism::Reconnect
+                | Mechanism::Probe
+                | Mechanism::Isolation
+                | Mechanism::Synchronous => {}
             }
         }
         disabled

@@ -128,7 +128,7 @@ pub enum Mechanism {
     Gossip,
     /// Registry nodes take many seconds to start an election.
     Election,
-    /// The registry has one node too few to tolerate the loss.
+    /// The registry has one node too few to tolerate the loss, or only one operator contends for the lease.
     Spare,
     /// The operator does not run `registry recover` on the surviving node, or restores without `--until`.
     Recovery,
@@ -158,6 +158,10 @@ pub enum Mechanism {
     Synchronous,
     /// The registry evicts every instance whose TTL expires.
     Preservation,
+    /// The operator probes instances only every 20 s.
+    Probe,
+    /// The operator's faults also hit the other systems on its host.
+    Isolation,
 }
 
 impl fmt::Display for Mechanism {
@@ -187,6 +191,8 @@ impl fmt::Display for Mechanism {
             Mechanism::Reconnect => "reconnect",
             Mechanism::Synchronous => "synchronous",
             Mechanism::Preservation => "preservation",
+            Mechanism::Probe => "probe",
+            Mechanism::Isolation => "isolation",
         })
     }
 }
@@ -220,9 +226,12 @@ impl FromStr for Mechanism {
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
             "preservation" => Ok(Mechanism::Preservation),
+            "probe" => Ok(Mechanism::Probe),
+            "isolation" => Ok(Mechanism::Isolation),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
+                     probe, isolation, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
@@ -360,6 +369,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,
             hosts::agents::SCENARIO,
+            hosts::operator_loss::SCENARIO,
             hosts::scale::scale_out::SCENARIO,
             hosts::scale::chat_loss::SCENARIO,
             hosts::scale::storm::SCENARIO,

@@ -113,7 +113,7 @@ impl<'a> Cluster<'a> {
     pub(super) fn start(&mut self, node: usize) -> Result<(), DrillError> {
         self.processes[node] = None;
         let host = &self.nodes()[node];
-        let args = self.setup.up_args(host);
+        let args = self.setup.up_args(host, &setup::SYSTEMS);
         let failpoint = self.ctx.options.failpoint.iter().flat_map(|name| ["--failpoint", name]);
         let args: Vec<&str> = args.iter().map(String::as_str).chain(failpoint).collect();
         self.processes[node] = Some(host.start("seawall", &self.ctx.options.binary, &args)?);

@@ -17,6 +17,7 @@ mod journal;
 mod load;
 mod logs;
 mod members;
+pub(super) mod operator_loss;
 pub(super) mod partition;
 pub(super) mod power_loss;
 mod probes;

@@ -17,12 +17,15 @@ use crate::{Endpoint, Trust};
 const DOMAIN: &str = "seawall.test";
 const HTTPS_PORT: u16 = 8443;
 pub(super) const REGISTRY_PORT: u16 = 8500;
+pub(super) const OPERATOR_PORT: u16 = 7000;
 pub(super) const LINKS_PORT: u16 = 7010;
 pub(super) const CHAT_PORT: u16 = 7020;
 pub(super) const GRAPH_PORT: u16 = 7030;
 pub(super) const FEED_PORT: u16 = 7040;
 pub(super) const RESP_PORT: u16 = 6380;
-/// The port with `/-/ready` of each system.
+/// Without the operator, whose scrapes would add to the times that the drills measure.
+pub(super) const SYSTEMS: [&str; 6] = ["registry", "balancer", "links", "chat", "graph", "feed"];
+/// The port with `/-/ready` of each of them.
 pub(super) const READY_PORTS: [u16; 6] = [REGISTRY_PORT, 8081, LINKS_PORT, CHAT_PORT, GRAPH_PORT, FEED_PORT];
 
 /// The whole load comes from one address and one author.
@@ -71,12 +74,13 @@ impl Setup {
         )
     }
 
-    /// The arguments that run every system on `node`.
-    pub(super) fn up_args(&self, node: &Host) -> Vec<String> {
+    /// The arguments that run `systems` on `node`.
+    pub(super) fn up_args(&self, node: &Host, systems: &[&str]) -> Vec<String> {
         let (config, data) = (self.dir.join(node.name()).join("seawall.toml"), node.dir().join("data"));
         let (config, data) = (config.to_string_lossy(), data.to_string_lossy());
         let set = SET.iter().chain(CHAT_SET).flat_map(|pair| ["--set", pair]);
-        ["up", "--config", &config, "--data", &data].into_iter().chain(set).map(str::to_owned).collect()
+        let args = [&["up"], systems, &["--config", &config, "--data", &data]].concat();
+        args.into_iter().chain(set).map(str::to_owned).collect()
     }
 
     /// The system `name` through the balancer of `node`, without a token.

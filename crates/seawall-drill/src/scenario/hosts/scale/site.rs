@@ -83,14 +83,13 @@ impl<'a> Site<'a> {
     }
 
     fn up(&self, host: &Host, systems: &[&str]) -> Result<Process, DrillError> {
-        let (args, options) = (self.setup.up_args(host), &self.ctx.options);
+        let (args, options) = (self.setup.up_args(host, systems), &self.ctx.options);
         let no_journal = options.without.contains(&Mechanism::Journal).then_some("no-journal");
         let failpoints =
             options.failpoint.as_deref().into_iter().chain(no_journal).flat_map(|f| ["--failpoint", f]);
         let unpaced = if options.without.contains(&Mechanism::Shed) { UNPACED } else { &[] };
         let settings = SETTINGS.iter().chain(unpaced).flat_map(|setting| ["--set", setting]);
-        let args =
-            args.iter().map(String::as_str).chain(systems.iter().copied()).chain(settings).chain(failpoints);
+        let args = args.iter().map(String::as_str).chain(settings).chain(failpoints);
         Ok(host.start("seawall", &options.binary, &args.collect::<Vec<_>>())?)
     }
 
