@@ -68,7 +68,9 @@ impl Window<'_> {
             return change / sampled * seconds(self.end - self.start) / divisor;
         }
         let mut to_start = seconds(first.at - self.start);
-        if is_counter && change > 0.0 && first.value >= 0.0 {
+        // A counter whose earlier samples were only thinned out did not start at zero within the range.
+        let is_continued = first.weight > 1.0 && self.series.value(self.start).is_some();
+        if is_counter && change > 0.0 && first.value >= 0.0 && !is_continued {
             to_start = to_start.min(sampled * (first.value / change));
         }
         let interval = sampled / scrapes;

@@ -23,8 +23,11 @@ pub(super) fn thin(timeline: &mut Vec<Scrape>, now: i64, coarseness: u32) {
         Some((tier.1, at.div_euclid(tier.1 << coarseness)))
     };
     timeline.retain(|scrape| now - scrape.at <= RETENTION);
+    // The first stays, or what counters gained in the first interval would be lost.
+    let first = timeline.first().map(|scrape| scrape.at);
     timeline.dedup_by(|next, kept| {
-        let is_same = interval(next.at).is_some_and(|own| interval(kept.at) == Some(own));
+        let is_same =
+            Some(kept.at) != first && interval(next.at).is_some_and(|own| interval(kept.at) == Some(own));
         if is_same {
             *kept = Scrape { at: next.at, weight: kept.weight.saturating_add(next.weight) };
         }
