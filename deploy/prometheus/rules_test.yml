@@ -72,6 +72,7 @@ tests:
           - {labels: '{alertname="SeawallErrors", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallErrors", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallErrors", instance="c", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallErrorBudget", severity="critical"}', value: 1}
 
   - interval: 1m
     input_series:
@@ -159,11 +160,14 @@ tests:
 
   - interval: 1m
     input_series:
-      # Never, lately, long ago, and while starting.
+      # Never, lately, long ago, while starting, and long before the first scrape.
       - {series: 'seawall_store_history_changes_total{instance="a"}', values: '0x120'}
       - {series: 'seawall_store_history_changes_total{instance="b"}', values: '0x100 1x19'}
       - {series: 'seawall_store_history_changes_total{instance="c"}', values: '0x10 1x109'}
       - {series: 'seawall_store_history_changes_total{instance="d"}', values: '_x100 1x20'}
+      - {series: 'process_start_time_seconds{instance="d"}', values: '_x100 5990x20'}
+      - {series: 'seawall_store_history_changes_total{instance="e"}', values: '_x100 1x20'}
+      - {series: 'process_start_time_seconds{instance="e"}', values: '_x100 0x20'}
     promql_expr_test:
       - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
         eval_time: 110m
@@ -205,6 +209,7 @@ tests:
           - {labels: '{alertname="SeawallErrors", instance="b", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallErrors", instance="c", severity="warning"}', value: 1}
           - {labels: '{alertname="SeawallErrors", instance="c", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallErrorBudget", severity="critical"}', value: 1}
 
   - interval: 1m
     input_series:
@@ -427,3 +432,97 @@ tests:
           - {labels: '{alertname="SeawallChatRedis", instance="b"}', value: 1}
           - {labels: '{alertname="SeawallGeoDatabase", instance="b"}', value: 1}
           - {labels: '{alertname="SeawallReplicationLag", instance="b"}', value: 1}
+
+  - name: error budget
+    interval: 1m
+    input_series:
+      # 0.05 %, 0.2 % and 0.8 % of the requests fail.
+      - {series: 'seawall_links_http_requests_total{instance="a", class="2xx"}', values: '0+9995x70'}
+      - {series: 'seawall_links_http_requests_total{instance="a", class="5xx"}', values: '0+5x70'}
+      - {series: 'seawall_chat_http_requests_total{instance="b", class="2xx"}', values: '0+9980x70'}
+      - {series: 'seawall_chat_http_requests_total{instance="b", class="5xx"}', values: '0+20x70'}
+      - {series: 'seawall_feed_http_requests_total{instance="c", class="2xx"}', values: '0+9920x70'}
+      - {series: 'seawall_feed_http_requests_total{instance="c", class="5xx"}', values: '0+80x70'}
+      # Too few failures to judge.
+      - {series: 'seawall_registry_http_requests_total{instance="idle", class="2xx"}', values: '0+1x70'}
+      - {series: 'seawall_registry_http_requests_total{instance="idle", class="5xx"}', values: '0x60 1+1x4 5x5'}
+      # One instance of two fails 0.16 %, and the system 0.08 %.
+      - {series: 'seawall_balancer_http_requests_total{instance="d", class="2xx"}', values: '0+9984x70'}
+      - {series: 'seawall_balancer_http_requests_total{instance="d", class="5xx"}', values: '0+16x70'}
+      - {series: 'seawall_balancer_http_requests_total{instance="e", class="2xx"}', values: '0+10000x70'}
+      # An outage that ended 55 minutes ago no longer pages.
+      - {series: 'seawall_graph_http_requests_total{instance="f", class="2xx"}', values: '0+1000x70'}
+      - {series: 'seawall_graph_http_requests_total{instance="f", class="5xx"}', values: '0+900x15 13500x55'}
+    promql_expr_test:
+      - expr: count by (alertname, system, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="SeawallErrorBudget", system="chat", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallErrorBudget", system="feed", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallErrorBudget", system="feed", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallErrorBudget", system="graph", severity="warning"}', value: 1}
+
+  - name: backends
+    interval: 1m
+    input_series:
+      - {series: 'seawall_balancer_pool_backend_up{instance="a", pool="most", backend="1"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_backend_up{instance="a", pool="most", backend="2"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_backend_up{instance="a", pool="most", backend="3"}', values: '0x10'}
+      - {series: 'seawall_balancer_pool_backend_up{instance="a", pool="half", backend="1"}', values: '1x10'}
+      - {series: 'seawall_balancer_pool_backend_up{instance="a", pool="half", backend="2"}', values: '0x10'}
+      - {series: 'seawall_balancer_pool_backend_up{instance="a", pool="none", backend="1"}', values: '0x10'}
+      - {series: 'seawall_balancer_pool_backend_breaker_open{instance="a", pool="most", backend="1"}', values: '0x7 1x3'}
+      - {series: 'seawall_balancer_pool_backend_breaker_open{instance="a", pool="most", backend="2"}', values: '1x10'}
+    promql_expr_test:
+      - expr: count by (alertname, pool, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SeawallBackendsDown", pool="half", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallBackendsDown", pool="none", severity="warning"}', value: 1}
+          - {labels: '{alertname="SeawallBackendsDown", pool="none", severity="critical"}', value: 1}
+          - {labels: '{alertname="SeawallBreakerOpen", pool="most", severity="warning"}', value: 1}
+
+  - name: chat, graph and feed
+    interval: 1m
+    input_series:
+      - {series: 'seawall_graph_degradation_level{instance="a", shard="0"}', values: '0x17 2x3'}
+      - {series: 'seawall_graph_degradation_level{instance="b", shard="0"}', values: '2x20'}
+      - {series: 'seawall_graph_follower_lag_seconds{instance="a", shard="0"}', values: '0.1x20'}
+      - {series: 'seawall_graph_follower_lag_seconds{instance="b", shard="0"}', values: '2.5x20'}
+      - {series: 'seawall_chat_connections{instance="a"}', values: '50000x20'}
+      - {series: 'seawall_chat_connections{instance="b"}', values: '50000x20'}
+      - {series: 'seawall_chat_slow_consumer_disconnects_total{instance="a"}', values: '0+5x20'}
+      - {series: 'seawall_chat_slow_consumer_disconnects_total{instance="b"}', values: '0+50x20'}
+      - {series: 'seawall_feed_freshness_seconds_bucket{instance="a", le="5.0"}', values: '0+99x20'}
+      - {series: 'seawall_feed_freshness_seconds_bucket{instance="b", le="5.0"}', values: '0+80x20'}
+      - {series: 'seawall_feed_freshness_seconds_count{instance="a"}', values: '0+100x20'}
+      - {series: 'seawall_feed_freshness_seconds_count{instance="b"}', values: '0+100x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SeawallDegraded", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallGraphLag", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallChatDisconnects", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallFeedFreshness", instance="b"}', value: 1}
+
+  - name: the operator
+    interval: 1m
+    input_series:
+      - {series: 'seawall_operator_alert_receiver_failing{instance="a", receiver="webhook"}', values: '0x19 1'}
+      - {series: 'seawall_operator_alert_receiver_failing{instance="b", receiver="webhook"}', values: '1x20'}
+      - {series: 'seawall_operator_alert_rules_failing{instance="a"}', values: '0x20'}
+      - {series: 'seawall_operator_alert_rules_failing{instance="b"}', values: '1x20'}
+      - {series: 'seawall_operator_series_dropped{instance="a"}', values: '9x5 0x15'}
+      - {series: 'seawall_operator_series_dropped{instance="b"}', values: '9x20'}
+      # Down since before the operator started.
+      - {series: 'up{job="seawall", instance="b", system="links"}', values: '0x20'}
+      - {series: 'up{job="seawall", instance="never started"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SeawallNotificationsFailing", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallRuleFailing", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallSeriesDropped", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallDown", instance="b"}', value: 1}

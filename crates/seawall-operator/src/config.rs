@@ -32,6 +32,7 @@ pub struct Config {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scrape: Vec<Job>,
     pub series: crate::tsdb::Config,
+    pub alerts: crate::alerts::Config,
 }
 
 fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
@@ -52,6 +53,7 @@ impl Default for Config {
             forget_after: Duration::from_secs(24 * 3600),
             scrape: Vec::new(),
             series: Default::default(),
+            alerts: Default::default(),
         }
     }
 }
@@ -81,12 +83,13 @@ impl Config {
             }
         }
         problems.extend(self.job_problems(Job::check));
+        problems.extend(self.alerts.check());
         problems
     }
 
     /// Returns the files that are unusable on this machine, as `KEY: advice`.
     pub fn check_files(&self) -> Vec<String> {
-        self.job_problems(Job::check_files)
+        [self.job_problems(Job::check_files), self.alerts.check_files()].concat()
     }
 
     fn job_problems(&self, check: fn(&Job) -> Vec<String>) -> Vec<String> {

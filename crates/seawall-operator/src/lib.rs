@@ -6,6 +6,7 @@
 //! Every operator collects and serves; only the holder of the [`Lease`] acts. It uses no database, because it must work
 //! when the database is down, and no other system depends on it.
 
+pub mod alerts;
 mod api;
 pub mod collect;
 mod config;
@@ -73,7 +74,8 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
         host.tasks
             .critical("operator-scrape", collect::external::run(context.clone(), job.clone(), interval));
     }
-    let routes = api::routes(&context, collector);
+    let alerts = alerts::start(&config.alerts, &context, deps.files.data_dir())?;
+    let routes = api::routes(&context, collector).merge(alerts.routes());
 
     // Always ready: it is needed most when other systems are not.
     let (_, state) = watch::channel(State::Ready);

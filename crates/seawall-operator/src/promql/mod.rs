@@ -24,7 +24,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use self::eval::{Evaluator, SAMPLES_MAX};
 pub use crate::tsdb::Sample;
-use crate::tsdb::{Labels, Tsdb};
+use crate::tsdb::{Labels, NAME, Tsdb};
 
 /// As in Prometheus.
 const STEPS_MAX: i64 = 11_000;
@@ -107,6 +107,19 @@ impl Expr {
 
     pub fn is_scalar(&self) -> bool {
         self.0.1.kind() == ast::Type::Scalar
+    }
+
+    /// For each selector, the metric's name if it is exact, and how far back the result depends on its samples.
+    /// `last_over_time` needs only the newest.
+    pub(crate) fn inputs(&self) -> Vec<(Option<&str>, Duration)> {
+        let mut inputs = Vec::new();
+        self.0.1.selectors("", &mut |selector, function| {
+            let name = selector.matchers.iter().find(|matcher| matcher.key == NAME && matcher.is_equality());
+            let range = selector.range.filter(|_| function != "last_over_time").unwrap_or(0);
+            let history = Duration::from_millis((range + selector.offset).unsigned_abs());
+            inputs.push((name.map(|matcher| matcher.value.as_str()), history));
+        });
+        inputs
     }
 }
 

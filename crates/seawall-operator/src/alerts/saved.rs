@@ -1,0 +1,39 @@
+//! The file that carries alerts over a restart. Without it, a firing alert would be pending again, and
+//! Alertmanager would take the pause for its end.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use seawall_policy::Wall;
+use serde_json::{Value, json};
+
+use super::evaluator::after;
+use super::{Alert, State};
+
+/// An older file is ignored, like Prometheus's state after an outage of this length.
+const AGE_MAX: Duration = Duration::from_secs(3600);
+/// How often unchanged alerts are written, so that the file's age is that of the outage.
+pub(super) const REFRESH: Duration = Duration::from_secs(300);
+
+/// A missing or damaged file has no alerts.
+pub(super) fn read(file: &Path, now: Wall) -> Vec<Alert> {
+    let saved: Value = serde_json::from_slice(&fs::read(file).unwrap_or_default()).unwrap_or_default();
+    let is_recent = saved["at"].as_i64().is_some_and(|at| now < after(Wall(at), AGE_MAX));
+    saved["alerts"]
+        .as_array()
+        .filter(|_| is_recent)
+        .into_iter()
+        .flatten()
+        .filter_map(Alert::from_saved)
+        .collect()
+}
+
+pub(super) fn write(file: &Path, alerts: &[Alert], now: Wall) -> io::Result<()> {
+    let alerts: Vec<_> =
+        alerts.iter().filter(|alert| alert.state != State::Pending).map(Alert::to_saved).collect();
+    let temporary = file.with_extension("new");
+    fs::create_dir_all(file.parent().unwrap_or(file))?;
+    fs::write(&temporary, json!({ "at": now.0, "alerts": alerts }).to_string())?;
+    fs::rename(temporary, file)
+}
