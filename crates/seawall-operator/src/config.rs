@@ -33,6 +33,7 @@ pub struct Config {
     pub scrape: Vec<Job>,
     pub series: crate::tsdb::Config,
     pub alerts: crate::alerts::Config,
+    pub scaling: crate::scaling::Config,
 }
 
 fn listener<'de, D: serde::Deserializer<'de>>(input: D) -> Result<ListenerConfig, D::Error> {
@@ -54,6 +55,7 @@ impl Default for Config {
             scrape: Vec::new(),
             series: Default::default(),
             alerts: Default::default(),
+            scaling: Default::default(),
         }
     }
 }
@@ -70,6 +72,7 @@ impl Config {
                 problems.push(format!("operator.{key}_interval: use 100ms to 1m"));
             }
         }
+        problems.extend(self.scaling.check(self.scrape_interval));
         if self.series.memory_max < 16 << 20 {
             problems.push("operator.series.memory_max: use 16MiB or more".into());
         }

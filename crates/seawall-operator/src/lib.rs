@@ -16,6 +16,7 @@ pub mod peers;
 pub mod plan;
 pub mod promql;
 pub mod records;
+pub mod scaling;
 mod service;
 pub mod simulate;
 mod stack;
@@ -74,8 +75,9 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
         host.tasks
             .critical("operator-scrape", collect::external::run(context.clone(), job.clone(), interval));
     }
+    let scaling = scaling::start(&config.scaling, &context)?;
     let alerts = alerts::start(&config.alerts, &context, deps.files.data_dir())?;
-    let routes = api::routes(&context, collector).merge(alerts.routes());
+    let routes = api::routes(&context, collector).merge(alerts.routes()).merge(scaling.routes());
 
     // Always ready: it is needed most when other systems are not.
     let (_, state) = watch::channel(State::Ready);
@@ -85,7 +87,7 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
             server_host.tasks.stopping().await;
             lease.release().await;
         };
-        let (drained, ()) = tokio::join!(server.serve(bound, &server_host), release);
+        let (drained, ..) = tokio::join!(server.serve(bound, &server_host), release, scaling.stopped());
         server_host.tasks.finish(End::Stopped(drained));
     });
     Ok(Running::new(vec![endpoint(addr, &host)], state, &host.tasks))

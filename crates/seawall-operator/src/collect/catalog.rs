@@ -83,7 +83,7 @@ pub(super) fn split(address: &str) -> Option<(&str, u16)> {
 }
 
 /// The host and port of an entry of `/v1/health/service`.
-pub(super) fn location(entry: &Value) -> Option<(String, u16)> {
+pub(crate) fn location(entry: &Value) -> Option<(String, u16)> {
     let addresses = [&entry["Service"]["Address"], &entry["Node"]["Address"]].map(text);
     Some((addresses.into_iter().find(|host| !host.is_empty())?, port(&entry["Service"]["Port"])?))
 }
@@ -138,7 +138,7 @@ impl Registry<'_> {
     }
 }
 
-pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 

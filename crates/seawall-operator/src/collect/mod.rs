@@ -3,7 +3,7 @@
 //! Discovery, probes and scrapes are separate tasks. A dead host may take the registry's leader with it, and must
 //! still be shown as down one probe interval plus [`TIMEOUT`] later. `seawall status` uses the same discovery, once.
 
-mod catalog;
+pub(crate) mod catalog;
 mod cluster;
 pub(crate) mod external;
 mod readiness;

@@ -1,0 +1,144 @@
+//! Carries out a group's decisions, one at a time: record, call the driver, wait for the instances, record the outcome.
+//!
+//! The first write is fenced by the lease and conditional on the record's version, so two operators never both act.
+
+use seawall_policy::duration;
+
+use super::controller::{Controller, Snapshot, age};
+use super::driver::Driver;
+use super::{Decision, Outcome};
+use crate::collect::Health;
+
+/// Evaluations to sit out after a failure, so that a broken driver does not fill the history.
+const FAILURE_PAUSE_INTERVALS: u32 = 4;
+
+impl Controller {
+    pub(super) async fn change(&mut self, mut decision: Decision, snapshot: &Snapshot) -> Result<(), String> {
+        let is_holder = self.context.lease.is_held();
+        if let Some(current) = self.record.in_progress() {
+            self.status.desired = Some(current.to);
+            self.status.reason =
+                format!("changing from {} to {}: {}", current.from, current.to, current.reason);
+            let Some(result) = self.result_of(current, snapshot).filter(|_| is_holder) else { return Ok(()) };
+            self.record.finish(result);
+            return self.save().await;
+        }
+        if decision.to == decision.from {
+            return Ok(());
+        }
+        let pause = self.config.interval * FAILURE_PAUSE_INTERVALS;
+        let failed = self.record.decisions.first().filter(|last| last.outcome == Outcome::Failed);
+        if let Some(last) = failed.filter(|last| age(last, &self.context) < pause) {
+            self.status.reason += &format!("; the last change failed: {}", last.error);
+        } else if let Err(obstacle) = self.prepare(&mut decision, snapshot) {
+            self.status.reason += &format!("; {obstacle}");
+        } else if is_holder {
+            return self.begin(decision, snapshot).await;
+        } else {
+            let holder = self.context.lease.holder();
+            self.status.reason +=
+                &format!("; {} holds the lease", holder.as_deref().unwrap_or("no operator"));
+        }
+        Ok(())
+    }
+
+    async fn save(&mut self) -> Result<(), String> {
+        self.record.save(&self.context, &self.status.name, true).await
+    }
+
+    /// Limits a scale-in to what the driver may remove. Fails if that leaves no change.
+    fn prepare(&mut self, decision: &mut Decision, snapshot: &Snapshot) -> Result<(), &'static str> {
+        let excess = decision.from.saturating_sub(decision.to);
+        let (removable, obstacle) = match &self.driver {
+            Driver::Local(local) => {
+                local.prune(&mut self.record, &snapshot.members);
+                (
+                    local.retire(&mut self.record, excess),
+                    "the other instances were not started by an operator",
+                )
+            }
+            Driver::Kubernetes(kubernetes) => {
+                let cluster = self.context.cluster.borrow().clone();
+                let mut voters = cluster.members.iter().filter(|member| member.voter);
+                if voters.any(|voter| kubernetes.has_pod(&voter.name) || kubernetes.has_pod(&voter.address)) {
+                    return Err("the workload runs voters of the registry, and is never scaled");
+                }
+                (snapshot.replicas.saturating_sub(1), "the workload keeps its last replica")
+            }
+            Driver::Observe | Driver::Webhook(_) => {
+                let kept = voter_hosts(snapshot).len() as u32;
+                (decision.from.saturating_sub(kept), "the other instances run beside voters of the registry")
+            }
+        };
+        if excess > 0 {
+            decision.to = decision.from - excess.min(removable);
+        }
+        if decision.to == decision.from { Err(obstacle) } else { Ok(()) }
+    }
+
+    async fn begin(&mut self, decision: Decision, snapshot: &Snapshot) -> Result<(), String> {
+        let Decision { group, from, to, reason, .. } = &decision;
+        // Instances that are down are not waited for, but a scale-in has none.
+        self.record.goal = (snapshot.members_with(Health::is_serving) + to).saturating_sub(*from);
+        self.record.is_accepted = false;
+        self.record.add(Decision { outcome: Outcome::InProgress, ..decision.clone() });
+        self.save().await?;
+        tracing::info!(group, from, to, reason, "scaling");
+        match self.call_driver(&decision, snapshot).await {
+            Ok(()) => self.record.is_accepted = true,
+            Err(error) => self.record.finish(Err(error)),
+        }
+        // Not fenced: it states what has happened, and fails if a new holder has written meanwhile.
+        self.record.save(&self.context, group, false).await
+    }
+
+    async fn call_driver(&mut self, decision: &Decision, snapshot: &Snapshot) -> Result<(), String> {
+        let Decision { from, to, .. } = *decision;
+        self.started.clear();
+        match &self.driver {
+            Driver::Observe => Ok(()),
+            // The record has retired them already.
+            Driver::Local(local) if to < from => local.drain_retired(&self.record).await,
+            _ if !self.context.lease.is_held() => Err("the lease was lost".to_owned()),
+            Driver::Local(local) => {
+                self.started = local.start(to - from).await?;
+                self.record.processes.extend(self.started.iter().cloned());
+                Ok(())
+            }
+            Driver::Kubernetes(driver) => {
+                driver.scale(snapshot.replicas, snapshot.replicas + to - from).await
+            }
+            Driver::Webhook(webhook) => webhook.scale(decision, &voter_hosts(snapshot)).await,
+        }
+    }
+
+    /// `None` while the change goes on.
+    fn result_of(&self, decision: &Decision, snapshot: &Snapshot) -> Option<Result<(), String>> {
+        let (serving, goal) = (snapshot.members_with(Health::is_serving), self.record.goal);
+        let is_done = match &self.driver {
+            _ if !self.record.is_accepted => {
+                return Some(Err("the operator was interrupted; the change may have been made".to_owned()));
+            }
+            Driver::Local(local) if decision.to < decision.from => {
+                !local.is_draining(&self.record, &snapshot.members)
+            }
+            Driver::Local(local) => match local.check_running(&self.started) {
+                Ok(()) => serving >= goal,
+                failed => return Some(failed),
+            },
+            _ if decision.to < decision.from => serving <= goal,
+            _ => serving >= goal,
+        };
+        let limit = self.config.timeout + self.core.policy().drain;
+        let timed_out =
+            || Err(format!("{serving} instances serve after {}, not {goal}", duration::format(limit)));
+        if is_done { Some(Ok(())) } else { (age(decision, &self.context) > limit).then(timed_out) }
+    }
+}
+
+/// The hosts of the group that must stay.
+fn voter_hosts(snapshot: &Snapshot) -> Vec<String> {
+    let hosts =
+        snapshot.members.iter().filter(|member| member.is_beside_voter).map(|member| member.host.clone());
+    std::collections::BTreeSet::from_iter(hosts).into_iter().collect()
+}

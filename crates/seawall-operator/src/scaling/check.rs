@@ -1,0 +1,186 @@
+//! Validates the `[operator.scaling]` section.
+
+use std::time::Duration;
+
+use seawall_policy::autoscale::STEP_MAX;
+
+use super::advice;
+use super::config::{Config, DriverKind, Group};
+use super::driver::kubernetes::{Workload, is_name};
+use super::queries::{self, SYSTEMS};
+use crate::promql::Expr;
+
+const GROUPS_MAX: usize = 64;
+/// The most processes that can share a system's ranges. It also bounds the group's record.
+const LOCAL_MAX: u32 = 256;
+/// The names under which the registry's servers are registered, and the systems that run once per host.
+const NEVER_SCALED: [&str; 4] = ["registry", "consul", "agent", "operator"];
+
+impl Config {
+    /// Returns every invalid value as `KEY: advice`.
+    #[must_use]
+    pub fn check(&self, scrape_interval: Duration) -> Vec<String> {
+        let mut problems = broken(&[
+            (
+                (Duration::from_millis(100)..=STEP_MAX / 2).contains(&self.interval),
+                "interval: use 100ms to 2m30s",
+            ),
+            ((1..=3600).contains(&self.window.as_secs()), "window: use 1s to 1h"),
+            (
+                self.group.is_empty() || self.window > scrape_interval * 2,
+                "window: use more than twice operator.scrape_interval",
+            ),
+            ((1..=86_400).contains(&self.timeout.as_secs()), "timeout: use 1s to 24h"),
+            (self.group.len() <= GROUPS_MAX, "group: define at most 64 groups"),
+        ]);
+        for (subject, queries) in &self.advice {
+            let known = advice::metric_names(subject);
+            for (metric, query) in queries {
+                let problem = match &known {
+                    None => Some("the subjects are database, redis and registry".to_owned()),
+                    Some(known) if !known.contains(metric) => Some(format!("use {}", known.join(", "))),
+                    Some(_) => query.parse::<Expr>().err().map(|error| error.to_string()),
+                };
+                problems.extend(problem.map(|problem| format!("advice.{subject}.{metric}: {problem}")));
+            }
+        }
+        let mut scaled = Vec::new();
+        for (name, group) in &self.group {
+            let mut found = self.check_group(name, group);
+            if group.driver != DriverKind::Observe {
+                let is_taken = scaled.contains(&group.service(name));
+                found.extend(is_taken.then(|| "service: another group scales it already".to_owned()));
+                scaled.push(group.service(name));
+            }
+            problems.extend(found.iter().map(|problem| format!("group.{name}.{problem}")));
+        }
+        problems.iter().map(|problem| format!("operator.scaling.{problem}")).collect()
+    }
+
+    fn check_group(&self, name: &str, group: &Group) -> Vec<String> {
+        let (service, policy) = (group.service(name), group.bounded_policy());
+        if !is_word(name) || !is_word(service) {
+            return broken(&[(
+                false,
+                "service: a group's and a service's name have 1 to 64 of a-z, A-Z, 0-9, - and _",
+            )]);
+        } else if NEVER_SCALED.contains(&service) {
+            let problem = "service: the registry's servers and agents and the operator are never scaled; \
+                           `seawall scale status` has advice for the registry";
+            return vec![problem.to_owned()];
+        }
+        let mut problems = check_driver(service, group);
+        let is_bound = |problem: &str| problem.starts_with("min") || problem.starts_with("max");
+        for problem in policy.check() {
+            problems.push(if is_bound(&problem) { problem } else { format!("policy.{problem}") });
+        }
+        problems.extend(broken(&[(policy.scales(), "policy: it has no target and no step")]));
+        for (metric, query) in &group.metrics {
+            if !policy.metrics().contains(&&**metric) {
+                problems.push(format!("metrics.{metric}: the policy does not use this metric"));
+            }
+            problems.extend(query.parse::<Expr>().err().map(|error| format!("metrics.{metric}: {error}")));
+        }
+        for metric in policy.scaling_metrics() {
+            if queries::text(self, name, metric, 1).is_none() {
+                problems.push(format!(
+                    "policy: {service} has no built-in metric `{metric}`; choose another policy, or set \
+                     metrics.{metric} to a query"
+                ));
+            }
+        }
+        problems
+    }
+}
+
+fn check_driver(service: &str, group: &Group) -> Vec<String> {
+    use DriverKind::{Kubernetes, Local, Observe, Webhook};
+    let (driver, is_system) = (group.driver, SYSTEMS.contains(&service));
+    let keys: [(&str, bool, &[DriverKind]); 8] = [
+        ("command", !group.command.is_empty(), &[Local]),
+        ("health_path", !group.health_path.is_empty(), &[Local]),
+        ("workload", !group.workload.is_empty(), &[Kubernetes]),
+        ("namespace", !group.namespace.is_empty(), &[Kubernetes]),
+        ("token_file", group.token_file.is_some(), &[Kubernetes]),
+        ("secret_file", group.secret_file.is_some(), &[Webhook]),
+        ("url", !group.url.is_empty(), &[Kubernetes, Webhook]),
+        ("ca_file", group.ca_file.is_some(), &[Kubernetes, Webhook]),
+    ];
+    // An observed group may keep its driver's keys, so that one line switches it on.
+    let unused =
+        keys.iter().filter(|(_, is_set, users)| *is_set && driver != Observe && !users.contains(&driver));
+    let mut problems: Vec<_> =
+        unused.map(|(key, ..)| format!("{key}: the {} driver does not use it", driver.name())).collect();
+    let url = url::Url::parse(&group.url).ok();
+    let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@'));
+    problems.extend(broken(&[(driver == Observe || group.max.is_some(), "max: a group with a driver needs it"),
+        (driver == Observe || service != "balancer", "driver: balancers do not register, so added ones would not be found; register them as a service of your own")]));
+    problems.extend(match driver {
+        Observe => Vec::new(),
+        Local => broken(&[
+            (group.max <= Some(LOCAL_MAX), "max: use at most 256 with the local driver"),
+            (is_system || !group.command.is_empty(), "command: set the program that starts one instance"),
+            (
+                group.health_path.is_empty() || !is_system && group.health_path.starts_with('/'),
+                "health_path: use a path such as \"/health\", and only for a service of your own",
+            ),
+        ]),
+        Kubernetes => broken(&[
+            (Workload::parse(&group.workload).is_some(), "workload: use deployment/NAME or statefulset/NAME"),
+            (group.namespace.is_empty() || is_name(&group.namespace), "namespace: use a namespace's name"),
+            (group.url.is_empty() || url.is_some(), "url: use the API server's URL, without a user name"),
+            (group.url.is_empty() || group.token_file.is_some(), "token_file: a group with a url needs it"),
+        ]),
+        Webhook => broken(&[
+            (url.is_some(), "url: use an http or https URL without a user name"),
+            (group.secret_file.is_some(), "secret_file: the webhook driver needs it"),
+        ]),
+    });
+    problems
+}
+
+fn broken(rules: &[(bool, &str)]) -> Vec<String> {
+    rules.iter().filter(|(holds, _)| !holds).map(|(_, problem)| (*problem).to_owned()).collect()
+}
+
+/// Whether `name` is safe in a file name, a URL and a query.
+fn is_word(name: &str) -> bool {
+    (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_mistake_names_its_key() {
+        let local = "driver = 'local'\nmax = 4";
+        for (name, keys, expected) in [
+            ("links", "", ""),
+            ("links", local, ""),
+            ("links", "driver = 'local'", "max: a group with a driver"),
+            ("links", "min = 5\nmax = 4", "max: "),
+            ("registry", "", "service: the registry's servers"),
+            ("voters", "service = 'consul'", "service: the registry's servers"),
+            ("balancer", local, "driver: balancers do not"),
+            (
+                "web",
+                "policy.step = [{ when = 'p99 > 1s', change = 1, cooldown = '1m' }]",
+                "policy: web has no",
+            ),
+            ("web", "driver = 'local'\nmax = 4", "command: "),
+            ("links", "metrics.cpu = 'rate('", "metrics.cpu: "),
+            ("links", "metrics.cpus = 'up'", "metrics.cpus: the policy does not use"),
+            ("links", "driver = 'local'\nmax = 4\nurl = 'x'", "url: the local driver does not"),
+            ("links", "driver = 'kubernetes'\nmax = 4\nworkload = 'links'", "workload: "),
+            ("links", "driver = 'webhook'\nmax = 4\nurl = 'http://a:b@c'\nsecret_file = 's'", "url: "),
+            ("'../x'", "", "service: "),
+        ] {
+            let problems =
+                toml::from_str::<Config>(&format!("[group.{name}]\n{keys}")).unwrap().check(Duration::ZERO);
+            let prefix = format!("operator.scaling.group.{}.{expected}", name.trim_matches('\''));
+            assert_eq!(problems.len(), usize::from(!expected.is_empty()), "{keys}: {problems:?}");
+            assert!(problems.iter().all(|problem| problem.starts_with(&prefix)), "{keys}: {problems:?}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Evaluates one group at every interval.
+//!
+//! Every operator does this, and learns of the holder's changes from the group's record. So each has the same
+//! cool-downs and windows when it gets the lease. Only the holder goes on to `change`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall_policy::autoscale::{Core, Observation};
+
+use super::config::Config;
+use super::driver::Driver;
+use super::members::{self, Member};
+use super::queries::{self, Query, SYSTEMS};
+use super::record::{self, GroupRecord, Started};
+use super::{Board, Decision, GroupStatus, Outcome, Reading};
+use crate::Context;
+use crate::collect::Health;
+
+pub(super) struct Controller {
+    pub(super) context: Context,
+    pub(super) config: Arc<Config>,
+    pub(super) driver: Driver,
+    pub(super) status: GroupStatus,
+    /// In memory only if the group is observed.
+    pub(super) record: GroupRecord,
+    pub(super) core: Core,
+    /// The processes that this operator started for the change in progress.
+    pub(super) started: Vec<Started>,
+    queries: Vec<Query>,
+    up: Query,
+    /// The id of the newest decision that `core` knows.
+    last_seen: String,
+    /// Whether the last evaluation worked too. The first may see a cluster that is still starting.
+    is_warm: bool,
+}
+
+/// A group's size and members at one evaluation.
+pub(super) struct Snapshot {
+    pub(super) members: Vec<Member>,
+    pub(super) count: u32,
+    /// The workload's replicas, with the Kubernetes driver. Other instances of the service make `count` larger.
+    pub(super) replicas: u32,
+}
+
+impl Snapshot {
+    pub(super) fn members_with(&self, wanted: fn(Health) -> bool) -> u32 {
+        self.members.iter().filter(|member| wanted(member.health)).count() as u32
+    }
+}
+
+impl Controller {
+    pub(super) fn new(name: &str, config: &Arc<Config>, driver: Driver, context: &Context) -> Controller {
+        let group = &config.group[name];
+        let (service, policy) = (group.service(name), group.bounded_policy());
+        let query = |metric| Query::new(metric, queries::text(config, name, metric, context.host.workers));
+        Controller {
+            context: context.clone(),
+            config: config.clone(),
+            driver,
+            status: GroupStatus {
+                name: name.to_owned(),
+                service: service.to_owned(),
+                driver: group.driver.name().to_owned(),
+                policy: group.policy_name().to_owned(),
+                min: policy.min,
+                max: policy.max,
+                reason: "not evaluated yet".to_owned(),
+                ..GroupStatus::default()
+            },
+            record: GroupRecord::default(),
+            core: Core::new(&policy),
+            started: Vec::new(),
+            queries: policy.metrics().into_iter().map(query).collect(),
+            up: Query::new("up", Some("up".to_owned())),
+            last_seen: String::new(),
+            is_warm: false,
+        }
+    }
+
+    pub(super) async fn run(mut self, board: Arc<Board>) {
+        let mut last_error = String::new();
+        while self.context.host.tasks.sleep(self.config.interval).await {
+            (self.status.actual, self.status.desired, self.status.metrics) = (None, None, Vec::new());
+            let error = self.evaluate().await.err().unwrap_or_default();
+            self.is_warm = error.is_empty();
+            if !error.is_empty() {
+                if error != last_error {
+                    tracing::warn!(group = self.status.name, error, "cannot scale the group");
+                }
+                self.status.reason.clone_from(&error);
+            }
+            last_error = error;
+            let observed = matches!(self.driver, Driver::Observe).then_some(&*self.record.decisions);
+            board.publish(&self.status, observed.unwrap_or_default());
+        }
+    }
+
+    async fn evaluate(&mut self) -> Result<(), String> {
+        let snapshot = self.snapshot().await?;
+        self.resume();
+        let observation = self.observe(&snapshot);
+        let decision = self.core.step(self.context.host.clock.now(), &observation);
+        let (from, mut to, mut reason) = (snapshot.count, decision.desired, decision.reason);
+        if from == 0 && matches!(self.driver, Driver::Local(_)) {
+            (to, reason) = (self.status.min, "no instance is running".to_owned());
+        } else if let Some(obstacle) = self.scale_in_obstacle(&snapshot).filter(|_| to < from) {
+            (to, reason) = (from, format!("{reason}; no scale-in while {obstacle}"));
+        }
+        for advice in decision.advice {
+            reason += &format!("; {}: {}", advice.reason, advice.text);
+        }
+        let is_known = decision.recommended.is_some() || to != from;
+        (self.status.actual, self.status.desired) = (Some(from), is_known.then_some(to));
+        self.status.reason.clone_from(&reason);
+        let (at, group, error) = (self.context.host.clock.wall().0, self.status.name.clone(), String::new());
+        let decision = Decision {
+            id: record::new_id()?,
+            at,
+            group,
+            from,
+            to,
+            reason,
+            outcome: Outcome::Observed,
+            error,
+        };
+        if matches!(self.driver, Driver::Observe) {
+            self.note(decision);
+        } else if self.is_warm {
+            self.change(decision, &snapshot).await?;
+        }
+        Ok(())
+    }
+
+    async fn snapshot(&mut self) -> Result<Snapshot, String> {
+        let (context, name) = (&self.context, &self.status.name);
+        let members = members::list(context, &self.status.service).await?;
+        let mut snapshot = Snapshot { count: members.len() as u32, members, replicas: 0 };
+        if !matches!(self.driver, Driver::Observe) {
+            self.record = GroupRecord::load(context, name).await?;
+        }
+        match &mut self.driver {
+            Driver::Local(local) => {
+                if local.sync(&mut self.record, &snapshot.members).await? {
+                    self.record.save(context, name, false).await?;
+                }
+                snapshot.count = local.count(&snapshot.members) as u32;
+            }
+            Driver::Kubernetes(kubernetes) => {
+                snapshot.replicas = kubernetes.replicas().await?;
+                let serving = snapshot.members_with(Health::is_serving);
+                snapshot.count = if snapshot.replicas == 0 { 0 } else { snapshot.replicas.max(serving) };
+            }
+            Driver::Observe | Driver::Webhook(_) => {}
+        }
+        Ok(snapshot)
+    }
+
+    /// Tells the policy of the changes that any operator has made since the last evaluation.
+    fn resume(&mut self) {
+        let (clock, decisions) = (&self.context.host.clock, &self.record.decisions);
+        let unseen = decisions.iter().take_while(|decision| decision.id != self.last_seen);
+        for decision in
+            unseen.filter(|decision| matches!(decision.outcome, Outcome::InProgress | Outcome::Done))
+        {
+            self.core.resume(clock.now(), age(decision, &self.context), decision.from, decision.to);
+        }
+        self.last_seen = decisions.first().map(|decision| decision.id.clone()).unwrap_or_default();
+    }
+
+    fn observe(&mut self, snapshot: &Snapshot) -> Observation {
+        let mut observation = Observation::new(snapshot.count);
+        observation.running = snapshot.members_with(|health| health.is_serving() || health == Health::Down);
+        observation.starting = snapshot.count.saturating_sub(observation.running);
+        observation.degraded = snapshot.members.iter().any(|member| member.is_degraded);
+        for query in &self.queries {
+            let (name, reading) = (query.metric.clone(), query.read(&self.context, &snapshot.members));
+            observation.metrics.extend(reading.map(|reading| (name.clone(), reading)));
+            self.status.metrics.push(Reading { name, value: reading.map(|reading| reading.mean()) });
+        }
+        observation
+    }
+
+    /// The policy cannot see these if its metrics are values of the whole group.
+    fn scale_in_obstacle(&self, snapshot: &Snapshot) -> Option<String> {
+        if let Some(member) = snapshot.members.iter().find(|member| !member.is_serving()) {
+            return Some(format!("{} is {}", member.address, member.health.as_str()));
+        }
+        let (up, is_system) = (self.up.series(&self.context), SYSTEMS.contains(&&*self.status.service));
+        let is_up = |member: &Member, value| up.contains(&(Some(member.address.clone()), value));
+        // A service of the user's need not be scraped at all.
+        let silent =
+            snapshot.members.iter().find(|member| is_up(member, 0.0) || is_system && !is_up(member, 1.0));
+        silent.map(|member| format!("the metrics of {} are missing", member.address))
+    }
+
+    /// Keeps an observed group's decision. The count never follows, so the same one recurs at every evaluation.
+    fn note(&mut self, decision: Decision) {
+        let Decision { group, from, to, reason, .. } = &decision;
+        if from != to && self.record.decisions.first().is_none_or(|last| (last.from, last.to) != (*from, *to))
+        {
+            tracing::info!(group, from, to, reason, "scaling recommended; the group has no driver");
+            self.record.add(decision);
+        }
+    }
+}
+
+/// Zero if the clock of the operator that decided is ahead.
+pub(super) fn age(decision: &Decision, context: &Context) -> Duration {
+    Duration::from_millis(context.host.clock.wall().0.saturating_sub(decision.at).max(0).unsigned_abs())
+}
