@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use seawall_net::problem::Problem;
+use seawall_net::trace::TraceParent;
 use seawall_policy::{Mono, retry};
 
 use crate::l4::{Flow, Rejection};
@@ -167,6 +168,8 @@ pub struct Target {
     pub try_timeout: Option<Duration>,
     /// Sent as `x-seawall-attempt`.
     pub number: retry::Attempt,
+    /// Sent as `traceparent`, which the request must then lack.
+    pub traceparent: Option<TraceParent>,
     /// The addresses for the PROXY header, if the endpoint sends one.
     pub client: Option<Arc<Addresses>>,
 }

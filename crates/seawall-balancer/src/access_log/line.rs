@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use seawall_net::trace::TraceParent;
 use seawall_policy::{Outcome, Wall};
 use seawall_proxy::Address;
 use serde::Serialize;
@@ -48,6 +49,7 @@ pub(super) struct RequestLine {
     latency: Duration,
     attempts: u32,
     backend: Option<Address>,
+    trace: Option<TraceParent>,
 }
 
 /// The JSON fields, in output order.
@@ -64,6 +66,10 @@ struct JsonFields<'a> {
     latency_ms: f64,
     tries: u32,
     backend: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trace_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    span_id: Option<String>,
 }
 
 impl RequestLine {
@@ -83,6 +89,7 @@ impl RequestLine {
             latency: completion.latency,
             attempts: completion.attempts,
             backend: backend.map(|backend| backend.address().clone()),
+            trace: completion.trace,
         }
     }
 
@@ -105,6 +112,8 @@ impl RequestLine {
             latency_ms: self.latency.as_micros() as f64 / 1e3,
             tries: self.attempts,
             backend: self.backend.as_ref().map(Address::to_string),
+            trace_id: self.trace.map(|ids| format!("{:032x}", ids.trace_id())),
+            span_id: self.trace.map(|ids| format!("{:016x}", ids.span_id())),
         };
         serde_json::to_writer(&mut *out, &fields)?;
         out.push(b'\n');

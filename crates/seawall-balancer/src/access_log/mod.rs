@@ -35,6 +35,7 @@ use std::time::Duration;
 use http::StatusCode;
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
+use seawall_net::trace::TraceParent;
 use seawall_policy::{Clock, Outcome};
 use seawall_proxy::Request;
 use tokio::sync::{mpsc, oneshot};
@@ -91,6 +92,8 @@ pub(crate) struct Completion {
     pub(crate) outcome: Option<Outcome>,
     pub(crate) attempts: u32,
     pub(crate) latency: Duration,
+    /// The request's server span; `None` while tracing is off.
+    pub(crate) trace: Option<TraceParent>,
 }
 
 impl AccessLog {

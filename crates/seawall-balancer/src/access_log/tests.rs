@@ -21,7 +21,11 @@ fn log_request(log: &AccessLog, config: &Arc<Config>, path: &str) {
         AccessLog::capture(config, &request, [127, 0, 0, 1].into(), None).expect("logging is enabled");
     let status = Some(StatusCode::OK);
     let latency = Duration::from_micros(12_345);
-    log.record(*request, &Completion { status, outcome: Some(Outcome::Success), attempts: 1, latency }, None);
+    log.record(
+        *request,
+        &Completion { status, outcome: Some(Outcome::Success), attempts: 1, latency, trace: None },
+        None,
+    );
 }
 
 fn paths(text: &str) -> Vec<String> {

@@ -111,6 +111,7 @@ impl FlowSession {
 
     fn target(&self, delay: Duration) -> Target {
         Target {
+            traceparent: None,
             endpoint: self.pool.members[self.member].flow_endpoint.clone(),
             delay,
             connect_timeout: self.pool.settings.connect_timeout,

@@ -19,6 +19,7 @@ mod rewrite;
 mod session;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -30,6 +31,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::StatusCode;
 use seawall_net::admission::{Admission, AdmissionPermit};
+use seawall_net::trace::Tracer;
 use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::{self, Priority};
@@ -44,6 +46,7 @@ use self::forwarded::Origin;
 use self::outcome::Refusal;
 pub use self::session::RequestSession;
 use self::session::{Admitted, Start};
+use self::trace::RequestTrace;
 use crate::access_log::{AccessLog, Completion, RequestInfo};
 use crate::acme::HttpTokens;
 use crate::config::{Size, Timeout};
@@ -62,6 +65,7 @@ pub struct Balancer {
     pub(crate) metrics: Metrics,
     pub(crate) acme_tokens: Arc<HttpTokens>,
     log: Option<AccessLog>,
+    tracer: Option<Tracer>,
     spike: SpikeGuard,
     stale: StaleCache,
 }
@@ -82,9 +86,16 @@ impl Balancer {
             metrics,
             acme_tokens: Arc::default(),
             log,
+            tracer: None,
             spike: SpikeGuard::default(),
             stale: StaleCache::default(),
         }
+    }
+
+    /// Without a tracer, `traceparent` is forwarded like any other header.
+    #[must_use]
+    pub fn with_tracer(self, tracer: Option<Tracer>) -> Balancer {
+        Balancer { tracer, ..self }
     }
 
     #[must_use]
@@ -126,6 +137,14 @@ pub struct Router {
     requests: Cell<u64>,
 }
 
+/// What is recorded about a request when it ends.
+#[derive(Default)]
+struct Records {
+    /// `None` if the access log is disabled.
+    log_info: Option<Box<RequestInfo>>,
+    trace: RequestTrace,
+}
+
 /// Why a request is not forwarded now.
 enum Stop {
     Refuse(Refusal),
@@ -162,14 +181,15 @@ impl Router {
         request: &mut Request,
         client: &Client,
         delayed: bool,
-        log_info: &mut Option<Box<RequestInfo>>,
+        records: &mut Records,
         now: Mono,
     ) -> Result<Decision<RequestSession>, Stop> {
         let (table, config) = (&view.table, &view.table.config);
         let origin = Origin::new(request, client, &config.trusted_proxies);
         let normalized = normalize(request);
         let route_index = normalized.is_ok().then(|| table.find(request, &client.listener)).flatten();
-        *log_info = AccessLog::capture(config, request, origin.ip, route_index.map(|i| &table.routes[i]));
+        records.log_info =
+            AccessLog::capture(config, request, origin.ip, route_index.map(|i| &table.routes[i]));
         normalized?;
         let context = RequestContext::parse(request, now)?;
         if config.acme.is_some()
@@ -180,6 +200,7 @@ impl Router {
         rewrite::redirect_to_https(config, request, client, &origin)?;
         let route_index = route_index.ok_or_else(|| Refusal::new(RequestOutcome::NoRoute))?;
         let route = &table.routes[route_index];
+        records.trace.set_route(route);
         if let Some(Size(max)) = route.config.body_max {
             if matches!(request.body, BodyLength::Known(length) if length > max) {
                 return Err(Refusal::after(&Error::BodyTooLarge).into());
@@ -213,7 +234,7 @@ impl Router {
         let mut stale = view.balancer.stale.begin(request, client, origin.scheme(), route, pool);
         let wants_page = table.error_pages.are_wanted(request);
         origin.write_headers(request, client);
-        rewrite::request(route, request, &origin);
+        records.trace.propagate(request, |request| rewrite::request(route, request, &origin));
         // Backends then shed the request as early as the balancer does.
         if priority > Priority::P0 {
             request.fields.set(priority::HEADER, priority.as_str());
@@ -238,7 +259,7 @@ impl Router {
             stale,
             wants_page,
         };
-        Ok(RequestSession::begin(view.clone(), start, admitted, rng, log_info.take()))
+        Ok(RequestSession::begin(view.clone(), start, admitted, rng, std::mem::take(records)))
     }
 }
 
@@ -277,18 +298,24 @@ impl Handler for Router {
         delayed: bool,
         now: Mono,
     ) -> Decision<RequestSession> {
-        let (view, mut log_info) = (self.view(), None);
+        let (view, mut records) = (self.view(), Records::default());
+        let _entered = view.balancer.tracer.as_ref().and_then(|tracer| {
+            records.trace = RequestTrace::start(tracer, request, client);
+            records.trace.enter()
+        });
         self.requests.set(self.requests.get() + u64::from(!delayed && !request.is_buffered));
-        match self.route(&view, request, client, delayed, &mut log_info, now) {
+        let decision = match self.route(&view, request, client, delayed, &mut records, now) {
             Ok(decision) => decision,
             Err(Stop::Delay(delay)) => Decision::Delay(delay),
             Err(Stop::Refuse(mut refusal)) => {
                 if view.table.error_pages.are_wanted(request) {
                     view.table.error_pages.apply(None, &mut refusal.reply);
                 }
-                Decision::Reply(record_refusal(&view.balancer, refusal, log_info))
+                return Decision::Reply(record_refusal(&view.balancer, refusal, records));
             }
-        }
+        };
+        records.trace.discard();
+        decision
     }
 
     fn on_flow(
@@ -321,8 +348,9 @@ impl Handler for Router {
 
 /// Counts and logs a request that no backend was tried for. One that the balancer shed is only counted, by
 /// admission control, because logging it would add to the overload.
-fn record_refusal(balancer: &Balancer, refusal: Refusal, log_info: Option<Box<RequestInfo>>) -> Reply {
+fn record_refusal(balancer: &Balancer, refusal: Refusal, Records { log_info, trace }: Records) -> Reply {
     let Refusal { outcome, reply } = refusal;
+    trace.set_status(reply.status);
     balancer.metrics.http.record(reply.status, Some(Duration::ZERO));
     if let Some(outcome) = outcome {
         balancer.metrics.record_request(outcome);
@@ -332,6 +360,7 @@ fn record_refusal(balancer: &Balancer, refusal: Refusal, log_info: Option<Box<Re
                 outcome: None,
                 attempts: 0,
                 latency: Duration::ZERO,
+                trace: trace.ids(),
             };
             log.record(*log_info, &completion, None);
         }

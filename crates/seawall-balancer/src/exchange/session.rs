@@ -12,6 +12,7 @@ use std::time::Duration;
 use http::StatusCode;
 use seawall_cluster::ownership::OWNER_HINT;
 use seawall_net::admission::AdmissionPermit;
+use seawall_net::trace::{Kind, Span};
 use seawall_policy::inflight::OwnedPermit;
 use seawall_policy::{Mono, Outcome, Rng, retry};
 use seawall_proxy::handler::{Decision, End, Error, Failure, FailureKind, Limits, Target};
@@ -21,8 +22,8 @@ use seawall_proxy::{Reply, Response, Session};
 use super::outcome::Refusal;
 use super::report::{classify, report};
 use super::retry::Attempts;
-use super::{View, context, fallback, record_refusal, rewrite};
-use crate::access_log::{Completion, RequestInfo};
+use super::{Records, View, context, fallback, record_refusal, rewrite};
+use crate::access_log::Completion;
 use crate::admission::RoutePermits;
 use crate::backend::InFlightAttempt;
 use crate::config::Timeout;
@@ -88,8 +89,7 @@ pub struct RequestSession {
     last_outcome: Outcome,
     /// The status that the client received.
     status: Option<StatusCode>,
-    /// `None` if the access log is disabled.
-    log_info: Option<Box<RequestInfo>>,
+    records: Records,
 }
 
 pub struct Attempt {
@@ -99,6 +99,8 @@ pub struct Attempt {
     in_flight: InFlightAttempt,
     /// What the response head says about the backend.
     outcome: Outcome,
+    /// `None` unless the request is sampled.
+    span: Option<Box<Span>>,
 }
 
 impl AsRef<Target> for Attempt {
@@ -114,7 +116,7 @@ impl RequestSession {
         mut start: Start,
         admitted: Admitted,
         rng: Rng,
-        log_info: Option<Box<RequestInfo>>,
+        records: Records,
     ) -> Decision<RequestSession> {
         let (pool, now) = (&view.table.pools[start.pool_index], start.at);
         let mut attempts =
@@ -125,7 +127,7 @@ impl RequestSession {
             }
             let refusal =
                 fallback::choose(&view.table, &mut start, Refusal::new(RequestOutcome::NoBackends), now);
-            return Decision::Reply(record_refusal(&view.balancer, refusal, log_info));
+            return Decision::Reply(record_refusal(&view.balancer, refusal, records));
         };
         let (hedge_at, no_retry, last_outcome, status) = (None, false, Outcome::Abandoned, None);
         let mut session = RequestSession {
@@ -137,7 +139,7 @@ impl RequestSession {
             no_retry,
             last_outcome,
             status,
-            log_info,
+            records,
         };
         session.schedule_hedge(now);
         let delay = session.pace_upgrade(now);
@@ -179,16 +181,19 @@ impl RequestSession {
         let pool = self.pool();
         let member = &pool.members[choice.index];
         let first_timeout = Timeout::or(self.route().config.try_timeout, pool.settings.try_timeout);
+        let (span, traceparent) =
+            self.records.trace.attempt(&member.endpoint.address, self.attempts.tried().len() - 1);
         let target = Target {
             endpoint: member.endpoint.clone(),
             delay,
             connect_timeout: pool.settings.connect_timeout,
             try_timeout: (!first_timeout.is_zero()).then(|| self.attempts.try_timeout(pool, first_timeout)),
             number: self.attempts.number(),
+            traceparent,
             client: self.start.addresses.clone(),
         };
         let in_flight = member.backend.begin(choice.permit, now + delay);
-        Attempt { target, member: choice.index, in_flight, outcome: Outcome::Abandoned }
+        Attempt { target, member: choice.index, in_flight, outcome: Outcome::Abandoned, span }
     }
 
     fn retry(&mut self, outcome: Outcome, reason: RetryReason, now: Mono) -> Option<Attempt> {
@@ -207,6 +212,10 @@ impl RequestSession {
 
     fn report(&mut self, attempt: &mut Attempt, outcome: Outcome, refused: bool, now: Mono) {
         self.last_outcome = outcome;
+        let _entered = self.records.trace.enter();
+        if let (Some(span), Outcome::Timeout | Outcome::Unreachable) = (&attempt.span, outcome) {
+            span.fail(outcome.as_str());
+        }
         let (metrics, backend) = (&self.view.balancer.metrics, &attempt.target.endpoint.address);
         report(&mut attempt.in_flight, backend, outcome, refused, metrics, now);
     }
@@ -216,6 +225,7 @@ impl RequestSession {
         let (adaptive_permit, latency) = (self.admitted.adaptive.take(), now.since(self.start.at));
         (self.status, self.hedge_at) = (Some(status), None);
         self.view.balancer.metrics.http.record(status, Some(latency));
+        self.records.trace.set_status(status);
         let pool = self.pool();
         if let Some(hedge) = &pool.hedge {
             hedge.record(now, latency);
@@ -228,12 +238,13 @@ impl RequestSession {
     /// Counts and logs the request. `member` is the backend that answered, if any.
     fn finish(mut self, result: RequestOutcome, member: Option<usize>, now: Mono) {
         self.view.balancer.metrics.record_request(result);
-        if let (Some(log), Some(log_info)) = (&self.view.balancer.log, self.log_info.take()) {
+        if let (Some(log), Some(log_info)) = (&self.view.balancer.log, self.records.log_info.take()) {
             let tried = self.attempts.tried();
             let backend = member.or(tried.last().copied()).map(|index| &*self.pool().members[index].backend);
             let (outcome, attempts, latency) =
                 (Some(self.last_outcome), tried.len() as u32, now.since(self.start.at));
-            log.record(*log_info, &Completion { status: self.status, outcome, attempts, latency }, backend);
+            let (status, trace) = (self.status, self.records.trace.ids());
+            log.record(*log_info, &Completion { status, outcome, attempts, latency, trace }, backend);
         }
     }
 
@@ -273,6 +284,9 @@ impl Session for RequestSession {
     ) -> Option<Attempt> {
         let latency = now.since(attempt.in_flight.started());
         self.view.balancer.metrics.upstream_seconds.observe(latency.as_secs_f64());
+        if let Some(span) = &attempt.span {
+            span.set_http_status(Kind::Client, response.status);
+        }
         attempt.outcome = match response.status {
             StatusCode::SERVICE_UNAVAILABLE if response.fields.contains("retry-after") => Outcome::Overloaded,
             status if status.is_server_error() => Outcome::Failed,
@@ -309,6 +323,7 @@ impl Session for RequestSession {
         now: Mono,
     ) -> Option<Attempt> {
         let (outcome, reason) = classify(failure.kind);
+        let _entered = self.records.trace.enter();
         tracing::debug!(backend = %attempt.target.endpoint.address, error = failure.detail, "attempt failed");
         self.report(attempt, outcome, failure.kind == FailureKind::Connect, now);
         // A backend that is silent for `idle_timeout` may well be working on the request.
@@ -356,7 +371,7 @@ impl Session for RequestSession {
     }
 
     fn give_up(mut self, error: &Error, now: Mono) -> Reply {
-        let refusal = Refusal::after(error);
+        let (refusal, _entered) = (Refusal::after(error), self.records.trace.enter());
         if refusal.reply.status.is_server_error() && self.pool().may_warn(now) {
             let (pool, tried, status) = (self.pool(), self.attempts.tried(), refusal.reply.status.as_u16());
             let backend = tried.last().map(|index| pool.members[*index].backend.address().to_string());
@@ -380,7 +395,10 @@ impl Session for RequestSession {
                 (head_outcome, RequestOutcome::Passed)
             }
             End::Complete | End::TimedOut => (head_outcome, RequestOutcome::Failed),
-            End::Broken => (Outcome::Unreachable, RequestOutcome::Broken),
+            End::Broken => {
+                self.records.trace.fail("broken");
+                (Outcome::Unreachable, RequestOutcome::Broken)
+            }
             End::Abandoned => (Outcome::Abandoned, RequestOutcome::Abandoned),
         };
         self.last_outcome = outcome;

@@ -147,8 +147,8 @@ impl<A: AsRef<Target>> Call<A> {
         }
         if matches!(self.link, Link::Ready) {
             self.link = Link::Sent;
-            let context =
-                CallContext { number: self.attempt.as_ref().number, deadline: limits.deadline, now };
+            let Target { number, traceparent, .. } = *self.attempt.as_ref();
+            let context = CallContext { number, traceparent, deadline: limits.deadline, now };
             self.write_error = self.send_start(cx, request, &context, upload).err();
         }
         if let Err(error) = self.poll_upload(cx, worker, upload, downstream, now) {

@@ -15,6 +15,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use seawall_net::tasks::Tasks;
+use seawall_net::trace::{TRACEPARENT, TraceParent};
 use seawall_policy::deadline::{self, Deadline};
 use seawall_policy::{Mono, retry};
 
@@ -60,6 +61,7 @@ pub(crate) type Connecting = Pin<Box<dyn Future<Output = Result<Box<dyn Upstream
 /// What differs between the attempts of one request.
 pub(crate) struct CallContext {
     pub(crate) number: retry::Attempt,
+    pub(crate) traceparent: Option<TraceParent>,
     pub(crate) deadline: Option<Mono>,
     pub(crate) now: Mono,
 }
@@ -67,6 +69,9 @@ pub(crate) struct CallContext {
 impl CallContext {
     fn for_each_field(&self, mut field: impl FnMut(&'static str, &str)) {
         field(retry::HEADER, self.number.header_value());
+        if let Some(traceparent) = self.traceparent {
+            field(TRACEPARENT, str::from_utf8(&traceparent.encode()).unwrap_or_default());
+        }
         if let Some(at) = self.deadline {
             field(deadline::HEADER, &Deadline { at }.header_value(self.now));
         }
