@@ -82,7 +82,7 @@ impl Leader {
         let permit = self.cross_shard_permits.clone().try_acquire_owned().map_err(|_| GraphError::Busy)?;
         let (sender, receiver) = oneshot::channel();
         let leader = self.clone();
-        self.tasks.connection("graph-write", async move {
+        let committing = async move {
             let mut repair = RepairOnDrop(Some(&leader));
             let result = leader.commit(&term, &planned, key, deadline).await;
             if result.is_ok() {
@@ -91,7 +91,8 @@ impl Leader {
             drop(permit);
             // The caller may have been cancelled.
             drop(sender.send(result));
-        });
+        };
+        self.tasks.connection("graph-write", seawall_net::trace::inherit(committing));
         // The task panicked, so the outcome is unknown.
         receiver.await.unwrap_or(Err(GraphError::OutcomeUnknown))
     }

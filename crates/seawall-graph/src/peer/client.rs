@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use seawall_cluster::ownership::{Member, Ownership};
 use seawall_net::host::Host;
+use seawall_net::trace::{Kind, Span};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
-use super::{CALLS_MAX, Call, PATH, PROTOCOL, Reply, Request, TOPOLOGY};
+use super::{ACCEPTS_TRACE, CALLS_MAX, Call, PATH, PROTOCOL, Reply, Request, TOPOLOGY, TraceHeaders};
 use crate::call::GraphError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,11 +59,18 @@ impl Link {
     ) -> Result<Reply, GraphError> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let (sender, reply) = oneshot::channel();
-        match self.queue.try_send((Call { id: 0, timeout_ms, schema_revision, request }, sender)) {
+        let span = Span::start(Kind::Client, request.span_name());
+        let trace = span.context().map(TraceHeaders::of);
+        span.fail("no_response");
+        let reply = match self
+            .queue
+            .try_send((Call { id: 0, timeout_ms, schema_revision, request, trace }, sender))
+        {
             Ok(()) => reply.await.map_err(|_| GraphError::OutcomeUnknown)?.ok_or(GraphError::Standby),
             Err(TrySendError::Full(_)) => Err(GraphError::Busy),
             Err(TrySendError::Closed(_)) => Err(GraphError::Standby),
-        }
+        };
+        reply.inspect(|_| span.clear_failure())
     }
 
     pub(crate) fn is_silent(&self) -> bool {
@@ -72,7 +80,7 @@ impl Link {
     /// Lasts until the next reply, which a ping asks for.
     pub(crate) fn mark_silent(&self) {
         if !self.is_silent.swap(true, Ordering::Relaxed) {
-            let ping = Call { id: 0, timeout_ms: 0, schema_revision: 0, request: Request::Ping };
+            let ping = Call { id: 0, timeout_ms: 0, schema_revision: 0, request: Request::Ping, trace: None };
             drop(self.queue.try_send((ping, oneshot::channel().0)));
         }
     }
@@ -100,8 +108,8 @@ impl Peers {
     async fn run(self, member: Arc<Member>, link: Arc<Link>, mut calls: mpsc::Receiver<(Call, ReplySender)>) {
         let ownership = &self.0.ownership;
         let calling = async {
-            let connection = timeout(CONNECT_TIMEOUT, self.connect(&member)).await??;
-            exchange(connection, &link, &mut calls).await
+            let (connection, accepts_trace) = timeout(CONNECT_TIMEOUT, self.connect(&member)).await??;
+            exchange(connection, accepts_trace, &link, &mut calls).await
         };
         let left = async {
             drop(ownership.subscribe().wait_for(|view| !view.contains(&member)).await);
@@ -122,7 +130,8 @@ impl Peers {
         self.links().remove(&member.number());
     }
 
-    async fn connect(&self, member: &Member) -> io::Result<Connection> {
+    /// Also returns whether the leader accepts a trace context.
+    async fn connect(&self, member: &Member) -> io::Result<(Connection, bool)> {
         let addr = member.addr(0).ok_or_else(|| io::Error::other("it has no listener"))?;
         let mut stream = self.0.host.node().connector().connect(addr).await?;
         let request = format!(
@@ -143,12 +152,14 @@ impl Peers {
         if !head.starts_with(b"HTTP/1.1 101 ") {
             return Err(io::Error::other("the upgrade was refused"));
         }
-        Ok(Connection::new(Box::new(stream), &[]))
+        let accepts_trace = String::from_utf8_lossy(&head).contains(ACCEPTS_TRACE);
+        Ok((Connection::new(Box::new(stream), &[]), accepts_trace))
     }
 }
 
 async fn exchange(
     mut connection: Connection,
+    accepts_trace: bool,
     link: &Link,
     calls: &mut mpsc::Receiver<(Call, ReplySender)>,
 ) -> io::Result<()> {
@@ -160,7 +171,7 @@ async fn exchange(
             Some((call, sender)) = calls.recv(), if pending.len() < CALLS_MAX => {
                 id += 1;
                 pending.insert(id, sender);
-                connection.push(&Call { id, ..call })?;
+                connection.push(&Call { id, trace: call.trace.filter(|_| accepts_trace), ..call })?;
             }
             frame = connection.next(true) => {
                 let reply: Reply = rmp_serde::from_slice(&frame?).map_err(io::Error::other)?;

@@ -7,16 +7,17 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::header::{CONNECTION, UPGRADE};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 use seawall_net::exchange::{Head, InlineResponse, Next, Upgraded};
 use seawall_net::host::Host;
 use seawall_net::problem::Problem;
+use seawall_net::trace::Span;
 use seawall_net::transport::{TlsSession, detect_silence};
 use seawall_policy::deadline::Deadline;
 
 use super::connection::{Connection, Socket};
 use super::tls::TlsSocket;
-use super::{CALLS_MAX, Call, PROTOCOL, Reply, TOPOLOGY};
+use super::{ACCEPTS_TRACE, CALLS_MAX, Call, PROTOCOL, Reply, TOPOLOGY};
 use crate::leader::Upstream;
 
 /// Handles a request for [`PATH`](super::PATH).
@@ -40,6 +41,7 @@ pub(crate) fn accept(
     }
     out.header(CONNECTION, HeaderValue::from_static("upgrade"));
     out.header(UPGRADE, HeaderValue::from_static(PROTOCOL));
+    out.header(HeaderName::from_static(ACCEPTS_TRACE), HeaderValue::from_static("1"));
     let (upstream, host) = (upstream.clone(), host.clone());
     Next::Upgrade(Box::new(move |upgraded| {
         host.tasks.clone().connection("graph-peer", async move {
@@ -74,11 +76,14 @@ async fn serve(upstream: &Upstream, host: &Host, mut upgraded: Upgraded) -> io::
             biased;
             Some(reply) = running.next() => connection.push(&reply)?,
             frame = connection.next(may_read) => {
-                let Call { id, timeout_ms, schema_revision, request } =
+                let Call { id, timeout_ms, schema_revision, request, trace } =
                     rmp_serde::from_slice(&frame?).map_err(io::Error::other)?;
                 let deadline = Deadline::after(host.clock.now(), Duration::from_millis(timeout_ms.into()));
+                let span = trace.zip(host.node().tracer.as_ref()).map_or_else(Span::default, |(trace, tracer)| {
+                    tracer.server_span(crate::NAME, request.span_name(), trace.context())
+                });
                 running.push(async move {
-                    let result = upstream.serve(request, schema_revision, deadline).await;
+                    let result = span.run(upstream.serve(request, schema_revision, deadline)).await;
                     Reply { id, schema_revision: upstream.schema_revision(), result }
                 });
             }
