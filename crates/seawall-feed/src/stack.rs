@@ -111,8 +111,8 @@ pub(crate) fn router(api: &Arc<Api>, config: &Config, host: &Host) -> Router {
         .merge(levels)
         .layer(DeadlineLayer::new(host.clock.clone()))
         .layer(from_fn_with_state(api.depth.clone(), track_request));
-    let stack =
-        Arc::new(Stack { api: api.clone(), routes: cluster::route::wrap(routes, &deps.ownership, host) });
+    let routes = seawall_net::trace::record_routes(cluster::route::wrap(routes, &deps.ownership, host), host);
+    let stack = Arc::new(Stack { api: api.clone(), routes });
     let entry = Router::new().route(api::home::PATH, any(home)).fallback(enter).with_state(stack);
     cluster::router(api, host).merge(entry)
 }

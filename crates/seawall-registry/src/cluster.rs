@@ -16,6 +16,7 @@ use seawall_consensus::message::Rejection;
 use seawall_consensus::node::{IncomingCall, Status as RaftStatus};
 use seawall_consensus::wire::ENTRY_MAX;
 use seawall_net::host::State as Readiness;
+use seawall_net::trace::{Kind, Span};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -85,7 +86,13 @@ impl Registry {
     /// [`RegistryError::Raft`] if no leader confirms the read index in time.
     pub async fn catch_up(&self) -> Result<()> {
         if !self.is_sole_voter() {
-            self.log.node.read_barrier().await.map_err(RaftError::from)?;
+            let span = Span::start(Kind::Internal, "raft read index");
+            self.log
+                .node
+                .read_barrier()
+                .await
+                .map_err(RaftError::from)
+                .inspect_err(|_| span.fail("failed"))?;
         }
         self.has_caught_up.store(true, Ordering::Release);
         Ok(())
@@ -131,7 +138,9 @@ impl Registry {
         let body = Bytes::from(serde_json::to_vec(request).map_err(|_| RaftError::OutcomeUnknown)?);
         let deadline = self.now() + REDIRECT_TIMEOUT;
         loop {
-            let response = self.log.node.call(body.clone()).await?;
+            let span = Span::start(Kind::Client, "raft call leader");
+            let response = self.log.node.call(body.clone()).await.inspect_err(|_| span.fail("failed"))?;
+            drop(span);
             match serde_json::from_slice(&response).map_err(|_| RaftError::OutcomeUnknown)? {
                 // The request had no effect.
                 Err(RegistryError::Raft(RaftError::NoLeader)) if self.now() < deadline => {

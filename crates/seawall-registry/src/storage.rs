@@ -15,6 +15,7 @@ use seawall_consensus::node::{IncomingCall, Pending};
 use seawall_consensus::recovery::is_empty;
 use seawall_consensus::{Node, NodeConfig, ReplicaError, RequestError, Secret, SnapshotWriter, StateMachine};
 use seawall_net::host::Host;
+use seawall_net::trace::{Kind, Span};
 use seawall_store::Files;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
@@ -125,7 +126,8 @@ impl RaftLog {
 
     /// Submits a command and waits until it is committed and applied on this node.
     pub async fn propose(&self, command: &Command) -> Result<Reply, RaftError> {
-        self.submit(command)?.applied().await
+        let span = Span::start(Kind::Internal, "raft propose");
+        async { self.submit(command)?.applied().await }.await.inspect_err(|_| span.fail("failed"))
     }
 }
 

@@ -48,6 +48,7 @@ use axum::response::Response;
 use seawall_net::access::ClientAddr;
 use seawall_net::host::Host;
 use seawall_net::telemetry::Counter;
+use seawall_net::trace::record_routes;
 use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
 
@@ -146,7 +147,8 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         .method_not_allowed_fallback(async || errors::response(&ApiError::WrongMethod))
         .with_state(api);
     // A layer runs after its own router has matched, so the rewrite needs an outer one.
-    coordinator.fallback_service(routes).layer(axum::middleware::map_request(unescape_me))
+    let routes = record_routes(coordinator, host).fallback_service(record_routes(routes, host));
+    routes.layer(axum::middleware::map_request(unescape_me))
 }
 
 /// Rewrites the path segment `%40me`, as discord.js sends it, to `@me`. Axum matches paths without decoding them.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use seawall_cluster::ownership::Range;
 use seawall_net::tasks::panic_text;
+use seawall_net::trace::{self, Scoped};
 use seawall_policy::Mono;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -101,6 +102,8 @@ pub(super) struct Envelope {
     /// Whether an earlier attempt may have applied the request.
     pub(super) is_retry: bool,
     pub(super) reply: oneshot::Sender<AttemptResult>,
+    /// The caller's trace, in which the actor serves the request.
+    pub(super) trace: Option<trace::Context>,
 }
 
 impl Envelope {
@@ -212,7 +215,7 @@ async fn run(
         ActorKey::Guild(_) | ActorKey::Direct(_) => GuildActor::run(term, actor_key, mailbox, is_first).await,
         ActorKey::User(_) | ActorKey::Name(_) | ActorKey::Cleanup => {
             while let Some(envelope) = recv(term, actor_key, mailbox).await {
-                user_actor::serve(term, envelope).await;
+                Scoped::new(envelope.trace.clone(), user_actor::serve(term, envelope)).await;
             }
             Exit::Stop
         }

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use seawall_net::trace::Scoped;
 use seawall_policy::Mono;
 use tokio::sync::mpsc;
 
@@ -70,7 +71,7 @@ impl GuildActor {
         let mut waiting = Some(first);
         loop {
             let exit = if let Some(envelope) = waiting.take() {
-                actor.serve(envelope).await
+                Scoped::new(envelope.trace.clone(), actor.serve(envelope)).await
             } else {
                 let has_capacity = actor.pipeline.has_capacity();
                 tokio::select! {

@@ -240,7 +240,11 @@ impl OwnershipTerm {
         is_retry: bool,
     ) -> AttemptResult {
         let (reply, receiver) = oneshot::channel();
-        self.actors.send(self, actor_key, Envelope { request, deadline, is_retry, reply })?;
+        self.actors.send(
+            self,
+            actor_key,
+            Envelope { request, deadline, is_retry, reply, trace: seawall_net::trace::current() },
+        )?;
         let remaining = deadline.since(self.clock.now());
         match tokio::time::timeout(remaining, receiver).await {
             Ok(Ok(result)) => result,

@@ -223,6 +223,10 @@ impl Exchange for Redirects {
         stack::requirement(method, path)
     }
 
+    fn route_template(&self, path: &str) -> Option<String> {
+        code_in(path).map(|_| "/{code}".to_owned())
+    }
+
     /// [`crate::caller`] verifies it.
     fn verifies_key(&self, path: &str, headers: &http::HeaderMap) -> bool {
         path.starts_with("/api/v1/") && crate::keys::presented(headers).is_some()

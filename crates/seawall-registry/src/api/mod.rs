@@ -112,6 +112,10 @@ impl Exchange for Api {
         }
     }
 
+    fn route_template(&self, path: &str) -> Option<String> {
+        route::template(path)
+    }
+
     fn denied(&self, path: &str, _: &HeaderMap, denial: Denial) -> Response<Body> {
         match access::consul_error(&denial).filter(|_| route::without_extra_slashes(path).starts_with("/v1/"))
         {

@@ -155,6 +155,12 @@ fn find(path: &str) -> Option<&'static (&'static str, &'static str, Endpoint)> {
     exact.or_else(|| TABLE.iter().find(|(pattern, ..)| pattern.ends_with('/') && path.starts_with(pattern)))
 }
 
+/// The endpoint's path, with `{*name}` in place of what follows a prefix.
+pub(crate) fn template(path: &str) -> Option<String> {
+    find(path)
+        .map(|(pattern, ..)| format!("{pattern}{}", if pattern.ends_with('/') { "{*name}" } else { "" }))
+}
+
 /// `/v1/…` for `//v1/…`, which a client sends if its base URL ends with a slash. Any other path is unchanged.
 pub(super) fn without_extra_slashes(path: &str) -> &str {
     let slashes = path.len() - path.trim_start_matches('/').len();
