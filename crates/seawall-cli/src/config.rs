@@ -42,6 +42,7 @@ const DEFAULT_FILE: &str = "seawall.toml";
 pub(crate) struct Config {
     pub(crate) up: Up,
     pub(crate) log: Log,
+    pub(crate) tracing: seawall_net::trace::Config,
     pub(crate) tls: Tls,
     pub(crate) exposure: ExposureSection,
     pub(crate) store: Store,
@@ -335,6 +336,7 @@ impl Config {
             problems.push(format!("log.level: {e}; use error, warn, info, debug or trace"));
         }
         problems.extend(self.store.databases(None).err());
+        problems.extend(self.tracing.check());
         problems.extend(self.tls.check());
         problems.extend(self.exposure.check());
         problems.extend(self.store.check_connections_max());

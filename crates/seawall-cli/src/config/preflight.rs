@@ -31,6 +31,7 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
     let unusable = servers.iter().filter_map(|server| server.check_certificates().err());
     problems.extend(unusable.map(|error| format!("store.url: {}", error.source)));
     problems.extend(config.backup.check_files());
+    problems.extend(config.tracing.check_files());
     let has_tokens = is_set(&config.exposure.token_file);
     for system in systems {
         for (key, addr, purpose) in listeners(config, *system) {

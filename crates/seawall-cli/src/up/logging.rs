@@ -1,4 +1,4 @@
-//! Sets up logging to standard error, as text or JSON, and adds the system's name to each line.
+//! Sets up logging to standard error, as text or JSON, and adds the system's name and the current trace to each line.
 //!
 //! A system's threads are named `SYSTEM` or `SYSTEM-ROLE`, so the name is known without a span around every task.
 
@@ -42,13 +42,23 @@ fn missing_system(fields: &impl RecordFields) -> Option<&'static str> {
     System::ALL.into_iter().chain([System::Agent]).map(System::name).find(|name| *name == prefix && !is_named)
 }
 
+/// The fields that are appended to a line. No value needs escaping.
+fn added_fields(fields: &impl RecordFields) -> Vec<(&'static str, String)> {
+    let mut added = Vec::from_iter(missing_system(fields).map(|system| ("system", system.to_owned())));
+    if let Some(ids) = seawall_net::trace::current_ids() {
+        added.push(("trace_id", format!("{:032x}", ids.trace_id())));
+        added.push(("span_id", format!("{:016x}", ids.span_id())));
+    }
+    added
+}
+
 struct TextFields;
 
 impl<'w> FormatFields<'w> for TextFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
-        let system = missing_system(&fields);
+        let added = added_fields(&fields);
         DefaultFields::new().format_fields(writer.by_ref(), fields)?;
-        system.map_or(Ok(()), |system| write!(writer, " system={system:?}"))
+        added.iter().try_for_each(|(name, value)| write!(writer, " {name}=\"{value}\""))
     }
 }
 
@@ -66,10 +76,10 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let Some(system) = missing_system(event) else { return self.0.format_event(context, writer, event) };
         let mut line = String::new();
         self.0.format_event(context, Writer::new(&mut line), event)?;
-        let members = line.trim_end().strip_suffix('}').ok_or(fmt::Error)?;
-        writeln!(writer, "{members},\"system\":\"{system}\"}}")
+        writer.write_str(line.trim_end().strip_suffix('}').ok_or(fmt::Error)?)?;
+        added_fields(event).iter().try_for_each(|(name, value)| write!(writer, ",\"{name}\":\"{value}\""))?;
+        writeln!(writer, "}}")
     }
 }

@@ -32,7 +32,8 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::{Fuse, FusedFuture, FutureExt};
 use seawall_net::clock::SystemClock;
-use seawall_net::host::{Endpoint, Failpoints};
+use seawall_net::host::{Endpoint, Failpoints, chain};
+use seawall_net::trace::Exporter;
 use seawall_policy::Clock;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -103,7 +104,11 @@ impl Up {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let seed = data::random_seed().map_err(Failure::Failed)?;
         let discovery = data::discovery(&config, &self.data).map_err(Failure::Failed)?;
-        let listeners = node::listeners(&config, &systems, &clock).map_err(Failure::Failed)?;
+        // Dropped after the systems have stopped, so that it exports their last spans.
+        let exporter = Exporter::start(&config.tracing, clock.clone())
+            .map_err(|fault| Failure::Failed(chain(&fault)))?;
+        let tracer = exporter.as_ref().map(Exporter::tracer);
+        let listeners = node::listeners(&config, &systems, &clock, tracer).map_err(Failure::Failed)?;
         let storage = data::storage(
             &self.data,
             clock.clone(),

@@ -13,6 +13,7 @@ use seawall_net::node::Node;
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry;
 use seawall_net::tls::NodeTls;
+use seawall_net::trace::Tracer;
 use seawall_policy::Clock;
 
 use super::System;
@@ -27,8 +28,10 @@ pub(super) fn listeners(
     config: &Config,
     systems: &[System],
     clock: &Arc<dyn Clock>,
+    tracer: Option<Tracer>,
 ) -> Result<Listeners, String> {
     let mut node = Node::default();
+    node.tracer = tracer;
     let tls = config.tls.files().map(|files| NodeTls::load(files, clock.clone()));
     node.tls = tls.transpose().map_err(|error| format!("tls: {error}"))?;
     let is_behind_tls = systems.contains(&System::Balancer)

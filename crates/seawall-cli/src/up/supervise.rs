@@ -83,6 +83,7 @@ impl SystemThread {
         let metrics = Scope::new(system.name());
         metrics.attach(process_metrics(system, &shared.systems));
         metrics.attach(shared.backup_metrics.registry());
+        shared.listeners.node().tracer.iter().for_each(|tracer| metrics.attach(tracer.metrics()));
         if system.stores_data() {
             let mut store = Registry::default();
             shared.storage.for_system(system).metrics().register(&mut store);

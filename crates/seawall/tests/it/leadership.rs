@@ -33,21 +33,21 @@ struct Hosts {
 }
 
 /// Something to read and write in each system.
-struct Data {
+pub(crate) struct Data {
     /// The path of an object in the graph.
-    object: String,
+    pub(crate) object: String,
     /// `Authorization` headers.
-    feed_user: String,
-    chat_user: String,
+    pub(crate) feed_user: String,
+    pub(crate) chat_user: String,
     /// The path of a chat channel's messages.
-    messages: String,
+    pub(crate) messages: String,
 }
 
 fn start_host(registry: SocketAddr, url: &str) -> UpProcess {
     start_systems(&Site { registry, ..Site::temporary() }, &["--set", &format!("store.url={url}")])
 }
 
-fn start_systems(site: &Site, args: &[&str]) -> UpProcess {
+pub(crate) fn start_systems(site: &Site, args: &[&str]) -> UpProcess {
     let settings = [
         "graph.shed.steps=[{}]".to_owned(),
         "feed.shed.steps=[{}]".to_owned(),
@@ -123,7 +123,7 @@ fn cut(proxy: &Proxy) {
 }
 
 impl Data {
-    fn create(site: &Site) -> Data {
+    pub(crate) fn create(site: &Site) -> Data {
         let object = json!({"type": "user", "fields": {"name": "old"}});
         let object = call(site.graph, "POST", "/v1/objects", &[], &object).json();
         let user =

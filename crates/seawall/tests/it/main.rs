@@ -79,4 +79,5 @@ mod scopes;
 mod standbys;
 mod store_move;
 mod tokens;
+mod traces;
 mod upgrade;
