@@ -38,6 +38,8 @@ enum Noun {
                       cluster has a failed member or no leader, or if configured backups are not being taken."
     )]
     Status(cmd::status::StatusArgs),
+    /// List alerts, or export them and the dashboards for Prometheus and Grafana
+    Alerts(cmd::alerts::AlertsArgs),
     /// Generate the configuration, certificates and tokens for several machines
     #[command(subcommand)]
     Cluster(cmd::cluster::Verb),
@@ -149,6 +151,7 @@ impl Cli {
         match self.noun {
             Noun::Up(up) => up.run(),
             Noun::Status(args) => cmd::status::run(&args),
+            Noun::Alerts(args) => cmd::alerts::run(args),
             Noun::Token(args) => cmd::token::run(args),
             Noun::Cluster(verb) => cmd::cluster::run(verb),
             Noun::Config(ConfigVerb::Check { systems, source, json }) => {

@@ -68,6 +68,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("pgbackrest", "pgbackrest", TEST, "backs up and restores PostgreSQL"),
     ("strace", "strace", BENCH, "counts the store's fsync calls"),
     ("promtool", "prometheus", TEST, "validates the Prometheus alert rules"),
+    ("prometheus-alertmanager", "prometheus-alertmanager", TEST, "receives the operator's alerts"),
     ("etcd", "etcd-server", BENCH, "the baseline for the registry cluster"),
 ];
 

@@ -1,6 +1,7 @@
 //! Client subcommands. They use the systems' HTTP APIs and do not depend on their internals. Only [`store`]
 //! accesses stored data directly.
 
+pub(crate) mod alerts;
 mod backoff;
 pub(crate) mod backup;
 pub(crate) mod balancer;

@@ -19,7 +19,7 @@ use seawall_net::listeners::Listeners;
 use seawall_net::process;
 use seawall_net::tasks::{Tasks, panic_text};
 use seawall_net::telemetry::{Gauge, Registry, Scope};
-use seawall_policy::{Clock, Rng, restart};
+use seawall_policy::{Clock, Rng, Wall, restart};
 use seawall_store::{Outdated, ShardSet};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
@@ -81,7 +81,7 @@ impl SystemThread {
     ) -> io::Result<SystemThread> {
         let (stop, stopped) = watch::channel(None);
         let metrics = Scope::new(system.name());
-        metrics.attach(process_metrics(system, &shared.systems));
+        metrics.attach(process_metrics(system, &shared.systems, shared.clock.wall()));
         metrics.attach(shared.backup_metrics.registry());
         shared.listeners.node().tracer.iter().for_each(|tracer| metrics.attach(tracer.metrics()));
         if system.stores_data() {
@@ -102,8 +102,11 @@ impl SystemThread {
 }
 
 /// All systems of a process repeat its series, so one of them is marked for queries that count each process once.
-fn process_metrics(system: System, all: &[System]) -> Registry {
+fn process_metrics(system: System, all: &[System], now: Wall) -> Registry {
     let (mut registry, is_primary) = (process::metrics(), <Gauge>::default());
+    let started = <Gauge>::default();
+    started.set(now.0 / 1000);
+    registry.register("process_start_time_seconds", "When the process started, in Unix seconds", started);
     // One with the store's series, if any has them.
     is_primary.set((all.iter().max_by_key(|system| system.stores_data()) == Some(&system)).into());
     registry.register(

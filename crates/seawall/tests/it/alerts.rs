@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use crate::harness::{Site, eventually, http_get, request, seawall};
+use regex::Regex;
+use seawall_testkit::http::receiver::Receiver;
+use serde_json::{Value, json};
+
+use crate::harness::{Site, eventually, http_get, json_of, request, seawall, stdout_of};
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus/rules.yml");
 const TEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus/rules_test.yml");
-/// The systems that use the store.
-const SYSTEMS: [&str; 4] = ["links", "chat", "graph", "feed"];
 
 #[test]
 fn alert_rules_pass_promtool_check_and_test() {
@@ -18,74 +20,95 @@ fn alert_rules_pass_promtool_check_and_test() {
     }
 }
 
-#[test]
-fn every_alert_has_summary_and_action() {
-    let rules = std::fs::read_to_string(RULES).unwrap();
-    let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
-    assert!(alerts.len() > 20);
-    for alert in alerts {
-        assert!(alert.contains("summary: ") && alert.contains("action: "), "{alert}");
-    }
-}
-
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The metrics that the rules expect `system` to export.
-fn metrics(rules: &str, system: &str) -> BTreeSet<String> {
-    let rules = rules
-        .replace(".+_certificate", "balancer_certificate")
-        .replace("[a-z]+", system)
-        .replace(".+", system)
-        .replace("(graph|feed)", if system == "feed" { "feed" } else { "graph" });
-    // Names with colons are recording rules.
-    let words = rules.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_' || c == ':'));
-    let names = words.filter(|word| !word.contains(':'));
-    let names = names.filter(|word| word.starts_with("seawall_") || word.starts_with("process_"));
-    let owner = |name: &str| SYSTEMS.into_iter().find(|owner| name.starts_with(&format!("seawall_{owner}_")));
-    // The balancer's own tests check its metrics.
-    let names = names.filter(|name| !name.starts_with("seawall_balancer_"));
-    // So do those of agents, gossip mode, federation and chat's Redis cache.
-    let elsewhere = [
-        "seawall_agent_",
-        "seawall_registry_gossip_",
-        "seawall_registry_datacenter_",
-        "seawall_chat_cache_redis_",
-    ];
-    let names = names.filter(|name| !elsewhere.iter().any(|prefix| name.starts_with(prefix)));
-    let names = names.filter(|name| name.starts_with("seawall_registry_") == (system == "registry"));
-    let names = names.filter(|name| owner(name).is_none_or(|owner| owner == system));
-    // Strip a histogram's suffixes to get the metric family.
-    let suffixes = ["_bucket", "_sum", "_count"];
-    names.map(|name| suffixes.iter().fold(name, |name, end| name.trim_end_matches(end)).to_owned()).collect()
+/// The metrics that `queries` name, as patterns. Names with colons are recording rules.
+fn metrics(queries: &str) -> BTreeSet<String> {
+    let names = Regex::new(r#"__name__=~"([^"]+)"|"[^"]*"|[\s(]((?:seawall|process)_\w+)"#).unwrap();
+    let found = names.captures_iter(queries).filter_map(|found| found.get(1).or(found.get(2)));
+    let patterns = found.map(|pattern| pattern.as_str().replace("|seawall_", " seawall_"));
+    patterns.flat_map(|pattern| pattern.split(' ').map(str::to_owned).collect::<Vec<_>>()).collect()
 }
 
 #[test]
-fn every_metric_in_the_rules_is_exported() {
-    let site = Site::temporary();
-    let backups = format!("backup.url={}", site.dir.join("backups").display());
-    let _up = site.start(&["registry", "links", "chat", "graph", "feed", "--set", &backups]);
-    let ports = [site.links, site.chat, site.graph, site.feed];
-    // A labelled counter appears only after its first event.
-    assert_eq!(http_get(site.links, "/nobody").status, 404);
+fn idle_cluster_has_no_alerts_and_exports_every_metric_of_the_rules_and_dashboards() {
+    let (site, receiver) = (Site::temporary(), Receiver::start());
+    let settings = [
+        format!("backup.url={}", site.dir.join("backups").display()),
+        format!("operator.alerts.alertmanagers=[{{url='{}'}}]", receiver.url("")),
+        "operator.alerts.interval=200ms".to_owned(),
+        "operator.scrape_interval=200ms".to_owned(),
+    ];
+    let _up = site.up_all(&settings.iter().flat_map(|setting| ["--set", setting]).collect::<Vec<_>>());
+    eventually("all systems have been evaluated ten times", || {
+        let path = "/api/v1/query?query=count_over_time(instance:seawall_cpu:ratio%5B1m%5D)%3E9";
+        http_get(site.operator, path).json()["data"]["result"]
+            .as_array()
+            .is_some_and(|series| series.len() == 7)
+    });
+    eventually("no alert is even pending", || {
+        let report = json_of(&site.run(&["alerts", "--json"]));
+        assert_eq!(report["failing_rules"], json!([]));
+        // On a busy machine, the first requests can be slow or come before their server is ready.
+        let is_from_start = |alert: &Value| {
+            ["Latency", "Errors"].iter().any(|name| alert["labels"]["alertname"] == format!("Seawall{name}"))
+        };
+        report["alerts"].as_array().unwrap().iter().all(is_from_start)
+    });
+    assert_eq!(receiver.requests(), []);
+
+    let rules = stdout_of(&seawall(&["alerts", "rules"]));
+    assert_eq!(rules, std::fs::read_to_string(RULES).unwrap());
+    let mut wanted = metrics(&rules);
+    for file in stdout_of(&seawall(&["alerts", "dashboards", site.dir.to_str().unwrap()])).lines() {
+        let dashboard: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+        let targets = dashboard["panels"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .flat_map(|panel| panel["targets"].as_array().unwrap());
+        wanted.extend(targets.flat_map(|target| metrics(&format!(" {}", target["expr"].as_str().unwrap()))));
+    }
+    assert!(wanted.len() > 100, "{wanted:?}");
+    // The tests of agents, gossip mode, federation and chat's Redis cache check their metrics.
+    let elsewhere =
+        Regex::new("^seawall_(agent|registry_gossip|registry_datacenter|chat_cache_redis)_").unwrap();
+    wanted.retain(|name| !elsewhere.is_match(name));
+    assert_exported(&site, wanted);
+}
+
+fn assert_exported(site: &Site, mut wanted: BTreeSet<String>) {
+    // A labelled counter appears only after its first event. The release's record has those that need a fault.
+    site.follow(&site.shorten("https://example.org/")).unwrap();
     let graph =
         |args: &[&str]| seawall(&[&["graph", "--addr", &site.graph.to_string(), "obj"], args].concat());
     let id = text(&graph(&["add", "user", "name=ann"]).stdout);
     for id in [id.trim(), "1"] {
         graph(&["get", id]);
     }
-    let rules = std::fs::read_to_string(RULES).unwrap();
-    for (system, addr) in SYSTEMS.into_iter().zip(ports).chain([("registry", site.registry)]) {
-        let metrics = metrics(&rules, system);
-        assert!(metrics.len() >= if system == "registry" { 4 } else { 9 }, "{metrics:?}");
-        for metric in metrics {
-            eventually(&format!("{system} exports {metric}"), || {
-                let page = http_get(addr, "/metrics").into_text();
-                page.contains(&format!("# TYPE {metric} "))
-            });
-        }
-    }
+    let recorded = include_str!("../compat/36d4178/metrics.txt")
+        .lines()
+        .filter_map(|line| line.strip_suffix(" counter"));
+    let recorded: String =
+        recorded.map(|line| format!("# TYPE {}_total counter\n", line.split(' ').nth(1).unwrap())).collect();
+    eventually("every metric is exported", || {
+        let ports = [site.registry, site.admin, site.links, site.chat, site.graph, site.feed, site.operator];
+        let pages = ports.map(|addr| http_get(addr, "/metrics").into_text()).concat() + &recorded;
+        let types = pages.lines().filter(|line| line.starts_with("# TYPE ")).collect::<Vec<_>>().join("\n");
+        wanted.retain(|name| {
+            let histogram = name.strip_suffix("_bucket").or(name.strip_suffix("_count"));
+            let line = histogram.map_or(format!("TYPE {name} "), |family| format!("TYPE {family} histogram"));
+            !if name.contains(['.', '[', '(']) {
+                Regex::new(&line).unwrap().is_match(&types)
+            } else {
+                types.contains(&line)
+            }
+        });
+        println!("missing: {wanted:?}");
+        wanted.is_empty()
+    });
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod access;
 mod agent_hosts;
+mod alert_receivers;
 mod alerts;
 mod backup;
 mod backup_postgres;
