@@ -51,6 +51,9 @@ enum Noun {
     /// Inspect and simulate breaker, retry, shedding and degradation policies
     #[command(subcommand)]
     Policy(cmd::policy::Verb),
+    /// Simulate and control autoscaling
+    #[command(subcommand)]
+    Scale(cmd::scale::Verb),
     /// Read and write keys, hold locks, and manage the cluster and its backups
     Registry(cmd::registry::RegistryArgs),
     /// Inspect backends and routing, drain backends, and change the running configuration
@@ -162,6 +165,7 @@ impl Cli {
                 cmd::config::explain(&key, &source, json)
             }
             Noun::Policy(verb) => cmd::policy::run(verb),
+            Noun::Scale(verb) => cmd::scale::run(verb),
             Noun::Registry(args) => cmd::registry::run(args),
             Noun::Balancer(args) => cmd::balancer::run(args),
             Noun::Links(args) => cmd::links::run(args),

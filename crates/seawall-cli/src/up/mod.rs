@@ -12,6 +12,7 @@
 mod advertise;
 pub(crate) mod backup;
 mod data;
+mod launch;
 mod limits;
 mod logging;
 mod main_pid;
@@ -120,6 +121,7 @@ impl Up {
         );
         let shared = Arc::new(Shared {
             systems: systems.clone(),
+            launch: launch::of(&self, &config, &systems),
             storage: storage.map_err(Failure::Failed)?,
             listeners,
             own_registry: own_registry::settings(&config, &systems, &discovery),

@@ -42,6 +42,7 @@ const START_RETRIES_MAX: u64 = 6;
 /// Resources shared by all systems in the process.
 pub(super) struct Shared {
     pub(super) systems: Vec<System>,
+    pub(super) launch: seawall_operator::scaling::Launch,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) listeners: Listeners,
     pub(super) storage: Storage,

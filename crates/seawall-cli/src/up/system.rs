@@ -98,7 +98,9 @@ impl System {
             System::Operator => {
                 let layout = operator_layout(&current, shared);
                 let deps = deps(self, host, shared, live_config, |c| c.operator.clone());
-                seawall_operator::start(current.operator.clone(), layout, deps).await
+                let mut config = current.operator.clone();
+                config.scaling.launch = shared.launch.clone();
+                seawall_operator::start(config, layout, deps).await
             }
             System::Registry => {
                 let deps = deps(self, host, shared, live_config, |c| c.registry.clone());
