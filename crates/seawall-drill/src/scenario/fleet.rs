@@ -11,6 +11,7 @@ mod balanced;
 mod cached;
 mod proxied;
 mod registries;
+mod scaled;
 mod shared_cache;
 
 use std::ffi::OsString;
@@ -31,6 +32,7 @@ pub(super) use balanced::{Balanced, Layout, poll};
 pub(super) use cached::{CachedLinks, STORE_PERMITS};
 pub(super) use proxied::ProxiedFeed;
 pub(super) use registries::{ClusterOptions, Fault, RegistryCluster};
+pub(super) use scaled::ScaledLinks;
 pub(super) use shared_cache::SharedCacheLinks;
 
 /// Timeout for a process to become ready and for the fleet to serve. Not a target: it is generous, and only
@@ -418,6 +420,7 @@ impl DisableArgs {
                 | Mechanism::Preservation
                 | Mechanism::Spare
                 | Mechanism::Recovery
+                | Mechanism::Autoscaling
                 | Mechanism::Backup => {}
                 // Handled in the feed's degradation policy.
                 Mechanism::Degradation | Mechanism::Grace => {}

@@ -11,8 +11,9 @@
 //! processes and holds all knowledge of flags, configuration keys and wire formats. The scenarios are
 //! `links_process_kill`, [`kill_moments`], `registry_process_kill`, `registry_histories`,
 //! `registry_leader_kill`, `registry_losses`, `links_overload`, `links_redis_loss`, `links_takedown`,
-//! [`chat_process_kill`], [`graph_process_kill`], [`feed_process_kill`], `feed_levels` and those in `balancer` and `hosts`.
+//! [`chat_process_kill`], [`graph_process_kill`], [`feed_process_kill`], `feed_levels`, `autoscale` and those in `balancer` and `hosts`.
 
+mod autoscale;
 mod balancer;
 pub mod chat_process_kill;
 mod clicks;
@@ -162,6 +163,8 @@ pub enum Mechanism {
     Probe,
     /// The operator's faults also hit the other systems on its host.
     Isolation,
+    /// The operator only observes, and adds no process.
+    Autoscaling,
 }
 
 impl fmt::Display for Mechanism {
@@ -193,6 +196,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Preservation => "preservation",
             Mechanism::Probe => "probe",
             Mechanism::Isolation => "isolation",
+            Mechanism::Autoscaling => "autoscaling",
         })
     }
 }
@@ -226,12 +230,13 @@ impl FromStr for Mechanism {
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
             "preservation" => Ok(Mechanism::Preservation),
+            "autoscaling" => Ok(Mechanism::Autoscaling),
             "probe" => Ok(Mechanism::Probe),
             "isolation" => Ok(Mechanism::Isolation),
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     probe, isolation, \
+                     probe, isolation, autoscaling, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
@@ -346,6 +351,7 @@ pub fn list() -> &'static [Scenario] {
             graph_process_kill::SCENARIO,
             feed_process_kill::SCENARIO,
             feed_levels::SCENARIO,
+            autoscale::SCENARIO,
             shard_split::SQLITE,
             shard_split::POSTGRES,
             restore::after_loss::EMBEDDED,
