@@ -7,6 +7,7 @@ mod access;
 mod agent_hosts;
 mod alert_receivers;
 mod alerts;
+mod autoscaling;
 mod backup;
 mod backup_postgres;
 mod bad_input;

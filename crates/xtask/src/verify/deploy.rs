@@ -1,5 +1,7 @@
 //! `cargo xtask verify deploy`: checks the Compose file with Compose, and the Kubernetes manifests with a real API
-//! server. No container runs.
+//! server, on which the operator then scales workloads. No container runs.
+
+mod autoscaling;
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -44,7 +46,8 @@ pub(super) fn verify() -> Result<(), Failure> {
     run::checked(&mut run::cargo(["build", "--locked", "--package", "seawall"]))?;
     let _servers = tools.start_kubernetes()?;
     tools.follow_page()?;
-    check_with_controls(MANIFESTS, MANIFEST_FAULTS, &tools, |file| tools.check_manifests(file))
+    check_with_controls(MANIFESTS, MANIFEST_FAULTS, &tools, |file| tools.check_manifests(file))?;
+    autoscaling::verify(&tools)
 }
 
 /// Returns the directory of the programs.
