@@ -85,6 +85,7 @@ spec:
             - { name: https, containerPort: 8443 }
             - { name: balancer-admin, containerPort: 8081 }
             - { name: registry, containerPort: 8500 }
+            - { name: operator, containerPort: 7000 }
           # A rolling update waits until this registry member has caught up.
           startupProbe:
             httpGet: { scheme: HTTPS, port: registry, path: /-/ready }

@@ -60,6 +60,7 @@ mod links_tiers;
 mod links_webhooks;
 mod load;
 mod node;
+mod operator;
 mod panic;
 mod policy;
 mod policy_placement;

@@ -27,6 +27,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Of each wait. Above every target.
 const TIMEOUT: Duration = Duration::from_secs(45);
+/// An open console shows its data at most this much later.
+const PAGE_REFRESH: Duration = Duration::from_secs(1);
 /// On each node, with the operator.
 const SYSTEMS: usize = READY_PORTS.len() + 1;
 
@@ -50,7 +52,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
             "polls",
             "a frozen holder knows from its clock that the lease has lapsed",
         ),
-        Target::at_most(DETECTION, 5.0, "s", "at both other operators; the host has the registry's leader"),
+        Target::at_most(DETECTION, 5.0, "s", "at both other operators, plus the page's refresh interval"),
         audit::LOST,
     ],
     controls: &[
@@ -119,7 +121,7 @@ async fn lose_host(run: &mut Run<'_>) -> Result<(), DrillError> {
         sleep(POLL_INTERVAL / 2).await;
         let shown =
             join_all(operators.operators.iter_mut().map(|client| shows_down(client, host.name()))).await;
-        detection = shown.iter().all(|is_shown| *is_shown).then(|| run.now().since(start));
+        detection = shown.iter().all(|is_shown| *is_shown).then(|| run.now().since(start) + PAGE_REFRESH);
     }
     run.repeat.record(DETECTION, Value::seconds(detection));
     run.wait_until_serving(Duration::ZERO).await;
