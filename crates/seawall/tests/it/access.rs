@@ -133,6 +133,9 @@ fn config_keys_in_messages_and_docs_exist() {
     }
     config["chat"]["push"]["webhooks"] = Value::Array(Vec::new());
     config["operator"]["scrape"] = Value::Array(Vec::new());
+    for section in ["rules", "alertmanagers", "webhooks"] {
+        config["operator"]["alerts"][section] = Value::Array(Vec::new());
+    }
     // The type of a webhook's event.
     config["chat"]["notification"] = Value::Bool(true);
     // A pool's messages name the keys of its own `tls` table, and get the pool's name in front later.
