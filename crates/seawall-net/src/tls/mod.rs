@@ -7,6 +7,7 @@
 mod certificate;
 mod client;
 mod error;
+mod groups;
 mod node;
 mod pem;
 mod resolver;

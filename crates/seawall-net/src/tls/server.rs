@@ -7,6 +7,7 @@ use ring::digest::{Context, SHA256};
 use rustls::server::{NoServerSessionStorage, ProducesTickets, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 
+use super::groups::{self, GroupObserver};
 use super::tickets::{Scope, ScopedTickets};
 use super::{Certificates, PROVIDER, TicketKeys, TlsError, pem};
 
@@ -37,11 +38,7 @@ pub struct ClientAuth {
 /// # Errors
 /// The client CA file is unreadable or invalid.
 pub fn server_config(options: &ServerOptions) -> Result<Arc<ServerConfig>, TlsError> {
-    // rustls picks P-384 whenever a client lists it, as nearly all do, whatever the order. That costs a further round
-    // trip and several times the CPU. Every client has P-256 (RFC 8446, 9.1).
-    let mut provider = PROVIDER.as_ref().clone();
-    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
-    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
+    let builder = ServerConfig::builder_with_provider(Arc::new(groups::provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::new("TLS versions", error))?;
     let keys = options.tickets.clone();
@@ -56,7 +53,7 @@ pub fn server_config(options: &ServerOptions) -> Result<Arc<ServerConfig>, TlsEr
             (builder.with_client_cert_verifier(verifier), Arc::new(ScopedTickets { keys, scope }))
         }
     };
-    let mut config = builder.with_cert_resolver(options.certificates.clone());
+    let mut config = builder.with_cert_resolver(Arc::new(GroupObserver(options.certificates.clone())));
     config.alpn_protocols.clone_from(&options.alpn);
     // OpenSSL clients list AES-256 first.
     config.ignore_client_order = true;

@@ -255,3 +255,27 @@ async fn client_that_also_lists_p384_gets_x25519_in_one_round_trip() {
     let group = session.negotiated_key_exchange_group().unwrap().name();
     assert_eq!((group, session.handshake_kind()), (rustls::NamedGroup::X25519, Some(HandshakeKind::Full)));
 }
+
+#[tokio::test]
+async fn openssl_gets_its_first_group_without_a_hello_retry() {
+    let (ca, dir) = (Authority::new(), tempfile::tempdir().unwrap());
+    let server = serving(vec![issue(&ca, &["a.test"])]);
+    for (arguments, expected, hellos) in [
+        ("-tls1_3 -groups P-384", "secp384r1", 1),
+        // The default order depends on the build.
+        ("-tls1_3", "bits", 1),
+        ("-tls1_3 -groups X25519:P-256:P-384", "X25519", 1),
+        ("-tls1_3 -groups P-384:X25519", "secp384r1", 1),
+        ("-tls1_3 -groups P-256:P-384", "prime256v1", 1),
+        ("-tls1_3 -groups P-521:P-384", "secp384r1", 2),
+        ("-tls1_3 -groups P-521:X25519:P-384", "X25519", 2),
+        ("-tls1_2 -groups X25519:P-256:P-384", "X25519", 1),
+        // In TLS 1.2 the list must also have the certificate's curve.
+        ("-tls1_2 -groups P-384:P-256", "secp384r1", 1),
+    ] {
+        let output = s_client(&server, dir.path(), &format!("-msg {arguments}")).await;
+        let key = output.lines().find(|line| line.contains("Temp Key:")).unwrap_or_default();
+        assert!(key.contains(expected), "{arguments}: {output}");
+        assert_eq!(output.matches(", ClientHello").count(), hellos, "{arguments}: {output}");
+    }
+}
