@@ -59,6 +59,8 @@ pub struct Operation {
 pub struct Call {
     /// Index of the arrival in the schedule, from 0; unique within a run.
     pub number: u64,
+    /// When it was due.
+    pub scheduled: Mono,
     /// Randomness for this call alone.
     pub rng: Rng,
 }
@@ -194,7 +196,7 @@ pub async fn run<Target: Clone + Into<Endpoint>>(
             recorder.sent(operation, now.since(scheduled));
             let (workload, clock) = (workload.clone(), clock.clone());
             in_flight.spawn(async move {
-                let call = Call { number: arrival.number, rng };
+                let call = Call { number: arrival.number, scheduled, rng };
                 let outcome = workload.call(operation, call, &mut client).await;
                 CompletedCall { client, operation, scheduled, outcome, ended: clock.now() }
             });

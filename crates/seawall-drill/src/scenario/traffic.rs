@@ -288,7 +288,11 @@ mod tests {
         let mut errors = Vec::new();
         for operation in [1, 2, 0] {
             for number in 0..10 {
-                let call = Call { number, rng: Rng::new(operation * 100 + number) };
+                let call = Call {
+                    number,
+                    scheduled: seawall_policy::Mono(0),
+                    rng: Rng::new(operation * 100 + number),
+                };
                 if let Err(failure) = traffic.call(operation as usize, call, &mut client).await {
                     errors.push(failure.kind());
                 }

@@ -1,6 +1,6 @@
-//! Sends requests at a constant rate from a fixed set of workers, each with its own connection.
+//! Runs an even [`load`] through a fixed set of workers, each with its own connection and one request at a time.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::super::api;
 use super::lock;
 use super::site::Site;
+use crate::load::{self, Call, CallFuture, Operation, Plan, Report, Schedule, Spacing, Stopper, Workload};
 use crate::scenario::DrillError;
 use crate::scenario::traffic::Traffic;
 use crate::{Client, Endpoint};
@@ -28,6 +29,8 @@ const ATTEMPTS_MAX: usize = 300;
 /// Concurrent requests while a drill creates its data.
 const SETUP_CONCURRENCY: usize = 16;
 const EXAMPLES_MAX: usize = 5;
+/// Longer than any drill.
+const LOAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The requests of a workload.
 pub(super) trait Work: Send + Sync + 'static {
@@ -119,35 +122,76 @@ pub(in super::super) fn with_header(
     request
 }
 
+/// Deals the arrivals to the workers in turn. A worker that has been held up skips the requests that it missed.
+struct Workers {
+    work: Arc<dyn Work>,
+    workers: Vec<tokio::sync::Mutex<Worker>>,
+    clock: Arc<dyn Clock>,
+}
+
+struct Worker {
+    caller: Caller,
+    turn: u64,
+    idle_since: Mono,
+}
+
+impl Workload for Workers {
+    fn operations(&self) -> Vec<Operation> {
+        vec![Operation { name: "request", weight: 1 }]
+    }
+
+    /// The callers count the outcomes.
+    fn call<'a>(&'a self, _: usize, call: Call, _: &'a mut Client) -> CallFuture<'a> {
+        Box::pin(async move {
+            let index = (call.number % self.workers.len() as u64) as usize;
+            if let Ok(mut worker) = self.workers[index].try_lock()
+                && call.scheduled > worker.idle_since
+            {
+                let turn = worker.turn;
+                self.work.call(&mut worker.caller, index, turn, call.scheduled).await;
+                (worker.turn, worker.idle_since) = (turn + 1, self.clock.now());
+            }
+            Ok(())
+        })
+    }
+}
+
 /// A running workload. Dropping it cancels the requests in flight.
 pub(super) struct Pacer {
     pub(super) counts: Arc<Counts>,
-    is_stopped: Arc<AtomicBool>,
-    workers: JoinSet<()>,
+    stopper: Stopper,
+    running: JoinSet<Report>,
 }
 
 impl Pacer {
-    /// A worker that has been held up skips the requests that it missed.
     pub(super) fn start(site: &Site<'_>, work: Arc<dyn Work>, workers: usize, per_second: f64) -> Pacer {
-        let mut pacer = Pacer { counts: Arc::default(), is_stopped: Arc::default(), workers: JoinSet::new() };
-        let (gap, start) = (Duration::from_secs_f64(1.0 / per_second), site.now());
-        for worker in 0..workers {
-            let mut caller = Caller { counts: pacer.counts.clone(), ..Caller::new(site.balanced()) };
-            let clock: Arc<dyn Clock> = site.ctx.clock.clone();
-            let (work, is_stopped) = (work.clone(), pacer.is_stopped.clone());
-            pacer.workers.spawn(async move {
-                let mut due = start + gap * worker as u32;
-                for turn in (0..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
-                    sleep(due.since(clock.now())).await;
-                    work.call(&mut caller, worker, turn, due).await;
-                    let now = clock.now();
-                    while due <= now {
-                        due = due + gap * workers as u32;
-                    }
-                }
-            });
-        }
-        pacer
+        Pacer::start_at(site.balanced(), site.ctx.clock.clone(), work, workers, per_second)
+    }
+
+    fn start_at(
+        target: Endpoint,
+        clock: Arc<dyn Clock>,
+        work: Arc<dyn Work>,
+        workers: usize,
+        per_second: f64,
+    ) -> Pacer {
+        let counts = Arc::<Counts>::default();
+        let worker = |_| {
+            let caller = Caller { counts: counts.clone(), ..Caller::new(target.clone()) };
+            Worker { caller, turn: 0, idle_since: Mono(0) }.into()
+        };
+        let workload = Workers { work, workers: (0..workers).map(worker).collect(), clock: clock.clone() };
+        let schedule = Schedule::constant(per_second, LOAD_MAX, 0).expect("the drills' rates are in range");
+        let plan = Plan {
+            schedule: schedule.with_spacing(Spacing::Even),
+            target,
+            // For each worker, one request in flight and one that it is about to skip.
+            in_flight_max: 2 * workers,
+            connect_timeout: REQUEST_TIMEOUT,
+        };
+        let ((stopper, stop), mut running) = (Stopper::new(), JoinSet::new());
+        running.spawn(async move { load::run(&plan, Arc::new(workload), clock, stop).await });
+        Pacer { counts, stopper, running }
     }
 
     pub(super) fn succeeded(&self) -> u64 {
@@ -156,9 +200,46 @@ impl Pacer {
 
     /// Waits for the requests in flight, notes the first failures, and returns their number.
     pub(super) async fn stop(self, site: &mut Site<'_>) -> u64 {
-        self.is_stopped.store(true, Ordering::Relaxed);
-        self.workers.join_all().await;
+        self.stopper.stop();
+        for report in self.running.join_all().await {
+            assert!(report.errors.is_empty(), "the workload failed: {:?}", report.errors);
+        }
         lock(&self.counts.examples).drain(..).for_each(|example| site.note(format!("  failed: {example}")));
         self.counts.failed.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_net::clock::SystemClock;
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Reports each call. Worker 0 never finishes its first.
+    struct Stalling(mpsc::UnboundedSender<(usize, u64, Mono)>);
+
+    impl Work for Stalling {
+        fn call<'a>(&'a self, _: &'a mut Caller, worker: usize, turn: u64, due: Mono) -> BoxFuture<'a, ()> {
+            self.0.send((worker, turn, due)).unwrap();
+            if worker == 0 { Box::pin(std::future::pending()) } else { Box::pin(async {}) }
+        }
+    }
+
+    #[tokio::test]
+    async fn workers_keep_their_slots_and_a_stalled_one_skips_its_own() {
+        let (sender, mut calls) = mpsc::unbounded_channel();
+        let unused = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
+        let _pacer =
+            Pacer::start_at(unused, Arc::new(SystemClock::new()), Arc::new(Stalling(sender)), 4, 500.0);
+        let (mut turns, (worker, turn, start)) = ([1, 0, 0, 0], calls.recv().await.unwrap());
+        assert_eq!((worker, turn), (0, 0));
+        while turns[3] < 10 {
+            let (worker, turn, due) = calls.recv().await.unwrap();
+            let micros = due.since(start).as_nanos().saturating_add(500) / 1000;
+            assert_eq!((micros % 8000, turn), (worker as u128 * 2000, turns[worker]));
+            turns[worker] += 1;
+        }
+        assert_eq!(turns[0], 1);
     }
 }
