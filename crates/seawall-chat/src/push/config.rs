@@ -5,16 +5,13 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use seawall_net::host::chain;
-use seawall_net::tls;
 use seawall_policy::duration;
-use seawall_store::outbox::SigningKeys;
+use seawall_store::outbox::{Receiver, SigningKeys, http_url};
 use serde::{Deserialize, Serialize};
 use url::Url;
 
 /// Each adds a row to every notification.
 const WEBHOOKS_MAX: usize = 8;
-const NAME_LEN_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -67,53 +64,27 @@ impl PushConfig {
         require(self.trusted_origins.iter().all(is_origin), "trusted_origins", advice);
         require(self.webhooks.len() <= WEBHOOKS_MAX, "webhooks", "use at most 8 entries");
         let mut destinations = HashSet::new();
-        for (index, webhook) in self.webhooks.iter().enumerate() {
-            let mut require = |ok, key, advice| require(ok, &format!("webhooks[{index}].{key}"), advice);
-            let Some(url) = http_url(&webhook.url) else {
-                require(false, "url", "use an http or https URL without a user name or a fragment");
-                continue;
-            };
-            let is_word = webhook.name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.:".contains(&b));
-            let is_name = is_word && webhook.name.len() <= NAME_LEN_MAX;
-            require(is_name, "name", "use up to 64 letters, digits and -_.:");
-            let is_unique = destinations.insert(webhook.destination(&url));
-            require(is_unique, "name", "set one that no other entry has; the default is the URL's host");
-            require(!webhook.secret_file.as_os_str().is_empty(), "secret_file", SigningKeys::ADVICE);
-            let can_use_ca = webhook.ca_file().is_none() || url.scheme() == "https";
-            require(can_use_ca, "ca_file", "remove it, or use an https URL");
-        }
+        errors.extend(self.receivers().flat_map(|receiver| receiver.check(&mut destinations)));
         errors
     }
 
     /// The problems of the files that the webhooks name, each with its key.
     #[must_use]
     pub fn check_files(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        for (index, webhook) in self.webhooks.iter().enumerate() {
+        let check =
+            |receiver: Receiver<'_>| receiver.check_files(SigningKeys::read(receiver.secret_file).err());
+        self.receivers().flat_map(check).collect()
+    }
+
+    pub(super) fn receivers(&self) -> impl Iterator<Item = Receiver<'_>> {
+        self.webhooks.iter().enumerate().map(|(index, WebhookConfig { name, url, secret_file, ca_file })| {
             let key = format!("chat.push.webhooks[{index}]");
-            let secret = SigningKeys::read(&webhook.secret_file);
-            problems.extend(secret.err().map(|error| format!("{key}.secret_file: {error}")));
-            if let ca_file @ Some(_) = webhook.ca_file() {
-                let error = tls::client_config(&tls::ClientOptions { ca_file, ..Default::default() }).err();
-                problems.extend(error.map(|error| format!("{key}.ca_file: {}", chain(&error))));
-            }
-        }
-        problems
+            Receiver { key, kind: "webhook", name, url, secret_file, ca_file, is_signed: true }
+        })
     }
 
     pub(super) fn trusts(&self, origin: &str) -> bool {
         self.trusted_origins.iter().any(|trusted| trusted == origin)
-    }
-}
-
-impl WebhookConfig {
-    /// Its name in the outbox.
-    pub(super) fn destination(&self, url: &Url) -> String {
-        format!("webhook:{}", if self.name.is_empty() { url.authority() } else { &self.name })
-    }
-
-    pub(super) fn ca_file(&self) -> Option<PathBuf> {
-        Some(self.ca_file.clone()).filter(|file| !file.as_os_str().is_empty())
     }
 }
 
@@ -122,13 +93,6 @@ impl fmt::Debug for WebhookConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("WebhookConfig").field("name", &self.name).finish_non_exhaustive()
     }
-}
-
-/// Parses an http or https URL without a user name or a fragment.
-pub(super) fn http_url(text: &str) -> Option<Url> {
-    Url::parse(text).ok().filter(|url| {
-        matches!(url.scheme(), "http" | "https") && !url.authority().contains('@') && url.fragment().is_none()
-    })
 }
 
 pub(super) fn origin(url: &Url) -> String {

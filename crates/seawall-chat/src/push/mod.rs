@@ -31,7 +31,7 @@ use std::time::Duration;
 use seawall_cluster::ownership::{Ownership, Range};
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
-use seawall_store::outbox::{Options, Outbox};
+use seawall_store::outbox::{Admin, Options, Outbox};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -55,7 +55,7 @@ const ERROR_PAUSE: Duration = Duration::from_secs(1);
 /// The push notifications of one process.
 pub struct Push {
     pub(crate) config: PushConfig,
-    pub(crate) outbox: Outbox,
+    outbox: Outbox,
     destinations: Arc<Destinations>,
     storage: Arc<Storage>,
     ownership: Ownership,
@@ -149,9 +149,9 @@ impl Push {
         Ok(self.destinations.vapid().await?.public_key())
     }
 
-    /// The outbox destinations of the configured webhooks.
-    pub(crate) fn webhooks(&self) -> Vec<&str> {
-        self.destinations.webhooks()
+    /// The operations on undelivered notifications.
+    pub(crate) fn admin(&self) -> Admin<'_> {
+        Admin::new(&self.outbox, self.destinations.webhooks())
     }
 
     fn range_of(&self, shard: u32) -> Range {

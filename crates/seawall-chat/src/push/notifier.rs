@@ -105,7 +105,7 @@ async fn outbox_messages(push: &Push, row: &Pending) -> Result<Option<Vec<Op>>, 
     let enqueue = |destinations: &[&str], subscription| {
         push.outbox.enqueue(row.hk(), destinations, &Notification::encode(row, subscription), Duration::ZERO)
     };
-    let mut ops = enqueue(&push.webhooks(), None);
+    let mut ops = enqueue(&push.destinations.webhooks(), None);
     for subscription in subscriptions {
         ops.extend(enqueue(&[&service_destination(&subscription.origin)], Some(subscription.id)));
     }

@@ -17,9 +17,7 @@ use seawall_policy::Outcome;
 use seawall_store::outbox::{Attempt, Endpoint, Failure, Message, Sender, SigningKeys};
 use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
-use url::Position;
 
-use super::config::http_url;
 use super::payload::Notification;
 use super::vapid::Vapid;
 use super::{PushConfig, TTL, encryption};
@@ -67,13 +65,9 @@ impl Destinations {
             return Err(Fault::new(problem));
         }
         let mut webhooks = BTreeMap::new();
-        for (index, webhook) in config.webhooks.iter().enumerate() {
-            let key = format!("chat.push.webhooks[{index}]");
-            let url = http_url(&webhook.url).ok_or_else(|| Fault::new(format!("{key}.url is invalid")))?;
-            let endpoint = Endpoint::new(url.as_str(), webhook.ca_file(), host);
-            let endpoint = endpoint.map_err(|error| Fault::because(key, error))?;
-            let (path, secret_file) = (url[Position::BeforePath..].to_owned(), webhook.secret_file.clone());
-            webhooks.insert(webhook.destination(&url), Webhook { endpoint, path, secret_file });
+        for receiver in config.receivers() {
+            let ((endpoint, path), secret_file) = (receiver.endpoint(host)?, receiver.secret_file.to_owned());
+            webhooks.insert(receiver.destination(), Webhook { endpoint, path, secret_file });
         }
         let (config, services, vapid) = (config.clone(), Cache::new(SERVICES_CACHED), OnceCell::new());
         Ok(Destinations { config, webhooks, services, vapid, storage, replica, host: host.clone() })

@@ -3,11 +3,12 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use seawall_policy::Wall;
+use seawall_store::outbox::http_url;
 use seawall_store::outbox::is_private_address;
 use sha2::{Digest, Sha256};
 use url::{Host, Position, Url};
 
-use super::config::{http_url, origin};
+use super::config::origin;
 use super::{PushConfig, encryption};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};

@@ -9,11 +9,10 @@ use seawall_net::body;
 use seawall_net::openapi::Operation;
 use seawall_net::problem::Problem;
 use seawall_net::routes::Routes;
-use seawall_store::outbox::{Backlog, Message, OutboxError};
+use seawall_store::outbox::{Admin, AdminError, Backlog, Message};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Started;
 use crate::api::{self, Api, problems};
 use crate::service::LinkError;
 use crate::storage::StorageError;
@@ -95,13 +94,10 @@ pub(crate) fn routes(routes: &mut Routes<Arc<Api>>) {
 }
 
 async fn status(State(api): State<Arc<Api>>) -> Result<Json<DestinationList>, Problem> {
-    let this = started(&api)?;
-    let mut backlogs = this.outbox.backlogs().await.map_err(unavailable)?;
-    for name in this.destinations.names() {
-        backlogs.entry(name.to_owned()).or_default();
-    }
+    let admin = admin(&api)?;
+    let backlogs = admin.destinations().await.map_err(problem)?;
     let status = |(destination, backlog): (String, Backlog)| DestinationStatus {
-        configured: this.destinations.names().any(|name| name == destination),
+        configured: admin.is_configured(&destination),
         destination,
         pending: backlog.pending,
         failed: backlog.failed,
@@ -117,12 +113,7 @@ async fn failed(
 ) -> Result<Json<FailedPage>, Problem> {
     let FailedQuery { destination, after } = api::query(query)?;
     let after = after.unwrap_or_default();
-    if !after.bytes().all(|b| b.is_ascii_graphic()) {
-        return Err(problems::bad_query("after: use the `next` of the previous page"));
-    }
-    let outbox = &known(&api, &destination).await?.outbox;
-    let found = outbox.failed(&destination, &after, PAGE_SIZE).await.map_err(unavailable)?;
-    let next = found.get(PAGE_SIZE as usize - 1).map(|last| last.id.clone());
+    let (found, next) = admin(&api)?.failed(&destination, &after, PAGE_SIZE).await.map_err(problem)?;
     let message = |message: Message| FailedMessage {
         id: message.id,
         created_at: message.created_at.to_string(),
@@ -135,14 +126,12 @@ async fn failed(
 
 async fn retry(State(api): State<Arc<Api>>, request: Request) -> Result<Json<MessageCount>, Problem> {
     let destination = selected(&api, request).await?;
-    let retried = known(&api, &destination).await?.outbox.retry(&destination).await;
-    Ok(Json(MessageCount { messages: retried.map_err(unavailable)? }))
+    Ok(Json(MessageCount { messages: admin(&api)?.retry(&destination).await.map_err(problem)? }))
 }
 
 async fn discard(State(api): State<Arc<Api>>, request: Request) -> Result<Json<MessageCount>, Problem> {
     let destination = selected(&api, request).await?;
-    let messages =
-        known(&api, &destination).await?.outbox.discard(&destination).await.map_err(unavailable)?;
+    let messages = admin(&api)?.discard(&destination).await.map_err(problem)?;
     tracing::info!(destination, messages, "discarded undelivered messages");
     Ok(Json(MessageCount { messages }))
 }
@@ -153,22 +142,20 @@ async fn selected(api: &Api, request: Request) -> Result<String, Problem> {
     Ok(select.destination)
 }
 
-/// Fails unless the destination is configured or has messages.
-async fn known<'a>(api: &'a Api, destination: &str) -> Result<&'a Started, Problem> {
-    let this = started(api)?;
-    if this.destinations.names().any(|name| name == destination)
-        || this.outbox.backlogs().await.map_err(unavailable)?.contains_key(destination)
-    {
-        return Ok(this);
+fn admin(api: &Api) -> Result<Admin<'_>, Problem> {
+    let started = api.service.notifications.0.as_deref().ok_or_else(problems::unknown_endpoint)?;
+    Ok(Admin::new(&started.outbox, started.destinations.names().collect()))
+}
+
+fn problem(error: AdminError) -> Problem {
+    match error {
+        AdminError::UnknownDestination => {
+            let message = "there is no such destination; `seawall links webhooks` lists them";
+            Problem::not_found(message).with_code("destination_not_found")
+        }
+        AdminError::InvalidCursor => problems::bad_query("after: use the `next` of the previous page"),
+        AdminError::Store(error) => {
+            api::problem(LinkError::Store(StorageError::Unavailable(error.to_string())))
+        }
     }
-    let message = "there is no such destination; `seawall links webhooks` lists them";
-    Err(Problem::not_found(message).with_code("destination_not_found"))
-}
-
-fn started(api: &Api) -> Result<&Started, Problem> {
-    api.service.notifications.0.as_deref().ok_or_else(problems::unknown_endpoint)
-}
-
-fn unavailable(error: OutboxError) -> Problem {
-    api::problem(LinkError::Store(StorageError::Unavailable(error.to_string())))
 }

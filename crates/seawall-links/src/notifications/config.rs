@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
-use seawall_store::outbox::SigningKeys;
+use seawall_store::outbox::{Receiver, http_url};
 use serde::{Deserialize, Serialize};
-use url::{Position, Url};
+use url::Position;
 
 use super::EventType;
 use crate::config::Config;
@@ -14,7 +14,6 @@ use crate::domains::Domains;
 
 /// Entries of each section. Each adds up to two rows to a write.
 const ENTRIES_MAX: usize = 8;
-const NAME_LEN_MAX: usize = 64;
 
 /// A receiver of events.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,17 +65,9 @@ impl Default for WebhookConfig {
     }
 }
 
-/// The keys that both sections have.
+/// An entry of either section.
 pub(super) struct Entry<'a> {
-    /// As errors print it: `links.webhooks[0]`.
-    pub(super) key: String,
-    /// The name in the outbox. Its prefix keeps a webhook from getting a cache's messages.
-    pub(super) destination: String,
-    name: &'a str,
-    /// `None` if it is invalid.
-    pub(super) url: Option<Url>,
-    pub(super) secret_file: &'a PathBuf,
-    pub(super) ca_file: &'a PathBuf,
+    pub(super) receiver: Receiver<'a>,
     pub(super) section: Section<'a>,
 }
 
@@ -95,39 +86,17 @@ impl<'a> Entry<'a> {
     fn new((index, section): (usize, Section<'a>)) -> Entry<'a> {
         let (Section::Webhook(WebhookConfig { name, url, secret_file, ca_file, .. })
         | Section::Purge(PurgeConfig { name, url, secret_file, ca_file, .. })) = section;
-        let (key, prefix) = match section {
-            Section::Webhook(_) => ("webhooks", "webhook"),
-            Section::Purge(_) => ("cdn_purge", "purge"),
+        let (key, kind, is_signed) = match section {
+            Section::Webhook(_) => ("webhooks", "webhook", true),
+            Section::Purge(purge) => ("cdn_purge", "purge", purge.kind == PurgeKind::Webhook),
         };
-        let url = Url::parse(url).ok().filter(|url| {
-            matches!(url.scheme(), "http" | "https")
-                && !url.authority().contains('@')
-                && url.fragment().is_none()
-        });
-        let host = url.as_ref().map_or("", Url::authority);
-        let destination = format!("{prefix}:{}", if name.is_empty() { host } else { name });
-        Entry { key: format!("links.{key}[{index}]"), destination, name, url, secret_file, ca_file, section }
+        let key = format!("links.{key}[{index}]");
+        Entry { receiver: Receiver { key, kind, name, url, secret_file, ca_file, is_signed }, section }
     }
 
-    /// Whether `secret_file` holds signing secrets, and not an API token.
-    pub(super) fn is_signed(&self) -> bool {
-        matches!(
-            self.section,
-            Section::Webhook(_) | Section::Purge(PurgeConfig { kind: PurgeKind::Webhook, .. })
-        )
-    }
-
-    /// No message quotes the URL, whose path may be a secret.
+    /// Checks what is specific to its section. No message quotes the URL, whose path may be a secret.
     fn check(&self, domains: &Domains, require: &mut dyn FnMut(bool, &str, &str)) {
-        let is_word = self.name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.:".contains(&b));
-        require(is_word && self.name.len() <= NAME_LEN_MAX, "name", "use up to 64 letters, digits and -_.:");
-        let Some(url) = &self.url else {
-            return require(false, "url", "use an http or https URL without a user name or a fragment");
-        };
-        let (has_secret, has_ca) =
-            (!self.secret_file.as_os_str().is_empty(), !self.ca_file.as_os_str().is_empty());
-        require(!has_ca || url.scheme() == "https", "ca_file", "remove it, or use an https URL");
-        require(has_secret || !self.is_signed(), "secret_file", SigningKeys::ADVICE);
+        let Some(url) = http_url(self.receiver.url) else { return };
         let purge = match self.section {
             Section::Purge(purge) => purge,
             Section::Webhook(webhook) => {
@@ -152,6 +121,7 @@ impl<'a> Entry<'a> {
         };
         require(is_valid, "url", &format!("for this kind, use {example}"));
         let needs_token = matches!(purge.kind, PurgeKind::Cloudflare | PurgeKind::Fastly);
+        let has_secret = !purge.secret_file.as_os_str().is_empty();
         require(has_secret || !needs_token, "secret_file", "name a file with an API token that may purge");
         for domain in &purge.domains {
             let message = format!("{domain:?} is neither the host of links.public_url nor in links.domains");
@@ -168,12 +138,11 @@ pub(crate) fn check(config: &Config) -> Vec<String> {
             .extend((count > ENTRIES_MAX).then(|| format!("links.{key}: use at most {ENTRIES_MAX} entries")));
     }
     for entry in Entry::all(config) {
+        errors.extend(entry.receiver.check(&mut destinations));
         let mut require = |ok: bool, key: &str, message: &str| {
-            errors.extend((!ok).then(|| format!("{}.{key}: {message}", entry.key)));
+            errors.extend((!ok).then(|| format!("{}.{key}: {message}", entry.receiver.key)));
         };
         entry.check(&domains, &mut require);
-        let is_unique = entry.url.is_none() || destinations.insert(entry.destination.clone());
-        require(is_unique, "name", "set one that no other entry has; the default is the URL's host");
     }
     errors
 }

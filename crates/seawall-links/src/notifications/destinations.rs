@@ -12,7 +12,6 @@ use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::{Clock, Outcome, Wall};
 use seawall_store::outbox::{Attempt, Endpoint, Failure, Message, Sender};
-use url::Position;
 
 use super::config::{Entry, Section};
 use super::purge::Cache;
@@ -54,22 +53,19 @@ impl Destinations {
             return Err(Fault::new(problem));
         }
         let mut by_name = BTreeMap::new();
-        for entry in Entry::all(config) {
-            let url =
-                entry.url.as_ref().ok_or_else(|| Fault::new(format!("{}.url is invalid", entry.key)))?;
-            let ca_file = Some(entry.ca_file.clone()).filter(|file| !file.as_os_str().is_empty());
-            let endpoint = Endpoint::new(url.as_str(), ca_file, host);
+        for Entry { receiver, section } in Entry::all(config) {
+            let (endpoint, path) = receiver.endpoint(host)?;
             let destination = Destination {
-                endpoint: endpoint.map_err(|error| Fault::because(entry.key.clone(), error))?,
-                path: url[Position::BeforePath..].to_owned(),
-                secret_file: entry.secret_file.clone(),
-                is_signed: entry.is_signed(),
-                role: match entry.section {
+                endpoint,
+                path,
+                secret_file: receiver.secret_file.to_owned(),
+                is_signed: receiver.is_signed,
+                role: match section {
                     Section::Webhook(webhook) => Role::Webhook(webhook.events.clone()),
                     Section::Purge(purge) => Role::Cache(Cache::new(purge, config)),
                 },
             };
-            by_name.insert(entry.destination, destination);
+            by_name.insert(receiver.destination(), destination);
         }
         Ok(Destinations { by_name, clock: host.clock.clone(), tasks: host.tasks.clone() })
     }

@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use seawall_net::host::chain;
-use seawall_net::tls;
 use seawall_store::outbox::{SigningKeys, read_secret};
 
 use super::config::Entry;
@@ -36,17 +34,10 @@ impl Secret {
 /// The problems of the files that webhooks and purges name, each with its key.
 #[must_use]
 pub fn check_files(config: &Config) -> Vec<String> {
-    let mut problems = Vec::new();
-    for entry @ Entry { secret_file, ca_file, .. } in Entry::all(config) {
-        let secret = Secret::read(secret_file, entry.is_signed());
-        problems.extend(secret.err().map(|error| format!("{}.secret_file: {error}", entry.key)));
-        if !ca_file.as_os_str().is_empty() {
-            let options = tls::ClientOptions { ca_file: Some(ca_file.clone()), ..Default::default() };
-            let error = tls::client_config(&options).err();
-            problems.extend(error.map(|error| format!("{}.ca_file: {}", entry.key, chain(&error))));
-        }
-    }
-    problems
+    let check = |Entry { receiver, .. }| {
+        receiver.check_files(Secret::read(receiver.secret_file, receiver.is_signed).err())
+    };
+    Entry::all(config).flat_map(check).collect()
 }
 
 #[cfg(test)]

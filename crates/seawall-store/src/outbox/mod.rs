@@ -2,7 +2,8 @@
 //!
 //! A system adds [`SCHEMA`] to its migrations, and the statements of [`Outbox::enqueue`] to the batch that makes a
 //! change. A message therefore exists exactly if the change committed, and no write waits for a receiver. Its
-//! [`Sender`] makes one attempt to deliver a message, usually through an [`Endpoint`].
+//! [`Sender`] makes one attempt to deliver a message, usually through an [`Endpoint`]. [`Receiver`] checks the
+//! configuration of one, and [`Admin`] serves the routes that list, retry and discard messages.
 //!
 //! ## Where to start reading
 //!
@@ -15,11 +16,13 @@
 //! [`Outbox::retry`].
 
 mod address;
+mod admin;
 mod cleanup;
 mod endpoint;
 mod message;
 mod metrics;
 mod options;
+mod receiver;
 mod signature;
 mod table;
 mod throttle;
@@ -41,9 +44,11 @@ use self::throttle::Throttles;
 use crate::{Op, ShardSet};
 
 pub use address::is_private_address;
+pub use admin::{Admin, AdminError};
 pub use endpoint::Endpoint;
 pub use message::{Attempt, Backlog, Failure, Message, Sender};
 pub use options::Options;
+pub use receiver::{Receiver, http_url};
 pub use signature::{SigningKeys, read_secret};
 pub use table::{OutboxError, SCHEMA};
 

@@ -1,6 +1,6 @@
 //! Operator endpoints that show, retry and discard undelivered push notifications.
 
-use seawall_store::outbox::{Backlog, Message, Outbox, OutboxError};
+use seawall_store::outbox::{AdminError, Backlog, Message};
 use serde_json::{Value, json};
 
 use super::AdminRequest;
@@ -15,14 +15,11 @@ const PAGE_SIZE: u32 = 100;
 const DESTINATION_CHARS_MAX: usize = 2048;
 
 pub(super) async fn status(ctx: AdminRequest) -> HandlerResult {
-    let push = ctx.api.push()?;
-    let (mut backlogs, webhooks) = (push.outbox.backlogs().await.map_err(unavailable)?, push.webhooks());
-    for name in &webhooks {
-        backlogs.entry((*name).to_owned()).or_default();
-    }
+    let admin = ctx.api.push()?.admin();
+    let backlogs = admin.destinations().await.map_err(api_error)?;
     let describe = |(destination, backlog): (String, Backlog)| {
         json!({
-            "configured": !destination.starts_with("webhook:") || webhooks.contains(&destination.as_str()),
+            "configured": !destination.starts_with("webhook:") || admin.is_configured(&destination),
             "destination": destination,
             "pending": backlog.pending,
             "failed": backlog.failed,
@@ -35,15 +32,8 @@ pub(super) async fn status(ctx: AdminRequest) -> HandlerResult {
 
 pub(super) async fn failed(ctx: AdminRequest) -> HandlerResult {
     let (destination, after) = (ctx.query("destination")?, ctx.query("after").unwrap_or_default());
-    if !after.bytes().all(|b| b.is_ascii_graphic()) {
-        return Err(ApiError::field(
-            "after",
-            "STRING_TYPE_CONVERT",
-            "Must be the `next` of the previous page.",
-        ));
-    }
-    let outbox = known(&ctx, destination).await?;
-    let found = outbox.failed(destination, after, PAGE_SIZE).await.map_err(unavailable)?;
+    let admin = ctx.api.push()?.admin();
+    let (found, next) = admin.failed(destination, after, PAGE_SIZE).await.map_err(api_error)?;
     let describe = |message: &Message| {
         json!({
             "id": message.id,
@@ -53,19 +43,18 @@ pub(super) async fn failed(ctx: AdminRequest) -> HandlerResult {
             "body": String::from_utf8_lossy(&message.body),
         })
     };
-    let next = found.get(PAGE_SIZE as usize - 1).map(|last| &last.id);
     Ok(Reply::Json(json!({ "messages": found.iter().map(describe).collect::<Value>(), "next": next })))
 }
 
 pub(super) async fn retry(mut ctx: AdminRequest) -> HandlerResult {
     let destination = selected(&mut ctx).await?;
-    let messages = known(&ctx, &destination).await?.retry(&destination).await.map_err(unavailable)?;
+    let messages = ctx.api.push()?.admin().retry(&destination).await.map_err(api_error)?;
     Ok(Reply::Json(json!({ "messages": messages })))
 }
 
 pub(super) async fn discard(mut ctx: AdminRequest) -> HandlerResult {
     let destination = selected(&mut ctx).await?;
-    let messages = known(&ctx, &destination).await?.discard(&destination).await.map_err(unavailable)?;
+    let messages = ctx.api.push()?.admin().discard(&destination).await.map_err(api_error)?;
     tracing::info!(destination, messages, "discarded undelivered notifications");
     Ok(Reply::Json(json!({ "messages": messages })))
 }
@@ -78,15 +67,15 @@ async fn selected(ctx: &mut AdminRequest) -> Result<String, ApiError> {
     Ok(destination.unwrap_or_default())
 }
 
-/// Fails unless the destination is configured or has messages.
-async fn known<'a>(ctx: &'a AdminRequest, destination: &str) -> Result<&'a Outbox, ApiError> {
-    let push = ctx.api.push()?;
-    let is_known = push.webhooks().contains(&destination)
-        || push.outbox.backlogs().await.map_err(unavailable)?.contains_key(destination);
-    is_known.then_some(&push.outbox).ok_or(ApiError::NotFound)
-}
-
-fn unavailable(error: OutboxError) -> ApiError {
-    tracing::warn!(%error, "cannot list or change undelivered notifications");
-    ApiError::Overloaded
+fn api_error(error: AdminError) -> ApiError {
+    match error {
+        AdminError::UnknownDestination => ApiError::NotFound,
+        AdminError::InvalidCursor => {
+            ApiError::field("after", "STRING_TYPE_CONVERT", "Must be the `next` of the previous page.")
+        }
+        AdminError::Store(error) => {
+            tracing::warn!(%error, "cannot list or change undelivered notifications");
+            ApiError::Overloaded
+        }
+    }
 }
