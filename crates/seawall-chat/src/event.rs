@@ -23,6 +23,25 @@ pub struct Event {
     pub d: Box<RawValue>,
 }
 
+impl Event {
+    /// The user that a member event is about.
+    #[must_use]
+    pub fn member(&self) -> Option<Id> {
+        #[derive(Deserialize)]
+        struct MemberPayload {
+            user: UserRef,
+        }
+        #[derive(Deserialize)]
+        struct UserRef {
+            id: Id,
+        }
+        let is_member_event =
+            matches!(self.t, EventKind::MemberAdd | EventKind::MemberUpdate | EventKind::MemberRemove);
+        let parse = || serde_json::from_str::<MemberPayload>(self.d.get()).ok();
+        is_member_event.then(parse).flatten().map(|member| member.user.id)
+    }
+}
+
 /// The users that may receive an event, before filtering by intents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -400,6 +400,7 @@ impl Inner {
                 .and_then(|(database, schema)| Some(StandbyRoute::new(database.standbys.clone()?, schema))),
             databases: self.databases.clone(),
             tail: Tail::default(),
+            headers: Default::default(),
             newest: watch::Sender::new(replica.as_ref().map_or(Position(0), |replica| replica.position)),
             epoch: AtomicU64::new(0),
             backlog: AtomicUsize::new(0),

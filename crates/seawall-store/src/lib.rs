@@ -9,9 +9,10 @@
 //!
 //! [`Shard::write`] puts a batch on a bounded queue, and `writer` commits a group of batches in one
 //! transaction: `sql::group` on SQLite, `sql::postgres` on PostgreSQL. `reader` serves reads, and `changes`
-//! wakes change stream followers. `files` opens each shard once per process, and `shard_map` locates shards
-//! across several databases. [`moving`] moves or splits a live shard, and `layout` finds the result. [`cache`] adds cache tiers
-//! for read-heavy workloads, and [`outbox`] delivers messages that commit with a change.
+//! wakes change stream followers, which `selective` spares the events that they do not need. `files` opens each shard once
+//! per process, and `shard_map` locates shards across several databases. [`moving`] moves or splits a live shard, and `layout`
+//! finds the result. [`cache`] adds cache tiers for read-heavy workloads, and [`outbox`] delivers messages that commit with
+//! a change.
 //!
 //! ## What is absent
 //!
@@ -30,6 +31,7 @@ mod changes;
 pub mod cursor;
 mod error;
 mod files;
+mod headers;
 mod history;
 mod hold;
 mod housekeeping;
@@ -45,6 +47,7 @@ mod outdated;
 mod queue;
 mod read_only;
 mod reader;
+mod selective;
 mod shard;
 mod shard_map;
 mod sql;
@@ -61,6 +64,7 @@ pub use history::adopt;
 pub use metrics::Metrics;
 pub use outdated::{Outdated, Parent};
 pub use reader::ReadError;
+pub use selective::{Change, ChangePage, NeedsBody, SelectiveReader};
 pub use shard::{ClaimError, Shard};
 pub use shard_map::{ShardMap, ShardMapStore};
 pub use sql::postgres::{Server, ServerError, UrlError};

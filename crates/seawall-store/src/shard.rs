@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use crate::changes::ChangesError;
+use crate::headers::RecentHeaders;
 use crate::job_state::JobState;
 use crate::layout::Placement;
 use crate::limits;
@@ -57,6 +58,7 @@ pub(crate) struct Core {
     /// The process's PostgreSQL connections. A SQLite shard needs them once it has moved.
     pub(crate) databases: Arc<Databases>,
     pub(crate) tail: Tail,
+    pub(crate) headers: RecentHeaders,
     /// The newest position this process knows to be committed.
     pub(crate) newest: watch::Sender<Position>,
     /// The shard's epoch when this process last opened the set. Housekeeping writes use it.
@@ -353,13 +355,19 @@ impl Shard {
     pub async fn changes(&self, from: Position, max: usize) -> Result<Vec<(Position, Event)>, ChangesError> {
         let core = self.core();
         let newest = *core.newest.borrow();
-        let is_followed = core.newest.receiver_count() > 0 && !core.is_outdated();
-        if is_followed && core.tail.is_end(from, newest, core.clock.now()) {
+        if self.is_end_of_changes(from, newest) {
             return Ok(Vec::new());
         }
         let (reply, receiver) = oneshot::channel();
         self.enqueue_read(ReadKind::Changes { from, max, reply })?;
         await_reply(core, receiver).await?
+    }
+
+    /// Whether it is known without a query that no event follows `from`, up to `newest`.
+    pub(crate) fn is_end_of_changes(&self, from: Position, newest: Position) -> bool {
+        let core = self.core();
+        let is_followed = core.newest.receiver_count() > 0 && !core.is_outdated();
+        is_followed && core.tail.is_end(from, newest, core.clock.now())
     }
 
     /// A time before which [`Shard::changes`] now misses no commit.

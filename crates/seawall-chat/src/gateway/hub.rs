@@ -23,6 +23,7 @@ use super::journal;
 use super::journal_cache::JournalCache;
 use super::log::Log;
 use super::members::MembersHandler;
+use super::needs::Needs;
 use super::pacer::Pacer;
 use super::presence::Presences;
 use super::replica::Replica;
@@ -37,7 +38,7 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::owner::Client;
 use crate::state::GuildState;
-use crate::storage::Storage;
+use crate::storage::{Storage, Summary};
 
 /// A struct literal from the variables named like its fields. Those before the `;` are cloned.
 macro_rules! part {
@@ -79,7 +80,10 @@ impl Hub {
         let (owner, positions) = (parts.owner.clone(), parts.positions.to_vec());
         let hub = Hub::new(parts, host)?;
         let Housekeeping { env, log, reporter, limiter, .. } = &*hub.housekeeping;
-        let feed = owner.subscribe_to(hub.replica.interest.clone(), env.gateway.clone(), positions);
+        let needs = hub.sequencer.needs.clone();
+        let is_needed = Box::new(move |change: Summary<'_>| needs.include(&needs.log.lock(), change));
+        let feed =
+            owner.subscribe_to(hub.replica.interest.clone(), is_needed, env.gateway.clone(), positions);
         host.tasks.critical("chat-sequencer", hub.sequencer.clone().run(feed));
         host.tasks.critical("chat-gateway-presences", reporter.clone().run(Rng::new(host.seed)));
         host.tasks.critical("chat-journal", super::committer::run(env.clone(), log.clone()));
@@ -122,8 +126,10 @@ impl Hub {
         let handler = Arc::new(
             part!(ConnectionHandler: env, log, flusher, sessions, reporter; identify, resume, members, pacer),
         );
-        let sequencer =
-            Arc::new(part!(Sequencer: env, log, flusher, sessions, replica, presences, reporter, shedder));
+        let needs = Arc::new(part!(Needs: env, log, replica));
+        let sequencer = Arc::new(
+            part!(Sequencer: env, log, flusher, sessions, replica, presences, reporter, shedder; needs),
+        );
         let housekeeping = Arc::new(part!(
             Housekeeping: env, log, flusher, sessions, views, presences, reporter, shedder, limiter, journal_cache
         ));

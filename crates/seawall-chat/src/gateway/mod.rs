@@ -50,6 +50,7 @@ pub mod journal;
 mod journal_cache;
 mod log;
 mod members;
+mod needs;
 mod oversize;
 mod pacer;
 mod park;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use seawall_store::Position;
 use tokio::sync::watch;
 
-use super::visibility;
 use crate::event::{Event, EventKind};
 use crate::id::Id;
 use crate::owner::Interest;
@@ -170,7 +169,7 @@ impl Replica {
                 drop(guilds);
                 if is_new {
                     if event.t == EventKind::MemberAdd {
-                        self.interest.add(visibility::member_of(event));
+                        self.interest.add(event.member());
                     }
                     apply_event(&mut state.write().unwrap_or_else(PoisonError::into_inner), event);
                 }

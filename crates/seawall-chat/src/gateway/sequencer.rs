@@ -2,8 +2,8 @@
 //!
 //! It takes all available feed items, applies them to the cached guilds, builds entries for the local
 //! sessions and appends them as one batch. Then it flushes the dirty sessions. Events of guilds without local
-//! members only advance the change stream position, and most are not even decoded. That is decided here, in
-//! stream order, so a guild that gains its first local session misses no later event.
+//! members only advance the change stream position, and are not even read. That is decided here, in
+//! stream order (see `needs`), so a guild that gains its first local session misses no later event.
 
 use std::sync::{Arc, PoisonError};
 use std::task::Poll;
@@ -19,6 +19,7 @@ use super::env::Env;
 use super::flush::Flusher;
 use super::journal::JournalError;
 use super::log::{AppendError, Log, LogState};
+use super::needs::Needs;
 use super::oversize::{BatchSize, drop_largest};
 use super::presence::{Presences, presence_update};
 use super::ready;
@@ -34,7 +35,7 @@ use crate::storage::hk_user;
 
 /// Maximum feed items per batch.
 const BATCH_ITEMS_MAX: usize = 512;
-/// Delay before retrying a failed journal append or guild load.
+/// Delay before retrying a failed journal append, guild load or read of payloads.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Attempts to load a guild that a local user joins. After that, the user gets the guild with its next
 /// session. The whole gateway waits during the attempts.
@@ -52,6 +53,7 @@ pub(super) struct Sequencer {
     pub(super) presences: Arc<Presences>,
     pub(super) reporter: Arc<PresenceReporter>,
     pub(super) shedder: Arc<EventShedder>,
+    pub(super) needs: Arc<Needs>,
 }
 
 impl Sequencer {
@@ -83,26 +85,28 @@ impl Sequencer {
 
     /// Appends the entries for a batch of feed items.
     pub(super) async fn process_batch(&self, batch: Vec<FeedItem>) {
-        // An event for a whole guild may add a local user to it.
-        let decode_if_needed = |item: FeedItem| match &item {
-            FeedItem::Encoded { change, .. } if change.audience().is_some() => item,
-            _ => item.decode(),
-        };
-        let batch: Vec<FeedItem> = batch.into_iter().map(decode_if_needed).collect();
-        // Hold joined guilds until they have subscribers, or they could be evicted.
-        let mut pinned = Vec::new();
-        for item in &batch {
-            pinned.extend(self.preload_joined_guild(item).await);
-        }
         let mut batch = batch.into_iter();
+        // Hold joined guilds until they have subscribers, or they could be evicted.
+        let mut pinned = self.preload_joined_guilds(batch.as_mut_slice()).await;
         while batch.len() > 0 {
             let (bodies, departures) = self.translate(&mut batch);
             if !self.append_with_retry(bodies, &departures).await {
                 return;
             }
+            let positions = self.log.lock().positions.clone();
+            self.replica.set_applied(&positions);
+            match self.needs.read_missing(batch.as_mut_slice()).await {
+                Ok(false) => {}
+                Ok(true) => pinned.extend(self.preload_joined_guilds(batch.as_mut_slice()).await),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot read the payloads of events; retrying");
+                    self.flusher.flush().await;
+                    if !self.env.tasks.sleep(RETRY_DELAY).await {
+                        return;
+                    }
+                }
+            }
         }
-        let positions = self.log.lock().positions.clone();
-        self.replica.set_applied(&positions);
     }
 
     /// Appends the delayed events that are due, and queues deferred sessions.
@@ -147,11 +151,26 @@ impl Sequencer {
         Ok(())
     }
 
+    /// Decodes the events that may add a local user to a guild, and loads those guilds.
+    async fn preload_joined_guilds(&self, items: &mut [FeedItem]) -> Vec<SharedGuild> {
+        let mut guilds = Vec::new();
+        for item in items {
+            if let FeedItem::Encoded { change, .. } = item
+                && change.has_payload()
+                && change.summary().may_add_member(|user| self.log.lock().index.has_user(user))
+            {
+                *item = item.clone().decode();
+            }
+            guilds.extend(self.preload_joined_guild(item).await);
+        }
+        guilds
+    }
+
     /// Loads the guild that a local user is joining.
     async fn preload_joined_guild(&self, item: &FeedItem) -> Option<SharedGuild> {
         let FeedItem::Durable { event, .. } = item else { return None };
         let (EventKind::MemberAdd, Some(guild)) = (event.t, event.to.guild()) else { return None };
-        let user = visibility::member_of(event)?;
+        let user = event.member()?;
         if !self.log.lock().index.has_user(user) {
             return None;
         }
@@ -167,8 +186,8 @@ impl Sequencer {
         None
     }
 
-    /// Converts as many feed items as fit in one record. Also returns the (guild, user) pairs of members that
-    /// left.
+    /// Converts as many feed items as fit in one record, up to one that lacks its payload. Also returns the
+    /// (guild, user) pairs of members that left.
     fn translate(&self, batch: &mut std::vec::IntoIter<FeedItem>) -> (Vec<EntryBody>, Vec<(Id, Id)>) {
         let now = self.env.clock.now();
         let mut log_state = self.log.lock();
@@ -177,8 +196,17 @@ impl Sequencer {
         let (mut session_moves, mut token_resets, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
         let mut size = BatchSize::default();
         while size.has_capacity(&bodies)
-            && let Some(item) = batch.next()
+            && let Some(next) = batch.as_slice().first()
         {
+            // Once only: a guild can begin to load at any moment.
+            let is_needed = match next {
+                FeedItem::Encoded { change, .. } => self.needs.include(&log_state, change.summary()),
+                _ => true,
+            };
+            if is_needed && matches!(next, FeedItem::Encoded { change, .. } if !change.has_payload()) {
+                break;
+            }
+            let Some(item) = batch.next() else { break };
             if let Some((shard, at)) = item.position() {
                 let Some(position) = log_state.positions.get_mut(shard as usize) else { continue };
                 // A duplicate, redelivered after an owner change.
@@ -188,9 +216,7 @@ impl Sequencer {
                 *position = at;
                 has_advanced = true;
             }
-            if let FeedItem::Encoded { change, .. } = &item
-                && change.audience().is_some_and(|to| !self.is_needed(&log_state, &to))
-            {
+            if !is_needed {
                 self.env.metrics.events_skipped.inc();
                 continue;
             }
@@ -234,14 +260,6 @@ impl Sequencer {
         (bodies, departures)
     }
 
-    /// Whether an event could change a cached guild or reach a local session.
-    fn is_needed(&self, log_state: &LogState, to: &Audience) -> bool {
-        match to {
-            Audience::Guild(guild) | Audience::Channel { guild, .. } => self.replica.contains(*guild),
-            Audience::Users(users) => users.iter().any(|user| log_state.index.has_user(*user)),
-        }
-    }
-
     /// A new owner starts without presences.
     fn on_new_owner(&self, log_state: &LogState, ranges: impl Iterator<Item = usize>) {
         let mut has_moved = [false; RANGES];
@@ -282,7 +300,7 @@ impl Sequencer {
             after = changes.after;
             audience::restrict(&mut event, &state, members, self.env.clock.wall());
         }
-        let (t, joined) = (event.t, visibility::member_of(&event));
+        let (t, joined) = (event.t, event.member());
         // Users that lose the guild are already gone from `hidden`, but must still receive the event.
         if has_recipients(log_state, &event) || !after.is_empty() {
             bodies.push(dispatch(event, Some(origin)));

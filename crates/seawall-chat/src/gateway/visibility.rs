@@ -7,8 +7,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use serde::Deserialize;
-
 use super::entry::EntryBody;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
@@ -57,7 +55,7 @@ pub(super) fn changes(
         return changes;
     }
     // A member event affects only that member.
-    let only = member_of(event);
+    let only = event.member();
     members.retain(|user, hidden| {
         if only.is_some_and(|only| only != *user) {
             return true;
@@ -87,22 +85,6 @@ pub(super) fn changes(
         true
     });
     changes
-}
-
-/// The user that a member event is about.
-pub(super) fn member_of(event: &Event) -> Option<Id> {
-    #[derive(Deserialize)]
-    struct MemberPayload {
-        user: UserRef,
-    }
-    #[derive(Deserialize)]
-    struct UserRef {
-        id: Id,
-    }
-    let is_member_event =
-        matches!(event.t, EventKind::MemberAdd | EventKind::MemberUpdate | EventKind::MemberRemove);
-    let parse = || serde_json::from_str::<MemberPayload>(event.d.get()).ok();
-    is_member_event.then(parse).flatten().map(|member| member.user.id)
 }
 
 fn applies_before(event: &Event, old: &[Id], new: &[Id]) -> bool {

@@ -1,8 +1,8 @@
 //! A gateway's event feed: durable events from each shard's change stream, ephemeral ones from the owners.
 //!
 //! Durable events are ordered and complete, and depend on no owner: the feed reads each shard from its last position,
-//! and waits for a slow subscriber. It leaves them encoded, because only the subscriber knows which it needs by the time
-//! it reaches them.
+//! and waits for a slow subscriber. It reads only the payloads that the subscriber needs at that moment. The other events
+//! follow without them, because the subscriber may need them by the time it reaches them.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -16,14 +16,17 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use super::interest::Filter;
-use super::limits::{CHANGES_MAX, FEED_CAPACITY, RETRY_DELAY};
+use super::limits::{FEED_CAPACITY, RETRY_DELAY};
 use super::{Client, Interest, ephemeral, links};
 use crate::event::{Event, Presence};
 use crate::id::Id;
-use crate::storage::{Change, ChangeStreamError, EncodedChange, SessionMove, TokenReset, hk_user};
+use crate::storage::{Change, ChangeStreamError, EncodedChange, SessionMove, Summary, TokenReset, hk_user};
 
 /// Stands for this process among the numbers of members.
 const LOCAL: u32 = u32::MAX;
+
+/// Whether a subscriber needs the payload of a change.
+type IsNeeded = Box<dyn Fn(Summary<'_>) -> bool + Send + Sync>;
 
 /// An item of an event feed. Per shard, every durable event after the requested position follows in commit order without
 /// gaps, interleaved with ephemeral events.
@@ -46,11 +49,10 @@ pub enum FeedItem {
     /// A guild's channels, roles or members have changed. It makes the feed read the change stream before the store
     /// announces the commit, because a client's next request may reach any process. Subscribers never see it.
     GuildChanged(Id),
-    /// A change that [`FeedItem::decode`] turns into one of the next four.
+    /// A change that [`FeedItem::decode`] turns into one of the next four, if it has its payload.
     #[serde(skip)]
     Encoded {
         shard: u32,
-        at: Position,
         change: EncodedChange,
     },
     Durable {
@@ -100,8 +102,8 @@ impl FeedItem {
     #[must_use]
     pub fn position(&self) -> Option<(u32, Position)> {
         match self {
+            FeedItem::Encoded { shard, change } => Some((*shard, change.position())),
             FeedItem::Durable { shard, at, .. }
-            | FeedItem::Encoded { shard, at, .. }
             | FeedItem::SessionMoved { shard, at, .. }
             | FeedItem::TokenReset { shard, at, .. }
             | FeedItem::Progress { shard, at }
@@ -118,7 +120,8 @@ impl FeedItem {
     /// Decodes [`FeedItem::Encoded`], and returns any other item unchanged.
     #[must_use]
     pub fn decode(self) -> FeedItem {
-        let FeedItem::Encoded { shard, at, change } = self else { return self };
+        let FeedItem::Encoded { shard, change } = self else { return self };
+        let at = change.position();
         let log =
             |error: &_| tracing::error!(shard, at = at.0, %error, "cannot decode a change; skipping it");
         match change.decode().inspect_err(log) {
@@ -137,22 +140,24 @@ impl Client {
     /// unsubscribes.
     #[must_use]
     pub fn subscribe(&self, gateway: String, from: Vec<Position>) -> Subscription {
-        self.subscribe_to(Arc::new(Interest::everything()), gateway, from)
+        self.subscribe_to(Arc::new(Interest::everything()), Box::new(|_| true), gateway, from)
     }
 
-    /// Like [`Client::subscribe`], but other processes send only the ephemeral events that `interest` covers.
+    /// Like [`Client::subscribe`], but other processes send only the ephemeral events that `interest` covers, and
+    /// changes that are not needed may lack their payload. Read it with [`Subscription::next_encoded`].
     #[must_use]
     pub fn subscribe_to(
         &self,
         interest: Arc<Interest>,
+        is_needed: IsNeeded,
         gateway: String,
         from: Vec<Position>,
     ) -> Subscription {
         let ((sender, subscription), client) = (Subscription::channel(), self.clone());
         self.0.tasks.critical("chat-events", async move {
             let start = |shard: u32| from.get(shard as usize).copied().unwrap_or_default();
-            let shards =
-                (0..client.0.storage.shards()).map(|shard| client.follow(shard, start(shard), &sender));
+            let shards = (0..client.0.storage.shards())
+                .map(|shard| client.follow(shard, start(shard), &is_needed, &sender));
             let (_unchanging, filter) = watch::channel(Filter::ALL);
             tokio::select! {
                 biased;
@@ -171,15 +176,16 @@ impl Client {
         &self,
         shard: u32,
         mut from: Position,
+        is_needed: &IsNeeded,
         sender: &FeedSender,
     ) -> Result<(), SubscriberGone> {
         let (storage, silence) = (&self.0.storage, &self.0.silences[shard as usize]);
-        let mut changed = storage.changed(shard);
+        let (mut changed, mut reader) = (storage.changed(shard), storage.change_reader(shard));
         loop {
             let newest = *changed.borrow_and_update();
             silence.begin();
-            let changes = match storage.follow_encoded(shard, from, CHANGES_MAX).await {
-                Ok(changes) => changes,
+            let (changes, through) = match reader.read(from, is_needed).await {
+                Ok(page) => page,
                 Err(ChangeStreamError::TooOld { oldest }) => {
                     tracing::warn!(
                         shard,
@@ -198,17 +204,15 @@ impl Client {
                 }
             };
             silence.end();
-            let count = changes.len();
-            for (at, change) in changes {
-                sender.send(FeedItem::Encoded { shard, at, change }).await?;
-                from = at;
+            for change in changes {
+                from = change.position();
+                sender.send(FeedItem::Encoded { shard, change }).await?;
             }
-            // Only after an empty read: large events can fill a read before it reaches `CHANGES_MAX`.
-            if count == 0 && from < newest {
-                sender.send(FeedItem::Progress { shard, at: newest }).await?;
-                from = newest;
+            if from < through {
+                sender.send(FeedItem::Progress { shard, at: through }).await?;
+                from = through;
             }
-            if count < CHANGES_MAX && from >= newest {
+            if from >= newest {
                 tokio::select! {
                     biased;
                     result = changed.changed() => result.map_err(|_| SubscriberGone)?,

@@ -64,7 +64,7 @@ pub const NONCE_CHAIN_MAX: usize = 160;
 pub const FEED_CAPACITY: usize = 1024;
 /// Ephemeral events buffered for slow subscribers, which lose the oldest.
 pub const EPHEMERALS_MAX: usize = 4096;
-/// Events read from the store at a time.
+/// Changed presences sent at a time.
 pub const CHANGES_MAX: usize = 512;
 /// A remote subscriber gets an empty line after this much silence.
 pub const FEED_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);

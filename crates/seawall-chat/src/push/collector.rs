@@ -13,9 +13,8 @@ use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::Message;
 use crate::storage::push::{Pending, cursor_advance};
-use crate::storage::{Change, ChangeStreamError, StorageError};
+use crate::storage::{Change, ChangeReader, ChangeStreamError, StorageError, Summary, Trait};
 
-const CHANGES_MAX: usize = 512;
 /// How often the cursor is saved while no message notifies. The shard keeps the events after it.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -24,6 +23,7 @@ const _: () = assert!(recipients::RECIPIENTS_MAX < BATCH_OPS_MAX);
 pub(super) struct Collector<'a> {
     push: &'a Push,
     shard: u32,
+    reader: ChangeReader,
     read_to: Position,
     /// The stored cursor. No event between it and `read_to` notifies.
     saved: Position,
@@ -39,25 +39,28 @@ pub(super) struct Step {
 impl Collector<'_> {
     pub(super) async fn new(push: &Push, shard: u32) -> Result<Collector<'_>, StorageError> {
         let saved = push.storage.push_begin(shard).await?;
-        Ok(Collector { push, shard, read_to: saved, saved, saved_at: push.host.clock.now() })
+        let reader = push.storage.change_reader(shard);
+        Ok(Collector { push, shard, reader, read_to: saved, saved, saved_at: push.host.clock.now() })
     }
 
     /// Processes one page of changes. After an error, start again with a new collector.
     pub(super) async fn step(&mut self) -> Result<Step, StorageError> {
         let (push, shard, from) = (self.push, self.shard, self.read_to);
         let newest = *push.storage.changed(shard).borrow();
-        let changes = match push.storage.follow(shard, from, CHANGES_MAX).await {
-            Ok(changes) => changes,
+        let may_notify = |change: Summary<'_>| change.has(Trait::Notifying) != Some(false);
+        let (changes, through) = match self.reader.read(from, &may_notify).await {
+            Ok(page) => page,
             Err(ChangeStreamError::Read(error)) => return Err(error),
             Err(ChangeStreamError::TooOld { oldest }) => {
                 tracing::warn!(shard, "changes are past retention; their messages notify no user");
-                vec![(oldest, None)]
+                (Vec::new(), oldest)
             }
         };
         let mut rows = HashMap::<(Id, Id), Pending>::new();
         let mut is_full = false;
-        for (at, change) in changes {
-            if let Some(Change::Event(event)) = change
+        for change in changes.iter().filter(|change| may_notify(change.summary())) {
+            let at = change.position();
+            if let Some(Change::Event(event)) = change.decode()?
                 && let Some((message, users)) = self.recipients(at, &event).await?
             {
                 is_full = rows.len() + users.len() >= BATCH_OPS_MAX;
@@ -84,6 +87,9 @@ impl Collector<'_> {
                 }
             }
             self.read_to = at;
+        }
+        if !is_full {
+            self.read_to = through;
         }
         let now = push.host.clock.now();
         if !rows.is_empty() || (self.read_to > self.saved && now.since(self.saved_at) >= CURSOR_INTERVAL) {

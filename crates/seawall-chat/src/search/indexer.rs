@@ -26,14 +26,16 @@ use tokio::time::sleep;
 use super::document::{IndexChange, change_for};
 use super::index::{Index, IndexError, OpenMode, Progress, Ranges, Writer, open, range_of};
 use super::limits::{
-    BACKOFF_MAX, BACKOFF_MIN, BATCH_DELAY, CHANGES_MAX, COMMIT_CHANGES, COMMIT_INTERVAL, CURSOR_INTERVAL,
-    DROP_DELAY, GUILDS_MAX, PAGE_MAX, POLL_INTERVAL,
+    BACKOFF_MAX, BACKOFF_MIN, BATCH_DELAY, COMMIT_CHANGES, COMMIT_INTERVAL, CURSOR_INTERVAL, DROP_DELAY,
+    GUILDS_MAX, PAGE_MAX, POLL_INTERVAL,
 };
 use super::slot::{self, Slot};
-use crate::event::Audience;
 use crate::id::Id;
 use crate::owner::any_changed;
-use crate::storage::{Change, ChangeStreamError, ChannelLocation, EncodedChange, Storage, StorageError};
+use crate::storage::{
+    Change, ChangeReader, ChangeStreamError, ChannelLocation, EncodedChange, Storage, StorageError, Summary,
+    Trait,
+};
 
 /// Name of the cursor that makes the store retain changes for the index. Processes share it: one that is away for
 /// longer than the store retains changes anyway has lost its ranges.
@@ -75,6 +77,8 @@ pub(super) struct Indexer {
 struct OpenIndex {
     /// `None` while a blocking task has it.
     writer: Option<Writer>,
+    /// One for each shard.
+    readers: Vec<ChangeReader>,
     progress: Progress,
     /// The progress as of the last commit.
     committed: Progress,
@@ -149,6 +153,7 @@ impl Indexer {
         let (now, progress) = (self.host.clock.now(), progress.unwrap_or_default());
         let mut state = OpenIndex {
             writer: Some(writer),
+            readers: (0..self.storage.shards()).map(|shard| self.storage.change_reader(shard)).collect(),
             committed: progress.clone(),
             progress,
             building: Ranges::new(),
@@ -252,8 +257,14 @@ impl Indexer {
     async fn catch_up_shard(&self, state: &mut OpenIndex, shard: u32) -> Result<(), StopReason> {
         loop {
             let from = state.progress.positions[shard as usize];
-            let entries = match self.storage.follow_encoded(shard, from, CHANGES_MAX).await {
-                Ok(entries) => entries,
+            let (indexed, building) = (&state.progress.ranges, &state.building);
+            let is_needed = |entry: Summary<'_>| {
+                let mut range = entry.subject().into_iter().map(range_of);
+                entry.has(Trait::Searchable) != Some(false)
+                    && range.any(|range| indexed.contains(&range) || building.contains(&range))
+            };
+            let (entries, reached) = match state.readers[shard as usize].read(from, &is_needed).await {
+                Ok(page) => page,
                 Err(ChangeStreamError::TooOld { .. }) => {
                     return Err(StopReason::Stale("changes that it has not applied were trimmed"));
                 }
@@ -263,9 +274,11 @@ impl Indexer {
                     continue;
                 }
             };
-            let Some((last, _)) = entries.last() else { return Ok(()) };
-            let reached = *last;
-            let changes = entries.iter().filter_map(|(_, entry)| state.change_for(entry)).collect::<Vec<_>>();
+            if reached == from {
+                return Ok(());
+            }
+            let needed = entries.iter().filter(|entry| is_needed(entry.summary()));
+            let changes = needed.filter_map(index_change).collect::<Vec<_>>();
             if !changes.is_empty() {
                 self.apply(state, changes).await?;
             }
@@ -421,24 +434,14 @@ impl OpenIndex {
         }
         POLL_INTERVAL
     }
+}
 
-    /// Converts a change stream entry to an index change, if it concerns this index. A malformed event is skipped, since
-    /// a retry would fail too.
-    fn change_for(&self, entry: &EncodedChange) -> Option<IndexChange> {
-        let is_indexed = |audience: &Audience| {
-            let range = audience.guild().map(range_of);
-            range.is_some_and(|range| self.progress.ranges.contains(&range) || self.building.contains(&range))
-        };
-        if entry.audience().is_some_and(|audience| !is_indexed(&audience)) {
-            return None;
-        }
-        let change = match entry.decode() {
-            Ok(Some(Change::Event(event))) if is_indexed(&event.to) => {
-                change_for(&event).map_err(|e| e.to_string())
-            }
-            Ok(_) => Ok(None),
-            Err(error) => Err(error.to_string()),
-        };
-        change.inspect_err(|error| tracing::error!(error, "skipping an event that cannot be indexed")).ok()?
-    }
+/// Converts a change stream entry to an index change. A malformed event is skipped, since a retry would fail too.
+fn index_change(entry: &EncodedChange) -> Option<IndexChange> {
+    let change = match entry.decode() {
+        Ok(Some(Change::Event(event))) => change_for(&event).map_err(|e| e.to_string()),
+        Ok(_) => Ok(None),
+        Err(error) => Err(error.to_string()),
+    };
+    change.inspect_err(|error| tracing::error!(error, "skipping an event that cannot be indexed")).ok()?
 }

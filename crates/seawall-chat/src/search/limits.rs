@@ -15,8 +15,6 @@ pub const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 pub const COMMIT_CHANGES: usize = 5000;
 /// How often the index saves its cursor, so that the store can trim older changes.
 pub const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
-/// Events per read of the change stream.
-pub const CHANGES_MAX: usize = 512;
 /// Messages per read during a build.
 pub const PAGE_MAX: u32 = 500;
 /// Guilds per read during a build.

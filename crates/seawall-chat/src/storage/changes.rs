@@ -44,7 +44,7 @@ pub enum Change {
 #[must_use]
 pub fn event(event: &Event, key: Id) -> seawall_store::Event {
     let body = serde_json::to_vec(event).expect("an event serialises");
-    seawall_store::Event::new(TOPIC, &super::encoded::key(event, key), body)
+    seawall_store::Event::new(TOPIC, &super::summary::key(event, key), body)
 }
 
 pub(super) fn session_move_event(session_move: &SessionMove) -> seawall_store::Event {
@@ -72,6 +72,15 @@ pub fn parse_event(event: &seawall_store::Event) -> Result<Option<Change>, Stora
             serde_json::from_slice(&event.body).map(|r| Some(Change::TokenReset(r))).map_err(malformed)
         }
         _ => Ok(None),
+    }
+}
+
+impl From<ChangesError> for ChangeStreamError {
+    fn from(error: ChangesError) -> ChangeStreamError {
+        match error {
+            ChangesError::TooOld { oldest } => ChangeStreamError::TooOld { oldest },
+            ChangesError::Read(error) => ChangeStreamError::Read(error.into()),
+        }
     }
 }
 
@@ -103,27 +112,14 @@ impl Storage {
         from: Position,
         max: usize,
     ) -> Result<Vec<(Position, Option<Change>)>, ChangeStreamError> {
-        let events = self.read_changes(shard, from, max).await?;
+        let read = self.shards.get(shard).changes(from, max);
+        let events = timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)??;
         let parsed = events.iter().map(|(at, event)| Ok((*at, parse_event(event)?)));
         parsed.collect::<Result<_, StorageError>>().map_err(ChangeStreamError::Read)
     }
 
-    pub(super) async fn read_changes(
-        &self,
-        shard: u32,
-        from: Position,
-        max: usize,
-    ) -> Result<Vec<(Position, seawall_store::Event)>, ChangeStreamError> {
-        let read = self.shards.get(shard).changes(from, max);
-        let events = timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)?;
-        events.map_err(|error| match error {
-            ChangesError::TooOld { oldest } => ChangeStreamError::TooOld { oldest },
-            ChangesError::Read(error) => ChangeStreamError::Read(error.into()),
-        })
-    }
-
     /// At most `max` events after `from`, in commit order, skipping other changes; empty only if no event is
-    /// left. For filling a gap once. Followers use [`Storage::follow`], because their position must advance
+    /// left. For filling a gap once. Followers use [`Storage::change_reader`], because their position must advance
     /// past skipped changes too.
     ///
     /// # Errors

@@ -1,71 +1,74 @@
-//! Changes whose audience can be read without decoding them, so that a follower pays little for those it skips.
-//!
-//! An event's key is a list of 8-byte ids:
-//!
-//! | audience | key |
-//! |---|---|
-//! | a channel of a guild | guild, channel |
-//! | users | the DM or user, 0, each user |
-//! | a guild, or any in an earlier release | the guild, DM or user |
+//! Follows a change stream, reading from the database only the payloads that the follower needs, and decoding none.
 
-use seawall_store::Position;
+use seawall_store::{Position, SelectiveReader};
+use tokio::time::timeout;
 
-use super::{Change, ChangeStreamError, Storage, StorageError, TOPIC, parse_event};
-use crate::event::{Audience, Event};
-use crate::id::Id;
+use super::{Change, ChangeStreamError, READ_TIMEOUT, Storage, StorageError, Summary, parse_event};
 
-pub(super) fn key(event: &Event, subject: Id) -> Vec<u8> {
-    let ids = match &event.to {
-        Audience::Guild(_) => vec![subject],
-        Audience::Channel { guild, channel } => vec![*guild, *channel],
-        Audience::Users(users) => [&[subject, Id(0)], users.as_slice()].concat(),
-    };
-    ids.iter().flat_map(|id| id.0.to_be_bytes()).collect()
-}
-
-/// An entry of a shard's change stream, as stored.
+/// An entry of a shard's change stream, as stored, with or without its payload.
 #[derive(Debug, Clone)]
-pub struct EncodedChange(seawall_store::Event);
+pub struct EncodedChange(seawall_store::Change);
 
 impl EncodedChange {
-    /// See [`parse_event`].
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.0.at
+    }
+
+    #[must_use]
+    pub fn summary(&self) -> Summary<'_> {
+        Summary::of(&self.0.event)
+    }
+
+    /// It does if it was needed when it was read.
+    #[must_use]
+    pub fn has_payload(&self) -> bool {
+        self.0.has_body
+    }
+
+    /// See [`parse_event`]. Fails without the payload.
     pub fn decode(&self) -> Result<Option<Change>, StorageError> {
-        parse_event(&self.0)
+        parse_event(&self.0.event)
     }
+}
 
-    /// The audience of an event for a channel or for users. `None` if only decoding can tell.
-    #[must_use]
-    pub fn audience(&self) -> Option<Audience> {
-        let mut ids = self.ids();
-        match (ids.next()?, ids.next()?) {
-            (_, Id(0)) => Some(Audience::Users(ids.collect())),
-            (guild, channel) => Some(Audience::Channel { guild, channel }),
-        }
-    }
+/// One follower's reader of a shard.
+pub struct ChangeReader(SelectiveReader);
 
-    /// The channel or DM of an event, or the user of a profile update. `None` if only decoding can tell.
-    #[must_use]
-    pub fn channel(&self) -> Option<Id> {
-        let mut ids = self.ids();
-        let (subject, channel) = (ids.next()?, ids.next()?);
-        Some(if channel == Id(0) { subject } else { channel })
-    }
-
-    fn ids(&self) -> impl Iterator<Item = Id> {
-        let key = if self.0.topic == TOPIC { self.0.key.as_slice() } else { &[] };
-        key.as_chunks().0.iter().map(|id| Id(u64::from_be_bytes(*id)))
+impl ChangeReader {
+    /// The next changes after `from` in commit order, and the position to continue from.
+    ///
+    /// # Errors
+    /// [`ChangeStreamError::TooOld`] if some were already deleted.
+    pub async fn read(
+        &mut self,
+        from: Position,
+        is_needed: &(dyn Fn(Summary<'_>) -> bool + Sync),
+    ) -> Result<(Vec<EncodedChange>, Position), ChangeStreamError> {
+        let needs = |topic: &str, key: &[u8]| is_needed(Summary { topic, key });
+        let page =
+            timeout(READ_TIMEOUT, self.0.read(from, &needs)).await.map_err(|_| StorageError::Busy)??;
+        Ok((page.changes.into_iter().map(EncodedChange).collect(), page.through))
     }
 }
 
 impl Storage {
-    /// Like [`Storage::follow`], without decoding.
-    pub async fn follow_encoded(
+    #[must_use]
+    pub fn change_reader(&self, shard: u32) -> ChangeReader {
+        ChangeReader(SelectiveReader::new(self.shards.get(shard)))
+    }
+
+    /// Reads the payloads of some of a shard's changes, in commit order: at least that of the first.
+    ///
+    /// # Errors
+    /// [`ChangeStreamError::TooOld`] if the first was already deleted.
+    pub async fn read_payloads(
         &self,
         shard: u32,
-        from: Position,
-        max: usize,
-    ) -> Result<Vec<(Position, EncodedChange)>, ChangeStreamError> {
-        let changes = self.read_changes(shard, from, max).await?;
-        Ok(changes.into_iter().map(|(at, event)| (at, EncodedChange(event))).collect())
+        changes: Vec<&mut EncodedChange>,
+    ) -> Result<(), ChangeStreamError> {
+        let mut changes = Vec::from_iter(changes.into_iter().map(|change| &mut change.0));
+        let read = self.shards.get(shard).read_bodies(&mut changes);
+        Ok(timeout(READ_TIMEOUT, read).await.map_err(|_| StorageError::Busy)??)
     }
 }

@@ -25,6 +25,7 @@ mod rows;
 mod scan;
 mod schema;
 mod sessions;
+mod summary;
 mod sweep;
 mod users;
 
@@ -48,7 +49,7 @@ pub use changes::{Change, SessionMove, TOPIC, TokenReset, event, parse_event};
 pub use deletions::Deletion;
 pub(crate) use deletions::{direct_delete, direct_lookup_delete};
 pub use directs::DIRECTS_MAX;
-pub use encoded::EncodedChange;
+pub use encoded::{ChangeReader, EncodedChange};
 pub use error::{ChangeStreamError, Committed, StorageError};
 pub use invites::INVITES_MAX;
 pub use journals::{FENCES_MAX, Fence, JOURNAL_ROW_BYTES, JournalPage, JournalRow};
@@ -63,6 +64,7 @@ pub use scan::ReactionKey;
 pub(crate) use scan::{MessageUsers, ScanKey, progress_put};
 pub use schema::{OWNERSHIP, SCHEMA, SET};
 pub use sessions::SessionRecord;
+pub use summary::{Summary, Trait};
 pub use users::{make_token, token_hash, token_user};
 
 use self::cache::{HotPages, Lookups, Shared};

@@ -34,7 +34,7 @@ impl Site {
 }
 
 /// Waits until exactly these processes share the ranges.
-async fn settle(processes: &[&Process]) {
+pub(crate) async fn settle(processes: &[&Process]) {
     for process in processes {
         eventually("the ranges have settled", async || {
             let report = request(process.addr, "GET", "/-/ownership", "", b"").await.json();

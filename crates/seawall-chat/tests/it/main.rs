@@ -11,6 +11,7 @@ mod gateway_balancing;
 mod gateway_closes;
 mod gateway_cluster;
 mod gateway_delivery;
+mod gateway_egress;
 mod gateway_fuzz;
 mod gateway_journal;
 mod gateway_payloads;

@@ -135,7 +135,8 @@ async fn typing_and_presence_go_only_to_gateways_with_an_interest() {
     let ((wanted, wanted_channel), (_, other_channel)) = (a.own_guild(ada).await, a.own_guild(ada).await);
     let interest = Arc::new(Interest::none());
     interest.add([wanted]);
-    let mut feed = b.client.subscribe_to(interest.clone(), "b".to_owned(), vec![Position(0); 2]);
+    let mut feed =
+        b.client.subscribe_to(interest.clone(), Box::new(|_| true), "b".to_owned(), vec![Position(0); 2]);
     until_linked(&mut feed, 1).await;
     let (mut on_owner, status) = (a.subscribe("a"), "idle".to_owned());
     let (gateway, session) = ("a".to_owned(), "s".to_owned());

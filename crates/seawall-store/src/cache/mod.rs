@@ -49,7 +49,7 @@ use metrics::Metrics;
 use shared::SharedCache;
 
 pub use shared::Config as Redis;
-pub use tier::{KeyOf, RedisTier};
+pub use tier::{Invalidation, RedisTier};
 
 /// Number of hot keys tracked. Any key with more than 1/64 of the requests is among them.
 pub const HOTTEST_MAX: usize = 64;

@@ -15,18 +15,25 @@ use super::shared::SharedCache;
 use super::{CacheError, Redis, key_prefix};
 use crate::changes::ChangesError;
 use crate::files::ShardSet;
+use crate::selective::SelectiveReader;
 use crate::shard::Shard;
 use crate::types::{Event, Position};
 
-/// Events read per poll.
-const EVENTS_MAX: usize = 1000;
+/// Pages of events read per poll.
+const PAGES_MAX: usize = 4;
 /// The least pause between two batches of invalidations.
 const BATCH_DELAY: Duration = Duration::from_millis(250);
 /// How often an idle shard's floor is written, which restores it after Redis has lost it.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Names the entry that an event invalidates, if any.
-pub type KeyOf = fn(&Event) -> Option<String>;
+/// How events invalidate entries.
+#[derive(Clone, Copy)]
+pub struct Invalidation {
+    /// Names the entry that an event invalidates, if any.
+    pub key_of: fn(&Event) -> Option<String>,
+    /// Whether `key_of` needs the body of an event with this topic and key. Otherwise the body may be empty.
+    pub needs_body: fn(&str, &[u8]) -> bool,
+}
 
 /// Entries in Redis that the change stream invalidates. A failure of Redis is a miss.
 #[derive(Clone)]
@@ -43,7 +50,7 @@ impl RedisTier {
         name: &str,
         shards: &ShardSet,
         from: &[Position],
-        key_of: KeyOf,
+        invalidation: Invalidation,
         host: &Host,
     ) -> Result<RedisTier, CacheError> {
         let prefixes = shards.iter().map(|shard| key_prefix(name, shard, shards)).collect();
@@ -51,7 +58,7 @@ impl RedisTier {
         let tier = RedisTier(Arc::new(SharedCache::new(config, prefixes, host.clock.clone(), metrics)?));
         host.tasks.critical("cache-redis", tier.0.clone().keep_connected(host.tasks.clone()));
         for (shard, from) in shards.iter().zip(from) {
-            let follow = tier.clone().follow(shard.clone(), *from, key_of, host.tasks.clone());
+            let follow = tier.clone().follow(shard.clone(), *from, invalidation, host.tasks.clone());
             host.tasks.critical("cache-follow", follow);
         }
         Ok(tier)
@@ -74,11 +81,11 @@ impl RedisTier {
         self.0.observe(Box::new(observer));
     }
 
-    async fn follow(self, shard: Shard, mut from: Position, key_of: KeyOf, tasks: Tasks) {
-        let mut changed = shard.changed();
+    async fn follow(self, shard: Shard, mut from: Position, invalidation: Invalidation, tasks: Tasks) {
+        let (mut changed, mut reader) = (shard.changed(), SelectiveReader::new(&shard));
         loop {
             let newest = *changed.borrow_and_update();
-            let reached = self.poll(&shard, from, newest, key_of).await;
+            let reached = self.poll(shard.index(), &mut reader, from, newest, invalidation).await;
             let has_more = reached.is_some_and(|reached| reached != from && reached < newest);
             from = reached.unwrap_or(from);
             if has_more {
@@ -94,18 +101,20 @@ impl RedisTier {
     /// Applies one batch, and returns the position to resume from. `newest` was committed before the call.
     async fn poll(
         &self,
-        shard: &Shard,
+        shard: u32,
+        reader: &mut SelectiveReader,
         mut from: Position,
         newest: Position,
-        key_of: KeyOf,
+        invalidation: Invalidation,
     ) -> Option<Position> {
         let (mut to, mut is_gap, mut keys) = (from, false, Vec::new());
-        // The second read usually finds the end of the stream, which lets the floor pass commits without events.
-        for _ in 0..2 {
-            match shard.changes(to, EVENTS_MAX).await {
-                Ok(events) => {
-                    to = events.last().map_or(newest.max(to), |(at, _)| *at);
-                    keys.extend(events.iter().filter_map(|(_, event)| key_of(event)));
+        for _ in 0..PAGES_MAX {
+            match reader.read(to, &invalidation.needs_body).await {
+                Ok(page) => {
+                    to = page.through;
+                    keys.extend(
+                        page.changes.iter().filter_map(|change| (invalidation.key_of)(&change.event)),
+                    );
                 }
                 Err(ChangesError::TooOld { oldest }) => {
                     (from, to, is_gap) = (oldest, oldest, true);
@@ -118,6 +127,6 @@ impl RedisTier {
             }
         }
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        self.0.invalidate(shard.index(), (from, to), is_gap, &keys).await.ok()
+        self.0.invalidate(shard, (from, to), is_gap, &keys).await.ok()
     }
 }

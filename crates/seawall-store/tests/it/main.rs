@@ -23,6 +23,7 @@ mod postgres;
 mod processes;
 mod reshard;
 mod rollback;
+mod selective;
 mod standbys;
 mod support;
 mod use_cases;

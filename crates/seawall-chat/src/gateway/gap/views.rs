@@ -70,7 +70,7 @@ impl Effect {
                     has_overwrites: !permission_overwrites.is_empty(),
                 })
             }
-            _ => visibility::member_of(event).map(|user| Effect::Member(t, user)),
+            _ => event.member().map(|user| Effect::Member(t, user)),
         };
         Some((guild, effect.unwrap_or(Effect::Guild(t))))
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
-use seawall_store::cache::{Redis, RedisTier};
+use seawall_store::cache::{Invalidation, Redis, RedisTier};
 use seawall_store::{Batch, Event, Position, Sql};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,8 @@ use crate::storage::placement::short_hash;
 use crate::storage::rows::expect_one;
 use crate::storage::users::parse_user;
 use crate::storage::{
-    ChannelLocation, Storage, StorageError, batch, hk_channel, hk_guild, hk_user, token_hash, token_user,
+    ChannelLocation, Storage, StorageError, Summary, Trait, batch, hk_channel, hk_guild, hk_user, token_hash,
+    token_user,
 };
 
 /// How long a [`Floor`] lasts. It bounds what a process that receives no events can miss.
@@ -77,7 +78,7 @@ struct GuildEntry {
     members: Vec<Member>,
 }
 
-/// The entry that an event invalidates. An event's JSON starts with its type, so most need no parsing.
+/// The entry that an event invalidates.
 fn key_of(event: &Event) -> Option<String> {
     if event.topic == SESSION_TOPIC {
         return str::from_utf8(&event.key).ok().map(super::sessions::key);
@@ -89,12 +90,19 @@ fn key_of(event: &Event) -> Option<String> {
     changes_guild(event).then(|| format!("guild:{id}"))
 }
 
+/// Only for the events of earlier releases, whose keys have no traits. Their JSON starts with their type.
+fn needs_body(topic: &str, key: &[u8]) -> bool {
+    Summary { topic, key }.has(Trait::Message).is_none()
+}
+
 fn changes_user(event: &Event) -> bool {
-    event.topic == TOKEN_TOPIC || event.topic == TOPIC && event.body.starts_with(br#"{"t":"USER_UPDATE""#)
+    let by_body = || event.body.starts_with(br#"{"t":"USER_UPDATE""#);
+    event.topic == TOKEN_TOPIC || Summary::of(event).has(Trait::Profile).unwrap_or_else(by_body)
 }
 
 fn changes_guild(event: &Event) -> bool {
-    event.topic == TOPIC && !event.body.starts_with(br#"{"t":"MESSAGE_"#)
+    let by_body = || event.body.starts_with(br#"{"t":"MESSAGE_"#);
+    event.topic == TOPIC && !Summary::of(event).has(Trait::Message).unwrap_or_else(by_body)
 }
 
 impl Shared {
@@ -117,7 +125,8 @@ impl Shared {
         }
         let installation = u128::from_be_bytes(short_hash(&[b"redis, format 1", secret.as_bytes()])) as u64;
         let name = format!("{}-{installation:016x}", crate::NAME);
-        let tier = RedisTier::open(config, &name, &storage.shards, &from, key_of, host);
+        let tier =
+            RedisTier::open(config, &name, &storage.shards, &from, Invalidation { key_of, needs_body }, host);
         let tier = tier.map_err(|error| Fault::because("cannot use the settings in [chat.redis]", error))?;
         let usable = host.metrics.gauge("cache_redis_up", "Whether the last check of Redis succeeded");
         usable.set(0);

@@ -10,6 +10,8 @@
 //!   pooler or beside an older build;
 //! - otherwise every [`limits::HEARTBEAT_EVERY`], or [`limits::POLL_EVERY`] if notifications do not arrive.
 //!
+//! For shards with selective readers, the same query returns the [headers](crate::headers) of the new events.
+//!
 //! A notification is only a hint, so a lost one delays changes and never hides them.
 //!
 //! The monitor also keeps the process registered in its shards, and vouches for them after a promotion (see
@@ -30,10 +32,10 @@ use super::history::{self, Source, Stamp};
 use super::pool::Pool;
 use super::session::Session;
 use super::{Failure, is_lock_timeout, replica};
-use crate::limits;
 use crate::shard::Core;
 use crate::types::Position;
-use crate::value::{Row, Rows};
+use crate::value::{Row, Rows, Value};
+use crate::{headers, limits};
 
 const NOTIFY: &str = "NOTIFY seawall_changes";
 const LISTEN: &str = "LISTEN seawall_changes";
@@ -272,7 +274,9 @@ impl Poller {
         for shards in healthy.chunks(SHARDS_PER_QUERY).chain(isolated.chunks(1)) {
             let end = if announce { format!("{NOTIFY}; {COMMIT}") } else { COMMIT.to_owned() };
             let started = self.pool.clock.now();
-            let result = session.query_between(BEGIN, &positions_sql(shards), &end, deadline());
+            let headers_after = Vec::from_iter(shards.iter().map(|shard| shard.core.headers.end()));
+            let (text, args) = positions_query(shards, &headers_after);
+            let result = session.query_between(BEGIN, (&text, &args), &end, deadline());
             let rows = match result.map_err(no_response)? {
                 Ok(rows) => rows,
                 Err(Failure::Engine(error)) if session.is_lost() => return Err(chain(&error)),
@@ -286,7 +290,7 @@ impl Poller {
                 }
             };
             announce = false;
-            has_new_events |= record(shards, &rows, started, &mut unadmitted);
+            has_new_events |= record(shards, &headers_after, &rows, started, &mut unadmitted);
             if is_renewal_due {
                 let renew = |shard: &&Watched| history::heartbeat_sql(&shard.schema, &shard.core.witness);
                 update_registrations(
@@ -327,35 +331,44 @@ fn no_response(_: TimedOut) -> String {
     "the server does not respond".to_owned()
 }
 
-/// A query for each shard's stamp, followed by its index in `shards` and the position of its last event.
-fn positions_sql(shards: &[&Watched]) -> String {
+/// A query for each shard's stamp, followed by its index in `shards`, the position of its last event, and the headers
+/// after its position in `headers_after`.
+fn positions_query(shards: &[&Watched], headers_after: &[Option<Position>]) -> (String, Vec<Value>) {
+    let mut args = Vec::new();
     let select = |(index, Watched { core, schema, .. }): (usize, &Watched)| {
         let stamp_sql =
             if core.replica.is_some() { replica::poll_stamp_sql } else { history::poll_stamp_sql };
+        let headers = headers_after[index].map_or("NULL::bytea".to_owned(), |from| {
+            args.push(from.to_sql().into());
+            headers::poll_sql(schema, args.len())
+        });
         format!(
-            r#"SELECT {}, {index}, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l))
+            r#"SELECT {}, {index}, greatest(trimmed, (SELECT max(l.seq) FROM "{schema}".sw_log AS l)), {headers}
                FROM "{schema}".sw_shard"#,
             stamp_sql(schema)
         )
     };
-    shards.iter().copied().enumerate().map(select).collect::<Vec<_>>().join(" UNION ALL ")
+    let text = shards.iter().copied().enumerate().map(select).collect::<Vec<_>>().join(" UNION ALL ");
+    (text, args)
 }
 
-/// Passes the result of [`positions_sql`] to the shards, or adds them to `unadmitted` if it is from a server that
+/// Passes the result of [`positions_query`] to the shards, or adds them to `unadmitted` if it is from a server that
 /// they have not admitted. Returns whether any has new events.
 fn record<'a>(
     shards: &[&'a Watched],
+    headers_after: &[Option<Position>],
     rows: &Rows,
     started: Mono,
     unadmitted: &mut Vec<(&'a Watched, Source)>,
 ) -> bool {
     let parse = |row: &Row| {
         let position = |column| Some(Position(row.int(column).ok()? as u64));
-        let last = row.values().len().checked_sub(2)?;
-        Some((*shards.get(row.int(last).ok()? as usize)?, position(0)?, position(last + 1)?))
+        let last = row.values().len().checked_sub(3)?;
+        let index = row.int(last).ok()? as usize;
+        Some((*shards.get(index)?, position(0)?, position(last + 1)?, headers_after[index]))
     };
     let mut has_new_events = false;
-    for ((shard, newest, last_event), row) in rows.iter().filter_map(|row| Some((parse(row)?, row))) {
+    for ((shard, newest, last_event, from), row) in rows.iter().filter_map(|row| Some((parse(row)?, row))) {
         shard.is_isolated.store(false, Ordering::Relaxed);
         let is_usable = match (&shard.core.replica, Stamp::parse(row)) {
             (Some(replica), _) => replica.record_poll(&shard.core, row, started),
@@ -370,6 +383,9 @@ fn record<'a>(
         if !is_usable {
             shard.core.tail.record_failure();
             continue;
+        }
+        if let Some(from) = from {
+            shard.core.headers.record_poll(from, newest, row.blob(row.values().len() - 1).ok());
         }
         has_new_events |= shard.core.tail.record_poll(started, last_event, newest);
         if let Some(standbys) = &shard.core.standbys {

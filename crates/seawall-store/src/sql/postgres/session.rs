@@ -211,7 +211,7 @@ impl Session {
     pub(super) fn query_between(
         &mut self,
         begin: &str,
-        text: &str,
+        (text, args): (&str, &[Value]),
         end: &str,
         deadline: Mono,
     ) -> Result<Result<Rows, Failure>, TimedOut> {
@@ -223,7 +223,8 @@ impl Session {
                 *last_query = Some((text.to_owned(), client.prepare(text).await?));
                 client.batch_execute("ROLLBACK").await?;
             }
-            let query = run_statement(client, text, last_query.as_ref().map(|(_, statement)| statement), &[]);
+            let query =
+                run_statement(client, text, last_query.as_ref().map(|(_, statement)| statement), args);
             let (begun, result, ended) =
                 join3(client.batch_execute(begin), query, client.batch_execute(end)).await;
             begun?;
