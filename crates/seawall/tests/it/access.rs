@@ -136,6 +136,9 @@ fn config_keys_in_messages_and_docs_exist() {
     for section in ["rules", "alertmanagers", "webhooks"] {
         config["operator"]["alerts"][section] = Value::Array(Vec::new());
     }
+    for section in ["group", "advice"] {
+        config["operator"]["scaling"][section] = Value::Array(Vec::new());
+    }
     // The type of a webhook's event.
     config["chat"]["notification"] = Value::Bool(true);
     // A pool's messages name the keys of its own `tls` table, and get the pool's name in front later.
