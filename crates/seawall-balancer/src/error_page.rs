@@ -43,17 +43,9 @@ impl ErrorPages {
         ErrorPages { default: config.error_page.clone(), by_path }
     }
 
-    /// Whether there are pages and the client asks for HTML by name. `*/*` is what API clients send.
+    /// Whether there are pages and the client accepts one.
     pub(crate) fn are_wanted(&self, request: &Request) -> bool {
-        let is_html = |range: &[u8]| {
-            let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-            let is_refusal = |part: &[u8]| match part {
-                [b'q' | b'Q', b'=', weight @ ..] => weight.iter().all(|byte| b"0.".contains(byte)),
-                _ => false,
-            };
-            parts.next().is_some_and(|name| name.eq_ignore_ascii_case(b"text/html")) && !parts.any(is_refusal)
-        };
-        !self.by_path.is_empty() && request.fields.list("accept").any(is_html)
+        !self.by_path.is_empty() && accepts_html(request)
     }
 
     /// Replaces the body of a 502, 503 or 504 with the pool's page, or else the balancer's.
@@ -68,6 +60,19 @@ impl ErrorPages {
             }
         }
     }
+}
+
+/// Whether the client asks for HTML by name. `*/*` is what API clients send.
+pub(crate) fn accepts_html(request: &Request) -> bool {
+    let is_html = |range: &[u8]| {
+        let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+        let is_refusal = |part: &[u8]| match part {
+            [b'q' | b'Q', b'=', weight @ ..] => weight.iter().all(|byte| b"0.".contains(byte)),
+            _ => false,
+        };
+        parts.next().is_some_and(|name| name.eq_ignore_ascii_case(b"text/html")) && !parts.any(is_refusal)
+    };
+    request.fields.list("accept").any(is_html)
 }
 
 /// Every configured page, with the name of its pool.

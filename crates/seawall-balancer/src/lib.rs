@@ -109,7 +109,8 @@ async fn start_system(
     // No listener is open until the updater has replaced this table.
     let empty = Arc::new(Config { route: Vec::new(), ..Config::default() });
     let table = TableBuilder::default().build(&empty, &Files::default(), host.clock.now());
-    let balancer = Balancer::new(table, admission.clone(), metrics, Some(log.clone()));
+    let mut balancer = Balancer::new(table, admission.clone(), metrics, Some(log.clone()));
+    balancer.listeners = Some(host.listeners.clone());
     let balancer = Arc::new(balancer.with_tracer(host.node().tracer.clone()));
 
     let frontends = Frontends::new(start_engine(&config, &host, balancer.clone()).await?, &host);

@@ -20,6 +20,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod welcome;
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::StatusCode;
 use seawall_net::admission::{Admission, AdmissionPermit};
+use seawall_net::listeners::Listeners;
 use seawall_net::trace::Tracer;
 use seawall_policy::admission::{AdmissionRequest, Rejection};
 use seawall_policy::deadline::Deadline;
@@ -68,6 +70,8 @@ pub struct Balancer {
     tracer: Option<Tracer>,
     spike: SpikeGuard,
     stale: StaleCache,
+    /// The process's sockets, among which [`welcome`] looks for the console.
+    pub(crate) listeners: Option<Listeners>,
 }
 
 impl Balancer {
@@ -89,6 +93,7 @@ impl Balancer {
             tracer: None,
             spike: SpikeGuard::default(),
             stale: StaleCache::default(),
+            listeners: None,
         }
     }
 
@@ -198,7 +203,14 @@ impl Router {
             return Err(Refusal::with(RequestOutcome::Responded, reply).into());
         }
         rewrite::redirect_to_https(config, request, client, &origin)?;
-        let route_index = route_index.ok_or_else(|| Refusal::new(RequestOutcome::NoRoute))?;
+        let route_index = route_index.ok_or_else(|| {
+            let page =
+                view.balancer.listeners.as_ref().and_then(|all| welcome::page(config, all, request, client));
+            page.map_or_else(
+                || Refusal::new(RequestOutcome::NoRoute),
+                |page| Refusal::with(RequestOutcome::NoRoute, page),
+            )
+        })?;
         let route = &table.routes[route_index];
         records.trace.set_route(route);
         if let Some(Size(max)) = route.config.body_max {
