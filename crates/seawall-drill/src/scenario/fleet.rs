@@ -266,7 +266,7 @@ impl Member {
 
     /// Starts chat with rate limits that no drill reaches, and waits until it is ready.
     pub(super) async fn start_chat(ctx: &RunContext, address: SocketAddr) -> Result<Member, DrillError> {
-        let config = format!("[chat]\nlisten = \"{address}\"\n");
+        let config = no_registry()? + &format!("[chat]\nlisten = \"{address}\"\n");
         let mut spec = spec(ctx, "chat", &["chat"], "chat-data", &config, CHAT_SET)?;
         for failpoint in DisableArgs::new(&ctx.options.without).chat_failpoints {
             spec.args.extend(["--failpoint".into(), failpoint.into()]);
@@ -280,7 +280,8 @@ impl Member {
         http: SocketAddr,
         resp: SocketAddr,
     ) -> Result<Member, DrillError> {
-        let config = format!("[graph]\nlisten = \"{http}\"\nresp_listen = \"{resp}\"\nshards = 4\n");
+        let config =
+            no_registry()? + &format!("[graph]\nlisten = \"{http}\"\nresp_listen = \"{resp}\"\nshards = 4\n");
         let mut spec = spec(ctx, "graph", &["graph"], "graph-data", &config, &[])?;
         for failpoint in DisableArgs::new(&ctx.options.without).graph_failpoints {
             spec.args.extend(["--failpoint".into(), failpoint.into()]);
@@ -447,6 +448,13 @@ impl DisableArgs {
 pub(super) fn free_addresses<const N: usize>() -> Result<[SocketAddr; N], DrillError> {
     let ports = free_ports(N).map_err(DrillError::setup("find free ports"))?;
     Ok(std::array::from_fn(|i| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[i]))))
+}
+
+/// A `[discovery]` section with an address where nothing listens. At the default address the process would register
+/// with this machine's real registry, and get real traffic.
+fn no_registry() -> Result<String, DrillError> {
+    let [unused] = free_addresses()?;
+    Ok(format!("[discovery]\nregistry = [\"{unused}\"]\n\n"))
 }
 
 /// The command line and configuration of one process.
