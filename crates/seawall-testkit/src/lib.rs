@@ -9,13 +9,14 @@
 //! * [`hosts`]: several hosts on a private network, which can go silent.
 //! * [`tls`], [`node`]: a certificate authority, and the certificate of a Seawall process.
 //! * [`wait`]: polling with a timeout.
-//! * [`webdriver`]: a headless browser.
+//! * [`webdriver`], [`layout`]: a headless browser, and what must hold for every page in it.
 
 pub mod clock;
 mod error;
 mod fixtures;
 pub mod hosts;
 pub mod http;
+pub mod layout;
 pub mod node;
 pub mod servers;
 pub mod tls;

@@ -6,11 +6,11 @@ use std::path::Path;
 use http::HeaderMap;
 use seawall_links::visitor::Visit;
 use seawall_policy::Wall;
+use seawall_testkit::layout::check;
 use seawall_testkit::wait::eventually_blocking as eventually;
 use seawall_testkit::webdriver::{Driver, ENTER, Window};
 use serde_json::{Value, json};
 
-use super::layout::check;
 use super::{SCRIPT, api, config, new_key, qr, read};
 use crate::client::call;
 use crate::store_failures::{NO_LINKS, inject_fault, shard};

@@ -2,7 +2,6 @@
 
 mod browser;
 mod forms;
-mod layout;
 mod qr;
 
 use std::net::SocketAddr;
