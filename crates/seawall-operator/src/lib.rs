@@ -8,8 +8,11 @@
 
 pub mod alerts;
 mod api;
+pub mod backups;
 pub mod collect;
 mod config;
+mod console;
+pub mod drills;
 mod lease;
 mod metrics;
 pub mod peers;
@@ -78,6 +81,8 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
     let scaling = scaling::start(&config.scaling, &context)?;
     let alerts = alerts::start(&config.alerts, &context, deps.files.data_dir())?;
     let routes = api::routes(&context, collector).merge(alerts.routes()).merge(scaling.routes());
+    let routes =
+        routes.merge(console::routes(&context, (alerts, scaling.clone()), config, deps.files.data_dir())?);
 
     // Always ready: it is needed most when other systems are not.
     let (_, state) = watch::channel(State::Ready);

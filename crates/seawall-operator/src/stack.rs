@@ -31,7 +31,9 @@ impl Exchange for PortHandler {
     }
 
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
-        if path.starts_with("/api/v1/") || (path.starts_with("/v1/") && method.is_safe()) {
+        if crate::console::serves(path) {
+            Requirement::Public
+        } else if path.starts_with("/api/v1/") || (path.starts_with("/v1/") && method.is_safe()) {
             Requirement::Level(Level::Read)
         } else if path.starts_with("/v1/") {
             Requirement::Operator(Level::Admin)

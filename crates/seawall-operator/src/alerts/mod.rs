@@ -66,7 +66,7 @@ impl Alerts {
         Router::new().route("/v1/alerts", get(move || std::future::ready(Json(alerts.to_json()))))
     }
 
-    fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let evaluation = self.evaluations.borrow().clone();
         let receivers =
             self.receivers.iter().map(|(name, error)| json!({ "name": name, "error": *error.borrow() }));

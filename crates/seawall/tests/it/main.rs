@@ -26,6 +26,7 @@ mod cluster_status;
 mod compat;
 mod configuration;
 mod connection_urls;
+mod console;
 mod consul_clients;
 mod crash;
 mod database_failover;

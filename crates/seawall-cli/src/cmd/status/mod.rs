@@ -1,6 +1,5 @@
 //! `seawall status`: finds the cluster's instances and queries each one's readiness endpoint.
 
-mod backups;
 mod report;
 
 use std::net::SocketAddr;
@@ -15,7 +14,6 @@ use seawall_net::clock::SystemClock;
 use seawall_operator::collect::{Catalog, Layout, Readiness, Target};
 use seawall_policy::Clock;
 
-use self::backups::Backups;
 use self::report::{Report, Row};
 use super::http::bearer;
 use super::peers::{self, PeerClient};
@@ -24,6 +22,7 @@ use crate::cli::ConfigSource;
 use crate::config::{self, Config};
 use crate::exit::Failure;
 use crate::up::System;
+use seawall_operator::backups::Backups;
 
 /// A system that takes longer to respond is considered unhealthy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

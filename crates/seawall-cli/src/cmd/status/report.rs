@@ -5,9 +5,9 @@ use seawall_net::ops::Ready;
 use seawall_operator::collect::{Catalog, Readiness, Target, registers};
 use serde_json::{Value, json};
 
-use super::backups::Backups;
 use crate::cmd::terminal::{self, escape};
 use crate::up::System;
+use seawall_operator::backups::Backups;
 
 pub(super) struct Report {
     pub(super) rows: Vec<Row>,

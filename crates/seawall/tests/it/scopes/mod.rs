@@ -20,7 +20,7 @@ use crate::harness::{HANG, Site, UpProcess};
 
 /// Writes a token file that holds only hashes, and returns its `--set` argument. A token's secret is its scopes,
 /// separated by spaces. The token `revoked` is revoked.
-fn write_tokens(site: &Site, secrets: &[impl AsRef<str>]) -> String {
+pub(crate) fn write_tokens(site: &Site, secrets: &[impl AsRef<str>]) -> String {
     let mut revoked = Token::new("old", "revoked", vec!["all:admin".parse().unwrap()]);
     revoked.revoked = true;
     let line = |secret: &str| {

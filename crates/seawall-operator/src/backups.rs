@@ -10,26 +10,31 @@ const LAG_SECONDS_MAX: u64 = 300;
 
 /// The backups of one source. An age is in seconds, and absent if that has never happened.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(super) struct Backups {
-    pub(super) host: String,
-    pub(super) source: &'static str,
-    archived_age: Option<u64>,
-    verified_age: Option<u64>,
-    pub(super) is_behind: bool,
+pub struct Backups {
+    pub host: String,
+    pub source: &'static str,
+    pub archived_age: Option<u64>,
+    pub verified_age: Option<u64>,
+    pub is_behind: bool,
 }
 
 impl Backups {
-    pub(super) fn from_metrics(host: &str, page: &str, now: Wall) -> Vec<Backups> {
-        let value = |series: String| {
-            page.lines().find_map(|line| line.strip_prefix(&series)?.trim().parse::<u64>().ok())
-        };
+    /// From the text of `/metrics`.
+    pub fn from_metrics(host: &str, page: &str, now: Wall) -> Vec<Backups> {
+        let value =
+            |series: &str| page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
+        Backups::from_series(host, now, &value)
+    }
+
+    /// `value` looks up one of the host's series by its name and labels.
+    pub(crate) fn from_series(host: &str, now: Wall, value: &dyn Fn(&str) -> Option<u64>) -> Vec<Backups> {
         let of_source = |source| {
             let timestamp =
-                |name| value(format!("seawall_backup_{name}_timestamp_seconds{{source=\"{source}\"}}"));
+                |name| value(&format!("seawall_backup_{name}_timestamp_seconds{{source=\"{source}\"}}"));
             let age = |seconds: u64| (seconds > 0).then(|| (now.0 as u64 / 1000).saturating_sub(seconds));
             let archived_age = age(timestamp("archived")?);
             let failures =
-                value(format!("seawall_backup_failures_total{{source=\"{source}\",operation=\"archive\"}}"));
+                value(&format!("seawall_backup_failures_total{{source=\"{source}\",operation=\"archive\"}}"));
             // Without a failure, the first snapshot is still on its way.
             let is_behind = archived_age.map_or(failures > Some(0), |age| age > LAG_SECONDS_MAX);
             let verified_age = timestamp("verified").and_then(age);
@@ -38,7 +43,7 @@ impl Backups {
         ["data", "postgres"].into_iter().filter_map(of_source).collect()
     }
 
-    pub(super) fn line(&self) -> String {
+    pub fn line(&self) -> String {
         let ago = |seconds| format!("{} ago", duration::format(Duration::from_secs(seconds)));
         let [archived, verified] =
             [self.archived_age, self.verified_age].map(|age| age.map_or("never".into(), ago));

@@ -1,0 +1,63 @@
+//! The alerts that fire, are pending or have recently been resolved.
+
+use askama::Template;
+use axum::response::Response;
+
+use super::overview::Finding;
+use super::page::Page;
+use super::view::{self, Badge, Tone};
+use crate::alerts::{Alert, Severity, State};
+
+const ALERTS_MAX: usize = 200;
+
+#[derive(Template)]
+#[template(path = "alerts.html")]
+struct AlertsPage<'a> {
+    page: &'a Page,
+    alerts: Vec<Alert>,
+    failures: Vec<Finding>,
+}
+
+pub(super) fn show(page: &Page) -> Response {
+    page.live("Alerts", &AlertsPage { page, alerts: page.console.alerts.list(), failures: failures(page) })
+}
+
+/// Rules that cannot be evaluated, and receivers that cannot be notified.
+fn failures(page: &Page) -> Vec<Finding> {
+    let (status, mut found) = (page.console.alerts.to_json(), Vec::new());
+    for (list, kind) in [("failing_rules", "The rule"), ("receivers", "The receiver")] {
+        for failed in view::items(&status[list]).filter(|entry| entry["error"].is_string()) {
+            let (subject, detail) =
+                (format!("{kind} {}", view::text(&failed["name"])), view::text(&failed["error"]).to_owned());
+            found.push(Finding {
+                badge: Tone::Warn.badge("failing"),
+                subject,
+                detail,
+                path: "alerts".into(),
+            });
+        }
+    }
+    found
+}
+
+/// The alerts that fire, and what keeps others from firing or being sent.
+pub(super) fn findings(page: &Page) -> impl Iterator<Item = Finding> {
+    let firing = page.console.alerts.list().into_iter().filter(|alert| alert.state == State::Firing);
+    firing
+        .map(|alert| Finding {
+            badge: badge(&alert),
+            subject: alert.name,
+            detail: alert.summary,
+            path: "alerts".into(),
+        })
+        .chain(failures(page))
+}
+
+fn badge(alert: &Alert) -> Badge {
+    match alert.state {
+        State::Firing if alert.severity == Severity::Critical => Tone::Bad.badge("critical"),
+        State::Firing => Tone::Warn.badge(alert.severity.as_str()),
+        State::Pending => Tone::Plain.badge("pending"),
+        State::Resolved => Tone::Good.badge("resolved"),
+    }
+}

@@ -1,0 +1,69 @@
+//! Signing in with a token.
+
+use askama::Template;
+use axum::response::Response;
+use http::StatusCode;
+use seawall_net::access::{Level, Resource};
+use seawall_net::host::Host;
+use seawall_net::layer::rate::RateLimitLayer;
+use seawall_net::page::{Credential, Form, redirect, sentence};
+use seawall_net::problem::Problem;
+use seawall_policy::rate::{Per, Policy, Rate};
+
+use super::HOME;
+use super::page::Page;
+
+/// For each client. A token that someone chose by hand can be guessed.
+const ATTEMPTS_PER_MINUTE: u32 = 10;
+const CLIENTS_MAX: u32 = 4096;
+
+#[derive(Template)]
+#[template(path = "login.html")]
+struct LoginPage<'a> {
+    page: &'a Page,
+    next: &'a str,
+    error: Option<String>,
+    has_tokens: bool,
+}
+
+pub(super) fn attempts(host: &Host) -> RateLimitLayer {
+    let rate = Rate::new(ATTEMPTS_PER_MINUTE, Per::Minute);
+    RateLimitLayer::new("logins", &Policy { rate, burst: ATTEMPTS_PER_MINUTE, keys_max: CLIENTS_MAX }, host)
+}
+
+/// Sends the browser to the login page, and from there back here.
+pub(super) fn demand(page: &Page) -> Response {
+    let here = page.head.uri.path_and_query().filter(|_| page.head.method.is_safe());
+    redirect(&page.console.login.url(here.map_or(HOME, |here| here.as_str())))
+}
+
+pub(super) fn show(page: &Page) -> Response {
+    match page.query.text("next") {
+        next if page.user.is_some() => redirect(page.console.login.safe_next(next)),
+        next => render(page, next, None),
+    }
+}
+
+pub(super) fn sign_in(page: &Page, form: &Form) -> Result<Response, Problem> {
+    let (login, credential, next) =
+        (&page.console.login, Credential::of(form.text("token")), form.text("next"));
+    let error = match login.token(&credential) {
+        Some(token) if token.allows("operator", Level::Read, Resource::Whole) => {
+            tracing::info!(user = token.name, "signed in to the console");
+            return page.session.replace(Some(credential), login.safe_next(next));
+        }
+        Some(token) => token.lacks("operator:read").message,
+        None => "this token is unknown or has been revoked".to_owned(),
+    };
+    Ok(render(page, next, Some(sentence(&error))))
+}
+
+fn render(page: &Page, next: &str, error: Option<String>) -> Response {
+    let status = if error.is_some() { StatusCode::UNAUTHORIZED } else { StatusCode::OK };
+    let has_tokens = !page.console.context.host.node().tokens.is_empty();
+    page.render(
+        status,
+        "Sign in",
+        &LoginPage { page, next: page.console.login.safe_next(next), error, has_tokens },
+    )
+}

@@ -1,0 +1,131 @@
+//! The first page: what is wrong, the topology, each system's traffic, and the hosts.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use askama::Template;
+use axum::response::Response;
+
+use super::chart::{Chart, Sparkline};
+use super::page::Page;
+use super::series::{self, PERIODS, Panel};
+use super::topology::{self, Topology};
+use super::view::{self, Badge, Tone};
+use super::{alerts, storage};
+use crate::collect::{Health, Instance};
+
+/// Further problems are only counted; the hosts show them all.
+const PROBLEMS_MAX: usize = 8;
+
+#[derive(Template)]
+#[template(path = "overview.html")]
+struct Overview<'a> {
+    page: &'a Page,
+    problems: Vec<Finding>,
+    topology: Topology,
+    systems: Vec<System>,
+    /// Those of the balancers.
+    charts: Vec<Chart>,
+    hosts: Vec<HostCard<'a>>,
+}
+
+/// Something that needs attention.
+pub(super) struct Finding {
+    pub(super) badge: Badge,
+    pub(super) subject: String,
+    pub(super) detail: String,
+    /// Below `/console/`.
+    pub(super) path: String,
+}
+
+struct System {
+    name: &'static str,
+    sparkline: Sparkline,
+    /// Requests, errors and latency.
+    figures: [String; 3],
+}
+
+struct HostCard<'a> {
+    name: &'a str,
+    badge: Badge,
+    instances: Vec<&'a Instance>,
+}
+
+pub(super) fn show(page: &Page) -> Response {
+    let (series, hosts) = (&page.console.series, hosts(page));
+    let system = |name| {
+        let panels = series::traffic(name);
+        let sparkline = Sparkline(series.points(&panels[0].2[0].1, PERIODS[0], page.now));
+        let figure = |Panel(_, unit, lines): Panel| unit.or_dash(series.value(&lines[0].1, page.now));
+        System { name, sparkline, figures: panels.map(figure) }
+    };
+    let panels = page.cluster.instances_of("balancer").take(1).flat_map(|_| series::traffic("balancer"));
+    let content = Overview {
+        page,
+        problems: problems(page, &hosts),
+        topology: Topology::new(page),
+        systems: topology::running(&page.cluster).map(system).collect(),
+        charts: panels.map(|panel| series.chart(&panel, page.period(), page.now)).collect(),
+        hosts,
+    };
+    page.live("Overview", &content)
+}
+
+/// The worst first.
+fn hosts(page: &Page) -> Vec<HostCard<'_>> {
+    let mut by_name = BTreeMap::<&str, Vec<&Instance>>::new();
+    for system in topology::SYSTEMS {
+        for instance in page.cluster.instances_of(system) {
+            by_name.entry(&instance.host).or_default().push(instance);
+        }
+    }
+    let mut hosts = Vec::new();
+    for (name, instances) in by_name {
+        let with = |health| instances.iter().filter(|instance| instance.health == health).count();
+        let (all, ready) = (instances.len(), with(Health::Ready));
+        let badge = match () {
+            () if with(Health::Down) == all => Tone::Bad.badge("down"),
+            () if ready == all => Tone::Good.badge("ready"),
+            () if ready + with(Health::Unknown) == all => Tone::Unknown.badge("unknown"),
+            () => Tone::Warn.badge(format!("{ready}/{all} ready")),
+        };
+        hosts.push(HostCard { name, badge, instances });
+    }
+    hosts.sort_by_key(|host| Reverse(host.badge.tone));
+    hosts
+}
+
+/// The worst first. A host that is down counts once.
+fn problems(page: &Page, hosts: &[HostCard<'_>]) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut add = |badge, subject: String, detail: &str, path: &str| {
+        found.push(Finding { badge, subject, detail: detail.to_owned(), path: path.to_owned() });
+    };
+    if let Some(error) = &page.cluster.error {
+        add(Tone::Unknown.badge("unknown"), "Instances may be missing".into(), error, "registry");
+    }
+    for HostCard { name, badge, instances } in hosts {
+        if badge.tone == Tone::Bad && instances.len() > 1 {
+            let detail = format!("none of its {} instances responds", instances.len());
+            add(badge.clone(), format!("Host {name}"), &detail, &format!("systems/{}", instances[0].system));
+            continue;
+        }
+        for Instance { system, address, health, state, .. } in instances.iter().copied() {
+            if *health != Health::Ready {
+                add(
+                    view::health(health),
+                    format!("{system} at {address}"),
+                    state,
+                    &format!("systems/{system}"),
+                );
+            }
+        }
+    }
+    for backups in storage::backups(page).iter().filter(|backups| backups.is_behind) {
+        let subject = format!("Backups of {} on {}", backups.source, backups.host);
+        add(Tone::Bad.badge("behind"), subject, "changes are not being backed up", "storage");
+    }
+    found.extend(alerts::findings(page));
+    found.sort_by_key(|finding| Reverse(finding.badge.tone));
+    found
+}
