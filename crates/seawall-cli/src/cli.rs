@@ -54,6 +54,14 @@ enum Noun {
     /// Simulate and control autoscaling
     #[command(subcommand)]
     Scale(cmd::scale::Verb),
+    /// Plan the instances, shards, replicas, cache and cost for a workload or for the live cluster
+    ///
+    /// Without a file or a load, measures the live cluster through the operator, and also lists its single points
+    /// of failure. Changes nothing.
+    #[command(
+        after_help = "  seawall plan\n  seawall plan --system chat --connections 5000000 --safety-factor 1.5 --regions 3\n  seawall plan workload.toml --explain"
+    )]
+    Plan(Box<cmd::plan::PlanArgs>),
     /// Read and write keys, hold locks, and manage the cluster and its backups
     Registry(cmd::registry::RegistryArgs),
     /// Inspect backends and routing, drain backends, and change the running configuration
@@ -166,6 +174,7 @@ impl Cli {
             }
             Noun::Policy(verb) => cmd::policy::run(verb),
             Noun::Scale(verb) => cmd::scale::run(verb),
+            Noun::Plan(args) => cmd::plan::run(&args),
             Noun::Registry(args) => cmd::registry::run(args),
             Noun::Balancer(args) => cmd::balancer::run(args),
             Noun::Links(args) => cmd::links::run(args),

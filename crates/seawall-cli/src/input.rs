@@ -45,6 +45,14 @@ impl ValueArgs {
     }
 }
 
+/// Parses an option's value that must be a number above zero.
+pub(crate) fn positive(text: &str) -> Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|number| (1e-6..=1e12).contains(number))
+        .ok_or("use a number from 0.000001 to 1e12")
+}
+
 /// A file that a command was given.
 pub(crate) struct InputFile {
     source: Source,

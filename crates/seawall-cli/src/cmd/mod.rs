@@ -17,6 +17,7 @@ mod http;
 pub(crate) mod links;
 pub(crate) mod load;
 mod peers;
+pub(crate) mod plan;
 pub(crate) mod policy;
 pub(crate) mod registry;
 pub(crate) mod scale;

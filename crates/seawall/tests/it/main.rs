@@ -63,6 +63,7 @@ mod load;
 mod node;
 mod operator;
 mod panic;
+mod planning;
 mod policy;
 mod policy_placement;
 mod policy_replay;

@@ -1,6 +1,7 @@
 //! `seawall scale`: autoscaling.
 
 mod live;
+mod simulate;
 
 use std::process::ExitCode;
 
@@ -20,6 +21,14 @@ pub(crate) enum Verb {
     Approve(live::ProposalArgs),
     /// Withdraw a proposed shard split that has not started
     Reject(live::ProposalArgs),
+    /// Compare autoscaling policies on a traffic trace
+    ///
+    /// Runs the operator's own decision logic against simulated instances, and prints each policy's cost, its
+    /// time and share of requests over capacity, and its number of actions. Runs offline and changes nothing.
+    #[command(
+        after_help = "  seawall scale simulate --chart week.svg\n  seawall scale simulate cpu-70 web-latency --trace access.log --capacity 500 --min 2 --max 40"
+    )]
+    Simulate(Box<simulate::SimulateArgs>),
 }
 
 pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
@@ -29,5 +38,6 @@ pub(crate) fn run(verb: Verb) -> Result<ExitCode, Failure> {
         Verb::Approvals(args) => live::approvals(&args),
         Verb::Approve(args) => live::resolve(&args, "approve"),
         Verb::Reject(args) => live::resolve(&args, "reject"),
+        Verb::Simulate(args) => simulate::run(&args),
     }
 }
