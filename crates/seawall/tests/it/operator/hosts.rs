@@ -132,4 +132,14 @@ fn lease_moves_from_a_frozen_operator_and_a_silent_host_is_shown_as_down() {
     let expected =
         ["balancer", "operator", "registry"].map(|system| format!("{}/{system}", hosts[holder].name()));
     eventually("the host is shown as down", || listed(&cluster(frozen), true) == expected);
+
+    let console = format!("{}:7000/console", hosts[frozen].name());
+    let login = curl(&[], &format!("{console}/login"));
+    let csrf =
+        login.split(r#"name="csrf" value=""#).nth(1).and_then(|rest| rest.split('"').next()).expect(&login);
+    curl(&["-d", &format!("csrf={csrf}&token={}", token.trim())], &format!("{console}/login"));
+    let page = curl(&[], &console);
+    for port in [8081, 7000, 8500] {
+        assert_contains(&page, &[&format!("{}:{port}: down", hosts[holder].ip())]);
+    }
 }
