@@ -185,6 +185,8 @@ fn without_tokens_only_a_local_browser_gets_in_and_silent_peers_are_unknown() {
     let browser = Browser::new(&site);
     eventually("the balancer is found", || browser.get("/balancers").text().contains("links.localhost"));
     peers.process.pause().unwrap();
-    assert_contains(browser.get("/balancers").text(), &[&format!("{} is unknown", site.admin)]);
+    // A signal does not stop all threads at once.
+    let unknown = format!("{} is unknown", site.admin);
+    eventually("the balancer's view is unknown", || browser.get("/balancers").text().contains(&unknown));
     assert_contains(browser.get("/registry/keys").text(), &["Cannot read the registry"]);
 }

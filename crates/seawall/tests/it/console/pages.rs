@@ -20,6 +20,8 @@ fn every_page_fits_stays_live_and_shows_users_text_as_text() {
     );
     let mut up = site.up_all(&["--config", &configure(&site, &sections)]);
     let other = Site { links: free_address().unwrap(), ..site.in_subdirectory("other") };
+    // A service's instances share their store.
+    std::os::unix::fs::symlink(site.dir.join("data"), other.dir.join("data")).unwrap();
     let mut other_links = other.start(&["links"]);
     let driver = Driver::start(&site.dir);
     let window = driver.open(1280, 800);
@@ -67,7 +69,6 @@ fn balancer_leads_to_the_console(window: &Window<'_>, site: &Site) {
 }
 
 fn traffic_is_charted(window: &Window<'_>, site: &Site) {
-    // The other process has its own store, so a code may be unknown: any response will do.
     eventually("the charts show the requests", || {
         request(site.balancer, "GET", "/zzzzzzz", "links.localhost", &[], b"");
         let figures = window.texts(".figures strong");
