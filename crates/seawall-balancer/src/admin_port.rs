@@ -23,6 +23,7 @@ use seawall_net::ops::Ops;
 use seawall_net::problem::Problem;
 use seawall_net::server::{Limits, Server};
 use seawall_net::tasks::Tasks;
+use seawall_net::telemetry::Scope;
 use seawall_policy::Mono;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -122,6 +123,8 @@ pub(crate) async fn serve(bound: Bound, api: Router, state: watch::Receiver<host
         limits: Limits::default(),
         ops: None,
     };
+    // The request metrics describe the clients' traffic. Probes and scrapes would hide that there is none.
+    let own = Host { metrics: Scope::new("balancer"), ..own };
     let addr = bound.addr;
     let grace = tokio::select! {
         _ = server.serve(bound, &own) => Duration::ZERO,

@@ -84,3 +84,16 @@ fn explain_describes_the_routing_decision() {
         assert_eq!((response.status, response.error_code().as_str()), (400, "bad_query"), "{bad}");
     }
 }
+
+#[test]
+fn admin_requests_are_not_counted_as_traffic() {
+    let fixture = Fixture::from_toml("");
+    for path in ["/-/ready", "/metrics", "/backends"] {
+        fixture.admin_get(path);
+    }
+    let metrics = fixture.metrics();
+    let counts = Vec::from_iter(
+        metrics.lines().filter(|line| line.starts_with("seawall_balancer_http_requests_total")),
+    );
+    assert!(!counts.is_empty() && counts.iter().all(|line| line.ends_with(" 0")), "{counts:?}");
+}
