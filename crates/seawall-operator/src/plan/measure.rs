@@ -10,7 +10,7 @@ use super::workload::{Database, Instance, Registry, Service, Workload};
 use crate::collect::Cluster;
 use crate::tsdb::{Sample, Tsdb};
 
-/// What counts as a request. The balancer's `http_requests` would include its admin port.
+/// What counts as a request.
 const REQUESTS: &str = r#"{__name__=~"seawall_(links|chat|graph|feed)_http_requests_total|seawall_graph_resp_commands_total|seawall_balancer_requests_total"}"#;
 /// A range in minutes, and the age in hours up to which the thinned series have two samples in it.
 const RANGES: [(u64, u64); 4] = [(1, 1), (5, 6), (20, 24), (120, 192)];
@@ -44,6 +44,7 @@ pub(super) fn measure(
     window: Duration,
 ) -> (Workload, Vec<String>) {
     let (series, mut workload, mut notes) = (Series { tsdb, now, window }, Workload::default(), Vec::new());
+    let mut systems = Vec::new();
     for published in
         SERVICES.iter().filter(|published| cluster.instances_of(published.system).next().is_some())
     {
@@ -55,8 +56,9 @@ pub(super) fn measure(
                 .push(Service { instances: (serving > 0).then_some(serving as u32), ..service }),
             None => notes.push(format!("{system} is left out: the operator has no metrics from it yet")),
         }
-        workload.database.extend(series.database(system));
+        systems.push(system);
     }
+    workload.database = series.databases(&systems);
     let registrations = series.peak("max(seawall_registry_instances)");
     let requests = series.peak("sum(rate(seawall_registry_http_requests_total[RANGE]))");
     workload.registry = registrations.zip(requests).map(|(registrations, requests)| Registry {
@@ -159,18 +161,37 @@ impl Series<'_> {
         (seconds > 0.0 && rate >= MEASURABLE_RATE * instances).then(|| (seconds / rate * 1e8).round() / 100.0)
     }
 
-    /// `None` for a store with less than an operation per second, which needs no plan.
-    fn database(&self, system: &str) -> Option<Database> {
-        let rate =
-            |name: &str| format!(r#"sum(rate(seawall_store_{name}_total{{system="{system}"}}[RANGE]))"#);
+    /// One for each system. The store counts its operations per process, so if systems share one, they are planned as
+    /// one database.
+    fn databases(&self, systems: &[&str]) -> Vec<Database> {
+        let readers = |system: &str, matcher: &str, names: &str| {
+            format!(r#"seawall_store_readers{{system="{system}",shard{matcher}"({names})-[0-9]+"}} > 0"#)
+        };
+        let is_shared = |system: &&str| {
+            !query(self.tsdb, &readers(system, "!~", &format!("{system}|analytics")), self.now).is_empty()
+        };
+        if systems.iter().any(is_shared) {
+            let once_per_process = "[RANGE]) and on (instance) seawall_process_primary == 1";
+            return self.database("shared", once_per_process, None).into_iter().collect();
+        }
+        let own = |system: &&str| {
+            let shards = format!("max(count by (instance) ({}))", readers(system, "=~", system));
+            let shards = query(self.tsdb, &shards, self.now).first().map(|sample| sample.value as u32);
+            self.database(system, &format!(r#"{{system="{system}"}}[RANGE])"#), shards)
+        };
+        systems.iter().filter_map(own).collect()
+    }
+
+    /// `selection` follows a counter's name in `rate(`. `None` below one operation per second, which needs no plan.
+    fn database(&self, name: &str, selection: &str, shards: Option<u32>) -> Option<Database> {
+        let rate = |counter: &str| format!("sum(rate(seawall_store_{counter}_total{selection})");
         let writes = self.peak(&rate("batches"))?.value;
         let reads = self.peak(&format!("{} + {}", rate("reads"), rate("standby_reads")))?.value;
-        let shards = format!(r#"max(count by (instance) (seawall_store_readers{{system="{system}"}}))"#);
         (reads + writes >= 1.0).then(|| Database {
-            name: system.to_owned(),
+            name: name.to_owned(),
             reads: Some(reads),
             writes: Some(writes),
-            shards: query(self.tsdb, &shards, self.now).first().map(|sample| sample.value as u32),
+            shards,
             ..Database::default()
         })
     }

@@ -93,11 +93,9 @@ impl Pool {
         let mut all: Vec<_> = self.resources.iter().map(for_resource).collect();
         let (busiest, regions) = (self.busiest(), f64::from(self.regions));
         if let Some(spare) = self.spare.filter(|spare| *spare > 0) {
-            all.push((
-                "spare",
-                round_up(busiest) + f64::from(spare),
-                format!("{} full + {spare}", round_up(busiest)),
-            ));
+            // Even without load, one must be left.
+            let full = round_up(busiest).max(1.0);
+            all.push(("spare", full + f64::from(spare), format!("{full} full + {spare}")));
         }
         if self.regions > 1 {
             let formula = format!("{} full × {regions} ÷ {}", number(busiest), regions - 1.0);

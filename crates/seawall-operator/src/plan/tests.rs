@@ -182,7 +182,7 @@ fn scraped(processes: &[Process]) -> (Cluster, Tsdb) {
             let text = format!(
                 "seawall_{system}_http_requests_total {requests}\nprocess_cpu_seconds_total {cpu}\nprocess_cpu_cores 2\n\
                  process_resident_memory_bytes 1e8\nseawall_store_batches_total {}\nseawall_store_reads_total 0\n\
-                 seawall_store_standby_reads_total 0\nseawall_store_readers{{shard=\"0\"}} 2\n",
+                 seawall_store_standby_reads_total 0\nseawall_store_readers{{shard=\"{system}-0\"}} 2\n",
                 requests / 100.0
             );
             tsdb.record(&labels, Wall(NOW.0 - i64::from(600 - second) * 1_000), Some(&text));
@@ -233,6 +233,33 @@ fn live_workload_has_the_peak_and_the_measured_cpu_time() {
     assert_eq!(recent.service[0].requests, Some(2_000.0));
     let (unknown, notes) = measure::measure(&cluster, &Tsdb::default(), NOW, Duration::from_secs(120));
     assert_eq!((unknown, notes.len()), (Workload::default(), 4));
+}
+
+#[test]
+fn systems_in_one_process_are_planned_as_one_database() {
+    let (cluster, tsdb) = (scraped(&[("links", "a", 0.0, 0.1), ("chat", "a", 0.0, 0.1)]).0, Tsdb::default());
+    for (primary, instance) in cluster.instances.iter().enumerate() {
+        let labels = Labels::new([("instance", &*instance.address), ("system", instance.system)]);
+        for second in (0..=600).step_by(15) {
+            let text = format!(
+                "seawall_process_primary {primary}\nseawall_store_batches_total {}\nseawall_store_reads_total 0\n\
+                 seawall_store_standby_reads_total 0\nseawall_store_readers{{shard=\"links-0\"}} 2\n\
+                 seawall_store_readers{{shard=\"chat-0\"}} 2\n",
+                10 * second
+            );
+            tsdb.record(&labels, Wall(NOW.0 - (600 - second) * 1_000), Some(&text));
+        }
+    }
+    let databases = measure::measure(&cluster, &tsdb, NOW, Duration::from_secs(300)).0.database;
+    let found = Vec::from_iter(databases.iter().map(|d| (&*d.name, d.writes, d.shards)));
+    assert_eq!(found, [("shared", Some(10.0), None)]);
+}
+
+#[test]
+fn idle_service_needs_a_spare_too() {
+    let idle =
+        Workload::parse("[[service]]\nname = 'a'\nrequests = 0\ninstances = 1\ninstance.requests = 100");
+    assert_eq!(plan(&idle.unwrap()).unwrap().notes, ["a: add 1 now, for spare"]);
 }
 
 #[test]
