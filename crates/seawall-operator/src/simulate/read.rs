@@ -138,8 +138,12 @@ fn value(values: &Values, record: &Record, column: usize) -> Result<f64, Error> 
         record.get(Some(column)).filter(|cell| !MISSING.iter().any(|word| cell.eq_ignore_ascii_case(word)));
     let Some(cell) = cell else { return Ok(f64::NAN) };
     let number = values.number(record.line, cell)?.and_then(|number| number.parse().ok());
-    let message =
-        || format!("{} is not a number from 0 to 1e12; leave the cell empty if unknown", quote(cell));
+    let message = || {
+        format!(
+            "{} is not a number from 0 to 1e12; leave out units, and leave the cell empty if unknown",
+            quote(cell)
+        )
+    };
     number
         .filter(|number| (0.0..=VALUE_MAX).contains(number))
         .ok_or_else(|| Error::fatal(record.line, message()))

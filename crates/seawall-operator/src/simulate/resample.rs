@@ -62,10 +62,11 @@ pub(super) fn resample(
         }
         None if has_other_columns
             && rows.iter().all(|row| row.value == 1.0)
-            && spacings().filter(|other| *other == spacing).count() * 4 > rows.len() * 3 - 4 =>
+            && spacings().filter(|other| (other - spacing).abs() * 10 <= spacing).count() * 4
+                > rows.len() * 3 - 4 =>
         {
             return Err(invalid(&format!(
-                "the rows are {every} apart, so they are samples and not requests, but no column is named rate or \
+                "the rows are about {every} apart, so they are samples and not requests, but no column is named rate or \
                  count; pass --rate-column or --count-column"
             )));
         }

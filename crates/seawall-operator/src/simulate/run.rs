@@ -116,7 +116,7 @@ fn notes(policy: &Policy, trace: &Trace, model: &Model) -> Vec<String> {
     }
     if f64::from(policy.min) > needed {
         notes.push(format!(
-            "the peak needs {needed} instances, but the minimum is {}; lower it with --min",
+            "the minimum is {} instances, but the peak needs only {needed}; lower it with --min",
             policy.min
         ));
     }

@@ -101,6 +101,7 @@ fn unusable_traces_are_rejected_with_the_cause() {
         ("", "at least two different times"),
         ("0,1\n60,2\n", "line 1: no column is named time"),
         ("time,users\n0,5\n60,7\n120,9\n", "pass --rate-column"),
+        ("time,users\n0,5\n62,7\n120,9\n183,9\n240,9\n", "pass --rate-column"),
         ("time,rate,count\n0,1,1\n60,1,1\n", "could be the load"),
         ("time,rate\n0,1\n60,-1\n", "line 3: \"-1\" is not a number from 0"),
         ("time,rate\n0,1\nnoon,1\n", "line 3: \"noon\" is not a time"),

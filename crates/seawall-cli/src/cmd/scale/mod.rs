@@ -26,7 +26,7 @@ pub(crate) enum Verb {
     /// Runs the operator's own decision logic against simulated instances, and prints each policy's cost, its
     /// time and share of requests over capacity, and its number of actions. Runs offline and changes nothing.
     #[command(
-        after_help = "  seawall scale simulate --chart week.svg\n  seawall scale simulate cpu-70 web-latency --trace access.log --capacity 500 --min 2 --max 40"
+        after_help = "  seawall scale simulate --chart week.svg\n  seawall scale simulate cpu-70 web-latency --trace traffic.csv --capacity 500 --min 2 --max 40"
     )]
     Simulate(Box<simulate::SimulateArgs>),
 }

@@ -61,7 +61,7 @@ pub(crate) struct SimulateArgs {
     #[arg(long, value_name = "COUNT")]
     max: Option<u32>,
     /// Write a chart of load and capacity to this SVG file
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = svg_file)]
     chart: Option<PathBuf>,
     /// The trace's column of requests per second
     #[arg(long, value_name = "NAME", requires = "trace")]
@@ -81,6 +81,16 @@ pub(crate) struct SimulateArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+}
+
+fn svg_file(text: &str) -> Result<PathBuf, String> {
+    let file = PathBuf::from(text);
+    let is_other_format = file.extension().is_some_and(|extension| !extension.eq_ignore_ascii_case("svg"));
+    if is_other_format {
+        Err("the chart is SVG; use a name that ends with .svg".to_owned())
+    } else {
+        Ok(file)
+    }
 }
 
 fn up_to_a_day(text: &str) -> Result<Duration, String> {

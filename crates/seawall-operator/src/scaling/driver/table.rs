@@ -55,7 +55,7 @@ impl Table {
         fs::create_dir_all(&self.0)?;
         let log = self.log_file(&spec.group);
         if log.metadata().is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
-            fs::rename(&log, log.with_extension("log.old"))?;
+            fs::rename(&log, format!("{}.old", log.display()))?;
         }
         // Not synced: a crash of the machine ends the process too.
         let save = |identity| {

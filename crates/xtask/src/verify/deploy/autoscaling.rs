@@ -14,7 +14,7 @@ pub(super) fn verify(tools: &Tools) -> Result<(), Failure> {
     {
         create_workload(tools, kind, name, replicas)?;
     }
-    let token = tools.write("operator.token", &tools.kubectl("create token seawall-operator")?)?;
+    let token = tools.write("operator-token", &tools.kubectl("create token seawall-operator")?)?;
     let url = tools.kubectl("config view --output jsonpath={.clusters[0].cluster.server}")?;
     let ca = tools.scratch.join("tls/apiserver.crt");
     let access = format!("driver = 'kubernetes'\nurl = {url:?}\ntoken_file = {token:?}\nca_file = {ca:?}\n");
