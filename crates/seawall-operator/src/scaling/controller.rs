@@ -17,6 +17,8 @@ use super::{Board, Decision, GroupStatus, Outcome, Reading};
 use crate::Context;
 use crate::collect::Health;
 
+const COLD_INTERVAL: Duration = Duration::from_secs(2);
+
 pub(super) struct Controller {
     pub(super) context: Context,
     pub(super) config: Arc<Config>,
@@ -80,7 +82,7 @@ impl Controller {
 
     pub(super) async fn run(mut self, board: Arc<Board>) {
         let mut last_error = String::new();
-        while self.context.host.tasks.sleep(self.config.interval).await {
+        while self.context.host.tasks.sleep(self.pause()).await {
             (self.status.actual, self.status.desired, self.status.metrics) = (None, None, Vec::new());
             let error = self.evaluate().await.err().unwrap_or_default();
             self.is_warm = error.is_empty();
@@ -96,6 +98,16 @@ impl Controller {
         }
     }
 
+    /// A user's service may have no instance until the second evaluation. Seawall's systems get the time to register.
+    fn pause(&self) -> Duration {
+        let is_urgent = !self.is_warm && !self.is_system();
+        if is_urgent { self.config.interval.min(COLD_INTERVAL) } else { self.config.interval }
+    }
+
+    fn is_system(&self) -> bool {
+        SYSTEMS.contains(&&*self.status.service)
+    }
+
     async fn evaluate(&mut self) -> Result<(), String> {
         let snapshot = self.snapshot().await?;
         self.resume();
@@ -106,6 +118,12 @@ impl Controller {
             (to, reason) = (self.status.min, "no instance is running".to_owned());
         } else if let Some(obstacle) = self.scale_in_obstacle(&snapshot).filter(|_| to < from) {
             (to, reason) = (from, format!("{reason}; no scale-in while {obstacle}"));
+        }
+        let lacks_cpu =
+            self.status.metrics.iter().any(|metric| metric.name == "cpu" && metric.value.is_none());
+        if lacks_cpu && from > 0 && !self.is_system() {
+            reason +=
+                "; scrape its process_cpu_seconds_total with [[operator.scrape]], or choose another policy";
         }
         for advice in decision.advice {
             reason += &format!("; {}: {}", advice.reason, advice.text);
@@ -186,7 +204,7 @@ impl Controller {
         if let Some(member) = snapshot.members.iter().find(|member| !member.is_serving()) {
             return Some(format!("{} is {}", member.address, member.health.as_str()));
         }
-        let (up, is_system) = (self.up.series(&self.context), SYSTEMS.contains(&&*self.status.service));
+        let (up, is_system) = (self.up.series(&self.context), self.is_system());
         let is_up = |member: &Member, value| up.contains(&(Some(member.address.clone()), value));
         // A service of the user's need not be scraped at all.
         let silent =
