@@ -91,8 +91,8 @@ struct Task {
 impl Task {
     async fn run(mut self, interval: Duration) {
         let tasks = self.context.host.tasks.clone();
-        // The first evaluation waits for the first scrapes.
-        let mut pause = interval.min(Duration::from_secs(2));
+        // Waits for the second round of scrapes: in the first, the other systems of this process are still starting.
+        let mut pause = interval.min(Duration::from_secs(8));
         while tasks.sleep(std::mem::replace(&mut pause, interval)).await {
             let evaluate = move || {
                 self.evaluate();

@@ -14,6 +14,7 @@ use super::Receiver;
 use crate::alerts::evaluator::after;
 use crate::alerts::{Alert, config};
 
+const PATH: &str = "/api/v2/alerts";
 const RESEND: Duration = Duration::from_secs(60);
 const BATCH_MAX: usize = 64;
 
@@ -32,8 +33,10 @@ impl Alertmanager {
         let is_due = |alert: &&Alert| receiver.delivered_ago(alert).is_none_or(|ago| ago >= RESEND);
         let due: Vec<_> = alerts.iter().copied().filter(is_due).collect();
         for batch in due.chunks(BATCH_MAX) {
-            let mut head =
-                Request::post(format!("{}/api/v2/alerts", receiver.url.path().trim_end_matches('/')));
+            let mut head = Request::post(format!(
+                "{}{PATH}",
+                receiver.url.path().trim_end_matches('/').trim_end_matches(PATH)
+            ));
             if let Some(file) = self.config.secret_file.clone() {
                 let secret = receiver.host.tasks.blocking(move || read_secret(&file)).await;
                 let secret = secret.map_err(|error| error.to_string())??;

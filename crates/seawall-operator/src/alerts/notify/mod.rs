@@ -168,7 +168,7 @@ impl Receiver {
         json["startsAt"] = alert.starts_at.to_string().into();
         json["endsAt"] =
             if alert.state == State::Resolved { alert.since.to_string() } else { ends_at.to_owned() }.into();
-        json["generatorURL"] = format!("{}/alerts", self.console).into();
+        json["generatorURL"] = format!("{}/console/alerts", self.console).into();
         json
     }
 }
