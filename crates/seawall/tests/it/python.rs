@@ -8,6 +8,10 @@ use crate::harness::trimmed_stdout;
 /// Installs one package and its dependencies under the build directory, so that it is fetched only once.
 pub(crate) fn install(package: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
+    // Tests in other processes may need the same package, and a second installation would replace files in use.
+    std::fs::create_dir_all(&dir).unwrap();
+    let lock = std::fs::File::create(dir.join("lock")).unwrap();
+    lock.lock().unwrap();
     if !dir.join("complete").exists() {
         let args = ["install", "--quiet", "--disable-pip-version-check", "--upgrade", package, "--target"];
         let output = Command::new("python3").args(["-m", "pip"]).args(args).arg(&dir).output().unwrap();
