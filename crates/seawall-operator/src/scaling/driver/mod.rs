@@ -25,9 +25,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) enum Driver {
     Observe,
-    Local(Local),
-    Kubernetes(Kubernetes),
-    Webhook(Webhook),
+    Local(Box<Local>),
+    Kubernetes(Box<Kubernetes>),
+    Webhook(Box<Webhook>),
 }
 
 impl Driver {
@@ -39,9 +39,9 @@ impl Driver {
     ) -> Result<Driver, String> {
         Ok(match group.driver {
             DriverKind::Observe => Driver::Observe,
-            DriverKind::Local => Driver::Local(Local::new(name, group, supervisor.clone())),
-            DriverKind::Kubernetes => Driver::Kubernetes(Kubernetes::new(group, host)?),
-            DriverKind::Webhook => Driver::Webhook(Webhook::new(group.service(name), group, host)?),
+            DriverKind::Local => Driver::Local(Box::new(Local::new(name, group, supervisor.clone()))),
+            DriverKind::Kubernetes => Driver::Kubernetes(Box::new(Kubernetes::new(group, host)?)),
+            DriverKind::Webhook => Driver::Webhook(Box::new(Webhook::new(group.service(name), group, host)?)),
         })
     }
 }
