@@ -106,7 +106,10 @@ fn assert_exported(site: &Site, mut wanted: BTreeSet<String>) {
                 types.contains(&line)
             }
         });
-        println!("missing: {wanted:?}");
+        #[expect(clippy::print_stdout, reason = "shown if the wait times out")]
+        {
+            println!("missing: {wanted:?}");
+        }
         wanted.is_empty()
     });
 }
