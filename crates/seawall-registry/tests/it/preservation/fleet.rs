@@ -59,7 +59,14 @@ impl Fleet {
             wait_until(server, "/v1/status/peers", has_len(servers)).await;
             wait_until(server, "/v1/catalog/service/consul", has_len(servers)).await;
         };
-        run_clock(&fleet.clock, join_all(fleet.servers.iter().map(has_formed))).await;
+        let forming = async {
+            let mut formed = std::pin::pin!(join_all(fleet.servers.iter().map(has_formed)));
+            // After a split vote the next election is a minute away, which is longer than the wait.
+            while tokio::time::timeout(Duration::from_secs(10), &mut formed).await.is_err() {
+                fleet.clock.advance(Duration::from_secs(50));
+            }
+        };
+        run_clock(&fleet.clock, forming).await;
         observe().await;
         join_all((0..SIZE).map(|number| fleet.register(number))).await;
         fleet.run(2 * INTERVAL).await;
