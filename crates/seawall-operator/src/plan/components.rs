@@ -125,7 +125,9 @@ impl Builder<'_> {
         let resources =
             vec![("reads", "reads", Some(reads), instance.given(instance.reads).or(Some(published)))];
         let pool = self.pool(&name, (instance, database.safety_factor), resources)?;
-        Ok(Pool { spare: Some(1), regions: self.workload.regions.unwrap_or(1), copies: shards, ..pool })
+        // Without reads, the one replica is itself the spare of its primary.
+        let spare = Some(u32::from(reads > 0.0));
+        Ok(Pool { spare, regions: self.workload.regions.unwrap_or(1), copies: shards, ..pool })
     }
 
     pub(super) fn cache(&self, cache: &Cache) -> Result<Pool, String> {
