@@ -43,7 +43,8 @@ pub(super) fn verify() -> Result<(), Failure> {
         let mut compose = tools.command("docker-compose");
         output(compose.arg("--file").arg(file).arg("config").env("SEAWALL_USER", "1000:1000")).map(drop)
     })?;
-    run::checked(&mut run::cargo(["build", "--locked", "--package", "seawall"]))?;
+    // With the features of the whole workspace, which the tests have already built.
+    run::checked(&mut run::cargo(["build", "--locked", "--workspace", "--bin", "seawall"]))?;
     let _servers = tools.start_kubernetes()?;
     tools.follow_page()?;
     check_with_controls(MANIFESTS, MANIFEST_FAULTS, &tools, |file| tools.check_manifests(file))?;
