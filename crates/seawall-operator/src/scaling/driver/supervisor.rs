@@ -1,4 +1,4 @@
-//! Looks after the processes that were started from this data directory, whoever holds the lease.
+//! Looks after the processes that were started from this data directory, whichever operator holds the lease.
 //!
 //! It restarts nothing: a process that exits lowers its group's count, and the policy decides whether to replace it.
 
