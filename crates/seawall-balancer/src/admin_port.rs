@@ -65,6 +65,8 @@ impl Exchange for Endpoints {
     fn requirement(&self, method: &Method, path: &str) -> Requirement {
         Requirement::of_ops(path).unwrap_or_else(|| match path {
             "/backends" | "/routes" | "/explain" if method.is_safe() => Requirement::Level(Level::Read),
+            "/anycast" if method.is_safe() => Requirement::Level(Level::Read),
+            "/anycast/withdraw" | "/anycast/announce" => Requirement::Operator(Level::Admin),
             "/backends/drain" | "/backends/weight" => Requirement::Operator(Level::Write),
             // The configuration can hold secrets, such as a header that a route adds.
             _ if path == "/config" || path.starts_with("/config/") => Requirement::Operator(Level::Admin),

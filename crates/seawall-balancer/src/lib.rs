@@ -16,6 +16,7 @@ pub mod access_log;
 mod acme;
 mod admin_port;
 pub mod admission;
+pub mod anycast;
 pub mod api;
 pub mod backend;
 mod backend_metrics;
@@ -92,7 +93,9 @@ pub fn start_with_file_problems(
 #[must_use]
 pub fn check_files(config: &Config) -> Vec<String> {
     let tls = TlsState::new(Arc::new(SystemClock::new()));
-    Files::load(config, &tls, &Files::default()).err().unwrap_or_default()
+    let mut problems = Files::load(config, &tls, &Files::default()).err().unwrap_or_default();
+    problems.extend(anycast::check_files(config));
+    problems
 }
 
 async fn start_system(
@@ -103,6 +106,7 @@ async fn start_system(
     let host = deps.host;
     // First, so that a start that fails here has accepted no traffic from sockets that a predecessor shares.
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
+    anycast::add_addresses(&config)?;
     let admission = config.main.admission(&host);
     let metrics = Metrics::new(&host.metrics);
     let log = AccessLog::start(&config, &host, &metrics).await?;
@@ -135,15 +139,21 @@ async fn start_system(
     host.tasks
         .critical("balancer-health", HealthChecker::new(balancer.clone(), &host, table_changed, state).run());
     load::watch(&admission, &host);
+    let (anycast, withdrawn) =
+        anycast::start(&config, balancer.clone(), controller.directory(), &host).await?;
+    let edge = anycast::api::router(anycast.clone());
     let service = Arc::new(Service::new(balancer, host.clock.clone()));
-    let api = stack::admin(service, controller.operations(), host.clock.clone());
+    let api = stack::admin(service, controller.operations(), edge, host.clock.clone());
     let running = Running::new(endpoints, state_rx.clone(), &host.tasks);
     host.tasks.clone().critical("balancer", async move {
         let admin = admin_port::serve(admin, api, state_rx, &host);
-        let (drained, ()): (Drained, ()) = tokio::join!(updater.run(controller), admin);
+        let (drained, ()): (Drained, ()) = tokio::join!(updater.run(controller, withdrawn), admin);
         log.close().await;
         host.tasks.finish(End::Stopped(drained));
     });
+    if let Some(anycast) = anycast {
+        anycast.decided().await;
+    }
     Ok(running)
 }
 

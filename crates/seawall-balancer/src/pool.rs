@@ -146,6 +146,11 @@ impl Member {
         self.backend.weight_override().unwrap_or(self.weight)
     }
 
+    /// Whether it is neither drained nor of weight 0.
+    pub(crate) fn is_in_service(&self) -> bool {
+        !self.backend.is_drained() && self.base_weight() > 0
+    }
+
     /// The weight after slow start and latency, in thousandths.
     #[must_use]
     pub fn effective_weight(&self, slow_start: Duration, now: Mono) -> u64 {

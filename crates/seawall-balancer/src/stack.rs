@@ -12,10 +12,16 @@ use crate::service::Service;
 use crate::{api, live};
 
 /// The admin router. The HTTP engine applies limits, health endpoints, authentication and admission control
-/// before it.
-pub(crate) fn admin(service: Arc<Service>, operations: Operations, clock: Arc<dyn Clock>) -> Router {
+/// before it. `edge` has the routes of the optional parts, such as anycast.
+pub(crate) fn admin(
+    service: Arc<Service>,
+    operations: Operations,
+    edge: Router,
+    clock: Arc<dyn Clock>,
+) -> Router {
     api::router(service)
         .merge(live::api::router(operations))
+        .merge(edge)
         // Honour the caller's deadline: a listing of 1,000 backends is useless once the caller has given up.
         .layer(DeadlineLayer::new(clock))
 }

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::acme;
+use crate::anycast::Withdrawn;
 use crate::backend_metrics::BackendMetrics;
 use crate::config::Config;
 use crate::exchange::Balancer;
@@ -194,7 +195,7 @@ impl Updater {
     }
 
     /// Follows all changes until the system stops, then drains the listeners.
-    pub(crate) async fn run(mut self, mut controller: Controller) -> Drained {
+    pub(crate) async fn run(mut self, mut controller: Controller, withdrawn: Withdrawn) -> Drained {
         let tasks = self.host.tasks.clone();
         let mut backend_metrics = BackendMetrics::new(&self.host.metrics);
         let mut ticks = interval(TICK);
@@ -227,6 +228,9 @@ impl Updater {
                 grace = tasks.stopping() => break grace,
             }
         };
+        let deadline = self.host.clock.now() + grace;
+        // Routers send new connections until they have seen the withdrawal. Open ones keep half of the time.
+        drop(timeout(grace / 2, withdrawn).await);
         // The ports are freed at once, so that a successor can start while streams finish.
         self.frontends.close_all().await;
         let drained = async {
@@ -234,7 +238,7 @@ impl Updater {
                 tokio::time::sleep(DRAIN_POLL).await;
             }
         };
-        drop(timeout(grace, drained).await);
+        drop(timeout(deadline.since(self.host.clock.now()), drained).await);
         Drained { left: self.frontends.connections() }
     }
 }

@@ -27,6 +27,7 @@ const DOCUMENTS: &[&str] = &[
     "seawall.toml",
     "docs",
     "deploy/prometheus",
+    "deploy/systemd",
 ];
 
 /// Shells, and where each looks for completions below the prefix.

@@ -115,6 +115,9 @@ impl Config {
         self.spike.check(report);
         self.probe.check(report);
         report.policy("breaker", self.breaker.check());
+        if let Some(anycast) = &self.anycast {
+            anycast.check(self, &mut report.within("anycast"));
+        }
         self.check_listeners(report);
         self.check_acme(report);
         let listening = self.listening(false);

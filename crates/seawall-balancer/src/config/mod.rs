@@ -1,8 +1,9 @@
 //! The `[balancer]` section of the configuration file.
 //!
-//! Everything can change at run time except `workers`, `admin.listen`, `in_flight_max`, `shed` and `config_key`.
+//! Everything can change at run time except `workers`, `admin.listen`, `in_flight_max`, `shed`, `config_key` and `anycast`.
 
 mod acme;
+mod anycast;
 mod check;
 mod host;
 mod l4;
@@ -28,6 +29,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 pub use self::acme::{Acme, Challenge};
+pub(crate) use self::anycast::parse_community;
+pub use self::anycast::{Anycast, Neighbor, WhenUnhealthy};
 pub use self::host::HostPattern;
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
 pub use self::pool::{
@@ -108,6 +111,8 @@ pub struct Config {
     /// fail, and closes when 3 of 5 probes succeed.
     #[serde(deserialize_with = "deserialize_breaker")]
     pub breaker: breaker::Policy,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub anycast: Option<Anycast>,
     /// Listeners beside the default one; see [`Config::listeners`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listener: Vec<Listener>,
@@ -206,6 +211,7 @@ impl Default for Config {
             spike: Spike::default(),
             probe: Probe::default(),
             breaker: breaker::Policy::failure_ratio(),
+            anycast: None,
             listener: Vec::new(),
             certificate: Vec::new(),
             acme: None,

@@ -92,7 +92,7 @@ impl Snapshot {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
     pub time_ms: i64,
-    /// `apply`, `reject`, `write`, `rollback`, `drain`, `undrain` or `weight`.
+    /// `apply`, `reject`, `write`, `rollback`, `drain`, `undrain`, `weight`, `withdraw` or `announce`.
     pub action: String,
     /// The caller's address, or the source: `file`, `registry` or `disk`.
     pub by: String,

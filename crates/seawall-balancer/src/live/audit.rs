@@ -21,7 +21,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 const DAY_MS: i64 = 86_400_000;
 
 /// Appends an entry. The change has happened, so if the disk fails the entry goes to the process's log.
-pub(super) async fn record(directory: &Directory, time: Wall, action: &str, by: &str, detail: &str) {
+pub(crate) async fn record(directory: &Directory, time: Wall, action: &str, by: &str, detail: &str) {
     let detail: String = detail.chars().take(DETAIL_CHARS_MAX).collect();
     let entry = AuditEntry { time_ms: time.0, action: action.into(), by: by.into(), detail: detail.clone() };
     if let Err(error) = directory.change(move |dir| append(dir, &entry)).await {

@@ -160,6 +160,10 @@ impl Controller {
         Ok(())
     }
 
+    pub(crate) fn directory(&self) -> Directory {
+        self.directory.clone()
+    }
+
     /// The admin API's handle.
     pub(crate) fn operations(&self) -> Operations {
         Operations {

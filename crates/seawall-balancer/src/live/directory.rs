@@ -18,7 +18,7 @@ const LOCK_ATTEMPTS: u32 = 1_000;
 const LOCK_PAUSE: Duration = Duration::from_millis(2);
 
 #[derive(Clone)]
-pub(super) struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     tasks: Tasks,
 }
@@ -30,7 +30,7 @@ impl Directory {
     }
 
     /// Runs `read` off the event loop.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
@@ -40,7 +40,7 @@ impl Directory {
     }
 
     /// Runs `change` off the event loop, with the lock held.
-    pub(super) async fn change<T: Send + 'static>(
+    pub(crate) async fn change<T: Send + 'static>(
         &self,
         change: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
@@ -75,12 +75,12 @@ pub(super) fn replace(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> 
     File::open(dir)?.sync_all()
 }
 
-pub(super) fn save(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn save(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
     replace(dir, name, &serde_json::to_vec(value)?)
 }
 
 /// The JSON in a file, or the default if there is no such file.
-pub(super) fn load<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> io::Result<T> {
+pub(crate) fn load<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> io::Result<T> {
     let Some(bytes) = if_found(fs::read(dir.join(name)))? else { return Ok(T::default()) };
     serde_json::from_slice(&bytes)
         .map_err(|error| io::Error::other(format!("{name} is damaged ({error}); delete it")))

@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 512 * 1024;
 const PROBLEMS_MAX: usize = 20;
 const DIFF_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-const NEEDS_RESTART: [&str; 5] = ["workers", "admin", "in_flight_max", "shed", "config_key"];
+const NEEDS_RESTART: [&str; 6] = ["workers", "admin", "in_flight_max", "shed", "config_key", "anycast"];
 /// The access log would append to any file, and ticket keys from a file of known content protect nothing.
 const FILE_ONLY: [&str; 2] = ["access_log", "ticket_key_file"];
 const PEM_KEYS: [&str; 4] = ["cert_file", "key_file", "ca_file", "client_ca_file"];
@@ -130,6 +130,7 @@ pub(super) fn keep_restart_keys(config: &mut Config, running: &Config) -> Vec<St
         keep(&mut config.main.in_flight_max, &running.main.in_flight_max),
         keep(&mut config.main.shed, &running.main.shed),
         keep(&mut config.config_key, &running.config_key),
+        keep(&mut config.anycast, &running.anycast),
     ];
     let keys = NEEDS_RESTART.iter().zip(differs);
     keys.filter(|(_, differs)| *differs).map(|(key, _)| format!("balancer.{key}")).collect()
@@ -238,6 +239,7 @@ mod tests {
             ("[[balancer.route]]\npool = 'other'", "balancer.route[0].pool"),
             ("[balancer]\nworkers = 2", "balancer.workers: cannot change live"),
             ("[balancer]\nconfig_key = 'other'", "balancer.config_key: cannot change live"),
+            ("[balancer.anycast]\nasn = 1", "balancer.anycast: cannot change live"),
             ("[balancer.access_log]\npath = 'log'", "balancer.access_log: cannot be set"),
             ("[balancer]\nticket_key_file = 'key'", "balancer.ticket_key_file: cannot be set"),
             ("[[balancer.route]]\nbackends = ['unix:/run/other.sock']", "only if the file's backends"),

@@ -9,9 +9,9 @@
 //! One task applies all changes, one at a time. Requests never wait for it.
 
 pub mod api;
-mod audit;
+pub(crate) mod audit;
 mod controller;
-mod directory;
+pub(crate) mod directory;
 mod document;
 mod hidden;
 mod kv;
@@ -21,6 +21,7 @@ mod status;
 mod versions;
 
 pub(crate) use self::controller::Controller;
+pub(crate) use self::directory::Directory;
 pub use self::document::{diff, render};
 pub(crate) use self::operations::Operations;
 pub(crate) use self::overrides::Overrides;

@@ -27,7 +27,7 @@ use self::l4::L4Route;
 use crate::admission::RouteAdmission;
 use crate::config::{Config, HostPattern, Route};
 use crate::error_page::ErrorPages;
-use crate::pool::Pool;
+use crate::pool::{Pool, PoolId};
 
 /// A route, resolved to its admission control and pools.
 pub struct RouteEntry {
@@ -83,6 +83,14 @@ pub struct Table {
 }
 
 impl Table {
+    /// The pool of `[balancer.pool.NAME]`.
+    pub(crate) fn named_pool(&self, name: &str) -> Option<&Pool> {
+        self.pools
+            .iter()
+            .map(|pool| &**pool)
+            .find(|pool| matches!(&pool.id, PoolId::Named(own) if own == name))
+    }
+
     /// The index of the route for a request whose path is [resolved](path::resolve).
     #[must_use]
     pub fn find(&self, request: &Request, listener: &str) -> Option<usize> {

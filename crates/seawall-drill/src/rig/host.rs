@@ -13,7 +13,7 @@ use rustix::process::Signal;
 
 use super::namespace::Namespace;
 use super::network::Bridge;
-use super::{RigError, wait_until};
+use super::{RigError, program, wait_until};
 use crate::fault::process::{Process, Spec};
 
 /// Takes the path of `mount`, the hosts file and a command line. It runs in a mount namespace of that command's
@@ -129,6 +129,12 @@ impl Host {
         command.args(["--mount", "--propagation", "slave", "/bin/sh", "-c", WITH_HOSTS_FILE]);
         command.args([&self.bridge.mount, &self.bridge.hosts_file]).arg(program);
         command
+    }
+
+    /// Runs a shell script on this host until its first failure, and returns its output.
+    pub fn run(&self, script: &str) -> Result<String, RigError> {
+        let script_with_path = format!("PATH=$PATH:/usr/sbin:/sbin\n{script}");
+        program::output(script, self.command("/bin/sh").args(["-ec", &script_with_path]))
     }
 
     /// Starts a [`Host::command`] in the background. Its output goes to `NAME.stdout` and `NAME.stderr` in

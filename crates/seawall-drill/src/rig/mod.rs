@@ -15,9 +15,11 @@
 //!
 //! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Patroni`] runs a
 //! member of a replicated PostgreSQL. [`Capture`] records the bridge's packets. All calls block.
+//! [`Router`] is a BGP router for anycast.
 //! The rig needs root, iproute2 and util-linux.
 
 mod authority;
+mod bgp;
 mod capture;
 mod error;
 mod host;
@@ -33,6 +35,7 @@ mod relay;
 use std::time::Duration;
 
 pub use authority::{Authority, Certificate};
+pub use bgp::Router;
 pub use capture::Capture;
 pub use error::RigError;
 pub use host::Host;

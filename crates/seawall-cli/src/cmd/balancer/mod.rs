@@ -1,5 +1,6 @@
-//! `seawall balancer backends|explain|drain|weight|config`.
+//! `seawall balancer backends|explain|drain|weight|config|anycast`.
 
+mod anycast;
 mod backends;
 mod config;
 mod explain;
@@ -56,6 +57,9 @@ enum Verb {
     /// Show, compare, apply and roll back the running configuration
     #[command(subcommand)]
     Config(config::Verb),
+    /// Show, withdraw or restore this node's BGP announcement
+    #[command(subcommand)]
+    Anycast(anycast::Verb),
 }
 
 pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
@@ -68,6 +72,7 @@ pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
             Verb::Explain(args) => explain::run(&admin, args).await,
             Verb::Drain(args) => backends::drain(&admin, args).await,
             Verb::Weight(args) => backends::weight(&admin, args).await,
+            Verb::Anycast(verb) => anycast::run(&admin, verb).await,
             Verb::Config(verb) => config::run(&admin, verb, &source).await,
         };
         if matches!(result, Err(Failure::Failed(_))) && is_another_server(&admin).await {

@@ -1,5 +1,7 @@
 //! The balancer on several hosts, some of which go silent: their packets are dropped, and no error is reported.
 
+mod anycast;
+mod edge;
 mod fixture;
 
 use std::sync::Mutex;
