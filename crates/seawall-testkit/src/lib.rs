@@ -8,6 +8,7 @@
 //! * [`host`], [`host_on`]: the environment that a system starts in.
 //! * [`hosts`]: several hosts on a private network, which can go silent.
 //! * [`tls`], [`node`]: a certificate authority, and the certificate of a Seawall process.
+//! * [`mmdb`]: small geolocation databases.
 //! * [`wait`]: polling with a timeout.
 //! * [`webdriver`], [`layout`]: a headless browser, and what must hold for every page in it.
 
@@ -17,6 +18,7 @@ mod fixtures;
 pub mod hosts;
 pub mod http;
 pub mod layout;
+pub mod mmdb;
 pub mod node;
 pub mod servers;
 pub mod tls;

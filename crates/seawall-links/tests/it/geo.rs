@@ -14,50 +14,9 @@ use crate::analytics::{FIREFOX, counts, stats_with};
 use crate::client::{call, shorten};
 use crate::support::{config, files, host, start_with, try_start};
 
-/// Appends a value in the format of <https://maxmind.github.io/MaxMind-DB/>. Sizes must be below 29.
-fn encode(key: &str, value: &Value, out: &mut Vec<u8>) {
-    match value {
-        Value::String(text) => out.extend([2 << 5 | text.len() as u8].iter().chain(text.as_bytes())),
-        Value::Number(number) => {
-            let uint_type: &[u8] = match key {
-                "build_epoch" => &[2, 9 - 7],
-                "node_count" => &[6 << 5 | 2],
-                _ => &[5 << 5 | 2],
-            };
-            out.extend(uint_type.iter().chain(&(number.as_u64().unwrap() as u16).to_be_bytes()));
-        }
-        Value::Object(map) => {
-            out.push(7 << 5 | map.len() as u8);
-            for (key, value) in map {
-                encode("", &json!(key), out);
-                encode(key, value, out);
-            }
-        }
-        _ => out.extend([0, 11 - 7]),
-    }
-}
-
-/// Writes an IPv6 database whose only network is 203.0.113.0/24.
+/// Writes a database whose only network is 203.0.113.0/24.
 fn write_database(file: &Path, record: &Value) {
-    let (prefix, nodes) = (u128::from(u32::from_be_bytes([203, 0, 113, 0])), 120_u32);
-    let mut out = Vec::new();
-    for node in 0..nodes {
-        // The node count means "not found", and data starts 16 after it.
-        let mut branches = [nodes; 2];
-        branches[(prefix >> (127 - node) & 1) as usize] =
-            if node + 1 < nodes { node + 1 } else { nodes + 16 };
-        branches.iter().for_each(|branch| out.extend(&branch.to_be_bytes()[1..]));
-    }
-    out.extend([0; 16]);
-    encode("", record, &mut out);
-    out.extend(b"\xab\xcd\xefMaxMind.com");
-    let metadata = json!({
-        "binary_format_major_version": 2, "binary_format_minor_version": 0, "build_epoch": 1, "database_type": "Test",
-        "description": { "en": "Test" }, "ip_version": 6, "languages": [], "node_count": nodes, "record_size": 24,
-    });
-    encode("", &metadata, &mut out);
-    let new = file.with_extension("new");
-    std::fs::write(&new, out).and_then(|()| std::fs::rename(new, file)).unwrap();
+    seawall_testkit::mmdb::write(file, &[("203.0.113.0/24", record.clone())]);
 }
 
 /// The country whose rule `/shop` follows.
