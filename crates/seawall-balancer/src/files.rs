@@ -14,7 +14,7 @@ use seawall_policy::Clock;
 
 use crate::config::{self, Config, ListenerProtocol, PoolProtocol};
 use crate::error_page::{self, ErrorPages};
-use crate::resumption;
+use crate::{geodns, resumption};
 
 /// A file's inode, size and change time, which differ after it is edited or replaced.
 type Stamp = Option<(u64, u64, i64, i64)>;
@@ -47,6 +47,7 @@ pub struct Files {
     /// By listener name.
     servers: HashMap<String, Arc<ServerConfig>>,
     pub error_pages: Arc<ErrorPages>,
+    pub(crate) geodns: Option<Arc<geodns::Loaded>>,
     /// By pool name.
     clients: HashMap<String, (ClientOptions, Arc<ClientConfig>)>,
     /// For connections to the ACME directory, and for its TLS-ALPN-01 validation.
@@ -122,6 +123,15 @@ impl Files {
             Err(error) => report("acme.ca_file".to_owned(), error),
         }
         files.error_pages = Arc::new(ErrorPages::load(config, &mut errors));
+        if let Some(config) = &config.geodns {
+            let is_unchanged = config.paths().all(|path| previous.stamps.get(path) == files.stamps.get(path));
+            match geodns::Loaded::new(config, previous.geodns.as_deref().filter(|_| is_unchanged)) {
+                Ok(loaded) => files.geodns = Some(Arc::new(loaded)),
+                Err(problems) => {
+                    errors.extend(problems.iter().map(|problem| format!("balancer.geodns.{problem}")))
+                }
+            }
+        }
         if errors.is_empty() { Ok(files) } else { Err(errors) }
     }
 
@@ -186,5 +196,6 @@ fn paths(config: &Config) -> impl Iterator<Item = &PathBuf> {
     let pools = config.pool.values().filter_map(|pool| pool.tls.as_ref()).flat_map(pool_paths);
     let acme = config.acme.iter().flat_map(|acme| &acme.ca_file);
     let pools = pools.chain(error_page::paths(config).map(|(_, path)| path));
+    let pools = pools.chain(config.geodns.iter().flat_map(|geodns| geodns.paths()));
     certificates.chain(authorities).chain(pools).chain(acme).chain([&config.ticket_key_file])
 }

@@ -56,6 +56,10 @@ impl Frontends {
         Frontends { engine, host: host.clone(), open: Vec::new() }
     }
 
+    pub(crate) fn workers(&self) -> usize {
+        self.engine.workers()
+    }
+
     /// Open client connections.
     pub(crate) fn connections(&self) -> usize {
         self.engine.connections()

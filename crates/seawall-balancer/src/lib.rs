@@ -27,6 +27,7 @@ pub mod files;
 #[cfg(test)]
 mod fixture;
 mod frontends;
+pub mod geodns;
 mod health;
 mod latency;
 pub mod live;
@@ -132,7 +133,9 @@ async fn start_system(
     let mut updater =
         Updater::new(&host, balancer.clone(), frontends, discovery, table_changed.clone(), acme_dir);
     controller.start(&mut updater).await.map_err(|errors| Fault::new(errors.join("; ")))?;
-    let endpoints = endpoints(&balancer.table().config, &updater.frontends, admin.addr, host.node().scheme());
+    let mut endpoints =
+        endpoints(&balancer.table().config, &updater.frontends, admin.addr, host.node().scheme());
+    endpoints.extend(updater.dns_sockets.endpoints(&balancer.table().config));
 
     let (state, state_rx) = watch::channel(State::Ready);
     let state_rx = controller.readiness(state_rx);
@@ -142,6 +145,7 @@ async fn start_system(
     let (anycast, withdrawn) =
         anycast::start(&config, balancer.clone(), controller.directory(), &host).await?;
     let edge = anycast::api::router(anycast.clone());
+    let edge = edge.merge(geodns::api::router(updater.geodns.clone()));
     let service = Arc::new(Service::new(balancer, host.clock.clone()));
     let api = stack::admin(service, controller.operations(), edge, host.clock.clone());
     let running = Running::new(endpoints, state_rx.clone(), &host.tasks);

@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::exchange::Balancer;
 use crate::files::{Files, TlsState};
 use crate::frontends::Frontends;
+use crate::geodns::{self, Steering};
 use crate::live::{Controller, Overrides};
 use crate::resolver::{Resolved, Resolver, system_lookup};
 use crate::table::{Table, TableBuilder};
@@ -42,6 +43,8 @@ pub(crate) struct Updater {
     host: Host,
     balancer: Arc<Balancer>,
     pub(crate) frontends: Frontends,
+    pub(crate) geodns: Arc<Steering>,
+    pub(crate) dns_sockets: geodns::Sockets,
     /// Notified when the table is replaced.
     table_changed: Arc<Notify>,
     config: Arc<Config>,
@@ -67,7 +70,10 @@ impl Updater {
         acme_dir: PathBuf,
     ) -> Updater {
         let tls = TlsState::new(host.clock.clone());
+        let geodns = Steering::start(balancer.clone(), host);
         Updater {
+            dns_sockets: geodns::Sockets::new(host, geodns.clone(), frontends.workers()),
+            geodns,
             acme: acme::Manager::new(host, acme_dir, balancer.acme_tokens.clone(), tls.certificates.clone()),
             host: host.clone(),
             config: balancer.table().config.clone(),
@@ -93,13 +99,22 @@ impl Updater {
         let (own_config, tls, previous) = (config.clone(), self.tls.clone(), self.files.clone());
         let loading = self.host.tasks.blocking(move || Files::load(&own_config, &tls, &previous));
         let files = loading.await.map_err(|panic| vec![panic.to_string()])??;
-        let bound = self.frontends.bind(&config).map_err(|error| vec![error])?;
+        let current = self.frontends.addresses().next().map(|_| &*self.config);
+        let dns = self.dns_sockets.bind(&config, current).map_err(|error| vec![error])?;
+        let bound = match self.frontends.bind(&config) {
+            Ok(bound) => bound,
+            Err(error) => {
+                self.dns_sockets.release(dns);
+                return Err(vec![error]);
+            }
+        };
         (self.config, self.files) = (config, Arc::new(files));
         self.discover().await;
         self.acme.configure(&self.config, self.files.acme_client_tls().cloned()).await;
         self.install_certificates();
         self.rebuild();
         self.frontends.commit(&self.config, &self.files, bound).await;
+        self.dns_sockets.commit(&self.config, dns).await;
         Ok(())
     }
 
@@ -167,6 +182,7 @@ impl Updater {
             table = self.builder.build_reweighted(&self.config, &self.files, now);
         }
         self.balancer.replace_table(table);
+        self.geodns.refresh();
         self.table_changed.notify_one();
     }
 
@@ -217,6 +233,7 @@ impl Updater {
                     self.balancer.observe_traffic(self.host.seed, self.host.clock.now(), self.host.clock.wall());
                     backend_metrics.update(&self.table(), self.host.clock.now());
                     self.reload_files().await;
+                    self.dns_sockets.scan();
                     if self.record_peer_tls() {
                         self.rebuild();
                     }
@@ -232,7 +249,7 @@ impl Updater {
         // Routers send new connections until they have seen the withdrawal. Open ones keep half of the time.
         drop(timeout(grace / 2, withdrawn).await);
         // The ports are freed at once, so that a successor can start while streams finish.
-        self.frontends.close_all().await;
+        tokio::join!(self.frontends.close_all(), self.dns_sockets.close_all());
         let drained = async {
             while self.frontends.connections() > 0 {
                 tokio::time::sleep(DRAIN_POLL).await;

@@ -120,6 +120,7 @@ impl Config {
         }
         self.check_listeners(report);
         self.check_acme(report);
+        self.check_geodns(report);
         let listening = self.listening(false);
         report.require(
             self.pool.len() <= POOLS_MAX,

@@ -5,6 +5,7 @@
 mod acme;
 mod anycast;
 mod check;
+mod geodns;
 mod host;
 mod l4;
 mod listener;
@@ -32,6 +33,7 @@ pub use self::acme::{Acme, Challenge};
 pub(crate) use self::anycast::parse_community;
 pub use self::anycast::{Anycast, Neighbor, WhenUnhealthy};
 pub use self::host::HostPattern;
+pub(crate) use self::listener::overlap;
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
 pub use self::pool::{
     Algorithm, Backend, HashKey, Location, Pool, PoolProtocol, PoolTls, ProxyProtocol, WEIGHT_MAX,
@@ -120,6 +122,8 @@ pub struct Config {
     pub certificate: Vec<Certificate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub geodns: Option<crate::geodns::config::GeoDns>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pool: BTreeMap<String, Pool>,
     pub route: Vec<Route>,
@@ -215,6 +219,7 @@ impl Default for Config {
             listener: Vec::new(),
             certificate: Vec::new(),
             acme: None,
+            geodns: None,
             pool: BTreeMap::new(),
             route: ["links", "feed", "chat"].map(Route::to_service).into(),
         }

@@ -11,7 +11,9 @@
 //! | `POST /config/rollback` with [`Rollback`] | [`Status`] |
 //! | `POST /backends/drain` with [`Drain`] | every [`Affected`] backend |
 //! | `POST /backends/weight` with [`Weight`] | the same |
+//! | `POST /geodns/drain` with [`DrainRegion`] | [`geodns::api::Status`] |
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Operations;
 use super::overrides::{Edit, EditKind};
+use crate::geodns;
 
 /// The largest document, escaped as a JSON string.
 const BODY_MAX: usize = 2 * 1024 * 1024;
@@ -53,6 +56,9 @@ pub struct Status {
     /// Keys that differ in the file and change only at the next start.
     pub needs_restart: Vec<String>,
     pub overrides: Vec<Override>,
+    /// The GeoDNS regions that an operator has drained.
+    #[serde(default)]
+    pub drained_regions: BTreeSet<String>,
 }
 
 impl Status {
@@ -167,6 +173,13 @@ pub struct Weight {
     pub weight: Option<u32>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DrainRegion {
+    pub region: String,
+    pub drained: bool,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AuditQuery {
@@ -211,6 +224,7 @@ pub(crate) fn router(operations: Operations) -> Router {
         .route("/config/rollback", post(rollback))
         .route("/backends/drain", post(drain))
         .route("/backends/weight", post(weight))
+        .route("/geodns/drain", post(drain_region))
         .method_not_allowed_fallback(|| async {
             Problem::method_not_allowed("use GET to read, POST to change")
         })
@@ -258,6 +272,10 @@ async fn rollback(State(operations): Shared, call: Operator) -> Response<Status>
 async fn drain(State(operations): Shared, call: Operator) -> Response<Vec<Affected>> {
     let Drain { address, pool, drained } = call.json()?;
     operations.edit(Edit { address, pool, kind: EditKind::Drain(drained) }, call.0).await.map(Json)
+}
+
+async fn drain_region(State(operations): Shared, call: Operator) -> Response<geodns::api::Status> {
+    operations.drain_region(call.json()?, call.0).await.map(Json)
 }
 
 async fn weight(State(operations): Shared, call: Operator) -> Response<Vec<Affected>> {

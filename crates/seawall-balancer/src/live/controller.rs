@@ -3,6 +3,7 @@
 //! The configuration is the file's, with the keys of the registry's document in place of its own. If that
 //! document is rejected, deleted or out of reach, the last one that was applied takes its place.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +16,16 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::api::{Affected, Snapshot, Status, Version};
+use super::api::{Affected, DrainRegion, Snapshot, Status, Version};
 use super::directory::{self, Directory};
 use super::document::{overlay, overlay_again};
 use super::kv::{Entry, Key, Reading};
 use super::operations::Operations;
 use super::overrides::{self, Edit, Overrides};
 use super::status::{self, Metrics, View};
-use super::{audit, document, hidden, versions};
+use super::{audit, document, hidden, regions, versions};
 use crate::config::Config;
+use crate::geodns;
 use crate::updater::Updater;
 
 /// How long a start waits for the key, so that it does not serve an outdated configuration first.
@@ -51,6 +53,11 @@ pub(super) enum Command {
         edit: Edit,
         by: String,
         reply: Reply<Vec<Affected>>,
+    },
+    DrainRegion {
+        request: DrainRegion,
+        by: String,
+        reply: Reply<geodns::api::Status>,
     },
     /// Use an earlier configuration until the file is reloaded.
     Restore {
@@ -197,6 +204,10 @@ impl Controller {
             EventKind::Key => self.take_reading(updater).await,
             EventKind::Command(Command::Edit { edit, by, reply }) => {
                 let result = self.edit(updater, edit, &by).await;
+                return self.reply(reply, result);
+            }
+            EventKind::Command(Command::DrainRegion { request, by, reply }) => {
+                let result = self.drain_region(updater, request, &by).await;
                 return self.reply(reply, result);
             }
             EventKind::Command(Command::Restore { config, by, reply }) => {
@@ -418,11 +429,41 @@ impl Controller {
         Ok(edit.affected(&updater.table()))
     }
 
+    /// Like [`Controller::edit`], it stores the change first.
+    async fn drain_region(
+        &mut self,
+        updater: &Updater,
+        request: DrainRegion,
+        by: &str,
+    ) -> Result<geodns::api::Status, Problem> {
+        let action = if request.drained { "drain" } else { "undrain" };
+        let (config, detail) = (updater.table().config.clone(), format!("region {}", request.region));
+        let stored = self.directory.change(move |dir| {
+            let mut all = directory::load(dir, regions::FILE)?;
+            match regions::edit(&mut all, &request, &config) {
+                Ok(()) => directory::save(dir, regions::FILE, &all).map(|()| Ok(all)),
+                Err(problem) => Ok(Err(problem)),
+            }
+        });
+        self.view.status.drained_regions = stored.await.map_err(Problem::unavailable)??;
+        updater.geodns.set_drained(self.view.status.drained_regions.clone());
+        tracing::info!(action, detail, by, "region changed by an operator");
+        self.audit(action, by, &detail).await;
+        updater.geodns.status()
+    }
+
     /// Adopts the overrides on disk, which the other process may have changed during a binary upgrade.
     pub(crate) async fn load_overrides(&mut self, updater: &mut Updater) {
-        match self.directory.read(|dir| directory::load::<Overrides>(dir, overrides::FILE)).await {
-            Ok(all) if all.0 == self.view.status.overrides => return,
-            Ok(all) => {
+        let stored = self.directory.read(|dir| {
+            let all: Overrides = directory::load(dir, overrides::FILE)?;
+            Ok((all, directory::load::<BTreeSet<String>>(dir, regions::FILE)?))
+        });
+        let status = &self.view.status;
+        match stored.await {
+            Ok((all, regions)) if all.0 == status.overrides && regions == status.drained_regions => return,
+            Ok((all, regions)) => {
+                self.view.status.drained_regions.clone_from(&regions);
+                updater.geodns.set_drained(regions);
                 self.view.status.overrides.clone_from(&all.0);
                 updater.set_overrides(all);
             }

@@ -17,6 +17,7 @@ mod hidden;
 mod kv;
 mod operations;
 mod overrides;
+mod regions;
 mod status;
 mod versions;
 

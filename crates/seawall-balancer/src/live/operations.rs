@@ -9,18 +9,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::StatusCode;
 use seawall_net::host::Host;
-use seawall_net::listeners::check_exposure;
+use seawall_net::listeners::{Purpose, check_exposure};
 use seawall_net::problem::Problem;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::api::{Affected, AuditEntry, Snapshot, Status, Version};
+use super::api::{Affected, AuditEntry, DrainRegion, Snapshot, Status, Version};
 use super::controller::{Command, Reply, rejected};
 use super::directory::Directory;
 use super::kv::Key;
 use super::overrides::Edit;
 use super::status::View;
 use super::{audit, document, versions};
+use crate::geodns;
 
 /// With the write's own timeout, below the admin port's deadline of 10 s.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -65,6 +66,14 @@ impl Operations {
         self.send(|reply| Command::Edit { edit, by, reply }).await
     }
 
+    pub(super) async fn drain_region(
+        &self,
+        request: DrainRegion,
+        by: String,
+    ) -> Result<geodns::api::Status, Problem> {
+        self.send(|reply| Command::DrainRegion { request, by, reply }).await
+    }
+
     /// The configuration that `text` would give on this balancer. Loads its files, but binds no port.
     pub(super) async fn check(&self, text: String) -> Result<String, Problem> {
         let (file, insecure) = (self.view.borrow().file.clone(), self.host.listeners.exposure().insecure);
@@ -74,6 +83,9 @@ impl Operations {
             for (key, listener) in config.listeners() {
                 problems
                     .extend(check_exposure(insecure, true, &key, listener.listen, listener.purpose()).err());
+            }
+            for (key, addr) in config.geodns.iter().flat_map(|geodns| geodns.addresses()) {
+                problems.extend(check_exposure(insecure, true, &key, addr, Purpose::Proxy).err());
             }
             if problems.is_empty() {
                 document::render(&config).map_err(|error| vec![error])

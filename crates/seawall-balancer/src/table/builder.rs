@@ -135,6 +135,7 @@ impl TableBuilder {
             pools,
             l4_routes,
             error_pages,
+            geodns: files.geodns.clone(),
         }
     }
 

@@ -79,6 +79,7 @@ pub struct Table {
     /// By the name of the listener.
     pub(crate) l4_routes: HashMap<String, L4Route>,
     pub error_pages: Arc<ErrorPages>,
+    pub(crate) geodns: Option<Arc<crate::geodns::Loaded>>,
     index: Index,
 }
 

@@ -15,6 +15,7 @@ mod faulty_backends;
 mod fixture;
 mod forward;
 mod gateways;
+mod geodns;
 mod health;
 mod l4;
 mod live;

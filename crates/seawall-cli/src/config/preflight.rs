@@ -98,6 +98,8 @@ pub(super) fn listeners(config: &Config, system: System) -> Vec<(String, SocketA
         System::Agent => vec![api("agent.listen", config.agent.listen)],
         System::Balancer => {
             let traffic = balancer.listeners().into_iter().map(|(key, l)| (key, l.listen, l.purpose()));
+            let dns = balancer.geodns.iter().flat_map(|geodns| geodns.addresses());
+            let traffic = traffic.chain(dns.map(|(key, addr)| (key, addr, Purpose::Proxy)));
             traffic.chain([api("balancer.admin.listen", balancer.admin.listen)]).collect()
         }
         System::Links => vec![api("links.listen", links.listener.listen)],

@@ -154,6 +154,8 @@ fn status(admin: &ApiClient, status: &Status) -> Result<(), Failure> {
     add("disk", status.storage_error.as_slice());
     add("needs a restart", &status.needs_restart);
     add("set by an operator", &status.overrides.iter().map(ToString::to_string).collect::<Vec<_>>());
+    let drain = |region| format!("geodns drain {region}");
+    add("set by an operator", &status.drained_regions.iter().map(drain).collect::<Vec<_>>());
     admin.print(status, || escape_lines(&lines.join("\n")))?;
     if status.is_rejected() || status.registry_error.is_some() || status.storage_error.is_some() {
         return Err(Failure::Failed(format!("the balancer is degraded, and keeps serving version {number}")));

@@ -1,9 +1,10 @@
-//! `seawall balancer backends|explain|drain|weight|config|anycast`.
+//! `seawall balancer backends|explain|drain|weight|config|anycast|geodns`.
 
 mod anycast;
 mod backends;
 mod config;
 mod explain;
+mod geodns;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -54,6 +55,9 @@ enum Verb {
         after_help = "  seawall balancer weight 10.0.0.5:3000 5\n  seawall balancer weight 10.0.0.5:3000 --reset"
     )]
     Weight(backends::WeightArgs),
+    /// Show and drain the regions that GeoDNS answers with
+    #[command(subcommand)]
+    Geodns(geodns::Verb),
     /// Show, compare, apply and roll back the running configuration
     #[command(subcommand)]
     Config(config::Verb),
@@ -73,6 +77,7 @@ pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
             Verb::Drain(args) => backends::drain(&admin, args).await,
             Verb::Weight(args) => backends::weight(&admin, args).await,
             Verb::Anycast(verb) => anycast::run(&admin, verb).await,
+            Verb::Geodns(verb) => geodns::run(&admin, verb).await,
             Verb::Config(verb) => config::run(&admin, verb, &source).await,
         };
         if matches!(result, Err(Failure::Failed(_))) && is_another_server(&admin).await {
