@@ -159,7 +159,7 @@ pub enum Mechanism {
     Synchronous,
     /// The registry evicts every instance whose TTL expires.
     Preservation,
-    /// The operator probes instances only every 20 s.
+    /// The operator probes instances only every 20 s, or GeoDNS does not probe its regions.
     Probe,
     /// The operator's faults also hit the other systems on its host.
     Isolation,
@@ -371,6 +371,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::power_loss::SCENARIO,
             hosts::partition::SCENARIO,
             hosts::datacenter_loss::SCENARIO,
+            hosts::geodns_failover::SCENARIO,
             hosts::database_restart::SCENARIO,
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,

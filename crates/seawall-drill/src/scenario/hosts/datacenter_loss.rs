@@ -31,8 +31,9 @@ use crate::scenario::{
 };
 
 const DNS_PORT: u16 = 8600;
+const DNS_QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x06consul\0\0\x01\0\x01";
 const BALANCER_PORT: u16 = 8080;
-const WEB_PORT: u16 = 3000;
+pub(super) const WEB_PORT: u16 = 3000;
 const RELAY_PORT: u16 = 18500;
 const FAR_DELAY: Duration = Duration::from_millis(100);
 /// The rig is a private network.
@@ -93,13 +94,7 @@ fn run(ctx: &RunContext) -> Result<Repeat, DrillError> {
     let network = Network::create_in(&logs::unused_dir(&ctx.dir), &["home", "near", "far", "edge"])?;
     let [home, near, far, edge] = std::array::from_fn(|index| &network.hosts()[index]);
     let datacenters = Datacenters { ctx, home, near, far, edge };
-    let result = edge
-        .enter(|| crate::block_on(datacenters.measure()))?
-        .map_err(DrillError::setup("start a runtime"))?;
-    result.map_err(|error| match logs::keep(network.hosts()) {
-        Some(logs) => DrillError::WithLogs { logs, source: Box::new(error) },
-        None => error,
-    })
+    logs::keep_on_error(&network, edge.enter(|| crate::block_on(datacenters.measure()))?)
 }
 
 struct Datacenters<'a> {
@@ -122,14 +117,8 @@ impl Datacenters<'_> {
             self.start(far, &["registry"], far)?,
             self.start(edge, &["balancer"], near)?,
         ];
-        let mut backends = JoinSet::new();
+        let _backends = start_web(&[near, far])?;
         for host in [near, far] {
-            let listener = host.enter(|| TcpListener::bind((host.ip(), WEB_PORT)))?;
-            let listener = listener.and_then(|listener| {
-                listener.set_nonblocking(true)?;
-                tokio::net::TcpListener::from_std(listener)
-            });
-            backends.spawn(serve_address(listener.map_err(DrillError::setup("start a backend"))?, host.ip()));
             let instance = json!({"Name": "web", "Address": host.ip(), "Port": WEB_PORT});
             write(host, Method::PUT, "/v1/agent/service/register", &instance).await?;
         }
@@ -221,7 +210,10 @@ impl Datacenters<'_> {
                 let result = parse(&call(self.home, get("/v1/query/web/execute")).await?).ok()?;
                 return result["Nodes"][0]["Service"]["Address"].as_str()?.parse().ok();
             }
-            Client::Dns => return timeout(TIMEOUT, resolve((self.home.ip(), DNS_PORT).into())).await.ok()?,
+            Client::Dns => {
+                let answer = timeout(TIMEOUT, resolve((self.home.ip(), DNS_PORT).into(), DNS_QUERY)).await;
+                return answer.ok()?.map(|(address, _)| address);
+            }
             Client::Balancer => self.home,
             Client::Edge => self.edge,
         };
@@ -250,16 +242,30 @@ async fn write(registry: &Host, method: Method, path: &str, body: &Json) -> Resu
     timeout(WAIT_MAX, repeat).await.map_err(|_| DrillError::not_serving(problem, WAIT_MAX))
 }
 
-/// The only A record of `web.service.consul`.
-async fn resolve(server: SocketAddr) -> Option<Ipv4Addr> {
-    const QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x06consul\0\0\x01\0\x01";
+/// The address and the TTL of the only A record in the response to `query`.
+pub(super) async fn resolve(server: SocketAddr, query: &[u8]) -> Option<(Ipv4Addr, Duration)> {
     /// One answer and no further record, so the address is at the end.
     const COUNTS: &[u8] = b"\0\x01\0\0\0\0";
     let (socket, mut buffer) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?, [0; 512]);
-    socket.send_to(QUERY, server).await.ok()?;
+    socket.send_to(query, server).await.ok()?;
     let length = socket.recv(&mut buffer).await.ok()?;
-    let address = buffer[..length].last_chunk::<4>().filter(|_| buffer[6..12] == *COUNTS)?;
-    Some((*address).into())
+    let record = buffer[..length].last_chunk::<10>().filter(|_| buffer[6..12] == *COUNTS)?;
+    let (ttl, address) = (u32::from_be_bytes(*record.first_chunk()?), *record.last_chunk::<4>()?);
+    Some((address.into(), Duration::from_secs(ttl.into())))
+}
+
+/// Starts an instance of `web` on each host. Dropping the result stops them.
+pub(super) fn start_web(hosts: &[&Host]) -> Result<JoinSet<()>, DrillError> {
+    let mut backends = JoinSet::new();
+    for host in hosts {
+        let listener = host.enter(|| TcpListener::bind((host.ip(), WEB_PORT)))?;
+        let listener = listener.and_then(|listener| {
+            listener.set_nonblocking(true)?;
+            tokio::net::TcpListener::from_std(listener)
+        });
+        backends.spawn(serve_address(listener.map_err(DrillError::setup("start a backend"))?, host.ip()));
+    }
+    Ok(backends)
 }
 
 /// An instance of `web`: it responds to every request with its own address.

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::rig::Host;
+use crate::rig::{Host, Network};
+use crate::scenario::{DrillError, Repeat};
 
 /// A new directory under `parent`. With `--keep`, a drill and its negative control have the same `parent`.
 pub(super) fn unused_dir(parent: &Path) -> PathBuf {
@@ -25,4 +26,15 @@ pub(super) fn keep(hosts: &[Host]) -> Option<PathBuf> {
         }
     }
     (copied > 0).then(|| dir.keep())
+}
+
+/// The result of a drill that ran on a runtime of its own. An error names the copy of the hosts' logs.
+pub(super) fn keep_on_error(
+    network: &Network,
+    result: std::io::Result<Result<Repeat, DrillError>>,
+) -> Result<Repeat, DrillError> {
+    result.map_err(DrillError::setup("start a runtime"))?.map_err(|error| match keep(network.hosts()) {
+        Some(logs) => DrillError::WithLogs { logs, source: Box::new(error) },
+        None => error,
+    })
 }

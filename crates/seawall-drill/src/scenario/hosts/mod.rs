@@ -13,6 +13,7 @@ pub(super) mod database_failover;
 pub(super) mod database_restart;
 pub(super) mod datacenter_loss;
 mod fencing;
+pub(super) mod geodns_failover;
 mod journal;
 mod load;
 mod logs;
