@@ -24,6 +24,7 @@ pub mod comparison;
 pub mod cpu;
 pub mod evaluation;
 mod feed;
+mod geodns;
 mod graph;
 mod links;
 mod outcome;
@@ -60,6 +61,8 @@ pub enum Bench {
     Links,
     /// Proxying of HTTP, TLS, WebSockets and TCP, against nginx and HAProxy.
     Balancer,
+    /// DNS queries for the nearest region, against gdnsd.
+    Geodns,
     /// Per-request resilience policies, against one `fetch_add` and against other crates.
     Policy,
     /// Fan-out to authenticated sessions, against nats-server and nchan.
@@ -78,6 +81,7 @@ impl Bench {
     pub const ALL: &[Bench] = &[
         Bench::Links,
         Bench::Balancer,
+        Bench::Geodns,
         Bench::Policy,
         Bench::Chat,
         Bench::Graph,
@@ -93,7 +97,7 @@ pub enum InjectedFault {
     /// Replace our side with a second copy of the baseline; any ratio other than 1 is measurement error.
     Itself,
     /// Add an nginx proxy in front of our side and count its CPU time as ours. The graph (no proxy speaks
-    /// RESP), feed and registry benchmarks instead send each request twice and count it once.
+    /// RESP), feed, registry and GeoDNS benchmarks instead send each request twice and count it once.
     SlowServer,
     /// Add a lock in front of our circuit breaker.
     SlowBreaker,
@@ -168,6 +172,9 @@ pub async fn run(bench: Bench, options: &Options, print: Print<'_>) -> Result<Ve
         }),
         Bench::Balancer => run_on_load_core(cores, print, async |print| {
             balancer::run(&targets.balancer, options, cores, print).await
+        }),
+        Bench::Geodns => run_on_load_core(cores, print, async |print| {
+            geodns::run(&targets.geodns, options, cores, print).await
         }),
         Bench::Policy => policy::run(&targets.policy, options, cores, print),
         Bench::Chat => chat::run(&targets.chat, options, cores, print).await,

@@ -12,6 +12,7 @@ pub struct Targets {
     pub links: LinksTargets,
     /// Proxying against nginx and HAProxy.
     pub balancer: BalancerTargets,
+    pub geodns: Target,
     /// Cost of a policy decision.
     pub policy: PolicyTargets,
     /// Fan-out to authenticated sessions.
@@ -279,7 +280,7 @@ mod tests {
 
     #[test]
     fn targets_have_not_been_loosened() {
-        let Targets { links, balancer, policy, chat, graph, feed, registry, store } =
+        let Targets { links, balancer, geodns, policy, chat, graph, feed, registry, store } =
             Targets::read().unwrap();
         let StoreTargets { group_commit, synced, archiving, postgres, migration_pause } = store;
         let RegistryTargets {
@@ -297,6 +298,7 @@ mod tests {
         let GraphTargets { get, range, range_data, multi_get, add, stale, slow_mixes } = graph;
         for (target, measure, threshold) in [
             (links.redirects.clone(), Measure::RelativePerCpuSecond, 0.85),
+            (geodns, Measure::RelativePerCpuSecond, 0.8),
             (group_commit, Measure::PerSync, 16.0),
             (synced, Measure::OperationsPerSecond, 0.5),
             (archiving, Measure::OperationsPerSecond, 0.9),

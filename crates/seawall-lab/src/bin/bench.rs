@@ -31,7 +31,7 @@ struct Args {
     #[arg(long, conflicts_with_all = ["smoke", "rounds", "seconds"])]
     quick: bool,
     /// Path to the `seawall` binary; not needed for `policy` and `store`
-    #[arg(long, value_name = "PATH", required_if_eq_any([("name", "links"), ("name", "balancer"), ("name", "chat"), ("name", "graph"), ("name", "feed"), ("name", "registry"), ("smoke", "true")]))]
+    #[arg(long, value_name = "PATH", required_if_eq_any([("name", "links"), ("name", "balancer"), ("name", "geodns"), ("name", "chat"), ("name", "graph"), ("name", "feed"), ("name", "registry"), ("smoke", "true")]))]
     seawall: Option<PathBuf>,
     /// Run only these workloads of the `balancer` benchmark
     #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',')]

@@ -5,6 +5,7 @@
 pub mod consul;
 pub mod consul_cli;
 pub mod etcd;
+pub mod gdnsd;
 pub mod memory;
 pub mod nats;
 pub mod nchan;

@@ -24,6 +24,12 @@ pub const VARNISH: Program = Program { name: "varnishd", package: "varnish" };
 pub const HAPROXY: Program = Program { name: "haproxy", package: "haproxy" };
 /// The load generator for TLS and HTTP/2.
 pub const H2LOAD: Program = Program { name: "h2load", package: "nghttp2-client" };
+/// The baseline for GeoDNS.
+pub const GDNSD: Program = Program { name: "gdnsd", package: "gdnsd" };
+/// The load generator for DNS.
+pub const DNSPERF: Program = Program { name: "dnsperf", package: "dnsperf" };
+/// The standard DNS client.
+pub const DIG: Program = Program { name: "dig", package: "bind9-dnsutils" };
 /// A publish/subscribe server with WebSocket support.
 pub const NATS: Program = Program { name: "nats-server", package: "nats-server" };
 /// A publish/subscribe module for nginx. It is a library, but is located like a program.
