@@ -29,6 +29,7 @@ mod fixture;
 mod frontends;
 pub mod geodns;
 mod health;
+pub mod kernel_l4;
 mod latency;
 pub mod live;
 pub mod metrics;
@@ -107,7 +108,8 @@ async fn start_system(
     let host = deps.host;
     // First, so that a start that fails here has accepted no traffic from sockets that a predecessor shares.
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
-    anycast::add_addresses(&config)?;
+    kernel_l4::check(&config).await?;
+    anycast::prepare(&config)?;
     let admission = config.main.admission(&host);
     let metrics = Metrics::new(&host.metrics);
     let log = AccessLog::start(&config, &host, &metrics).await?;
@@ -142,9 +144,10 @@ async fn start_system(
     host.tasks
         .critical("balancer-health", HealthChecker::new(balancer.clone(), &host, table_changed, state).run());
     load::watch(&admission, &host);
+    let kernel_l4 = kernel_l4::start(balancer.clone(), controller.directory(), &host);
     let (anycast, withdrawn) =
-        anycast::start(&config, balancer.clone(), controller.directory(), &host).await?;
-    let edge = anycast::api::router(anycast.clone());
+        anycast::start(&config, balancer.clone(), kernel_l4.clone(), controller.directory(), &host).await?;
+    let edge = anycast::api::router(anycast.clone()).merge(kernel_l4::api::router(kernel_l4));
     let edge = edge.merge(geodns::api::router(updater.geodns.clone()));
     let service = Arc::new(Service::new(balancer, host.clock.clone()));
     let api = stack::admin(service, controller.operations(), edge, host.clock.clone());

@@ -39,6 +39,7 @@ const PROGRAMS: &[RequiredProgram] = &[
     ("pebble", "pebble", TEST, "an ACME certificate authority, with a DNS server for its validation"),
     ("ip", "iproute2", TEST, "builds the private networks of tests on several hosts"),
     ("bird", "bird2", TEST, "speaks BGP and BFD for anycast nodes, and is their router"),
+    ("nft", "nftables", TEST, "loads the rules of kernel L4"),
     ("tcpdump", "tcpdump", TEST, "captures the packets of those networks"),
     ("pip3", "python3-pip", TEST, "installs the Consul client libraries for compatibility tests"),
     ("node", "nodejs", TEST, "runs the JavaScript Redis clients that the graph is tested with"),

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use seawall_net::host::Host;
 use seawall_policy::Mono;
+use tokio::sync::watch;
 
 use super::control::{BY_OPERATOR, Control};
 use super::health::{self, Damper, Verdict};
 use super::lease::{self, Announcement};
 use crate::config::{Anycast, WhenUnhealthy};
 use crate::exchange::Balancer;
+use crate::kernel_l4;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The lease outlasts a pause of three quarters of its length.
@@ -30,6 +32,7 @@ pub(super) fn register(dir: &Path) -> io::Result<File> {
 pub(super) struct Announcer {
     config: Anycast,
     balancer: Arc<Balancer>,
+    kernel_l4: watch::Receiver<kernel_l4::api::Status>,
     control: Arc<Control>,
     host: Host,
     /// From [`register`].
@@ -45,12 +48,23 @@ impl Announcer {
     pub(super) fn new(
         config: Anycast,
         balancer: Arc<Balancer>,
+        kernel_l4: watch::Receiver<kernel_l4::api::Status>,
         control: Arc<Control>,
         presence: File,
         host: &Host,
     ) -> Announcer {
         let (damper, host) = (Damper::new(config.hold_down, host.clock.now()), host.clone());
-        Announcer { config, balancer, control, host, presence, damper, renewed: None, last_announced: None }
+        Announcer {
+            config,
+            balancer,
+            kernel_l4,
+            control,
+            host,
+            presence,
+            damper,
+            renewed: None,
+            last_announced: None,
+        }
     }
 
     /// Returns when the listeners may close.
@@ -77,6 +91,8 @@ impl Announcer {
     /// The announcement and its reason. `None` leaves it to a predecessor, until health is known.
     fn decide(&mut self) -> Option<(Announcement, String)> {
         let observed = health::observe(&self.balancer.table(), &self.config.pools);
+        let observed =
+            self.kernel_l4.borrow().services.iter().map(health::of_service).fold(observed, Ord::max);
         match (self.damper.step(observed, self.host.clock.now()), self.config.when_unhealthy) {
             _ if self.control.is_withdrawn() => Some((Announcement::Withdrawn, BY_OPERATOR.to_owned())),
             (Verdict::Unknown, _) => None,

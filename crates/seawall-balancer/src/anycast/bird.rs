@@ -34,18 +34,8 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    /// Writes the file.
-    pub(super) async fn start(
-        config: &Anycast,
-        control: Arc<Control>,
-        host: &Host,
-    ) -> Result<Monitor, String> {
-        let config = config.clone();
-        let writing = host.tasks.blocking(move || {
-            let rendered = bird_config::render(&config)?;
-            rendered.write(&config.bird_config).map(|()| Arc::new((config, rendered)))
-        });
-        let target = writing.await.map_err(|panic| panic.to_string())??;
+    pub(super) fn new(config: &Anycast, control: Arc<Control>, host: &Host) -> Result<Monitor, String> {
+        let target = Arc::new((config.clone(), bird_config::render(config)?));
         Ok(Monitor { target, control, host: host.clone(), loaded: None })
     }
 

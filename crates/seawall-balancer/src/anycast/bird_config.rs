@@ -22,7 +22,6 @@ const PASSWORD_LEN_MAX: usize = 80;
 /// BIRD reads it through the directory's group. It may hold passwords.
 const MODE: u32 = 0o640;
 
-#[derive(Clone)]
 pub(super) struct Rendered {
     text: String,
     /// The value of [`VERSION_SYMBOL`].

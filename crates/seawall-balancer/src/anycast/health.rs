@@ -9,6 +9,7 @@ use seawall_cluster::Freshness;
 use seawall_policy::Mono;
 
 use crate::backend::Health;
+use crate::kernel_l4::api::Service;
 use crate::pool::{Member, Pool};
 use crate::table::Table;
 
@@ -48,6 +49,17 @@ fn pool_verdict(pool: &Pool) -> Verdict {
         Verdict::Unknown
     } else {
         Verdict::Unhealthy(format!("pool {} has no backend that is up", pool.id))
+    }
+}
+
+/// A node cannot forward a kernel L4 service until its rules are written.
+pub(super) fn of_service(service: &Service) -> Verdict {
+    match service {
+        Service { error: Some(_), name, .. } => {
+            Verdict::Unhealthy(format!("kernel L4 service {name} has failed"))
+        }
+        Service { fingerprint: None, .. } => Verdict::Unknown,
+        Service { .. } => Verdict::Healthy,
     }
 }
 

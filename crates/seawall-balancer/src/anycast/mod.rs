@@ -21,22 +21,25 @@ mod lease;
 use std::sync::Arc;
 
 use seawall_net::host::{Fault, Host};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use self::announcer::Announcer;
 use self::bird::Monitor;
 pub(crate) use self::control::Control;
 use crate::config::Config;
 use crate::exchange::Balancer;
+use crate::kernel_l4;
 use crate::live::Directory;
 
 /// Closes once routers send this stopping node no new connections, or another process has taken over.
 pub(crate) type Withdrawn = oneshot::Receiver<()>;
 
-/// Adds the anycast addresses to `lo`, so that listeners can bind them.
-pub(crate) fn add_addresses(config: &Config) -> Result<(), Fault> {
-    let add = |anycast: &crate::config::Anycast| lease::add_addresses(&anycast.addresses);
-    config.anycast.iter().try_for_each(add).map_err(|error| Fault::new(format!("balancer.anycast: {error}")))
+/// Adds the anycast addresses to `lo`, so that listeners can bind them, and writes BIRD's file.
+pub(crate) fn prepare(config: &Config) -> Result<(), Fault> {
+    let Some(config) = &config.anycast else { return Ok(()) };
+    lease::add_addresses(&config.addresses)
+        .map_err(|error| Fault::new(format!("balancer.anycast: {error}")))?;
+    bird_config::render(config).and_then(|rendered| rendered.write(&config.bird_config)).map_err(Fault::new)
 }
 
 /// What is wrong with the files that the section reads.
@@ -48,6 +51,7 @@ pub(crate) fn check_files(config: &Config) -> Option<String> {
 pub(crate) async fn start(
     config: &Config,
     balancer: Arc<Balancer>,
+    kernel_l4: watch::Receiver<kernel_l4::api::Status>,
     directory: Directory,
     host: &Host,
 ) -> Result<(Option<Arc<Control>>, Withdrawn), Fault> {
@@ -56,9 +60,9 @@ pub(crate) async fn start(
     let control = Arc::new(Control::new(config, directory.clone(), host));
     let presence = directory.read(announcer::register).await.map_err(Fault::new)?;
     control.load().await.map_err(Fault::new)?;
-    let monitor = Monitor::start(config, control.clone(), host).await.map_err(Fault::new)?;
+    let monitor = Monitor::new(config, control.clone(), host).map_err(Fault::new)?;
     host.tasks.critical("balancer-bird", monitor.run());
-    let announcer = Announcer::new(config.clone(), balancer, control.clone(), presence, host);
+    let announcer = Announcer::new(config.clone(), balancer, kernel_l4, control.clone(), presence, host);
     host.tasks.critical("balancer-anycast", async move {
         announcer.run().await;
         drop(done);

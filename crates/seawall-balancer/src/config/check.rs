@@ -118,6 +118,7 @@ impl Config {
         if let Some(anycast) = &self.anycast {
             anycast.check(self, &mut report.within("anycast"));
         }
+        self.check_kernel_l4(report);
         self.check_listeners(report);
         self.check_acme(report);
         self.check_geodns(report);

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 
 use super::check::Report;
 use super::host::{HostPattern, is_host_name};
-use super::{Config, HashKey, Listener, ListenerProtocol, Location, Pool, PoolProtocol, ProbeKind};
+use super::{
+    Config, HashKey, Listener, ListenerProtocol, Location, Pool, PoolProtocol, ProbeKind, Transport,
+};
 
 const SERVER_NAMES_MAX: usize = 10_000;
 
@@ -111,6 +113,8 @@ impl Config {
         };
         let [tcp, passthrough, udp] =
             [ListenerProtocol::Tcp, ListenerProtocol::TlsPassthrough, ListenerProtocol::Udp].map(is_used_by);
+        let in_kernel = |protocol| self.kernel_l4.iter().any(|s| s.protocol == protocol && s.pool == name);
+        let (tcp, udp) = (tcp || in_kernel(Transport::Tcp), udp || in_kernel(Transport::Udp));
         let mut routed = (self.route.iter())
             .flat_map(|route| route.pool.iter().chain(route.split.iter().map(|split| &split.pool)));
         let only_l4 = (tcp || passthrough || udp) && !routed.any(|pool| pool == name);
@@ -123,6 +127,10 @@ impl Config {
         let (mut pool, used) = (self.pool.get(name).cloned().unwrap_or_default(), self.pool_use(name));
         // Such a probe usually tells a primary from its replicas, so most members fail it by design.
         if used.only_l4 && (pool.probe.path.is_some() || pool.probe.kind == Some(ProbeKind::Http)) {
+            pool.panic_threshold.get_or_insert(0.0);
+        }
+        // The kernel ignores the threshold, so its pool is not reported as in panic mode.
+        if used.only_l4 && self.kernel_l4.iter().any(|service| service.pool == name) {
             pool.panic_threshold.get_or_insert(0.0);
         }
         if used.only_l4 && pool.probe.kind.is_none() && pool.probe.path.is_none() {

@@ -7,6 +7,7 @@ mod anycast;
 mod check;
 mod geodns;
 mod host;
+mod kernel_l4;
 mod l4;
 mod listener;
 mod pool;
@@ -33,6 +34,7 @@ pub use self::acme::{Acme, Challenge};
 pub(crate) use self::anycast::parse_community;
 pub use self::anycast::{Anycast, Neighbor, WhenUnhealthy};
 pub use self::host::HostPattern;
+pub use self::kernel_l4::{Forwarding, KernelL4, Transport};
 pub(crate) use self::listener::overlap;
 pub use self::listener::{Certificate, ClientAuth, DEFAULT_LISTENER, Listener, ListenerProtocol};
 pub use self::pool::{
@@ -115,6 +117,8 @@ pub struct Config {
     pub breaker: breaker::Policy,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub anycast: Option<Anycast>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kernel_l4: Vec<KernelL4>,
     /// Listeners beside the default one; see [`Config::listeners`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listener: Vec<Listener>,
@@ -216,6 +220,7 @@ impl Default for Config {
             probe: Probe::default(),
             breaker: breaker::Policy::failure_ratio(),
             anycast: None,
+            kernel_l4: Vec::new(),
             listener: Vec::new(),
             certificate: Vec::new(),
             acme: None,

@@ -19,8 +19,9 @@ const PROBLEMS_MAX: usize = 20;
 const DIFF_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 const NEEDS_RESTART: [&str; 6] = ["workers", "admin", "in_flight_max", "shed", "config_key", "anycast"];
-/// The access log would append to any file, and ticket keys from a file of known content protect nothing.
-const FILE_ONLY: [&str; 2] = ["access_log", "ticket_key_file"];
+/// The access log would append to any file, and ticket keys from a file of known content protect nothing. A kernel
+/// L4 service could divert any port of the machine.
+const FILE_ONLY: [&str; 3] = ["access_log", "ticket_key_file", "kernel_l4"];
 const PEM_KEYS: [&str; 4] = ["cert_file", "key_file", "ca_file", "client_ca_file"];
 /// The keys of `[balancer]`, a pool or a route that may name a policy, with its kind.
 const POLICY_KEYS: [(&str, &str); 10] = [
@@ -240,6 +241,10 @@ mod tests {
             ("[balancer]\nworkers = 2", "balancer.workers: cannot change live"),
             ("[balancer]\nconfig_key = 'other'", "balancer.config_key: cannot change live"),
             ("[balancer.anycast]\nasn = 1", "balancer.anycast: cannot change live"),
+            (
+                "[[balancer.kernel_l4]]\nlisten = '10.0.0.1:22'\nmode = 'nat'\npool = 'app'",
+                "kernel_l4: cannot be set",
+            ),
             ("[balancer.access_log]\npath = 'log'", "balancer.access_log: cannot be set"),
             ("[balancer]\nticket_key_file = 'key'", "balancer.ticket_key_file: cannot be set"),
             ("[[balancer.route]]\nbackends = ['unix:/run/other.sock']", "only if the file's backends"),

@@ -1,10 +1,11 @@
-//! `seawall balancer backends|explain|drain|weight|config|anycast|geodns`.
+//! `seawall balancer backends|explain|drain|weight|config|anycast|geodns|kernel-l4`.
 
 mod anycast;
 mod backends;
 mod config;
 mod explain;
 mod geodns;
+mod kernel_l4;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -64,6 +65,8 @@ enum Verb {
     /// Show, withdraw or restore this node's BGP announcement
     #[command(subcommand)]
     Anycast(anycast::Verb),
+    /// List the services that the kernel forwards, and each backend's share
+    KernelL4,
 }
 
 pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
@@ -78,6 +81,7 @@ pub(crate) fn run(args: BalancerArgs) -> Result<ExitCode, Failure> {
             Verb::Weight(args) => backends::weight(&admin, args).await,
             Verb::Anycast(verb) => anycast::run(&admin, verb).await,
             Verb::Geodns(verb) => geodns::run(&admin, verb).await,
+            Verb::KernelL4 => kernel_l4::list(&admin).await,
             Verb::Config(verb) => config::run(&admin, verb, &source).await,
         };
         if matches!(result, Err(Failure::Failed(_))) && is_another_server(&admin).await {

@@ -3,9 +3,8 @@
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
-use std::process::Output;
 
-use seawall_drill::fault::process::Process;
+use seawall_drill::fault::process::{Process, ProcessError};
 use seawall_testkit::hosts::Host;
 
 use crate::harness::{HANG, binary, eventually, stdout_of};
@@ -33,25 +32,30 @@ pub(super) fn configure(host: &Host, rest: &str) {
 
 /// Starts the configured balancer, and waits until it is ready.
 pub(super) fn start(host: &Host) -> Process {
+    try_start(host).unwrap()
+}
+
+pub(super) fn try_start(host: &Host) -> Result<Process, ProcessError> {
     let [config, data] = ["seawall.toml", "data"].map(|name| host.dir().join(name).display().to_string());
     let output = || fs::read(host.dir().join("up.stdout")).unwrap_or_default();
     let before = output();
     let mut process =
         host.start("up", binary(), &["up", "balancer", "--config", &config, "--data", &data]).unwrap();
-    eventually("the balancer is ready", || {
-        process.check_alive().unwrap();
-        output() != before
-    });
-    process
-}
-
-pub(super) fn try_cli(host: &Host, args: &str) -> Output {
-    host.command(binary()).args(args.split(' ')).current_dir(host.dir()).output().unwrap()
+    eventually("the balancer is ready", || output() != before || process.check_alive().is_err());
+    process.check_alive().map(|()| process)
 }
 
 /// The output of `seawall balancer ARGS`.
 pub(super) fn cli(host: &Host, args: &str) -> String {
-    stdout_of(&try_cli(host, &format!("balancer {args}")))
+    stdout_of(
+        &host
+            .command(binary())
+            .arg("balancer")
+            .args(args.split(' '))
+            .current_dir(host.dir())
+            .output()
+            .unwrap(),
+    )
 }
 
 pub(super) fn metrics(host: &Host) -> String {

@@ -3,6 +3,7 @@
 mod anycast;
 mod edge;
 mod fixture;
+mod kernel_l4;
 
 use std::sync::Mutex;
 
