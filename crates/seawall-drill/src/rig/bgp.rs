@@ -89,6 +89,14 @@ impl Router {
         Ok(route.matches("via ").count() == nodes.len() && nodes.iter().all(has))
     }
 
+    /// Whether the IPv4 BFD session with `node` is up and at full speed.
+    pub fn has_bfd(&self, node: &Host) -> Result<bool, RigError> {
+        let socket = self.host.dir().join("bird.ctl");
+        let sessions = self.host.run(&format!("birdc -s {socket:?} show bfd sessions"))?;
+        let is_up = |row: &str| row.contains(" Up ") && row.trim_end().ends_with(" 0.300");
+        Ok(sessions.lines().any(|row| row.starts_with(&format!("{} ", node.ip())) && is_up(row)))
+    }
+
     /// How many times a route of `node` was added, replaced or removed.
     #[must_use]
     pub fn route_changes(&self, node: &Host) -> usize {

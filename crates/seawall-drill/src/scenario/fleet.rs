@@ -437,6 +437,9 @@ impl DisableArgs {
                 | Mechanism::Reconnect
                 | Mechanism::Probe
                 | Mechanism::Isolation
+                | Mechanism::Bfd
+                | Mechanism::Withdrawal
+                | Mechanism::Maglev
                 | Mechanism::Synchronous => {}
             }
         }

@@ -151,6 +151,12 @@ pub enum Mechanism {
     Validation,
     /// The operator stops the old balancer before starting the new one.
     Handover,
+    /// Only BGP's hold timer detects a silent anycast node.
+    Bfd,
+    /// An anycast node stops without withdrawing its route first.
+    Withdrawal,
+    /// The kernel L4 nodes have different Maglev tables.
+    Maglev,
     /// Clients read the registry with `?stale`, and take the responses for fresh.
     Consistency,
     /// The nodes cannot connect to PostgreSQL for some seconds after its return.
@@ -190,6 +196,9 @@ impl fmt::Display for Mechanism {
             Mechanism::Reload => "reload",
             Mechanism::Validation => "validation",
             Mechanism::Handover => "handover",
+            Mechanism::Bfd => "bfd",
+            Mechanism::Withdrawal => "withdrawal",
+            Mechanism::Maglev => "maglev",
             Mechanism::Consistency => "consistency",
             Mechanism::Reconnect => "reconnect",
             Mechanism::Synchronous => "synchronous",
@@ -226,6 +235,9 @@ impl FromStr for Mechanism {
             "reload" => Ok(Mechanism::Reload),
             "validation" => Ok(Mechanism::Validation),
             "handover" => Ok(Mechanism::Handover),
+            "bfd" => Ok(Mechanism::Bfd),
+            "withdrawal" => Ok(Mechanism::Withdrawal),
+            "maglev" => Ok(Mechanism::Maglev),
             "consistency" => Ok(Mechanism::Consistency),
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
@@ -236,7 +248,7 @@ impl FromStr for Mechanism {
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     probe, isolation, autoscaling, \
+                     probe, isolation, autoscaling, bfd, withdrawal, maglev, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
@@ -376,6 +388,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,
             hosts::agents::SCENARIO,
+            hosts::anycast::SCENARIO,
             hosts::operator_loss::SCENARIO,
             hosts::scale::scale_out::SCENARIO,
             hosts::scale::chat_loss::SCENARIO,

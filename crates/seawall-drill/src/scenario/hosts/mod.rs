@@ -6,6 +6,7 @@
 //! read back.
 
 pub(super) mod agents;
+pub(super) mod anycast;
 pub(super) mod api;
 mod audit;
 mod cluster;
