@@ -11,6 +11,8 @@ use super::locations::{Prefix, RegionSet, set_of};
 
 /// City databases have about 15 million. A damaged file can describe endless ones.
 const NETWORKS_MAX: usize = 50_000_000;
+/// A file is refused if none of its first networks has a country.
+const SAMPLE_NETWORKS: usize = 10_000;
 
 /// Calls `assign` with each network that some region claims. A country's regions take precedence over its
 /// continent's. The error completes a sentence about the file.
@@ -30,6 +32,9 @@ pub(super) fn read(
     for (count, entry) in reader.networks(Default::default()).map_err(damaged)?.enumerate() {
         if count == NETWORKS_MAX {
             return Err(format!("has more than {NETWORKS_MAX} networks; use a country database"));
+        }
+        if count == SAMPLE_NETWORKS && !has_countries {
+            break;
         }
         let entry = entry.map_err(damaged)?;
         let nearest = *by_record.entry(entry.offset()).or_insert_with(|| {

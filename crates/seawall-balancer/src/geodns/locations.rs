@@ -94,12 +94,7 @@ impl Locations {
             0 => set_of(0..config.region.len()),
             listed => listed,
         };
-        let mut starts = [(); 2].map(|()| BTreeMap::from([(0, default)]));
-        let mut assign = |prefix: Prefix, nearest| assign(&mut starts[prefix.family], prefix, nearest);
-        if let Some(file) = &config.database_file {
-            database::read(file, &config.region, &mut assign)
-                .map_err(|problem| format!("database_file: {} {problem}", file.display()))?;
-        }
+        // Before the database, because a changed file that is invalid is read again every second.
         let mut claims = BTreeMap::<Prefix, RegionSet>::new();
         for (i, region) in config.region.iter().enumerate() {
             let mut networks = region.networks.clone();
@@ -110,6 +105,12 @@ impl Locations {
             for prefix in networks.into_iter().filter_map(Prefix::of) {
                 *claims.entry(prefix).or_default() |= 1 << i;
             }
+        }
+        let mut starts = [(); 2].map(|()| BTreeMap::from([(0, default)]));
+        let mut assign = |prefix: Prefix, nearest| assign(&mut starts[prefix.family], prefix, nearest);
+        if let Some(file) = &config.database_file {
+            database::read(file, &config.region, &mut assign)
+                .map_err(|problem| format!("database_file: {} {problem}", file.display()))?;
         }
         claims.into_iter().for_each(|(prefix, nearest)| assign(prefix, nearest));
         Locations::number(starts)

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,7 +14,7 @@ use seawall_drill::fault::process::{Process, Spec};
 use seawall_testkit::http::blocking::Connection;
 
 use crate::balancer_up::backend;
-use crate::harness::{HANG, Site, UpProcess, assert_contains, binary, eventually, http_get};
+use crate::harness::{HANG, Site, UpProcess, assert_contains, binary, eventually, http_get, stdout_of};
 
 /// `seawall up balancer`, started through a symbolic link and with a mock of systemd's socket.
 struct Deployment {
@@ -103,6 +104,30 @@ fn send_load((addr, path, keeps_alive): (SocketAddr, &str, bool), sent: &AtomicU
         sent.fetch_add(1, Ordering::Relaxed);
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
+}
+
+#[test]
+fn geodns_keeps_its_ports_and_drained_regions_across_an_upgrade() {
+    let dns = seawall_testkit::free_address().unwrap();
+    let deployment = Deployment::start(&[
+        &format!("balancer.pool.p.backends = ['{}']\n[balancer.geodns]\nlisten = ['{dns}']", backend()),
+        "zone = [{ name = 'z.test', nameservers = ['ns.other.test'], geo_names = ['z.test'] }]",
+        "[[balancer.geodns.region]]\nname = 'a'\npool = 'p'\naddresses = ['192.0.2.1']",
+        "[[balancer.geodns.region]]\nname = 'b'\npool = 'p'\naddresses = ['192.0.2.2']\nweight = 0",
+    ]);
+    let geodns =
+        |args: &[&str]| stdout_of(&deployment.up.site.run(&[&["balancer", "geodns"], args].concat()));
+    let dig = |transport| {
+        let args = ["-r", "@127.0.0.1", "-p", &dns.port().to_string(), "+short", "z.test", transport];
+        stdout_of(&Command::new("dig").args(args).output().unwrap())
+    };
+    assert_contains(&geodns(&["drain", "a"]), &["drained", "only to the balancer"]);
+    deployment.upgrade();
+    eventually("the old process stops", || deployment.up.log().contains("stopped"));
+    assert_eq!(["+notcp", "+tcp"].map(dig), ["192.0.2.2\n"; 2]);
+    assert_contains(&geodns(&["status"]), &["drained", "192.0.2.1"]);
+    assert!(!geodns(&["drain", "a", "--undo"]).contains("drained"));
+    assert_eq!(dig("+notcp"), "192.0.2.1\n");
 }
 
 #[test]
