@@ -125,7 +125,7 @@ fn config_keys_in_messages_and_docs_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut config = json_of(&seawall(&["config", "show", "--json"]));
     // These are shown only when they are set.
-    for section in ["listener", "certificate", "pool", "acme"] {
+    for section in ["listener", "certificate", "pool", "acme", "anycast", "geodns", "kernel_l4"] {
         config["balancer"][section] = Value::Array(Vec::new());
     }
     for section in ["webhooks", "cdn_purge"] {
