@@ -204,10 +204,11 @@ async fn silent_server_fails_reads_and_change_streams() {
 }
 
 #[tokio::test]
-async fn every_transaction_has_a_short_idle_timeout_and_a_durable_commit() {
+async fn every_transaction_has_a_short_idle_timeout_a_durable_commit_and_no_jit() {
     const SHOW: Sql = Sql {
         name: "settings",
-        text: "SELECT current_setting('idle_in_transaction_session_timeout'), current_setting('synchronous_commit')",
+        text: "SELECT current_setting('idle_in_transaction_session_timeout'), current_setting('synchronous_commit'),
+                      current_setting('jit')",
     };
     let (server, _pooler, urls) = both_ways().await;
     for (database, url) in urls {
@@ -217,6 +218,7 @@ async fn every_transaction_has_a_short_idle_timeout_and_a_durable_commit() {
         let e = Engine::on(Some(url), 1);
         let shown = crate::support::rows(e.write(batch(vec![op(&SHOW, vec![])])).await);
         assert_eq!((shown[0][0].text(0), shown[0][0].text(1)), (Ok("2s"), Ok("on")), "{database}");
+        assert_eq!(shown[0][0].text(2), Ok("off"), "{database}");
     }
 }
 

@@ -346,4 +346,9 @@ fn assert_becomes_quiet(server: &Cluster, url: &str) {
         let rate = (after - before) / (ended - started);
         connections <= 8.0 && rate <= 10.0
     });
+    // A backend loads this library for its first JIT compilation.
+    for pid in server.psql(b"SELECT pid FROM pg_stat_activity WHERE datname = 'idle'").unwrap().lines() {
+        let libraries = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+        assert!(!libraries.contains("llvmjit"), "the poll of all shards was compiled");
+    }
 }

@@ -40,8 +40,9 @@ use crate::{headers, limits};
 const NOTIFY: &str = "NOTIFY seawall_changes";
 const LISTEN: &str = "LISTEN seawall_changes";
 
-/// The lock timeout keeps a shard that a move or a migration has locked from delaying the others.
-const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = 100";
+/// The lock timeout keeps a shard that a move or a migration has locked from delaying the others. From about 30
+/// shards, the query's estimated cost would start JIT compilation, which turns 5 ms into 300.
+const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = 100; SET LOCAL jit = off";
 /// A notification or a registration need not be durable, and must not wait for a standby. The level is set last,
 /// because a poll reports the one that writers have.
 const COMMIT: &str = "SET LOCAL synchronous_commit = off; COMMIT";

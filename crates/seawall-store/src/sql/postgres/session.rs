@@ -34,7 +34,8 @@ use crate::value::{Rows, Value};
 
 /// Applies the session's settings, if `$1` is the real process id; see `backend_key`. Returns no rows
 /// otherwise. The timeouts and keep-alives release our locks if this process hangs or its host loses power.
-/// Settings that an older server lacks are skipped.
+/// JIT compilation is repeated for each execution, and takes far longer than any of our queries. Settings that an older
+/// server lacks are skipped.
 const SETTINGS: &str = "
     SELECT set_config(s.name, w.value, false)
     FROM (VALUES ('statement_timeout', $2),
@@ -43,6 +44,7 @@ const SETTINGS: &str = "
                  ('tcp_keepalives_idle', '2'),
                  ('tcp_keepalives_interval', '1'),
                  ('client_connection_check_interval', '1000'),
+                 ('jit', 'off'),
                  ('synchronous_commit', 'on')) AS w (name, value)
     JOIN pg_settings AS s ON s.name = w.name
     WHERE pg_backend_pid() = $1 AND (s.name <> 'synchronous_commit' OR s.setting = 'off')";
@@ -181,7 +183,8 @@ impl Session {
         let mut text = format!("{begin}; SET LOCAL search_path = \"{}\"", self.schema);
         if !self.is_direct {
             text.push_str(&format!(
-                "; SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {}",
+                "; SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {}; \
+                 SET LOCAL jit = off",
                 limits::STATEMENT_TIME_MAX.as_millis(),
                 limits::TRANSACTION_IDLE_MAX.as_millis()
             ));
