@@ -13,21 +13,24 @@ pub(crate) mod paths;
 pub(crate) mod policies;
 mod preflight;
 pub(crate) mod renamed;
+mod sections;
 mod source;
+mod table;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use seawall_policy::file;
-use serde::{Deserialize, Deserializer, Serialize};
-use toml::{Table, Value};
+use serde::{Deserialize, Serialize};
+use toml::Table;
 use tracing_subscriber::EnvFilter;
 
 use self::environment::Environment;
 use self::node::{ExposureSection, Tls};
-use self::paths::RelativeTo;
+pub(crate) use self::sections::{Log, LogFormat, Store, Up};
 use self::source::Source;
+pub(crate) use self::table::insert;
+use self::table::{apply_override, from_table, key_errors, parse, take_section};
 use crate::exit::Failure;
 use crate::up::System;
 
@@ -90,115 +93,6 @@ impl PartialEq for Origin {
     fn eq(&self, _: &Origin) -> bool {
         true
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Up {
-    /// The host name or IP address at which other machines reach this one.
-    pub(crate) advertise: String,
-    /// Where the relative paths in the configuration file start.
-    pub(crate) paths_relative_to: RelativeTo,
-    /// Worker threads in each system's runtime. A RESP port gets the same number again.
-    pub(crate) workers: usize,
-    /// Time allowed for in-flight work to finish after SIGTERM.
-    #[serde(with = "seawall_policy::duration")]
-    pub(crate) drain: Duration,
-    /// Time allowed for a successor to become ready after SIGUSR2.
-    #[serde(with = "seawall_policy::duration")]
-    pub(crate) upgrade_timeout: Duration,
-    /// Time allowed for open connections to finish once a successor serves. Nothing waits for the old process,
-    /// so this can be long enough for downloads and WebSockets.
-    #[serde(with = "seawall_policy::duration")]
-    pub(crate) upgrade_drain: Duration,
-}
-
-impl Default for Up {
-    fn default() -> Up {
-        Up {
-            advertise: String::new(),
-            paths_relative_to: RelativeTo::WorkingDirectory,
-            workers: 1,
-            drain: Duration::from_secs(10),
-            upgrade_timeout: Duration::from_secs(30),
-            upgrade_drain: Duration::from_secs(3600),
-        }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Log {
-    /// `text` or `json`, on standard error.
-    pub(crate) format: LogFormat,
-    /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,seawall_links=debug`.
-    pub(crate) level: String,
-}
-
-impl Default for Log {
-    fn default() -> Log {
-        Log { format: LogFormat::Text, level: "info".into() }
-    }
-}
-
-/// Log output format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum LogFormat {
-    /// Human-readable.
-    Text,
-    /// For log collectors.
-    Json,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Store {
-    /// One or more PostgreSQL URLs. If empty, data is stored in files in the data directory.
-    #[serde(deserialize_with = "one_or_more")]
-    pub(crate) url: Vec<String>,
-    /// File containing the password, shared by all of the databases.
-    pub(crate) password_file: PathBuf,
-    /// The most connections that this process opens to each database.
-    pub(crate) connections_max: usize,
-}
-
-impl Default for Store {
-    fn default() -> Store {
-        let connections_max = seawall_store::limits::CONNECTIONS_DEFAULT;
-        Store { url: Vec::new(), password_file: PathBuf::new(), connections_max }
-    }
-}
-
-impl Store {
-    fn check_connections_max(&self) -> Option<String> {
-        let min = seawall_store::limits::CONNECTIONS_MIN;
-        let problem = format!("store.connections_max: use {min} or more; 10 or more to run all systems");
-        (self.connections_max < min).then_some(problem)
-    }
-
-    /// Parses the configured URLs.
-    fn databases(&self, password: Option<&str>) -> Result<Vec<seawall_store::Server>, String> {
-        let parse = |url: &String| {
-            seawall_store::Server::parse(url, password).map_err(|error| format!("store.url: {error}"))
-        };
-        self.url.iter().map(parse).collect()
-    }
-}
-
-/// Deserializes a list of strings or a single string. An empty string gives an empty list.
-fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a string or a list of strings")]
-    enum OneOrMore {
-        One(String),
-        More(Vec<String>),
-    }
-    Ok(match OneOrMore::deserialize(deserializer)? {
-        OneOrMore::One(text) if text.is_empty() => Vec::new(),
-        OneOrMore::One(text) => vec![text],
-        OneOrMore::More(texts) => texts,
-    })
 }
 
 impl Config {
@@ -411,190 +305,6 @@ pub(crate) fn file_with_routes(file: Option<&Path>) -> Option<String> {
     parse(&text, &name).ok()?.get("balancer")?.get("route").map(|_| name)
 }
 
-/// Parses TOML. A syntax error is reported as a single problem with its line number.
-fn parse(text: &str, name: &str) -> Result<Table, Failure> {
-    text.parse().map_err(|e: toml::de::Error| {
-        let before = e.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        let line = before.matches('\n').count() + 1;
-        Failure::Config(vec![format!("{name}:{line}: {}", one_line(e.message()))])
-    })
-}
-
-/// Removes and returns a section. A value that is not a table has already been reported.
-fn take_section(table: &mut Table, section: &str) -> Table {
-    match table.remove(section) {
-        Some(Value::Table(section)) => section,
-        _ => Table::new(),
-    }
-}
-
-/// Applies one `key=value` override. The value is parsed as TOML, falling back to a plain string.
-fn apply_override(table: &mut Table, setting: &str) -> Result<(), String> {
-    let Some((key, text)) = setting.split_once('=') else {
-        return Err(format!("--set {setting}: expected key=value, for example --set links.shards=4"));
-    };
-    let value = parse_value(text).unwrap_or_else(|| Value::String(text.to_owned()));
-    let key = renamed::current_key(key.trim());
-    let path: Vec<&str> = key.split('.').collect();
-    if policies::SECTIONS.contains(&path[0]) && path.len() > 1 {
-        return Err(format!(
-            "--set {setting}: policies cannot be defined with --set; define them in the configuration file"
-        ));
-    }
-    insert(table, &path, value).map_err(|error| format!("--set {setting}: {error}"))
-}
-
-fn parse_value(text: &str) -> Option<Value> {
-    format!("v = {text}").parse::<Table>().ok()?.remove("v")
-}
-
-/// Sets the key at `path`, creating its sections.
-pub(crate) fn insert(table: &mut Table, path: &[&str], value: Value) -> Result<(), String> {
-    let Some((last, sections)) = path.split_last().filter(|(last, _)| !last.is_empty()) else {
-        return Err("the key is missing".into());
-    };
-    let mut current = table;
-    for part in sections {
-        current = match current.entry(*part).or_insert_with(|| Value::Table(Table::new())) {
-            Value::Table(section) => section,
-            _ => return Err(format!("{part} is a value, not a section")),
-        };
-    }
-    current.insert((*last).to_owned(), value);
-    Ok(())
-}
-
-/// Reports unknown keys and type errors. Each key is checked separately against the defaults, so that one
-/// error does not hide the next.
-fn key_errors(table: &Table) -> Vec<String> {
-    let mut errors: Vec<String> = leaves(table)
-        .into_iter()
-        .flat_map(|(path, value)| {
-            let name = path.join(".").replace("degradation.rung", "degradation.level");
-            match value {
-                // Check each element of an array of tables separately.
-                Value::Array(sections) if sections.iter().any(Value::is_table) => sections
-                    .into_iter()
-                    .enumerate()
-                    .flat_map(|(i, section)| element_errors(&format!("{name}[{i}]"), &path, section))
-                    .collect(),
-                value => Vec::from_iter(isolated_error(&path, &value).map(|error| (name, path, error))),
-            }
-        })
-        .map(|(name, path, error)| {
-            // serde does not list the fields of a section that has a flattened part.
-            if error == format!("unknown field `{}`", path.get(1).unwrap_or(&name)) {
-                let default = Table::try_from(Config::default()).unwrap_or_default();
-                let keys = default.get(&path[0]).and_then(Value::as_table).into_iter().flat_map(Table::keys);
-                let keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
-                return format!("{name}: {error}, expected one of {}", keys.join(", "));
-            }
-            advice::problem(&name, &path, &error)
-        })
-        .collect();
-    // Each key of a section in the wrong brackets gives the same error.
-    errors.dedup();
-    errors
-}
-
-/// The error of a configuration that sets only `path`.
-fn isolated_error(path: &[String], value: &Value) -> Option<String> {
-    deserialize_error(path, value.clone()).map(|error| advice::for_value(path, value, error))
-}
-
-/// The same in serde's words.
-fn deserialize_error(path: &[String], value: Value) -> Option<String> {
-    let isolated =
-        path.iter().rev().fold(value, |inner, key| Value::Table(Table::from_iter([(key.clone(), inner)])));
-    from_table(isolated.as_table()?.clone()).err()
-}
-
-/// The errors of one element of the array at `path`, as (name, path, error), by key where one is at fault.
-fn element_errors(name: &str, path: &[String], element: Value) -> Vec<(String, Vec<String>, String)> {
-    let error_of = |element| isolated_error(path, &Value::Array(vec![element]));
-    let Some(whole) = error_of(element.clone()) else { return Vec::new() };
-    let mut errors = Vec::new();
-    for (key, value) in element.as_table().into_iter().flatten() {
-        let alone = Value::Table(Table::from_iter([(key.clone(), value.clone())]));
-        // A key alone lacks the element's required ones.
-        if let Some(error) = error_of(alone).filter(|error| !error.starts_with("missing field")) {
-            let is_unknown = error.starts_with(&format!("unknown field `{key}`"));
-            errors.push((
-                if is_unknown { name.to_owned() } else { format!("{name}.{key}") },
-                path.to_vec(),
-                error,
-            ));
-        }
-    }
-    if errors.is_empty() { vec![(name.to_owned(), path.to_vec(), whole)] } else { errors }
-}
-
-/// Merges `table` over the defaults and deserializes the result.
-///
-/// Merging first ensures that setting one key of a section never changes another.
-fn from_table(table: Table) -> Result<Config, String> {
-    let mut merged = Table::try_from(Config::default()).map_err(|e| one_line(&e.to_string()))?;
-    merge(&mut merged, table);
-    Value::Table(merged).try_into().map_err(|e: toml::de::Error| one_line(e.message()))
-}
-
-fn merge(base: &mut Table, overrides: Table) {
-    for (key, value) in overrides {
-        match (base.get_mut(&key), value) {
-            (Some(Value::Table(base)), Value::Table(overrides)) if !is_tagged_enum(base) => {
-                merge(base, overrides)
-            }
-            (_, value) => {
-                base.insert(key, value);
-            }
-        }
-    }
-}
-
-/// Whether the table is a tagged enum, recognised by a default that contains only `kind`. Each variant has
-/// its own keys, so the table is replaced instead of merged.
-fn is_tagged_enum(default: &Table) -> bool {
-    default.len() == 1 && default.contains_key("kind")
-}
-
-/// Flattens the table into key paths and values. A tagged enum counts as one value.
-fn leaves(table: &Table) -> Vec<(Vec<String>, Value)> {
-    // `from_table` reports defaults that cannot be serialized.
-    let mut default = Table::try_from(Config::default()).unwrap_or_default();
-    // A pool's policies have the same shape as the balancer's.
-    let pools = table.get("balancer").and_then(|balancer| balancer.get("pool")?.as_table());
-    if let (Some(pools), Some(Value::Table(balancer))) = (pools, default.get_mut("balancer")) {
-        let pools = pools.keys().map(|name| (name.clone(), Value::Table(balancer.clone()))).collect();
-        balancer.insert("pool".to_owned(), Value::Table(pools));
-    }
-    let mut leaves = Vec::new();
-    collect(table, Some(&default), &mut Vec::new(), &mut leaves);
-    leaves
-}
-
-fn collect(
-    table: &Table,
-    default: Option<&Table>,
-    path: &mut Vec<String>,
-    leaves: &mut Vec<(Vec<String>, Value)>,
-) {
-    for (key, value) in table {
-        path.push(key.clone());
-        let default = default.and_then(|d| d.get(key)).and_then(Value::as_table);
-        match value {
-            Value::Table(inner) if !inner.is_empty() && !default.is_some_and(is_tagged_enum) => {
-                collect(inner, default, path, leaves);
-            }
-            leaf => leaves.push((path.clone(), leaf.clone())),
-        }
-        path.pop();
-    }
-}
-
-fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
 /// Returns the comment for `key` in the shipped file: the one on the same line, or else the one above.
 pub(crate) fn comment(key: &str) -> Option<String> {
     let (section, name) = key.rsplit_once('.').unwrap_or((key, ""));
@@ -624,6 +334,11 @@ pub(crate) fn comment(key: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use toml::Value;
+
+    use super::table::leaves;
     use super::*;
 
     #[test]

@@ -4,7 +4,7 @@
 
 use toml::{Table, Value};
 
-use super::deserialize_error;
+use super::table::deserialize_error;
 
 /// Adds advice that depends on the type of the key at `path`, whose `value` caused `error`.
 pub(super) fn for_value(path: &[String], value: &Value, error: String) -> String {
@@ -84,7 +84,7 @@ fn pool_key_on_route<'a>(name: &str, error: &'a str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::key_errors;
+    use crate::config::table::key_errors;
 
     #[test]
     fn common_mistakes_get_one_error_with_a_fix() {

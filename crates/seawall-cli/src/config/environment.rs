@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use super::source::is_within;
-use super::{Config, deserialize_error, insert, leaves, parse_value, policies, renamed};
+use super::table::{deserialize_error, insert, leaves, one_line, parse_value};
+use super::{Config, policies, renamed};
 
 const PREFIX: &str = "SEAWALL_";
 const CONFIG: &str = "SEAWALL_CONFIG";
@@ -152,7 +153,7 @@ fn mask(message: String, value: &Value) -> String {
         other => other.to_string(),
     };
     // Messages are put on one line.
-    let forms = [format!("{text:?}"), format!("`{text}`")].map(|form| super::one_line(&form));
+    let forms = [format!("{text:?}"), format!("`{text}`")].map(|form| one_line(&form));
     let message = forms.iter().fold(message, |message, form| message.replace(form, "***"));
     if text.len() >= MASKED_LEN_MIN { message.replace(&text, "***") } else { message }
 }
