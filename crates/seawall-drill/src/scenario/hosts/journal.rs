@@ -54,7 +54,7 @@ pub(super) struct Phase {
 pub(super) struct Entry {
     pub(super) system: System,
     pub(super) operation: &'static str,
-    start: Mono,
+    pub(super) start: Mono,
     /// `None` while in flight.
     end: Option<Mono>,
     error: Option<Error>,

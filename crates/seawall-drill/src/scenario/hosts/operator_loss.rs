@@ -67,14 +67,16 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
 async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     let mut operators = Operators::start(run).await?;
     let outcome = lose_operators(run, &mut operators).await;
-    run.load.drain().await?;
+    let ended = run.now();
     operators.changes.iter().for_each(|change| run.note(format!("changed: {change}")));
-    run.repeat.record(FAILED, Value::Measured(run.load.journal.failed_requests(|_| true) as f64));
     run.repeat.record(CHANGES, Value::Measured(operators.changes.len() as f64));
     run.repeat.record(TWO_HOLDERS, Value::Measured(f64::from(operators.two_holders)));
     run.repeat.record(TAKEOVER, Value::longest(operators.takeovers.iter().copied()));
     outcome?;
-    lose_host(run).await
+    lose_host(run).await?;
+    let failed = run.load.journal.failed_requests(|request| request.start < ended);
+    run.repeat.record(FAILED, Value::Measured(failed as f64));
+    Ok(())
 }
 
 async fn lose_operators(run: &mut Run<'_>, operators: &mut Operators) -> Result<(), DrillError> {
