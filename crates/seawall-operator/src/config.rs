@@ -92,7 +92,7 @@ impl Config {
 
     /// Returns the files that are unusable on this machine, as `KEY: advice`.
     pub fn check_files(&self) -> Vec<String> {
-        [self.job_problems(Job::check_files), self.alerts.check_files()].concat()
+        [self.job_problems(Job::check_files), self.alerts.check_files(), self.scaling.check_files()].concat()
     }
 
     fn job_problems(&self, check: fn(&Job) -> Vec<String>) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! Validates the `[operator.scaling]` section.
 
+use std::path::Path;
 use std::time::Duration;
 
 use seawall_policy::autoscale::STEP_MAX;
@@ -55,6 +56,31 @@ impl Config {
             problems.extend(found.iter().map(|problem| format!("group.{name}.{problem}")));
         }
         problems.iter().map(|problem| format!("operator.scaling.{problem}")).collect()
+    }
+
+    /// Returns each program or file that a driver needs and this machine lacks, as `KEY: advice`.
+    #[must_use]
+    pub fn check_files(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (name, group) in self.group.iter().filter(|(_, group)| group.driver != DriverKind::Observe) {
+            let mut report = |problem| problems.push(format!("operator.scaling.group.{name}.{problem}"));
+            if let Some(program) = group.command.first().filter(|program| !is_installed(program)) {
+                report(format!(
+                    "command: there is no program {program}; give its path, and each argument separately"
+                ));
+            }
+            let files = [
+                ("token_file", &group.token_file),
+                ("secret_file", &group.secret_file),
+                ("ca_file", &group.ca_file),
+            ];
+            for (key, file) in files.into_iter().filter_map(|(key, file)| Some((key, file.as_ref()?))) {
+                if let Err(error) = std::fs::File::open(file) {
+                    report(format!("{key}: cannot read {}: {error}", file.display()));
+                }
+            }
+        }
+        problems
     }
 
     fn check_group(&self, name: &str, group: &Group) -> Vec<String> {
@@ -139,6 +165,15 @@ fn check_driver(service: &str, group: &Group) -> Vec<String> {
     problems
 }
 
+/// Whether a shell would find `program`.
+fn is_installed(program: &str) -> bool {
+    if program.contains('/') {
+        return Path::new(program).is_file();
+    }
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
+        .any(|dir| dir.join(program).is_file())
+}
+
 fn broken(rules: &[(bool, &str)]) -> Vec<String> {
     rules.iter().filter(|(holds, _)| !holds).map(|(_, problem)| (*problem).to_owned()).collect()
 }
@@ -151,6 +186,22 @@ fn is_word(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_programs_and_files_are_reported_unless_the_group_is_only_observed() {
+        for (keys, expected) in [
+            ("driver = 'local'\ncommand = ['sh', '-c']", None),
+            ("driver = 'local'\ncommand = ['/bin/sh']", None),
+            ("driver = 'local'\ncommand = ['sh -c']", Some("command")),
+            ("driver = 'local'\ncommand = ['./sh']", Some("command")),
+            ("driver = 'webhook'\nsecret_file = 'absent'", Some("secret_file")),
+            ("command = ['./sh']", None),
+        ] {
+            let problems = toml::from_str::<Config>(&format!("[group.web]\n{keys}")).unwrap().check_files();
+            let found = problems.iter().filter_map(|problem| problem.split(':').next()?.rsplit('.').next());
+            assert_eq!(Vec::from_iter(found), Vec::from_iter(expected), "{keys}");
+        }
+    }
 
     #[test]
     fn each_mistake_names_its_key() {

@@ -231,7 +231,7 @@ fn one_of_two_operators_calls_the_webhook_and_the_other_keeps_its_cool_down() {
 #[test]
 fn command_that_exits_fails_the_decision() {
     let fixture = Fixture::new(
-        "[operator.scaling.group.web]\ndriver = 'local'\nmax = 1\ncommand = ['no-such-program']",
+        "[operator.scaling.group.web]\ndriver = 'local'\nmax = 1\ncommand = ['sh', '-c', 'no-such-program']",
     );
     let _up = fixture.start(&fixture.site, &["registry", "operator"]);
     wait_for_reason(&fixture.site, "exited; see");
