@@ -1,5 +1,6 @@
 //! The SQLite engine: connections, statement execution and error classification.
 
+mod checkpoint;
 mod read;
 mod wal;
 mod write;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use seawall_policy::{Rng, Wall};
 
+use super::checkpoint::{AUTOMATIC_FRAMES, Checkpointer};
 use super::{configure, connect, is_busy, is_read_only, with_advice};
 use crate::files::ShardLocation;
 use crate::housekeeping;
@@ -20,6 +21,8 @@ use crate::writer::{FAILPOINT_PAUSE, Job, PendingReply, Redirect, lock_backoff};
 pub(crate) struct WriteConnection {
     core: Arc<Core>,
     path: PathBuf,
+    /// Dropped before the connection, so that its own is not the last to close.
+    checkpointer: Checkpointer,
     connection: Option<Connection>,
     rng: Rng,
 }
@@ -31,7 +34,8 @@ impl WriteConnection {
 
     /// Opens the file on the first write.
     pub(crate) fn new(core: &Arc<Core>, path: &Path) -> WriteConnection {
-        Self { core: core.clone(), path: path.to_owned(), connection: None, rng: Rng::new(core.seed) }
+        let (checkpointer, rng) = (Checkpointer::default(), Rng::new(core.seed));
+        Self { core: core.clone(), path: path.to_owned(), checkpointer, connection: None, rng }
     }
 
     pub(crate) fn disconnect(&mut self) {
@@ -52,6 +56,7 @@ impl WriteConnection {
                 let seconds = self.core.clock.now().since(started).as_secs_f64();
                 self.core.metrics.commit_seconds.observe(seconds);
                 self.core.record_write_success();
+                self.checkpointer.after_commit(&connection, &self.path);
                 self.connection = Some(connection);
             }
             Err(error) => {
@@ -90,7 +95,10 @@ impl WriteConnection {
     pub(crate) fn delete_expired(&mut self, epoch: Epoch, wall: Wall) -> usize {
         let Some(connection) = &self.connection else { return 0 };
         match housekeeping::step(connection, epoch, wall) {
-            Ok(rows) => rows,
+            Ok(rows) => {
+                self.checkpointer.after_commit(connection, &self.path);
+                rows
+            }
             Err(error) if is_busy(&error) => 0,
             Err(error) => {
                 // A moved shard has nothing to delete here, and the next write follows it.
@@ -174,6 +182,7 @@ impl WriteConnection {
 fn open(path: &Path) -> rusqlite::Result<Connection> {
     let connection = connect(path, false)?;
     configure(&connection)?;
+    connection.pragma_update(None, "wal_autocheckpoint", AUTOMATIC_FRAMES)?;
     Ok(connection)
 }
 
