@@ -86,9 +86,9 @@ impl From<ReadError> for StorageError {
     fn from(error: ReadError) -> StorageError {
         match error {
             ReadError::Busy | ReadError::Deadline => StorageError::Busy,
-            // Usually a database that is restarting, so the client should try again.
+            // Usually a database that is restarting, so the client should try again. The store logs its own failures.
             ReadError::Engine(_) | ReadError::Lost => {
-                tracing::warn!(%error, "cannot read the store");
+                tracing::debug!(%error, "cannot read the store");
                 StorageError::Busy
             }
             ReadError::TooMany | ReadError::Invalid(_) => StorageError::Failed(error.to_string()),
