@@ -108,7 +108,7 @@ async fn start_system(
     let host = deps.host;
     // First, so that a start that fails here has accepted no traffic from sockets that a predecessor shares.
     let admin = host.listeners.tcp("balancer.admin.listen", config.admin.listen, Purpose::Api)?;
-    kernel_l4::check(&config).await?;
+    kernel_l4::check(&config).await.map_err(Fault::new)?;
     anycast::prepare(&config)?;
     let admission = config.main.admission(&host);
     let metrics = Metrics::new(&host.metrics);

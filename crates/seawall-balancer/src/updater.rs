@@ -25,6 +25,7 @@ use crate::exchange::Balancer;
 use crate::files::{Files, TlsState};
 use crate::frontends::Frontends;
 use crate::geodns::{self, Steering};
+use crate::kernel_l4;
 use crate::live::{Controller, Overrides};
 use crate::resolver::{Resolved, Resolver, system_lookup};
 use crate::table::{Table, TableBuilder};
@@ -94,11 +95,14 @@ impl Updater {
     /// Makes `config`, which must have passed [`Config::check`], the current configuration.
     ///
     /// # Errors
-    /// The problems with its files or ports. Nothing has changed then.
+    /// The problems with its files, ports or kernel rules. Nothing has changed then.
     pub(crate) async fn apply(&mut self, config: Arc<Config>) -> Result<(), Vec<String>> {
         let (own_config, tls, previous) = (config.clone(), self.tls.clone(), self.files.clone());
         let loading = self.host.tasks.blocking(move || Files::load(&own_config, &tls, &previous));
         let files = loading.await.map_err(|panic| vec![panic.to_string()])??;
+        if config.kernel_l4 != self.config.kernel_l4 {
+            kernel_l4::check(&config).await.map_err(|error| vec![error])?;
+        }
         let current = self.frontends.addresses().next().map(|_| &*self.config);
         let dns = self.dns_sockets.bind(&config, current).map_err(|error| vec![error])?;
         let bound = match self.frontends.bind(&config) {

@@ -138,7 +138,10 @@ impl Config {
     }
 
     fn check_start(&self, systems: &[System]) -> Vec<String> {
-        [self.check(systems), preflight::check(self, systems)].concat()
+        let (invalid, mut unusable) = (self.check(systems), preflight::check(self, systems));
+        // Loading a section's files may validate it again.
+        unusable.retain(|problem| !invalid.contains(problem));
+        [invalid, unusable].concat()
     }
 
     fn load_checked(

@@ -88,6 +88,10 @@ pub(super) fn data(kind: &str, value: &str) -> Result<(u16, Vec<u8>), String> {
         "CNAME" => (CNAME, target(value).ok(), "www.example.org"),
         "MX" => (MX, numbers_and_target(value, 1), "10 mail.example.org"),
         "SRV" => (SRV, numbers_and_target(value, 3), "0 5 443 www.example.org"),
+        // Pasted from a zone file, whose quotes are no part of the text.
+        "TXT" if value.len() > 1 && value.starts_with('"') && value.ends_with('"') => {
+            return Err("value: write the text as one string, without a zone file's quotes".to_owned());
+        }
         "TXT" => (TXT, Some(text(value)), ""),
         "CAA" => (CAA, authority(value), "0 issue letsencrypt.org"),
         _ => return Err(format!("type: {kind:?} is not supported; use A, AAAA, CAA, CNAME, MX, SRV or TXT")),

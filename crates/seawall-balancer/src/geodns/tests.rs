@@ -236,6 +236,7 @@ fn configuration_errors_name_their_key() {
             record("name = 'z.test', type = 'MX', value = 'mx.z.test'"),
             "zone[0].records[0].value",
         ),
+        ("records = [", record("name = 'z.test', type = 'TXT', value = '\"a\"'"), "zone[0].records[0].value"),
     ] {
         let geodns = Some(toml::from_str(&CONFIG.replacen(old, &new, 1)).unwrap());
         let errors =

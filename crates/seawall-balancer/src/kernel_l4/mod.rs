@@ -10,6 +10,7 @@
 //! rules outlast the process: a restart or an upgrade interrupts no connection.
 
 pub mod api;
+mod interfaces;
 mod nft;
 mod ruleset;
 mod selection;
@@ -17,7 +18,7 @@ mod sync;
 
 use std::sync::Arc;
 
-use seawall_net::host::{Fault, Host};
+use seawall_net::host::Host;
 use tokio::sync::watch;
 
 use self::api::Status;
@@ -28,9 +29,10 @@ use crate::exchange::Balancer;
 use crate::live::Directory;
 
 /// Fails if the kernel would not accept the rules of a service. Changes nothing.
-pub(crate) async fn check(config: &Config) -> Result<(), Fault> {
+pub(crate) async fn check(config: &Config) -> Result<(), String> {
     for (index, service) in config.kernel_l4.iter().enumerate() {
-        let failed = |error| Fault::new(format!("balancer.kernel_l4[{index}]: {error}"));
+        let failed = |error| format!("balancer.kernel_l4[{index}]: {error}");
+        interfaces::check_exist(service).map_err(failed)?;
         nft::check(&Ruleset::new(service, &[]).script).await.map_err(failed)?;
         nft::check_forwarding(service).map_err(failed)?;
     }

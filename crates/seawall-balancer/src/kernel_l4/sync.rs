@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::api::{Service, Status};
 use super::ruleset::{Ruleset, table_name};
-use super::{nft, selection};
+use super::{interfaces, nft, selection};
 use crate::config::KernelL4;
 use crate::exchange::Balancer;
 use crate::live::{Directory, directory};
@@ -145,6 +145,9 @@ impl Synchronizer {
         if !(is_outdated || now.since(entry.written_at) >= REWRITE_INTERVAL) || self.host.tasks.is_stopping()
         {
             return entry.status.clone();
+        }
+        if entry.written.as_ref() != Some(&wanted) {
+            interfaces::warn_of_distant_backends(service, &wanted.1);
         }
         let ruleset = Ruleset::new(service, &wanted.1);
         let error = nft::apply(&ruleset.script).await.and_then(|()| nft::check_forwarding(service)).err();

@@ -438,9 +438,11 @@ impl Controller {
     ) -> Result<geodns::api::Status, Problem> {
         let action = if request.drained { "drain" } else { "undrain" };
         let (config, detail) = (updater.table().config.clone(), format!("region {}", request.region));
+        let regions = updater.geodns.status().into_iter().flat_map(|status| status.regions);
+        let up = Vec::from_iter(regions.filter(|region| region.health == "up").map(|region| region.name));
         let stored = self.directory.change(move |dir| {
             let mut all = directory::load(dir, regions::FILE)?;
-            match regions::edit(&mut all, &request, &config) {
+            match regions::edit(&mut all, &request, &config, &up) {
                 Ok(()) => directory::save(dir, regions::FILE, &all).map(|()| Ok(all)),
                 Err(problem) => Ok(Err(problem)),
             }

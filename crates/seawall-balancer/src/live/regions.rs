@@ -11,10 +11,12 @@ use crate::config::Config;
 
 pub(super) const FILE: &str = "drained-regions.json";
 
+/// `up` names the regions that pass their health checks.
 pub(super) fn edit(
     drained: &mut BTreeSet<String>,
     request: &DrainRegion,
     config: &Config,
+    up: &[String],
 ) -> Result<(), Problem> {
     let name = &request.region;
     if !request.drained && drained.remove(name) {
@@ -24,8 +26,10 @@ pub(super) fn edit(
     if !regions().any(|region| region == name) {
         return Err(Problem::not_found(format!("no region {name}; see `seawall balancer geodns status`")));
     }
-    if request.drained && regions().all(|region| region == name || drained.contains(region)) {
-        let message = format!("{name} is the last region in service; undo another region's drain first");
+    let is_out = |region: &String| region == name || drained.contains(region);
+    let is_last_up = up.contains(name) && !drained.contains(name) && up.iter().all(is_out);
+    if request.drained && (is_last_up || regions().all(is_out)) {
+        let message = format!("{name} is the last region in service; the others are drained or down");
         return Err(Problem::new(StatusCode::CONFLICT, "conflict", message));
     }
     drained.extend(request.drained.then(|| name.clone()));

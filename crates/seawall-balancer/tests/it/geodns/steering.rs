@@ -66,6 +66,7 @@ fn files_locate_clients_and_are_followed() {
     std::fs::write(&networks, "10.0.0.0/8\nparis\n").unwrap();
     assert!(problem().contains("region[0].networks_file") && problem().contains("line 2"), "{}", problem());
     mmdb::write(&database, &[("40.0.0.0/8", json!({ "autonomous_system_number": 64500 }))]);
+    std::fs::write(&networks, "10.0.0.0/8\n").unwrap();
     assert!(problem().contains("has no countries"), "{}", problem());
     std::fs::write(&database, "half a download").unwrap();
     assert!(problem().starts_with("balancer.geodns.database_file: "), "{}", problem());
@@ -81,6 +82,8 @@ fn clients_follow_the_failover_order_and_keep_the_last_good_answer() {
     assert_eq!(dns.address_for(EUROPE), "192.0.2.3");
     ap.set_ready(false);
     dns.wait_for_health("up down down");
+    let drain = request(dns.fixture.admin, "POST", "/geodns/drain", "", br#"{"region":"us","drained":true}"#);
+    assert_eq!(drain.status, 409, "the last region that is up was drained");
     assert_eq!(dns.address_for(EUROPE), "192.0.2.1");
     // Longer than the probe's detection time, after which an answer counts as good.
     std::thread::sleep(std::time::Duration::from_millis(1500));

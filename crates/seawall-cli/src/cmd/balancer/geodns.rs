@@ -64,10 +64,16 @@ fn describe(status: &Status) -> String {
     let answer = |Answer { regions, healthy }: &Answer| match healthy {
         true => regions.join(" "),
         false if regions.is_empty() => "SERVFAIL".to_owned(),
-        false => format!("{} (no region is up)", regions.join(" ")),
+        false => format!("{} (down, with no region to fail over to)", regions.join(" ")),
     };
-    let location =
-        |Location { nearest, ipv4, ipv6 }: &Location| [nearest.join(" "), answer(ipv4), answer(ipv6)];
+    let addresses = || status.regions.iter().flat_map(|region| &region.addresses);
+    let for_family = |is_ipv4: bool, given: &Answer| match addresses().any(|ip| ip.is_ipv4() == is_ipv4) {
+        true => answer(given),
+        false => "-".to_owned(),
+    };
+    let location = |Location { nearest, ipv4, ipv6 }: &Location| {
+        [nearest.join(" "), for_family(true, ipv4), for_family(false, ipv6)]
+    };
     format!(
         "{}\n\n{}",
         table(["region", "health", "backends up", "weight", "addresses"], status.regions.iter().map(region)),

@@ -176,8 +176,20 @@ fn direct_server_return_bypasses_the_node_and_keeps_connections() {
     assert!(is_long_lived());
     drop(stream);
     eventually("the closed connection expires soon", || !is_long_lived());
-    let _up = change_backends(hosts, up, up_b);
+    let [up, _up_b] = change_backends(hosts, up, up_b);
     assert_eq!(node.run("nft list table netdev own").unwrap().matches("packets 0 ").count(), 2);
+
+    // A reload that the kernel could not follow is rejected, and the rules stay.
+    node.run("cd /proc/sys/net; for v in ipv4 ipv6; do echo 0 > $v/conf/all/forwarding; done").unwrap();
+    for (edit, problem) in [
+        ("s/eth0/eth9/g", "there is no interface eth9"),
+        ("s/dsr., interface = .eth9/nat/g", "NAT needs forwarding"),
+    ] {
+        edit_config(node, edit);
+        node.run(&format!("kill -HUP {}", up.pid())).unwrap();
+        eventually(problem, || node.run("curl -sS http://127.0.0.1:8081/config").unwrap().contains(problem));
+        assert_served_by(&open(client), &["a", "b"]);
+    }
 }
 
 #[test]
