@@ -25,7 +25,9 @@ const LINT: &str = "cargo xtask lint";
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     run::reject_arguments("ci", args)?;
     let mut servers = Some(Install::start());
-    stages::run(STAGES, TIME_LIMIT, |stage| {
+    stages::run(STAGES, TIME_LIMIT, |stage, command| {
+        // A run usually starts from nothing, where saving the compiler's incremental state only costs time.
+        command.env("CARGO_INCREMENTAL", "0");
         // apt-get holds a lock that the stage's own installation would wait for.
         if stage.line == LINT
             && let Some(Err(reason)) = servers.take().map(Install::wait)

@@ -27,23 +27,32 @@ struct StageResult {
     verdict: Verdict,
 }
 
-/// Runs `list` in order, within `limit` in total, and calls `before` ahead of each stage.
-pub(crate) fn run(list: &[Stage], limit: Duration, before: impl FnMut(&Stage)) -> Result<(), Failure> {
+/// Runs `list` in order, within `limit` in total, and calls `before` with each stage's command before it starts.
+pub(crate) fn run(
+    list: &[Stage],
+    limit: Duration,
+    before: impl FnMut(&Stage, &mut Command),
+) -> Result<(), Failure> {
     let results = run_stages(list, run::now() + limit, before);
     println!("\n{}\n{}", table(&results), summary_line(&results));
     check_results(&results)
 }
 
-fn run_stages(list: &[Stage], deadline: Instant, mut before: impl FnMut(&Stage)) -> Vec<StageResult> {
+fn run_stages(
+    list: &[Stage],
+    deadline: Instant,
+    mut before: impl FnMut(&Stage, &mut Command),
+) -> Vec<StageResult> {
     list.iter()
         .map(|stage| {
             if run::now() >= deadline {
                 return StageResult { name: stage.name, elapsed: Duration::ZERO, verdict: Verdict::NotRun };
             }
-            before(stage);
+            let mut command = command(stage.line);
+            before(stage, &mut command);
             println!("\n== {}: {}", stage.name, stage.line);
             let started = run::now();
-            let verdict = verdict(run::with_deadline(&mut command(stage.line), deadline));
+            let verdict = verdict(run::with_deadline(&mut command, deadline));
             let elapsed = started.elapsed();
             println!("== {}: {:.1} s", stage.name, elapsed.as_secs_f64());
             StageResult { name: stage.name, elapsed, verdict }
@@ -112,7 +121,7 @@ mod tests {
     #[test]
     fn failed_stage_does_not_stop_later_stages() {
         let list = [Stage { name: "red", line: "false" }, Stage { name: "green", line: "true" }];
-        let results = run_stages(&list, run::now() + TIMEOUT, |_| ());
+        let results = run_stages(&list, run::now() + TIMEOUT, |_, _| ());
         assert!(matches!(results[0].verdict, Verdict::Failed(_)));
         assert!(matches!(results[1].verdict, Verdict::Passed));
         assert_eq!(check_results(&results).unwrap_err(), Failure::new("stages not passed: red"));
@@ -122,7 +131,7 @@ mod tests {
     #[test]
     fn time_limit_kills_stage_and_skips_rest() {
         let list = [Stage { name: "stuck", line: "sleep 600" }, Stage { name: "late", line: "true" }];
-        let results = run_stages(&list, run::now() + Duration::from_millis(200), |_| ());
+        let results = run_stages(&list, run::now() + Duration::from_millis(200), |_, _| ());
         let text = table(&results);
         assert!(text.contains("FAILED: killed") && text.contains("not run"), "{text}");
         assert_eq!(check_results(&results).unwrap_err().message, "stages not passed: stuck, late");
@@ -131,7 +140,7 @@ mod tests {
     #[test]
     fn missing_program_fails_stage_without_crashing() {
         let list = [Stage { name: "gone", line: "target/debug/no-such-program" }];
-        let results = run_stages(&list, run::now() + TIMEOUT, |_| ());
+        let results = run_stages(&list, run::now() + TIMEOUT, |_, _| ());
         assert!(table(&results).contains("cannot run"));
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     match args {
         [] => {
             let all: Vec<Stage> = CHECKS.iter().map(|check| check.stage).collect();
-            stages::run(&all, TIME_LIMIT, |_| ())
+            stages::run(&all, TIME_LIMIT, |_, _| ())
         }
         [name] => (find(name)?.run)(),
         _ => Err(Failure::usage("verify takes at most one argument, the name of a check")),
