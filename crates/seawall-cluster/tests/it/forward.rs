@@ -8,6 +8,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::routing::{any, get, post};
 use bytes::Bytes;
 use http::{HeaderMap, Request};
+use seawall_cluster::lease::TTL;
 use seawall_cluster::ownership::forward::Forwarder;
 use seawall_cluster::ownership::{RANGES, Range};
 use seawall_cluster::peers;
@@ -20,6 +21,7 @@ use seawall_net::node::Node;
 use seawall_net::server::{Limits, Server};
 use seawall_net::tls::{ClientOptions, NodeTls, client_config};
 use seawall_net::transport::Connector;
+use seawall_policy::Clock;
 use seawall_policy::placement::hash;
 use seawall_testkit::http::request;
 use seawall_testkit::tls::Authority;
@@ -57,7 +59,10 @@ fn serve_echo(name: &'static str, process: &Process, bound: Bound) -> SocketAddr
 async fn owner_and_other(store: &Store, owner_addr: SocketAddr) -> (Process, Process) {
     let (a, b) = (store.join(&owner_addr.to_string()).await, store.join("b").await);
     b.ownership.set_healthy(false);
-    store.run_until(&[&a, &b], || a.ranges().len() == RANGES && b.ranges().is_empty()).await;
+    // It joined as healthy, so it may first get its share.
+    let stepped_down = store.clock.now() + TTL * 2;
+    let has_all = || store.clock.now() > stepped_down && a.ranges().len() == RANGES && b.ranges().is_empty();
+    store.run_until(&[&a, &b], has_all).await;
     store.settle(&[&a, &b]).await;
     (a, b)
 }
