@@ -217,7 +217,7 @@ fn path_mtu_errors_reach_the_backend_with_direct_server_return() {
     }
     let _up = [a, b, node].map(start);
     wait_for_table(node, &[a, b]);
-    // One connection at a time, and each must learn the MTU anew.
+    // One connection at a time, and each must learn the MTU again.
     for ip in [V4, V6].repeat(6) {
         let name = ask(&connect(client, (ip, 80))).unwrap().0;
         let (backend, to) = (if name == "a" { a } else { b }, addresses(client)[usize::from(ip.is_ipv6())]);
