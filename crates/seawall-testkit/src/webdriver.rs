@@ -1,5 +1,6 @@
 //! A minimal WebDriver client for testing the web pages in headless Chrome. Every failure is a panic.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -24,6 +25,10 @@ const RESOLVER_RULES: &str =
 const WATCH_NAVIGATION: &str = "window.isLeaving = false;
     navigation.onnavigate = event => { window.isLeaving ||= !event.destination.sameDocument && event.downloadRequest === null };
     window.onsubmit = event => { window.isLeaving ||= !event.defaultPrevented && event.target.method !== 'dialog' }";
+
+/// The same for a page whose event handlers do not run. There, only a link or a submit button loads a page.
+const EXPECT_NAVIGATION: &str =
+    "window.isLeaving = arguments[0].matches('a[href]') || arguments[0].type === 'submit'";
 
 /// A running chromedriver. Its windows must be closed before it is.
 pub struct Driver {
@@ -66,7 +71,7 @@ impl Driver {
         let capabilities = json!({"capabilities": {"alwaysMatch": wanted}});
         let session = self.call("POST", "/session", &capabilities);
         let id = session["sessionId"].as_str().unwrap_or_else(|| panic!("no browser: {session}")).to_owned();
-        Window { driver: self, id, _profile: profile }
+        Window { driver: self, id, runs_scripts: Cell::new(true), _profile: profile }
     }
 
     /// Returns the response's `value`, which also carries WebDriver errors.
@@ -86,6 +91,7 @@ impl Driver {
 pub struct Window<'a> {
     driver: &'a Driver,
     id: String,
+    runs_scripts: Cell<bool>,
     _profile: TempDir,
 }
 
@@ -124,7 +130,8 @@ impl Window<'_> {
     /// has begun by the time it looks, so the next command could reach the old page or half of the new one.
     fn act(&self, selector: &str, action: &str, body: &Value) {
         let element = self.find(selector);
-        self.script(WATCH_NAVIGATION);
+        let watch = if self.runs_scripts.get() { WATCH_NAVIGATION } else { EXPECT_NAVIGATION };
+        self.call("POST", "/execute/sync", &json!({"script": watch, "args": [{ELEMENT: element}]}));
         self.call("POST", &format!("/element/{element}/{action}"), body);
         let script =
             json!({"script": "return !window.isLeaving && document.readyState === 'complete'", "args": []});
@@ -157,6 +164,12 @@ impl Window<'_> {
     /// Sends a command of the Chrome DevTools Protocol.
     pub fn devtools(&self, command: &str, parameters: &Value) -> Value {
         self.call("POST", "/goog/cdp/execute", &json!({"cmd": command, "params": parameters}))
+    }
+
+    /// Turns JavaScript off for pages. [`Window::script`] still works.
+    pub fn disable_scripts(&self) {
+        self.devtools("Emulation.setScriptExecutionDisabled", &json!({"value": true}));
+        self.runs_scripts.set(false);
     }
 
     /// Sets the viewport, which can be narrower than a window.

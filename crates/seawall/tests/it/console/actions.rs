@@ -3,7 +3,7 @@
 use seawall_operator::drills::AVAILABLE;
 use seawall_testkit::layout::check;
 use seawall_testkit::webdriver::{Driver, Window};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{configure, links_backend, open};
 use crate::harness::{Site, assert_contains, eventually, http_get, json_lines_of, seawall};
@@ -15,7 +15,7 @@ fn admin_drains_pins_approves_and_drills_without_javascript() {
     let up = site.up_all(&["--config", &config]);
     let driver = Driver::start(&site.dir);
     let window = driver.open(1280, 800);
-    window.devtools("Emulation.setScriptExecutionDisabled", &json!({"value": true}));
+    window.disable_scripts();
 
     drain(&window, &site);
     pin(&window, &site);
