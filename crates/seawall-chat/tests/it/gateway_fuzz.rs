@@ -50,8 +50,6 @@ impl Fixture {
     async fn start() -> (Fixture, Client) {
         let config = seawall_chat::Config {
             identify_max: u32::MAX,
-            // The bystander sends no heartbeats during the run.
-            heartbeat_interval: Duration::from_secs(600),
             // Abandoned sessions expire during the run.
             session_ttl: Duration::from_secs(1),
             ..config()

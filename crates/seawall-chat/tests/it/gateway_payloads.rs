@@ -1,6 +1,7 @@
 //! Checks HELLO, READY and GUILD_CREATE against golden payloads that four client libraries accept: every
 //! field must be present with the same type.
 
+use seawall_chat::Config;
 use serde_json::{Value, json};
 
 use crate::gateway_support::{ALL_INTENTS, Client, Process, config};
@@ -36,7 +37,8 @@ fn compare(path: &str, golden: &Value, actual: &Value) {
 
 #[tokio::test]
 async fn initial_payloads_have_all_golden_fields() {
-    let server = Process::standalone(config()).await;
+    let heartbeat_interval = Config::default().heartbeat_interval;
+    let server = Process::standalone(Config { heartbeat_interval, ..config() }).await;
     let ann = server.create_user("ann").await;
     let guild = server.create_guild(&ann).await;
     let mut client = Client::connect_raw(server.addr, "?v=10&encoding=json").await;

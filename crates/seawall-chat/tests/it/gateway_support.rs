@@ -64,6 +64,8 @@ pub(crate) fn config() -> Config {
             ..Config::default().listener
         },
         identify_max: 1000,
+        // Test clients send heartbeats only when a test tells them to.
+        heartbeat_interval: Duration::from_secs(600),
         rates: Rates {
             global: unlimited(default.global),
             messages: unlimited(default.messages),

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use seawall_drill::fault::process::{Process, Spec};
 use seawall_drill::scenario::Options;
@@ -294,4 +295,14 @@ pub(crate) fn http_get(addr: SocketAddr, path: &str) -> Response {
 pub(crate) fn create_link(addr: SocketAddr, host: &str, link: &Value) -> Response {
     let body = link.to_string();
     request(addr, "POST", "/api/v1/links", host, &["Content-Type: application/json"], body.as_bytes())
+}
+
+/// Runs one request of a background load, and then pauses for several times as long. Without the pause, a slow machine
+/// spends its time on the load, so that the work under test takes longer, which lets the load add still more data.
+#[expect(clippy::disallowed_methods, reason = "the pause follows the machine's real speed")]
+pub(crate) fn paced<T>(request: impl FnOnce() -> T) -> T {
+    let started = Instant::now();
+    let result = request();
+    std::thread::sleep((4 * started.elapsed()).min(Duration::from_millis(500)));
+    result
 }

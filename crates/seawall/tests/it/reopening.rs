@@ -10,13 +10,14 @@ use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
 use crate::feed::{FeedFixture, texts};
-use crate::harness::{Site, create_link, eventually, http_get, request, stdout_of};
+use crate::harness::{Site, create_link, eventually, http_get, paced, request, stdout_of};
 
 /// Nothing may be refused because the machine is busy.
-const UNLIMITED: [&str; 7] = [
+const UNLIMITED: [&str; 8] = [
     "links.shed.steps=[{}]",
     "graph.shed.steps=[{}]",
     "links.deadline=30s",
+    "graph.deadline=30s",
     "feed.deadline=30s",
     "feed.write_rate.rate=60000/m",
     "feed.write_rate.burst=60000",
@@ -86,7 +87,7 @@ impl Writers {
     fn run<T>(&self, writer: usize, write: impl Fn(usize) -> T) -> Vec<T> {
         let _stop_others = StopOnDrop(self);
         let numbers = std::iter::repeat_with(|| self.writes[writer].fetch_add(1, Ordering::Relaxed));
-        numbers.take_while(|_| !self.is_stopped.load(Ordering::Relaxed)).map(write).collect()
+        numbers.take_while(|_| !self.is_stopped.load(Ordering::Relaxed)).map(|n| paced(|| write(n))).collect()
     }
 
     fn wait_for_more_writes(&self) {

@@ -8,7 +8,7 @@ use seawall_testkit::servers::postgres::Cluster;
 use serde_json::json;
 
 use crate::harness::{
-    Site, assert_contains, assert_exit, binary, create_link, eventually, http_get, json_of, seawall,
+    Site, assert_contains, assert_exit, binary, create_link, eventually, http_get, json_of, paced, seawall,
     stdout_of,
 };
 
@@ -59,7 +59,7 @@ fn live_move_loses_nothing_when_processes_are_killed() {
             scope.spawn(move || {
                 let aliases = (0..).map(|n| format!("made-{writer}-{n}"));
                 let aliases = aliases.take_while(|_| !stop.load(Ordering::Relaxed));
-                aliases.inspect(|alias| ensure_link(site, alias)).collect::<Vec<String>>()
+                aliases.inspect(|alias| paced(|| ensure_link(site, alias))).collect::<Vec<String>>()
             })
         });
         let stop_guard = StopOnDrop(&stop);
