@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use seawall_accounts::SignUp;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::{breaker, degradation, duration};
 use seawall_store::cache::Redis;
@@ -30,6 +31,8 @@ pub struct Config {
     pub gateway_url: String,
     /// Number of database files that guilds are spread over at creation. Each split adds one.
     pub shards: u32,
+    /// Who may create an account in the browser.
+    pub sign_up: SignUp,
     /// Client heartbeat interval. A client is disconnected after 1.5 intervals without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_interval: Duration,
@@ -78,6 +81,7 @@ impl Default for Config {
             listener: ListenerConfig { deadline: Duration::from_secs(10), ..ListenerConfig::loopback(7020) },
             gateway_url: String::new(),
             shards: 1,
+            sign_up: SignUp::Invite,
             heartbeat_interval: Duration::from_millis(41_250),
             session_ttl: Duration::from_secs(600),
             identify_max: 16,

@@ -87,7 +87,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     service.hub.watch_for_cut_off(service.owner.clone(), discovery.watch(NAME), addr, &host);
     load::watch(&admission, &host);
     let owner = service.owner.clone();
-    let router = stack::router(&service, &config, addr, &host);
+    let accounts = api::accounts::open(&service, &config, bound.addr, &host);
+    let start_path = accounts.start_path().await;
+    let router = stack::router(&service, &config, addr, &host).merge(api::accounts::routes(accounts));
     let router = router.layer(from_fn_with_state(owner.clone(), owner::mark_stale));
     let router = router.layer(from_fn(stack::mark_refused_message));
     let server = Server {
@@ -112,9 +114,9 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     // Register last: clients must not be routed here before the socket accepts, and nothing above needs the
     // registry.
     discovery.register(Registration::new(NAME, addr, config.heartbeat_ttl));
-    Ok(Running::new(vec![endpoint(addr, host.node().scheme())], states, &host.tasks))
+    Ok(Running::new(vec![endpoint(addr, host.node().scheme(), &start_path)], states, &host.tasks))
 }
 
-fn endpoint(addr: SocketAddr, scheme: &str) -> Endpoint {
-    Endpoint { what: "chat", addr, try_it: format!("curl {scheme}://{addr}/api/v10/gateway") }
+fn endpoint(addr: SocketAddr, scheme: &str, path: &str) -> Endpoint {
+    Endpoint { what: "chat", addr, try_it: format!("open {scheme}://{addr}{path} in a browser") }
 }

@@ -35,6 +35,7 @@ use crate::service::Service;
 pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     match *method {
         _ if path.ends_with("/search") => Priority::P3,
+        _ if seawall_accounts::is_page(path) => Priority::P1,
         // The gateway and inter-process requests.
         _ if !path.starts_with("/api/") => Priority::P0,
         _ if path.ends_with("/typing") => Priority::P2,
@@ -49,6 +50,7 @@ fn requirement(path: &str) -> Requirement {
         _ if admin::is_path(path) || path == remote::OWNERSHIP_PATH => Requirement::Operator(Level::Admin),
         _ if path.starts_with("/api/") || is_gateway(path) => Requirement::UserToken,
         _ if path == "/app" || path.starts_with("/app/") => Requirement::Public,
+        _ if seawall_accounts::is_page(path) => Requirement::Public,
         _ if path.starts_with("/-/owner/") => Requirement::Internal,
         _ => Requirement::Unlisted,
     }

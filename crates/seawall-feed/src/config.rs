@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use seawall_accounts::SignUp;
 use seawall_net::listener_config::ListenerConfig;
 use seawall_policy::rate::{self, Per, Rate};
 use seawall_policy::{breaker, degradation, duration, size};
@@ -58,6 +59,8 @@ pub struct Config {
     pub degradation: degradation::Policy,
     /// Scheduled and predictive cache warming.
     pub warming: crate::warming::Config,
+    /// Who may create an account.
+    pub sign_up: SignUp,
     /// Sign-up rate limit per client address.
     pub sign_up_rate: rate::Policy,
     /// Rate limit on follows and blocks per user.
@@ -97,6 +100,7 @@ impl Default for Config {
             rank_breaker: breaker::Policy::failure_count_slow_close(),
             degradation: degradation::Policy::feed_dependencies(),
             warming: crate::warming::Config::default(),
+            sign_up: SignUp::Open,
             // The burst lets a class or an office behind one address sign up at once.
             sign_up_rate: limit(10, 50),
             follow_rate: limit(60, 400),

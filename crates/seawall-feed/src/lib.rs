@@ -21,6 +21,7 @@
 //!
 //! There are no media, groups or advertisements. No feed is durable: each can be rebuilt from the graph.
 
+mod accounts;
 pub mod api;
 pub mod cache;
 pub mod cluster;
@@ -213,7 +214,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let admission = config.listener.admission(&host);
     load::watch(&admission, &host);
     warming::start(config.warming, service.clone(), admission.clone(), &host);
+    let accounts = accounts::open(&service, config.sign_up, bound.addr, &host);
+    let start_path = accounts.start_path().await;
     let api = Arc::new(Api {
+        accounts,
+        is_sign_up_open: config.sign_up == seawall_accounts::SignUp::Open,
         service,
         has_found_graph: graph.has_been_usable(),
         body_max: usize::try_from(config.body_max).unwrap_or(usize::MAX),
@@ -251,14 +256,14 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             _ = tasks.stopping() => {}
         }
     });
-    let try_it = format!("open {}://{addr}/ in a browser", host.node().scheme());
+    let try_it = format!("open {}://{addr}{start_path} in a browser", host.node().scheme());
     let endpoint = Endpoint { what: "feed", addr, try_it };
     Ok(Running::new(vec![endpoint], state, &host.tasks))
 }
 
 /// Whether a write to `path` may be repeated with the same idempotency key. Tokens and models would be added twice.
 fn accepts_key(path: &str) -> bool {
-    !path.ends_with("/token") && !path.starts_with("/api/v1/operator/")
+    !path.ends_with("/token") && !seawall_accounts::is_page(path) && !path.starts_with("/api/v1/operator/")
 }
 
 /// Watches the active ranking model until the system stops.

@@ -43,9 +43,10 @@ fn requirement(path: &str) -> Requirement {
         _ if path == cluster::REPORT_PATH => Requirement::Operator(Level::Admin),
         _ if path.starts_with(cluster::PEER_PATHS) => Requirement::Internal,
         _ if path == "/v1/rank" => Requirement::Level(Level::Read),
-        "login" | "signup" | "assets" | "openapi.json" => Requirement::Public,
+        _ if seawall_accounts::is_page(path) => Requirement::Public,
+        "settings" | "signup" | "assets" | "openapi.json" => Requirement::Public,
         // The handlers show public posts and profiles to anyone, and ask for a user's token for the rest.
-        "" | "api" | "post" | "find" | "me" | "notifications" | "notices" | "logout" | "events" => {
+        "" | "api" | "post" | "find" | "me" | "notifications" | "notices" | "events" => {
             Requirement::UserToken
         }
         _ if first_segment.starts_with('@') => Requirement::UserToken,

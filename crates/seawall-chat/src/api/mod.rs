@@ -16,8 +16,10 @@
 //! | `search` | message search |
 //! | `retention` | retention policies, deleting the current user |
 //! | `push` | Web Push subscriptions |
+//! | `accounts` | the account pages, outside `/api` |
 //! | [`admin`] | operator endpoints |
 
+pub(crate) mod accounts;
 pub mod admin;
 mod auth;
 mod body;

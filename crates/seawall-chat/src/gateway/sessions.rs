@@ -205,7 +205,7 @@ impl Sessions {
     pub(super) fn on_token_reset(&self, reset: &TokenReset) {
         self.env.storage.revocations.fetch_add(1, std::sync::atomic::Ordering::AcqRel);
         let all = self.log.lock().index.by_user.get(&reset.user).cloned().unwrap_or_default();
-        for session in all.iter().filter(|session| session.token_hash != reset.token_hash) {
+        for session in all.iter().filter(|session| reset.revokes(session.token_hash)) {
             self.end_with(session, CloseReason::AuthenticationFailed);
         }
     }

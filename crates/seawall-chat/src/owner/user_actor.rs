@@ -157,7 +157,7 @@ impl Handler<'_> {
         let put = ops::token_put(user, token_hash, self.term.clock.wall());
         let mut batch = writes::plain(hk, vec![ops::tokens_revoke(user), put]);
         batch.ops.push(storage::push::subscriptions_delete(user));
-        batch.tell = vec![storage::token_reset_event(&TokenReset { user, token_hash })];
+        batch.tell = vec![storage::token_reset_event(&TokenReset { user, token_hash, only: None })];
         batch.owned = Some(self.term.fence(hk));
         let (committed, _) = self.term.write_resolved(batch, self.deadline).await?;
         Ok((token, (self.term.storage.shard_of(hk), committed.at)))

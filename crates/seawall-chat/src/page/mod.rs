@@ -14,7 +14,7 @@ use http::header::{
 use http::{HeaderName, StatusCode};
 
 /// `connect-src` lists the schemes because browsers disagree on whether 'self' covers same-origin WebSockets.
-const CSP: &str = "default-src 'self'; connect-src 'self' ws: wss:; base-uri 'none'; form-action 'none'; \
+const CSP: &str = "default-src 'self'; connect-src 'self' ws: wss:; base-uri 'none'; form-action 'self'; \
                       frame-ancestors 'none'";
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -25,6 +25,7 @@ const SVG: &str = "image/svg+xml";
 const INDEX: &str = include_str!("index.html");
 /// Name, content type and content of each asset under `/app/`.
 const FILES: &[(&str, &str, &str)] = &[
+    ("account.js", JS, include_str!("account.js")),
     ("api.js", JS, include_str!("api.js")),
     ("dom.js", JS, include_str!("dom.js")),
     ("gateway.js", JS, include_str!("gateway.js")),

@@ -1,7 +1,8 @@
 // Start reading here: logs in, then ties the gateway (gateway.js) to what we know (state.js) and that to what is
 // drawn: places.js, talk.js, people.js. Sending is outbox.js, REST api.js.
 
-import { Api, ApiError } from "./api.js";
+import { logIn, logOut } from "./account.js";
+import { Api } from "./api.js";
 import { $ } from "./dom.js";
 import { Gateway } from "./gateway.js";
 import { Invites } from "./invites.js";
@@ -12,12 +13,8 @@ import { Places } from "./places.js";
 import { State } from "./state.js";
 import { Talk } from "./talk.js";
 
-/** Kept for this tab only, and gone when it is closed. */
-const TOKEN_KEY = "seawall-chat-token";
 /** The channel last looked at in this tab. */
 const OPEN_KEY = "seawall-chat-open";
-/** Why the last session ended, to be said once above the login. */
-const WHY_KEY = "seawall-chat-why";
 /** A burst of dispatches is drawn once in so many milliseconds. */
 const DRAW_MS = 16;
 
@@ -98,11 +95,7 @@ function session(token) {
 
   function leave(why) {
     gateway.stop();
-    sessionStorage.removeItem(TOKEN_KEY);
-    sessionStorage.removeItem(OPEN_KEY);
-    sessionStorage.setItem(WHY_KEY, why);
-    // Nothing of one user may be left for the next.
-    location.reload();
+    logOut(why);
   }
 }
 
@@ -142,27 +135,9 @@ function wireDrawers() {
 }
 
 function begin(token) {
-  $("login").hidden = true;
   $("app").hidden = false;
   wireDrawers();
   session(token);
-}
-
-/** A token is tried before it is kept, so that a wrong one is answered where it was typed. */
-async function logIn(event) {
-  event.preventDefault();
-  const token = $("token").value.trim();
-  try {
-    await new Api(token).me();
-  } catch (error) {
-    const wrong = error instanceof ApiError && error.status === 401;
-    $("login-error").textContent = wrong ? "This token is not valid." : error.message;
-    return;
-  }
-  $("token").value = "";
-  $("login-error").textContent = "";
-  sessionStorage.setItem(TOKEN_KEY, token);
-  begin(token);
 }
 
 // A click on a notification opens the page with its channel as the fragment.
@@ -170,12 +145,4 @@ if (location.hash) {
   sessionStorage.setItem(OPEN_KEY, location.hash.slice(1));
   history.replaceState(null, "", location.pathname);
 }
-$("login-form").onsubmit = logIn;
-const kept = sessionStorage.getItem(TOKEN_KEY);
-if (kept) {
-  begin(kept);
-} else {
-  $("login-error").textContent = sessionStorage.getItem(WHY_KEY) ?? "";
-  sessionStorage.removeItem(WHY_KEY);
-  $("token").focus();
-}
+begin(await logIn());

@@ -19,12 +19,23 @@ pub struct SessionMove {
     pub generation: u64,
 }
 
-/// A user's token was reset, revoking all earlier ones.
+/// A user's tokens were revoked: all earlier ones by a reset, or one by a logout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenReset {
     pub user: Id,
     /// The [hash](super::token_hash) of the only valid token.
     pub token_hash: [u8; 32],
+    /// After a logout, the hash of the only token that was revoked. A gateway of an earlier release ignores it, and ends
+    /// all of the user's sessions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only: Option<[u8; 32]>,
+}
+
+impl TokenReset {
+    #[must_use]
+    pub fn revokes(&self, token_hash: [u8; 32]) -> bool {
+        self.only.map_or(token_hash != self.token_hash, |only| token_hash == only)
+    }
 }
 
 /// An entry of a shard's change stream.
@@ -53,7 +64,7 @@ pub(super) fn session_move_event(session_move: &SessionMove) -> seawall_store::E
 }
 
 pub(crate) fn token_reset_event(reset: &TokenReset) -> seawall_store::Event {
-    let body = serde_json::to_vec(reset).expect("two plain fields serialise");
+    let body = serde_json::to_vec(reset).expect("plain fields serialise");
     seawall_store::Event::new(TOKEN_TOPIC, &reset.user.0.to_be_bytes(), body)
 }
 

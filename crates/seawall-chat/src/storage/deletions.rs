@@ -85,10 +85,13 @@ impl Deletion {
     /// Deletes a user and its tokens, and queues the rest. Idempotent. Shard key: the user.
     pub(crate) fn begin(user: &User, now: Wall) -> Vec<Op> {
         let (hk, id) = (hk_user(user.id), user.id);
+        let [password, token_records] = seawall_accounts::delete_rows(hk, id.to_sql());
         vec![
             expect_any(&BEGIN, vec![hk.into(), id.into(), user.username.as_str().into(), now.0.into()]),
             expect_any(&DELETE_USER, vec![hk.into(), id.into()]),
             ops::tokens_revoke(id),
+            password,
+            token_records,
             super::push::subscriptions_delete(id),
             Subject::User(id).clear(),
         ]

@@ -283,6 +283,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 7, sql: super::push::SCHEMA },
     super::journals::migration(8),
     Migration { version: 9, sql: "ALTER TABLE chat_sessions ADD COLUMN presence TEXT NOT NULL DEFAULT ''" },
+    Migration { version: 10, sql: seawall_accounts::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -1,12 +1,15 @@
 //! Reads of users, usernames and guild memberships; the token format. `hk` is the shard-key hash.
 
+use std::sync::atomic::Ordering;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use seawall_store::{Row, Sql};
+use seawall_accounts::Revoked;
+use seawall_store::{Batch, Row, Sql};
 use sha2::{Digest, Sha256};
 
 use super::rows::{id, opt_text};
-use super::{Storage, StorageError, fold_case, hk_name, hk_user};
+use super::{Storage, StorageError, TokenReset, fold_case, hk_name, hk_user, push, token_reset_event};
 use crate::id::Id;
 use crate::model::User;
 
@@ -76,6 +79,26 @@ impl Storage {
         let hash = token_hash(token);
         let found = self.read(&USER_OF_TOKEN, hk_user(id), vec![id.into(), hash.into()]).await?;
         found.rows.first().map(|row| Ok((parse_user(row)?, hash))).transpose()
+    }
+
+    /// Commits a batch that deletes tokens, with the event that ends their gateway sessions.
+    pub(crate) async fn revoke_tokens(
+        &self,
+        user: Id,
+        mut batch: Batch,
+        revoked: Revoked,
+    ) -> Result<(), StorageError> {
+        let reset = match revoked {
+            Revoked::One(hash) => TokenReset { user, token_hash: [0; 32], only: Some(hash) },
+            Revoked::AllExcept(token_hash) => {
+                batch.ops.push(push::subscriptions_delete(user));
+                TokenReset { user, token_hash, only: None }
+            }
+        };
+        batch.tell = vec![token_reset_event(&reset)];
+        self.write_resolved(batch).await?;
+        self.revocations.fetch_add(1, Ordering::AcqRel);
+        Ok(())
     }
 
     /// The user that has claimed a name, case-insensitively. That user may not exist if its creator crashed

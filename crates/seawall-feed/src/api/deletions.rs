@@ -39,7 +39,7 @@ pub(super) async fn list(mut call: ApiCall) -> Result<Response, Problem> {
 }
 
 /// Resolves a user for the operator, for whom `me` is no user.
-async fn resolve(call: &ApiCall, user_ref: &str) -> Result<Id, FeedError> {
+pub(super) async fn resolve(call: &ApiCall, user_ref: &str) -> Result<Id, FeedError> {
     if user_ref == "me" {
         Err(FeedError::UserNotFound)
     } else {

@@ -8,6 +8,7 @@
 //! | `Idempotency-Key` | a write repeated with the same key within 24 h is applied once |
 //! | `ETag`, `If-None-Match` | an unchanged feed returns 304 without a body |
 
+mod accounts;
 mod deletions;
 pub(crate) mod events;
 pub(crate) mod home;
@@ -32,7 +33,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use seawall_net::access::ClientAddr;
+use seawall_accounts::Accounts;
 use seawall_net::layer::rate::RateLimitLayer;
 use seawall_net::problem::Problem;
 use seawall_net::tasks::Tasks;
@@ -52,6 +53,7 @@ use crate::error::FeedError;
 use crate::id::Id;
 use crate::service::{ListCursor, PAGE_SIZE, PAGE_SIZE_MAX, Service};
 
+pub use accounts::AccountLink;
 pub use operator::{ModelInfo, NewModel, UseModel};
 pub use posts::{NewComment, NewPost, ReactRequest};
 pub use users::{NewUser, ProfileUpdate, SignUpResponse, Token, TokenOptions};
@@ -64,6 +66,9 @@ const GRAPH_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// State shared by all handlers.
 pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
+    pub(crate) accounts: Arc<Accounts>,
+    /// Whether anyone may sign up without an invite.
+    pub(crate) is_sign_up_open: bool,
     /// Whether the graph has been usable since this process started.
     pub(crate) has_found_graph: watch::Receiver<bool>,
     /// Maximum request body size.
@@ -140,9 +145,15 @@ impl ApiCall {
         &self.parts.headers
     }
 
-    /// Whether the client used HTTPS, to this port or to a trusted proxy.
-    pub(crate) fn is_https(&self) -> bool {
-        self.parts.extensions.get::<ClientAddr>().is_some_and(|client| client.is_https)
+    pub(crate) fn head(&self) -> &Parts {
+        &self.parts
+    }
+
+    pub(crate) fn require_open_sign_up(&self) -> Result<(), Problem> {
+        let message =
+            "signing up needs an invite link; the operator can use `seawall feed user create --operator`";
+        let closed = || Problem::new(StatusCode::FORBIDDEN, "invite_required", message);
+        self.api.is_sign_up_open.then_some(()).ok_or_else(closed)
     }
 
     /// Returns the caller, or `None` without a token. An invalid token is an error, because the client meant

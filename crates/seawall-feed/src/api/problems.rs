@@ -13,6 +13,7 @@
 //! | 403 | `not_yours` | only the author may change this |
 //! | 403 | `blocked` | one of the two users blocks the other |
 //! | 403 | `operators_only` | the endpoint is for operators |
+//! | 403 | `invite_required` | `feed.sign_up` is not `open` |
 //! | 404 | `no_user` | no user has this id or handle |
 //! | 404 | `no_post` | the post does not exist or was deleted |
 //! | 404 | `not_found` | unknown path |

@@ -10,6 +10,7 @@ use seawall_net::routes::Routes;
 use utoipa::openapi::{Array, ObjectBuilder, Ref, RefOr, Schema, Type};
 use utoipa::{PartialSchema, ToSchema};
 
+use super::accounts::{self, AccountLink};
 use super::home::{self, HomeParams};
 use super::operator::PinRequest;
 use super::{
@@ -44,6 +45,7 @@ pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<A
     add_notifications(&mut routes);
     add_operator(&mut routes);
     add_deletions(&mut routes);
+    add_accounts(&mut routes);
     routes.with_document(document, "getOpenApi")
 }
 
@@ -195,6 +197,21 @@ fn add_deletions(routes: &mut Routes<Arc<Api>>) {
 
     let op = operator("get", "/api/v1/operator/deletions/{who}", "getDeletion", "Read an erasure's progress");
     routes.add(op.returns::<Deletion>(200, "The deletion."), deletions::show);
+}
+
+fn add_accounts(routes: &mut Routes<Arc<Api>>) {
+    let operator = |path, id, summary| Operation::new("post", path, id, summary).security(OPERATOR);
+
+    let op = operator("/api/v1/operator/users", "addUser", "Create a user, even if sign-up is not open");
+    routes.add(op.body::<NewUser>().returns::<SignUpResponse>(201, "The new user."), users::create);
+
+    let op =
+        operator("/api/v1/operator/invites", "addInvite", "Create a link with which one person signs up");
+    routes.add(op.returns::<AccountLink>(201, "The link."), accounts::invite);
+
+    let path = "/api/v1/operator/users/{who}/password-reset";
+    let op = operator(path, "resetPassword", "Create a link with which a user chooses a new password");
+    routes.add(op.returns::<AccountLink>(201, "The link. It replaces any earlier one."), accounts::reset);
 }
 
 /// An operation that responds with 204.

@@ -65,7 +65,12 @@ pub struct Token {
     pub token: String,
 }
 
-pub(super) async fn sign_up(mut call: ApiCall) -> Result<Response, Problem> {
+pub(super) async fn sign_up(call: ApiCall) -> Result<Response, Problem> {
+    call.require_open_sign_up()?;
+    create(call).await
+}
+
+pub(super) async fn create(mut call: ApiCall) -> Result<Response, Problem> {
     let NewUser { handle, name } = call.json().await?;
     let account = call.service().sign_up(&handle, &name, call.idempotency_key()?, call.deadline).await?;
     let mut response = created(SignUpResponse { user: account.user, token: account.token });

@@ -1,4 +1,4 @@
-//! Changes that every process must apply: an operator's commands, and the deletion of an account.
+//! Changes that every process must apply: an operator's commands, a logout, and the deletion of an account.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,8 @@ pub(crate) enum Message {
     GetPin,
     /// Ends a deleted user's sessions, and drops the cached copies of their posts.
     ForgetUser(Id),
+    /// Some of a user's tokens were revoked. Event streams end, and reconnect if theirs is still valid.
+    EndSessions(Id),
 }
 
 /// Some process has not confirmed the change.
@@ -94,6 +96,7 @@ fn apply(service: &Service, message: Message) {
             }
         }
         Message::GetPin => {}
+        Message::EndSessions(user) => service.end_sessions(user),
         Message::ForgetUser(user) => {
             service.end_sessions(user);
             deps.home_feeds.forget_user(user);

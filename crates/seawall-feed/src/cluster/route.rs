@@ -46,7 +46,7 @@ pub(crate) fn wrap(router: Router, ownership: &Ownership, host: &Host) -> Router
 /// `None` if any process can serve the request. The owner verifies the token.
 fn request_range(request: &Request) -> Option<Range> {
     let (path, headers) = (request.uri().path(), request.headers());
-    if request.method() == Method::POST && matches!(path, "/api/v1/users" | "/signup") {
+    if request.method() == Method::POST && matches!(path, "/api/v1/users" | "/signup" | "/join") {
         return Some(request.extensions().get::<ClientAddr>().map_or(Range::FIRST, |c| address_range(c.ip)));
     }
     // Only the token that the handler will use counts, or a second one could choose another process's rate limit.

@@ -63,9 +63,7 @@ pub(crate) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
         .route("/me", post(profile::update_profile))
         .route("/notifications", get(profile::notifications))
         .route("/notices", get(profile::notifications))
-        .route("/login", get(session::login_page).post(session::log_in))
-        .route("/signup", post(session::sign_up).layer(sign_ups))
-        .route("/logout", post(session::log_out))
+        .merge(session::router(sign_ups))
         .route("/events", get(events))
         .route("/assets/{name}", get(asset))
 }
@@ -105,7 +103,6 @@ mod tests {
         ("explanation.html", include_str!("../../templates/explanation.html")),
         ("home.html", include_str!("../../templates/home.html")),
         ("layout.html", include_str!("../../templates/layout.html")),
-        ("login.html", include_str!("../../templates/login.html")),
         ("notifications.html", include_str!("../../templates/notifications.html")),
         ("post.html", include_str!("../../templates/post.html")),
         ("profile.html", include_str!("../../templates/profile.html")),

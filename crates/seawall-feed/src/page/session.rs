@@ -1,54 +1,43 @@
-//! Browser sessions: sign-up, login and logout.
-//!
-//! The cookie holds the same token that API clients use. Scripts cannot read it (`HttpOnly`), and browsers do
-//! not send it with cross-site forms (`SameSite`).
+//! Routes of the account pages, and sign-up without a password.
+
+use std::sync::Arc;
 
 use askama::Template;
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
 use axum::response::Response;
-use http::header::{COOKIE, ORIGIN, SET_COOKIE};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use axum::routing::{get, post};
+use http::{HeaderMap, StatusCode};
+use seawall_accounts::{login_token, set_login_cookie};
+use seawall_net::layer::rate::RateLimitLayer;
 
-use super::context::{Form, PageContext, PageError, html, random_key, redirect, to_sentence};
-use crate::api::ApiCall;
-use crate::api::problems::problem;
-use crate::error::FeedError;
+use super::context::{Form, PageError, html, redirect};
+use crate::accounts::SYSTEM;
+use crate::api::Api;
 
-const COOKIE_NAME: &str = "seawall_feed";
-/// The longest cookie lifetime that browsers accept.
-const COOKIE_MAX_AGE_DAYS: u32 = 400;
-
+/// The token in the login's cookie, unverified.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
-    let cookie_headers = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
-    let mut pairs = cookie_headers
-        .flat_map(|cookies| cookies.split(';'))
-        .filter_map(|cookie| cookie.trim().split_once('='));
-    pairs.find(|(name, _)| *name == COOKIE_NAME).map(|(_, token)| token).filter(|token| !token.is_empty())
+    login_token(SYSTEM.cookie, headers)
 }
 
-/// Sets the session cookie, or clears it if `token` is empty.
-fn set_cookie(mut response: Response, call: &ApiCall, token: &str) -> Response {
-    let seconds = if token.is_empty() { 0 } else { COOKIE_MAX_AGE_DAYS * 24 * 3600 };
-    // Behind a proxy that is not trusted or names no scheme, only the browser's `Origin` shows that TLS is in use.
-    let origin = call.headers().get(ORIGIN);
-    let is_secure =
-        call.is_https() || origin.is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
-    let secure = if is_secure { "; Secure" } else { "" };
-    let cookie = format!("{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
-    // Tokens contain only letters, digits and `-_.`, so this cannot fail.
-    if let Ok(cookie) = HeaderValue::try_from(cookie) {
-        response.headers_mut().insert(SET_COOKIE, cookie);
-    }
-    response
+/// `sign_ups` limits sign-ups per address.
+pub(super) fn router(sign_ups: RateLimitLayer) -> Router<Arc<Api>> {
+    Router::new()
+        .route("/login", get(page).post(page))
+        .route("/logout", post(page))
+        .route("/join", get(page).post(page.layer(sign_ups.clone())))
+        .route("/invite/{code}", get(page).post(page))
+        .route("/reset/{code}", get(page).post(page))
+        .route("/account", get(page).post(page))
+        .route("/account/session", get(page))
+        .route("/settings", get(async || redirect("/account")))
+        .route("/signup", post(sign_up).layer(sign_ups))
+        .merge(seawall_net::page::assets().with_state(()))
 }
 
-#[derive(Template)]
-#[template(path = "login.html")]
-struct LoginPage<'a> {
-    idempotency_key: String,
-    handle: &'a str,
-    name: &'a str,
-    login_error: Option<String>,
-    sign_up_error: Option<String>,
+async fn page(State(api): State<Arc<Api>>, request: Request) -> Response {
+    api.accounts.clone().serve(request).await
 }
 
 #[derive(Template)]
@@ -60,74 +49,15 @@ struct WelcomePage<'a> {
     token: &'a str,
 }
 
-/// Shows the login and sign-up forms.
-pub(super) async fn login_page(ctx: PageContext) -> Result<Response, PageError> {
-    if ctx.viewer.is_some() {
-        return Ok(redirect("/"));
-    }
-    let idempotency_key = random_key()?;
-    let page = LoginPage { idempotency_key, handle: "", name: "", login_error: None, sign_up_error: None };
-    Ok(html(StatusCode::OK, &page))
-}
-
-pub(super) async fn log_in(form: Form) -> Result<Response, PageError> {
-    let (token, call) = (form.field("token"), &form.ctx.call);
-    let token = token.trim();
-    let user = match call.service().authenticate(token).await {
-        Ok(user) => user,
-        Err(FeedError::Unauthenticated) => {
-            let login_error =
-                Some("This token is not valid. Tokens are shown once, when you sign up.".to_owned());
-            let idempotency_key = random_key()?;
-            let page = LoginPage { idempotency_key, handle: "", name: "", login_error, sign_up_error: None };
-            return Ok(html(StatusCode::UNAUTHORIZED, &page));
-        }
-        Err(error) => return Err(error.into()),
-    };
-    call.service().warm(user, call.deadline).await;
-    Ok(set_cookie(redirect("/"), call, token))
-}
-
-pub(super) async fn sign_up(form: Form) -> Result<Response, PageError> {
+/// Creates an account that has only a token. No page has this form, but scripts post it.
+async fn sign_up(form: Form) -> Result<Response, PageError> {
     let (handle, name, call) = (form.field("handle"), form.field("name"), &form.ctx.call);
+    call.require_open_sign_up()?;
     let handle = handle.trim().trim_start_matches('@').to_lowercase();
     let name = if name.trim().is_empty() { &handle } else { name.trim() };
-    match call.service().sign_up(&handle, name, form.idempotency_key(), call.deadline).await {
-        Ok(account) => {
-            let token = &account.token;
-            let page =
-                html(StatusCode::CREATED, &WelcomePage { is_logged_in: true, name, handle: &handle, token });
-            Ok(set_cookie(page, call, token))
-        }
-        Err(error) => {
-            let problem = problem(error);
-            let sign_up_error = Some(to_sentence(&problem.message));
-            // After a server error the sign-up may have succeeded, so the retry must use the same key.
-            let idempotency_key = if problem.status.is_server_error() {
-                form.field("once").into_owned()
-            } else {
-                random_key()?
-            };
-            let page = LoginPage { idempotency_key, handle: &handle, name, login_error: None, sign_up_error };
-            Ok(html(problem.status, &page))
-        }
-    }
-}
-
-pub(super) async fn log_out(form: Form) -> Result<Response, PageError> {
-    Ok(set_cookie(redirect("/login"), &form.ctx.call, ""))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn token_is_found_among_other_cookies() {
-        let headers_with = |text| HeaderMap::from_iter([(COOKIE, HeaderValue::from_static(text))]);
-        assert_eq!(token(&headers_with("a=b; seawall_feed=abc.def; c=d")), Some("abc.def"));
-        for cookie in ["", "seawall_feed=", "xseawall_feed=abc", "a=seawall_feed"] {
-            assert_eq!(token(&headers_with(cookie)), None, "{cookie}");
-        }
-    }
+    let token = &call.service().sign_up(&handle, name, form.idempotency_key(), call.deadline).await?.token;
+    let mut page =
+        html(StatusCode::CREATED, &WelcomePage { is_logged_in: true, name, handle: &handle, token });
+    set_login_cookie(SYSTEM.cookie, token, call.head(), page.headers_mut());
+    Ok(page)
 }

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use seawall_policy::deadline::Deadline;
-use seawall_store::{Sql, hk};
+use seawall_store::{Batch, Sql, hk};
 use sha2::{Digest, Sha256};
 
 use super::{Storage, StorageError, batch, expect_any, expect_one, hk_user};
@@ -116,7 +116,9 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<(), StorageError> {
         let revoke = expect_any(&DELETE_TOKENS, vec![hk_user(user).into(), user.to_sql().into()]);
-        self.write(batch(hk_user(user), None, vec![revoke]), deadline).await?;
+        let mut ops = vec![revoke];
+        ops.extend(seawall_accounts::delete_rows(hk_user(user), user.to_sql()));
+        self.write(batch(hk_user(user), None, ops), deadline).await?;
         let hk = hk(handle.as_bytes());
         let release = expect_any(&UNCLAIM, vec![hk.into(), handle.into(), user.to_sql().into()]);
         self.write(batch(hk, None, vec![release]), deadline).await.map(drop)
@@ -143,6 +145,11 @@ impl Storage {
             Ok(_) | Err(StorageError::Conflict) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Commits a batch of the account pages that deletes tokens.
+    pub(crate) async fn revoke_tokens(&self, batch: Batch, deadline: Deadline) -> Result<(), StorageError> {
+        self.write(batch, deadline).await.map(drop)
     }
 
     /// Returns the token's user, or `None` if the token is malformed, forged or revoked.

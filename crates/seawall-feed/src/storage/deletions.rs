@@ -102,7 +102,8 @@ impl Storage {
         deadline: Deadline,
     ) -> Result<(), StorageError> {
         let begin = user_op(&BEGIN, user, [handle.into(), self.clock.wall().0.into()]);
-        let ops = vec![begin, user_op(&DELETE_TOKENS, user, [])];
+        let mut ops = vec![begin, user_op(&DELETE_TOKENS, user, [])];
+        ops.extend(seawall_accounts::delete_rows(hk_user(user), user.to_sql()));
         self.write(batch(hk_user(user), None, ops), deadline).await.map(drop)
     }
 

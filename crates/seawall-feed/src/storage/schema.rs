@@ -106,6 +106,7 @@ pub const SCHEMA: &[Migration] = &[Migration {
             body TEXT NOT NULL,
             PRIMARY KEY (hk, user_id, id)
         );" },
+    Migration { version: 6, sql: seawall_accounts::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

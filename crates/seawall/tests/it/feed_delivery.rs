@@ -169,7 +169,7 @@ fn balancer_routes_to_feed_by_host_name() {
     let _up = site.start(&["registry", "balancer", "graph", "feed"]);
     let get = |path: &str| request(site.balancer, "GET", path, "feed.localhost", &["Accept: text/html"], b"");
     eventually("the login page is reachable", || get("/").header("location") == Some("/login"));
-    assert!(get("/login").text().contains("id=\"signup\""));
+    assert!(get("/join").text().contains("id=\"signup\""));
     // A proxied client is not an operator, although the balancer runs on this machine.
     assert_eq!(get("/api/v1/operator/ladder").status, 403);
     for method in ["GET", "PUT"] {

@@ -59,15 +59,12 @@ impl FormClient {
     }
 }
 
-fn sign_up(window: &Window<'_>, feed: SocketAddr, handle: &str, name: &str) -> String {
-    window.navigate(&format!("http://{feed}/"));
-    window.type_text("#signup [name=handle]", handle);
-    window.type_text("#signup [name=name]", name);
+fn sign_up(window: &Window<'_>, feed: SocketAddr, handle: &str, name: &str) {
+    window.navigate(&format!("http://{feed}/join"));
+    window.type_text("#signup [name=name]", handle);
+    window.type_text("#signup [name=display_name]", name);
+    window.type_text("#signup [name=password]", "correct horse");
     window.click("#signup button");
-    window.wait_for_text("h1", &format!("Welcome, {name}"));
-    let token = window.texts("#token")[0].clone();
-    window.click(".sheet a.button");
-    token
 }
 
 fn compose(window: &Window<'_>, text: &str) {
@@ -80,7 +77,7 @@ fn two_users_interact_from_two_browsers() {
     let fixture = FeedFixture::start(&[]);
     let driver = Driver::start(&fixture.site.dir);
     let ada = driver.open(1280, 800);
-    let token = sign_up(&ada, fixture.site.feed, "ada", "Ada");
+    sign_up(&ada, fixture.site.feed, "ada", "Ada");
     ada.wait_for_text(".empty", "There is nothing here yet");
     compose(&ada, "hello\nworld");
     ada.wait_for_text(POSTS, "hello\nworld");
@@ -143,13 +140,15 @@ fn two_users_interact_from_two_browsers() {
     // Log out and in again.
     ada.navigate(&format!("http://{}/@me", fixture.site.feed));
     ada.click("form[action='/logout'] button");
-    ada.type_text("#login [name=token]", "wrong");
-    ada.click("#login button");
-    ada.wait_for_text(".wrong", "not valid");
-    ada.type_text("#login [name=token]", &token);
+    ada.type_text("#login [name=name]", "ada");
+    ada.type_text("#login [name=password]", "correct horse");
     ada.click("#login button");
     ada.wait_for_text(POSTS, "hello\nworld");
-    assert_eq!(ada.script("return document.cookie"), "", "scripts cannot read the cookie");
+    assert_eq!(
+        ada.script("return document.cookie.includes('seawall_feed')"),
+        false,
+        "scripts cannot read it"
+    );
 }
 
 #[test]

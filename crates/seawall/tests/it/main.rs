@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod access;
+mod accounts;
 mod agent_hosts;
 mod alert_receivers;
 mod alerts;

@@ -34,6 +34,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-feed", Layer::Product(3)),
     ("seawall-links", Layer::Product(3)),
     ("seawall-operator", Layer::Product(3)),
+    ("seawall-accounts", Layer::Product(2)),
     ("seawall-backup", Layer::Product(2)),
     ("seawall-cluster", Layer::Product(2)),
     ("seawall-consensus", Layer::Product(2)),

@@ -38,7 +38,7 @@ pub(in crate::owner) async fn delete_user(
     let mut batch = writes::plain(hk, Deletion::begin(&user, term.clock.wall()));
     batch.owned = Some(term.fence(hk));
     // No token has this hash, so gateways end all of the user's sessions.
-    batch.tell = vec![token_reset_event(&TokenReset { user: id, token_hash: [0; 32] })];
+    batch.tell = vec![token_reset_event(&TokenReset { user: id, token_hash: [0; 32], only: None })];
     term.write_resolved(batch, deadline).await?;
     // After a restore, this line may be the only record of the deletion.
     tracing::info!(user = %id, "account deleted");

@@ -48,9 +48,9 @@ pub(crate) struct ChatArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Create and delete users, reset their tokens and set their retention (operator)
+    /// Create, invite and delete users, reset their tokens and passwords, and set their retention (operator)
     #[command(subcommand)]
-    User(AccountVerb),
+    User(UserVerb),
     /// Create and delete bots, reset their tokens and set their retention (operator)
     #[command(subcommand)]
     Bot(AccountVerb),
@@ -94,6 +94,19 @@ enum Verb {
     Push {
         #[command(subcommand)]
         verb: Option<push::PushVerb>,
+    },
+}
+
+#[derive(Subcommand)]
+enum UserVerb {
+    #[command(flatten)]
+    Account(AccountVerb),
+    /// Print a link with which one person creates an account; it works for 7 days
+    Invite,
+    /// Print a link with which a user chooses a new password; it works for 24 hours
+    ResetPassword {
+        /// Username or id
+        name: String,
     },
 }
 
@@ -258,7 +271,7 @@ pub(crate) fn run(args: ChatArgs) -> Result<ExitCode, Failure> {
     super::http::block_on(REQUEST_TIMEOUT, async |http| {
         let chat = ChatClient::new(http, server, remote, json);
         match verb {
-            Verb::User(verb) => operator::account(&chat, verb, false).await?,
+            Verb::User(verb) => operator::user(&chat, verb).await?,
             Verb::Bot(verb) => operator::account(&chat, verb, true).await?,
             Verb::Guild(GuildVerb::Create { name, owner }) => {
                 operator::create_guild(&chat, &name, &owner).await?

@@ -4,13 +4,25 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::client::{ChatClient, as_list, text};
-use super::{AccountVerb, KickArgs, retention};
+use super::{AccountVerb, KickArgs, UserVerb, retention};
 use crate::cmd::http::encode_segment;
 use crate::cmd::terminal::{escape, print_line};
 use crate::exit::Failure;
 
 /// Ids have had more digits than this since 2015, so a shorter argument is a username.
 const ID_DIGITS_MIN: usize = 15;
+
+pub(super) async fn user(chat: &ChatClient, verb: UserVerb) -> Result<(), Failure> {
+    let path = match verb {
+        UserVerb::Account(verb) => return account(chat, verb, false).await,
+        UserVerb::Invite => "/invites".to_owned(),
+        UserVerb::ResetPassword { name } => {
+            format!("/users/{}/password-reset", resolve_user(chat, &name).await?)
+        }
+    };
+    let link = chat.operator(Method::POST, &path, Some(&json!({}))).await?;
+    chat.print(&link, || chat.server.url(&text(&link["path"])))
+}
 
 pub(super) async fn account(chat: &ChatClient, verb: AccountVerb, bot: bool) -> Result<(), Failure> {
     match verb {

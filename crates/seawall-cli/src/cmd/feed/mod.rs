@@ -49,7 +49,7 @@ pub(crate) struct FeedArgs {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Create and delete users, and show profiles
+    /// Create, invite and delete users, reset their passwords, and show profiles
     #[command(subcommand)]
     User(user::UserVerb),
     /// Create a post and print its id

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use http::Method;
-use seawall_feed::api::{NewPost, NewUser, SignUpResponse};
+use seawall_feed::api::{AccountLink, NewPost, NewUser, SignUpResponse};
 use seawall_feed::model::{FeedPage, Item, Relation, User};
 use serde_json::json;
 
@@ -21,6 +21,16 @@ pub(super) enum UserVerb {
         handle: String,
         /// Display name
         name: String,
+        /// Create it as the operator, which works even if feed.sign_up is not "open"
+        #[arg(long)]
+        operator: bool,
+    },
+    /// Print a link with which one person creates an account; it works for 7 days (operator)
+    Invite,
+    /// Print a link with which a user chooses a new password; it works for 24 hours (operator)
+    ResetPassword {
+        /// Handle or id
+        user: String,
     },
     /// Show a profile
     Show {
@@ -32,13 +42,23 @@ pub(super) enum UserVerb {
     Delete(deletion::DeleteArgs),
 }
 
+async fn print_link(feed: &FeedClient, path: &str) -> Result<(), Failure> {
+    let link: AccountLink = feed.call(Auth::Operator, Method::POST, path, None::<&()>).await?;
+    feed.api.print(&link, || feed.api.server.url(&escape(&link.path)))
+}
+
 pub(super) async fn run(feed: &FeedClient, verb: UserVerb) -> Result<(), Failure> {
     match verb {
-        UserVerb::Create { handle, name } => {
+        UserVerb::Create { handle, name, operator } => {
+            let (auth, path) =
+                if operator { (Auth::Operator, "/operator/users") } else { (Auth::Anonymous, "/users") };
             let request = NewUser { handle, name };
-            let created: SignUpResponse =
-                feed.call(Auth::Anonymous, Method::POST, "/users", Some(&request)).await?;
+            let created: SignUpResponse = feed.call(auth, Method::POST, path, Some(&request)).await?;
             feed.api.print(&created, || escape(&created.token))
+        }
+        UserVerb::Invite => print_link(feed, "/operator/invites").await,
+        UserVerb::ResetPassword { user } => {
+            print_link(feed, &format!("/operator/users/{}/password-reset", encode_segment(&user))).await
         }
         UserVerb::Delete(args) => deletion::delete(feed, &args).await,
         UserVerb::Show { user: target } => {

@@ -146,6 +146,11 @@ impl Server {
         self.address.is_https == Some(true)
     }
 
+    /// The URL of a page on this server.
+    pub(crate) fn url(&self, path: &str) -> String {
+        format!("{}://{}{path}", if self.is_tls() { "https" } else { "http" }, self.address.authority())
+    }
+
     /// Opens a connection outside the pool. Also returns the address that accepted it.
     pub(crate) async fn connect(&self) -> Result<(Stream, SocketAddr), Failure> {
         let connect = |addr| async move {

@@ -1,0 +1,84 @@
+//! Routes of the account pages, and the operator's endpoints for invite and reset links.
+
+mod directory;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use axum::routing::{get, post};
+use http::StatusCode;
+use seawall_accounts::{Accounts, Link, System};
+use seawall_net::host::Host;
+use seawall_net::problem::Problem;
+use serde_json::json;
+
+use self::directory::Users;
+use super::errors;
+use crate::config::Config;
+use crate::error::ApiError;
+use crate::id::Id;
+use crate::service::Service;
+
+static SYSTEM: System = System {
+    name: crate::NAME,
+    title: "Seawall chat",
+    home: "/app",
+    cookie: "seawall_chat",
+    name_label: "Username",
+    name_hint: "2 to 32 characters. You log in with it, and others mention you by it.",
+    has_groups: true,
+    statements: seawall_accounts::statements!("chat", "chat_users WHERE NOT bot"),
+};
+
+pub(crate) fn open(service: &Service, config: &Config, listen: SocketAddr, host: &Host) -> Arc<Accounts> {
+    let shards = service.storage.shards.clone();
+    Accounts::new(&SYSTEM, Box::new(Users::new(service)), shards, config.sign_up, listen, host)
+}
+
+pub(crate) fn routes(accounts: Arc<Accounts>) -> Router {
+    Router::new()
+        .route("/login", get(page).post(page))
+        .route("/logout", post(page))
+        .route("/join", get(page).post(page))
+        .route("/invite/{code}", get(page).post(page))
+        .route("/reset/{code}", get(page).post(page))
+        .route("/account", get(page).post(page))
+        .route("/account/session", get(page))
+        .route("/api/admin/invites", post(invite))
+        .route("/api/admin/users/{user_id}/password-reset", post(reset))
+        .method_not_allowed_fallback(async || errors::response(&ApiError::WrongMethod))
+        .with_state(accounts)
+        .merge(seawall_net::page::assets())
+}
+
+async fn page(State(accounts): State<Arc<Accounts>>, request: Request) -> Response {
+    accounts.serve(request).await
+}
+
+async fn invite(State(accounts): State<Arc<Accounts>>) -> Response {
+    respond(accounts.invite_link().await)
+}
+
+async fn reset(State(accounts): State<Arc<Accounts>>, Path(user): Path<String>) -> Response {
+    match user.parse::<Id>() {
+        Ok(user) => respond(accounts.reset_link(user.to_sql()).await),
+        Err(_) => errors::response(&ApiError::UnknownUser),
+    }
+}
+
+fn respond(link: Result<Link, Problem>) -> Response {
+    match link {
+        Ok(Link { path, lifetime }) => {
+            let body = json!({ "path": path, "expires_in": lifetime.as_secs() });
+            errors::json_bytes(StatusCode::CREATED, body.to_string())
+        }
+        Err(problem) => errors::response(&match problem.status {
+            StatusCode::NOT_FOUND => ApiError::UnknownUser,
+            StatusCode::INTERNAL_SERVER_ERROR => ApiError::Internal,
+            _ => ApiError::Overloaded,
+        }),
+    }
+}
