@@ -6,10 +6,12 @@ use serde_json::value::RawValue;
 
 use seawall_store::Position;
 
+use crate::bots::{BotRequest, CommandsEdit};
 use crate::id::Id;
 use crate::model::Overwrite;
 use crate::permissions::Permissions;
 use crate::storage::{ReactionKey, Subject};
+use crate::thread::ThreadRequest;
 
 /// A command from a user or the operator.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -263,6 +265,21 @@ pub enum Command {
         /// The reacting user; `None` matches all.
         user: Option<Id>,
     },
+    /// Changes the requester's application commands in a guild, or its global ones.
+    EditCommands {
+        guild: Option<Id>,
+        edit: CommandsEdit,
+    },
+    /// A step of an interaction, or a request about a webhook.
+    Bot {
+        channel: Id,
+        request: Box<BotRequest>,
+    },
+    /// Starts a thread in a channel, or changes a thread's members.
+    Thread {
+        channel: Id,
+        request: ThreadRequest,
+    },
     /// Triggers the typing indicator. Not stored.
     Typing {
         channel: Id,
@@ -308,6 +325,8 @@ pub enum Purge {
         message: Id,
         users: Vec<Id>,
     },
+    /// Archives a thread if it is idle.
+    IdleThread(Id),
     /// A deleted user's rows in a guild, or its whole DM.
     User(Id),
 }
@@ -328,6 +347,10 @@ pub struct ChannelFields {
     pub rate_limit_per_user: Option<u32>,
     /// The complete list of permission overwrites.
     pub permission_overwrites: Option<Vec<Overwrite>>,
+    /// This and the next two are for threads only.
+    pub archived: Option<bool>,
+    pub locked: Option<bool>,
+    pub auto_archive_duration: Option<u32>,
 }
 
 /// One entry of [`Command::ArrangeChannels`].

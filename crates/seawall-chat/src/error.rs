@@ -33,6 +33,28 @@ pub enum ApiError {
     /// Not banned.
     #[error("Unknown Ban")]
     UnknownBan,
+    #[error("Unknown Application")]
+    UnknownApplication,
+    #[error("Unknown Webhook")]
+    UnknownWebhook,
+    /// No such interaction, or it has expired.
+    #[error("Unknown interaction")]
+    UnknownInteraction,
+    #[error("Unknown application command")]
+    UnknownCommand,
+    /// Also an interaction's token that has expired.
+    #[error("Invalid Webhook Token")]
+    InvalidWebhookToken,
+    #[error("An application command with that name already exists")]
+    CommandExists,
+    #[error("Interaction has already been acknowledged.")]
+    AlreadyAcknowledged,
+    #[error("Thread is archived")]
+    ThreadArchived,
+    #[error("A thread has already been created for this message")]
+    ThreadExists,
+    #[error("Thread is locked")]
+    ThreadLocked,
     /// No such route.
     #[error("404: Not Found")]
     NotFound,
@@ -136,6 +158,16 @@ impl ApiError {
             | ApiError::UnknownUser
             | ApiError::UnknownBan
             | ApiError::NotFound => 404,
+            ApiError::UnknownApplication
+            | ApiError::UnknownWebhook
+            | ApiError::UnknownInteraction
+            | ApiError::UnknownCommand => 404,
+            ApiError::InvalidWebhookToken => 401,
+            ApiError::ThreadLocked => 403,
+            ApiError::CommandExists
+            | ApiError::AlreadyAcknowledged
+            | ApiError::ThreadArchived
+            | ApiError::ThreadExists => 400,
             ApiError::WrongMethod => 405,
             ApiError::SlowMode { .. } => 429,
             ApiError::Banned
@@ -177,12 +209,27 @@ impl ApiError {
             ApiError::UnknownUser => 10013,
             ApiError::UnknownEmoji => 10014,
             ApiError::UnknownBan => 10026,
+            ApiError::UnknownApplication => 10002,
+            ApiError::UnknownWebhook => 10015,
+            ApiError::UnknownInteraction => 10062,
+            ApiError::UnknownCommand => 10063,
+            ApiError::InvalidWebhookToken => 50027,
+            ApiError::CommandExists => 40041,
+            ApiError::AlreadyAcknowledged => 40060,
+            ApiError::ThreadArchived => 50083,
+            ApiError::ThreadExists => 160_004,
+            ApiError::ThreadLocked => 160_005,
             ApiError::SlowMode { .. } => 20016,
             ApiError::TooManyPins => 30003,
             ApiError::TooManyReactions => 30010,
             ApiError::TooMany { what, .. } => match what.as_str() {
                 "guild roles" => 30005,
-                "guild channels" => 30013,
+                "guild channels" | "threads" => 30013,
+                "webhooks" => 30007,
+                "application commands" => 30032,
+                "thread participants" => 30033,
+                "webhooks per guild" => 30058,
+                "active threads" => 160_006,
                 "invites" => 30016,
                 "guild members" => 30019,
                 "permission overwrites" => 30060,

@@ -128,6 +128,28 @@ pub enum EventKind {
     ReactionRemoveAll,
     #[serde(rename = "MESSAGE_REACTION_REMOVE_EMOJI")]
     ReactionRemoveEmoji,
+    #[serde(rename = "INTERACTION_CREATE")]
+    InteractionCreate,
+    /// The bot has responded to the recipient's interaction.
+    #[serde(rename = "INTERACTION_SUCCESS")]
+    InteractionSuccess,
+    #[serde(rename = "INTERACTION_MODAL_CREATE")]
+    ModalCreate,
+    #[serde(rename = "APPLICATION_COMMAND_AUTOCOMPLETE_RESPONSE")]
+    AutocompleteResponse,
+    #[serde(rename = "WEBHOOKS_UPDATE")]
+    WebhooksUpdate,
+    #[serde(rename = "THREAD_CREATE")]
+    ThreadCreate,
+    #[serde(rename = "THREAD_UPDATE")]
+    ThreadUpdate,
+    #[serde(rename = "THREAD_DELETE")]
+    ThreadDelete,
+    /// The active threads of a channel to which the recipient has gained access.
+    #[serde(rename = "THREAD_LIST_SYNC")]
+    ThreadListSync,
+    #[serde(rename = "THREAD_MEMBERS_UPDATE")]
+    ThreadMembersUpdate,
     #[serde(rename = "TYPING_START")]
     TypingStart,
     /// The recipient's own profile changed.
@@ -149,6 +171,7 @@ pub mod intents {
     pub const GUILD_MEMBERS: u64 = 1 << 1;
     /// Bans.
     pub const GUILD_MODERATION: u64 = 1 << 2;
+    pub const GUILD_WEBHOOKS: u64 = 1 << 5;
     pub const GUILD_INVITES: u64 = 1 << 6;
     pub const GUILD_PRESENCES: u64 = 1 << 8;
     pub const GUILD_MESSAGES: u64 = 1 << 9;
@@ -201,6 +224,16 @@ impl EventKind {
             EventKind::ReactionRemove => "MESSAGE_REACTION_REMOVE",
             EventKind::ReactionRemoveAll => "MESSAGE_REACTION_REMOVE_ALL",
             EventKind::ReactionRemoveEmoji => "MESSAGE_REACTION_REMOVE_EMOJI",
+            EventKind::InteractionCreate => "INTERACTION_CREATE",
+            EventKind::InteractionSuccess => "INTERACTION_SUCCESS",
+            EventKind::ModalCreate => "INTERACTION_MODAL_CREATE",
+            EventKind::AutocompleteResponse => "APPLICATION_COMMAND_AUTOCOMPLETE_RESPONSE",
+            EventKind::WebhooksUpdate => "WEBHOOKS_UPDATE",
+            EventKind::ThreadCreate => "THREAD_CREATE",
+            EventKind::ThreadUpdate => "THREAD_UPDATE",
+            EventKind::ThreadDelete => "THREAD_DELETE",
+            EventKind::ThreadListSync => "THREAD_LIST_SYNC",
+            EventKind::ThreadMembersUpdate => "THREAD_MEMBERS_UPDATE",
             EventKind::TypingStart => "TYPING_START",
             EventKind::UserUpdate => "USER_UPDATE",
             EventKind::RateLimited => "RATE_LIMITED",
@@ -227,6 +260,16 @@ impl EventKind {
             EventKind::MemberAdd | EventKind::MemberUpdate | EventKind::MemberRemove => (GUILD_MEMBERS, 0),
             EventKind::BanAdd | EventKind::BanRemove => (GUILD_MODERATION, 0),
             EventKind::InviteCreate | EventKind::InviteDelete => (GUILD_INVITES, 0),
+            EventKind::WebhooksUpdate => (GUILD_WEBHOOKS, 0),
+            EventKind::ThreadCreate
+            | EventKind::ThreadUpdate
+            | EventKind::ThreadDelete
+            | EventKind::ThreadListSync
+            | EventKind::ThreadMembersUpdate => (GUILDS, 0),
+            EventKind::InteractionCreate
+            | EventKind::InteractionSuccess
+            | EventKind::ModalCreate
+            | EventKind::AutocompleteResponse => return None,
             EventKind::PresenceUpdate => (GUILD_PRESENCES, 0),
             EventKind::MessageCreate | EventKind::MessageUpdate | EventKind::MessageDelete => {
                 (GUILD_MESSAGES, DIRECT_MESSAGES)

@@ -172,6 +172,11 @@ impl Form {
         self.fields.remove(key).filter(|v| !v.is_null())
     }
 
+    /// A field that stays to be taken.
+    pub(crate) fn peek(&self, key: &str) -> Option<&Value> {
+        self.fields.get(key)
+    }
+
     fn is_null(&self, key: &str) -> bool {
         self.fields.get(key).is_some_and(Value::is_null)
     }

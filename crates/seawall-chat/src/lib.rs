@@ -19,6 +19,7 @@
 //! commands for the other guilds to their owners.
 
 pub mod api;
+pub mod bots;
 pub mod command;
 mod config;
 pub mod degradation;
@@ -39,6 +40,7 @@ mod service;
 mod stack;
 pub mod state;
 pub mod storage;
+pub mod thread;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -8,6 +8,7 @@ use seawall_policy::Wall;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+use crate::bots::Origin;
 use crate::id::Id;
 use crate::permissions::Permissions;
 
@@ -163,8 +164,15 @@ impl Channel {
     /// A voice channel. It can be created and listed, but carries no audio.
     pub const VOICE: u8 = 2;
     pub const CATEGORY: u8 = 4;
+    /// A public thread.
+    pub const THREAD: u8 = 11;
     /// The bitrate that every voice channel reports: Discord's default.
     pub const BITRATE: u32 = 64_000;
+
+    #[must_use]
+    pub fn has_messages(&self) -> bool {
+        [Channel::TEXT, Channel::DM, Channel::THREAD].contains(&self.kind)
+    }
 
     /// A channel with the defaults of its type.
     #[must_use]
@@ -348,7 +356,7 @@ pub struct Message {
     pub reactions: Vec<Reaction>,
     #[serde(default)]
     pub pinned: bool,
-    /// [`Message::DEFAULT`] or [`Message::REPLY`].
+    /// [`Message::DEFAULT`] and so on.
     #[serde(rename = "type", default)]
     pub kind: u8,
     /// Message flags, as they were sent.
@@ -362,15 +370,30 @@ pub struct Message {
     /// The full message being replied to; null if it was deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub referenced_message: Option<Box<Message>>,
+    #[serde(flatten)]
+    pub origin: Origin,
+    /// The thread that was started from it. Not stored with the message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub thread: Option<Value>,
 }
 
 impl Message {
     /// An ordinary message.
     pub const DEFAULT: u8 = 0;
     pub const REPLY: u8 = 19;
+    /// The response to a slash command.
+    pub const COMMAND: u8 = 20;
+    /// The response to a user or message command.
+    pub const MENU_COMMAND: u8 = 23;
 
     /// Flag: the embeds are not shown.
     pub const SUPPRESS_EMBEDS: u64 = 1 << 2;
+    /// Flag: a thread was started from it.
+    pub const HAS_THREAD: u64 = 1 << 5;
+    /// Flag: only the user of its interaction receives it, and it is not in the history.
+    pub const EPHEMERAL: u64 = 1 << 6;
+    /// Flag: a deferred response that has no content yet.
+    pub const LOADING: u64 = 1 << 7;
     /// Flag: clients do not notify.
     pub const SUPPRESS_NOTIFICATIONS: u64 = 1 << 12;
     /// Flag: a voice message, which needs a file.

@@ -31,6 +31,7 @@ impl Permissions {
     /// Delete and pin other people's messages.
     pub const MANAGE_MESSAGES: Permissions = Permissions(1 << 13);
     pub const EMBED_LINKS: Permissions = Permissions(1 << 14);
+    pub const ATTACH_FILES: Permissions = Permissions(1 << 15);
     pub const READ_HISTORY: Permissions = Permissions(1 << 16);
     pub const MENTION_EVERYONE: Permissions = Permissions(1 << 17);
     /// Change one's own nickname.
@@ -39,6 +40,12 @@ impl Permissions {
     pub const MANAGE_NICKS: Permissions = Permissions(1 << 27);
     /// Create, edit and assign roles below one's own.
     pub const MANAGE_ROLES: Permissions = Permissions(1 << 28);
+    pub const MANAGE_WEBHOOKS: Permissions = Permissions(1 << 29);
+    pub const USE_APPLICATION_COMMANDS: Permissions = Permissions(1 << 31);
+    pub const MANAGE_THREADS: Permissions = Permissions(1 << 34);
+    pub const CREATE_PUBLIC_THREADS: Permissions = Permissions(1 << 35);
+    /// Takes the place of SEND_MESSAGES in a thread.
+    pub const SEND_IN_THREADS: Permissions = Permissions(1 << 38);
     /// Time members out.
     pub const MODERATE_MEMBERS: Permissions = Permissions(1 << 40);
     pub const PIN_MESSAGES: Permissions = Permissions(1 << 51);

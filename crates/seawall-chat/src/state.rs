@@ -16,6 +16,7 @@ use crate::id::Id;
 use crate::model::{Channel, Guild, Member, Role, User, iso};
 use crate::owner::limits::Limits;
 use crate::permissions::{self, Permissions};
+use crate::thread::Thread;
 
 #[derive(Debug, Clone)]
 pub struct GuildState {
@@ -24,6 +25,8 @@ pub struct GuildState {
     /// Its roles; `@everyone` has the guild's id.
     pub roles: BTreeMap<Id, Role>,
     pub channels: BTreeMap<Id, Channel>,
+    /// Archived ones included.
+    pub threads: BTreeMap<Id, Thread>,
     pub members: HashMap<Id, Member>,
 }
 
@@ -89,7 +92,12 @@ impl GuildState {
             EventKind::ChannelDelete => {
                 let IdPayload { id } = serde_json::from_str(raw).map_err(malformed)?;
                 self.channels.remove(&id);
+                self.threads.retain(|_, thread| thread.parent() != id);
             }
+            EventKind::ThreadCreate
+            | EventKind::ThreadUpdate
+            | EventKind::ThreadDelete
+            | EventKind::ThreadMembersUpdate => self.apply_thread_event(event.t, raw).map_err(malformed)?,
             EventKind::MemberAdd | EventKind::MemberUpdate => {
                 let member: Member = serde_json::from_str(raw).map_err(malformed)?;
                 self.members.insert(member.user.id, member);
@@ -97,12 +105,12 @@ impl GuildState {
             EventKind::MemberRemove => {
                 let MemberRemovePayload { user } = serde_json::from_str(raw).map_err(malformed)?;
                 self.members.remove(&user.id);
+                self.threads.values_mut().for_each(|thread| _ = thread.members.remove(&user.id));
             }
-            EventKind::MessageCreate => {
+            // An ephemeral message is addressed to its user.
+            EventKind::MessageCreate if event.to.guild().is_some() => {
                 let message: MessageCreatePayload = serde_json::from_str(raw).map_err(malformed)?;
-                if let Some(channel) = self.channels.get_mut(&message.channel_id) {
-                    channel.last_message_id = channel.last_message_id.max(Some(message.id));
-                }
+                self.record_message(message.channel_id, message.id);
             }
             _ => {}
         }
@@ -150,6 +158,11 @@ impl GuildState {
 
     /// What a member's roles and a channel's overwrites grant.
     fn granted_in(&self, user: Id, channel: Id) -> Permissions {
+        if let Some(thread) = self.threads.get(&channel) {
+            let granted = self.granted_in(user, thread.parent()).without(Permissions::SEND_MESSAGES);
+            let may_send = granted.has(Permissions::SEND_IN_THREADS);
+            return if may_send { granted.with(Permissions::SEND_MESSAGES) } else { granted };
+        }
         let (Some(member), Some(channel)) = (self.members.get(&user), self.channels.get(&channel)) else {
             return Permissions::NONE;
         };
@@ -196,7 +209,7 @@ impl GuildState {
             "voice_states": [],
             "members": members,
             "channels": self.channels.values().collect::<Vec<_>>(),
-            "threads": [],
+            "threads": self.active_threads(user).map(|t| t.json(Some(user))).collect::<Vec<_>>(),
             "presences": presences,
             "stage_instances": [],
             "guild_scheduled_events": [],

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::context::{ChannelAccess, Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable};
+use super::{HandlerResult, RouteTable, threads};
 use crate::command::{ChannelFields, ChannelMove, Command, CommandResponse, Patch};
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
@@ -12,11 +12,11 @@ use crate::id::Id;
 use crate::model::{Channel, Overwrite};
 
 /// Length of a channel name, in characters.
-const NAME: std::ops::RangeInclusive<usize> = 1..=100;
+pub(super) const NAME: std::ops::RangeInclusive<usize> = 1..=100;
 /// Maximum characters in a topic.
 const TOPIC_MAX: usize = 1024;
 /// Maximum slow mode interval in seconds (six hours).
-const SLOW_MODE_MAX: u32 = 21_600;
+pub(super) const SLOW_MODE_MAX: u32 = 21_600;
 const OVERWRITES_MAX: usize = 500;
 /// Maximum position of a channel or role.
 pub(super) const POSITION_MAX: i64 = 1_000_000;
@@ -61,7 +61,11 @@ pub(super) fn parse_response<T: serde::de::DeserializeOwned>(
 
 async fn get(ctx: RequestContext) -> HandlerResult {
     match ctx.channel().await? {
-        ChannelAccess::Guild { channel, .. } => Reply::json(&channel),
+        ChannelAccess::Guild { guild, channel, .. } => {
+            let thread =
+                guild.read(|g| g.threads.get(&channel.id).map(|thread| thread.json(Some(ctx.me.id))));
+            thread.map_or_else(|| Reply::json(&channel), |thread| Ok(Reply::Json(thread)))
+        }
         ChannelAccess::Direct(channel) => Ok(Reply::Json(direct_json(&channel, ctx.me.id))),
     }
 }
@@ -85,7 +89,13 @@ async fn create(mut ctx: RequestContext) -> HandlerResult {
 async fn modify(mut ctx: RequestContext) -> HandlerResult {
     let channel = ctx.id("channel_id")?;
     let mut form = ctx.form().await?;
-    let change = parse_fields(&mut form);
+    let change = ChannelFields {
+        archived: form.bool("archived"),
+        locked: form.bool("locked"),
+        auto_archive_duration: threads::parse_auto_archive(&mut form),
+        ..parse_fields(&mut form)
+    };
+    form.unsupported(&["invitable", "applied_tags"]);
     // `lock_permissions` (copy the category's overwrites) works only on the guild's route. Ignoring it here
     // would leave a channel public that the caller thinks is private. It is accepted along with explicit
     // overwrites: discord.js sends the category's, which has the intended effect.
@@ -182,6 +192,7 @@ fn parse_fields(form: &mut Form) -> ChannelFields {
         nsfw: form.bool("nsfw"),
         rate_limit_per_user: form.count("rate_limit_per_user", SLOW_MODE_MAX),
         permission_overwrites: parse_overwrites(form),
+        ..ChannelFields::default()
     }
 }
 

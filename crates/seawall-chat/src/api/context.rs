@@ -24,7 +24,7 @@ use crate::command::{Command, CommandRequest, CommandResponse};
 use crate::error::ApiError;
 use crate::form::{self, Form};
 use crate::id::Id;
-use crate::model::{Channel, User};
+use crate::model::{Channel, User, parse_timestamp};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 use crate::storage::ChannelLocation;
@@ -228,6 +228,14 @@ impl RequestContext {
         self.query(name).map(|text| parse_id(name, text)).transpose()
     }
 
+    pub(super) fn query_time(&self, name: &str) -> Result<Option<Wall>, ApiError> {
+        let Some(text) = self.query(name) else { return Ok(None) };
+        // The `+` of an offset arrives as a space if the client did not escape it.
+        let time = parse_timestamp(text).or_else(|| parse_timestamp(&text.replace(' ', "+")));
+        let message = || form::invalid_timestamp_message(&form::truncate(text));
+        time.map(Some).ok_or_else(|| ApiError::field(name, "DATE_TIME_TYPE_PARSE", message()))
+    }
+
     /// Parses a boolean query parameter; false if absent.
     pub(super) fn query_flag(&self, name: &str) -> Result<bool, ApiError> {
         match self.query(name) {
@@ -328,7 +336,7 @@ impl RequestContext {
                 };
                 let me = self.me.id;
                 let found = guild.read(|g| {
-                    g.channels.get(&id).cloned().map(|c| (c, g.permissions_in(me, id, self.now())))
+                    g.channel_or_thread(id).cloned().map(|c| (c, g.permissions_in(me, id, self.now())))
                 });
                 let (channel, permissions) = found.ok_or(ApiError::UnknownChannel)?;
                 if !permissions.has(Permissions::VIEW_CHANNEL) {

@@ -9,15 +9,14 @@ use serde_json::{Value, json};
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, mentions};
+use super::{HandlerResult, RouteTable, mentions, threads};
 use crate::command::{Command, MessageFields, Patch};
 use crate::degradation::HISTORY_MAX;
 use crate::error::{ApiError, BulkDeleteError};
-use crate::form::{
-    Form, TextKind, UNSUPPORTED, echo, invalid_id_message, invalid_timestamp_message, parse_id, truncate,
-};
+use crate::form::{Form, TextKind, UNSUPPORTED, echo, invalid_id_message, parse_id};
 use crate::id::Id;
-use crate::model::{Message, iso, parse_timestamp};
+use crate::model::{Message, iso};
+use crate::owner::decide::messages::MessageChanges;
 use crate::rich;
 use crate::storage::{self, Page};
 
@@ -72,15 +71,19 @@ async fn list(ctx: RequestContext) -> HandlerResult {
     };
     let (storage, me) = (&ctx.api.storage, ctx.me.id);
     let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-    let (messages, is_stale) = match (ctx.channel().await, page) {
+    let access = ctx.channel().await;
+    let (mut messages, is_stale) = match (&access, page) {
         (Ok(access), _) if !access.can_read_history() => (Vec::new(), false),
         (Ok(access), Page::Newest) => storage.newest_messages(access.location(), channel, limit, me).await?,
         (Ok(access), _) => (storage.messages(access.location(), channel, page, limit, me).await?, false),
         (Err(ApiError::Overloaded), Page::Newest) => {
             (storage.stale_direct_messages(channel, limit, me).ok_or(ApiError::Overloaded)?, true)
         }
-        (Err(error), _) => return Err(error),
+        (Err(error), _) => return Err(error.clone()),
     };
+    if let Ok(access) = &access {
+        threads::attach(access, &mut messages);
+    }
     Ok(Reply::json(&messages.iter().map(MessageView).collect::<Vec<_>>())?.stale_if(is_stale))
 }
 
@@ -120,7 +123,9 @@ pub(super) async fn find(ctx: &RequestContext) -> Result<Message, ApiError> {
         return Err(ApiError::MissingPermissions);
     }
     let read = ctx.api.storage.message(access.location(), channel, message, ctx.me.id);
-    read.await?.ok_or(ApiError::UnknownMessage)
+    let mut message = read.await?.ok_or(ApiError::UnknownMessage)?;
+    threads::attach(&access, std::slice::from_mut(&mut message));
+    Ok(message)
 }
 
 async fn create(mut ctx: RequestContext) -> HandlerResult {
@@ -145,7 +150,7 @@ async fn create(mut ctx: RequestContext) -> HandlerResult {
     })
 }
 
-fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {
+pub(super) fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {
     let mut message = MessageFields {
         content: form.text("content", 0..=CONTENT_MAX, TextKind::Lines).unwrap_or_default(),
         nonce: parse_nonce(form),
@@ -161,7 +166,7 @@ fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {
     message
 }
 
-fn parse_nonce(form: &mut Form) -> Option<Value> {
+pub(super) fn parse_nonce(form: &mut Form) -> Option<Value> {
     let value = form.value("nonce")?;
     let is_valid = match &value {
         Value::String(text) => text.chars().count() <= NONCE_MAX,
@@ -211,24 +216,25 @@ fn reject_attachments(form: &mut Form) {
 async fn edit(mut ctx: RequestContext) -> HandlerResult {
     let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
     let mut form = ctx.form().await?;
-    // In an edit, null clears the field.
-    let content = form.patch("content", |f| f.text("content", 0..=CONTENT_MAX, TextKind::Lines));
-    let embeds = form.patch("embeds", rich::embeds);
-    let components = form.patch("components", rich::components);
-    let flags = parse_flags(&mut form);
-    let allowed_mentions = mentions::parse_allowed(&mut form);
-    reject_attachments(&mut form);
+    let MessageChanges { content, embeds, components, flags, allowed_mentions } = parse_changes(&mut form);
     form.finish()?;
-    let command = Command::UpdateMessage {
-        channel,
-        message,
-        content: clear_to_default(content),
-        embeds: clear_to_default(embeds),
-        components: clear_to_default(components),
-        flags,
-        allowed_mentions,
-    };
+    let command =
+        Command::UpdateMessage { channel, message, content, embeds, components, flags, allowed_mentions };
     Ok(Reply::Raw(ctx.submit(command).await?.body))
+}
+
+/// Parses an edit, in which null clears a field.
+pub(super) fn parse_changes(form: &mut Form) -> MessageChanges {
+    reject_attachments(form);
+    MessageChanges {
+        content: clear_to_default(
+            form.patch("content", |f| f.text("content", 0..=CONTENT_MAX, TextKind::Lines)),
+        ),
+        embeds: clear_to_default(form.patch("embeds", rich::embeds)),
+        components: clear_to_default(form.patch("components", rich::components)),
+        flags: parse_flags(form),
+        allowed_mentions: mentions::parse_allowed(form),
+    }
 }
 
 fn clear_to_default<T: Default>(patch: Patch<T>) -> Option<T> {
@@ -291,14 +297,7 @@ async fn list_pins_legacy(ctx: RequestContext) -> HandlerResult {
 
 async fn list_pins(ctx: RequestContext) -> HandlerResult {
     let limit = ctx.limit(1..=PINS_MAX as i64, PINS_MAX)?;
-    let before = ctx.query("before").map(|text| {
-        // The `+` of an offset arrives as a space if the client did not escape it.
-        let time = parse_timestamp(text).or_else(|| parse_timestamp(&text.replace(' ', "+")));
-        time.ok_or_else(|| {
-            ApiError::field("before", "DATE_TIME_TYPE_PARSE", invalid_timestamp_message(&truncate(text)))
-        })
-    });
-    let before = before.transpose()?;
+    let before = ctx.query_time("before")?;
     let mut pins = load_pins(&ctx).await?;
     pins.retain(|(at, _)| before.is_none_or(|before| *at < before));
     let items = pins

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
 use super::{Api, HandlerResult, RouteTable, errors};
-use crate::error::ApiError;
 
 /// Application flags that allow the privileged intents: presences, members and message content.
 const PRIVILEGED: u64 = 1 << 12 | 1 << 14 | 1 << 18;
@@ -21,14 +20,11 @@ pub(super) fn register(table: &mut RouteTable) {
     table.get("/gateway/bot", Bucket::Reads, gateway_bot);
     table.get("/oauth2/applications/@me", Bucket::Reads, application);
     table.get("/applications/@me", Bucket::Reads, application);
-    table.get("/applications/{application_id}/commands", Bucket::Reads, commands);
-    table.get("/applications/{application_id}/guilds/{guild_id}/commands", Bucket::Reads, guild_commands);
     table.get("/voice/regions", Bucket::Reads, list_empty);
     // py-cord reads this before it reports that it is ready.
     table.get("/soundboard-default-sounds", Bucket::Reads, list_empty);
     table.get("/guilds/{guild_id}/emojis", Bucket::Reads, list_empty_in_guild);
     table.get("/guilds/{guild_id}/stickers", Bucket::Reads, list_empty_in_guild);
-    table.get("/guilds/{guild_id}/threads/active", Bucket::Reads, threads);
 }
 
 /// The only endpoint that needs no token: libraries call it before they log in.
@@ -50,7 +46,7 @@ async fn gateway(
     response
 }
 
-fn gateway_url(api: &Api, headers: &HeaderMap) -> String {
+pub(super) fn gateway_url(api: &Api, headers: &HeaderMap) -> String {
     api.hub.as_ref().and_then(|hub| hub.proxy_url(headers)).unwrap_or_else(|| api.gateway_url.clone())
 }
 
@@ -90,19 +86,6 @@ async fn application(ctx: RequestContext) -> HandlerResult {
     })))
 }
 
-/// A bot may list only its own application's commands, which are always empty.
-async fn commands(ctx: RequestContext) -> HandlerResult {
-    if ctx.id("application_id")? != ctx.me.id {
-        return Err(ApiError::MissingAccess);
-    }
-    Ok(empty_list())
-}
-
-async fn guild_commands(ctx: RequestContext) -> HandlerResult {
-    ctx.guild().await?;
-    commands(ctx).await
-}
-
 async fn list_empty(_: RequestContext) -> HandlerResult {
     Ok(empty_list())
 }
@@ -110,11 +93,6 @@ async fn list_empty(_: RequestContext) -> HandlerResult {
 async fn list_empty_in_guild(ctx: RequestContext) -> HandlerResult {
     ctx.guild().await?;
     Ok(empty_list())
-}
-
-async fn threads(ctx: RequestContext) -> HandlerResult {
-    ctx.guild().await?;
-    Ok(Reply::Json(json!({ "threads": [], "members": [] })))
 }
 
 fn empty_list() -> Reply {

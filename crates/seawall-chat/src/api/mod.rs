@@ -13,6 +13,9 @@
 //! | `guilds`, `members`, `roles` | guilds, bans, members, roles |
 //! | `channels`, `invites` | channels, permission overwrites, typing, invites |
 //! | `messages`, `reactions` | messages, pins, reactions |
+//! | `threads` | threads and their members |
+//! | `commands`, `interactions`, `webhooks` | application commands, interactions, incoming webhooks |
+//! | `url_token`, `token_messages` | the routes that the token of a webhook or an interaction authorizes |
 //! | `search` | message search |
 //! | `retention` | retention policies, deleting the current user |
 //! | `push` | Web Push subscriptions |
@@ -24,9 +27,11 @@ pub mod admin;
 mod auth;
 mod body;
 mod channels;
+mod commands;
 mod context;
 mod errors;
 mod guilds;
+mod interactions;
 mod invites;
 mod members;
 mod mentions;
@@ -38,7 +43,11 @@ mod reactions;
 mod retention;
 mod roles;
 mod search;
+mod threads;
+mod token_messages;
+mod url_token;
 mod users;
+mod webhooks;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,6 +60,7 @@ use seawall_net::access::ClientAddr;
 use seawall_net::host::Host;
 use seawall_net::telemetry::Counter;
 use seawall_net::trace::record_routes;
+use seawall_policy::deadline::Deadline;
 use seawall_policy::placement::hash;
 use seawall_policy::{Clock, Mono};
 
@@ -182,6 +192,11 @@ fn route_table() -> RouteTable {
     invites::register(&mut table);
     messages::register(&mut table);
     reactions::register(&mut table);
+    threads::register(&mut table);
+    commands::register(&mut table);
+    interactions::register(&mut table);
+    webhooks::register(&mut table);
+    url_token::register(&mut table);
     search::register(&mut table);
     retention::register(&mut table);
     push::register(&mut table);
@@ -262,19 +277,22 @@ impl Api {
         handler: &dyn RouteHandler,
     ) -> Response {
         let now = self.clock.now();
-        let (rate_status, mut response) =
-            match self.clone().admit_and_run(bucket, request, handler, now).await {
-                Ok((rate_status, Ok(reply))) => (Some(rate_status), reply.into()),
-                Ok((rate_status, Err(error))) => (Some(rate_status), errors::response(&error)),
-                Err(Rejection::Unauthenticated(rate_status)) => {
-                    (Some(rate_status), errors::response(&ApiError::Unauthorized))
-                }
-                Err(Rejection::RateLimited(limited)) => {
-                    self.rate_limited.inc();
-                    (Some(limited.status), errors::rate_limited(limited.retry_after, limited.scope))
-                }
-                Err(Rejection::Failed(error)) => (None, errors::response(&error)),
-            };
+        self.respond(self.clone().admit_and_run(bucket, request, handler, now).await)
+    }
+
+    fn respond(&self, outcome: Result<(RateLimitStatus, HandlerResult), Rejection>) -> Response {
+        let (rate_status, mut response) = match outcome {
+            Ok((rate_status, Ok(reply))) => (Some(rate_status), reply.into()),
+            Ok((rate_status, Err(error))) => (Some(rate_status), errors::response(&error)),
+            Err(Rejection::Unauthenticated(rate_status)) => {
+                (Some(rate_status), errors::response(&ApiError::Unauthorized))
+            }
+            Err(Rejection::RateLimited(limited)) => {
+                self.rate_limited.inc();
+                (Some(limited.status), errors::rate_limited(limited.retry_after, limited.scope))
+            }
+            Err(Rejection::Failed(error)) => (None, errors::response(&error)),
+        };
         if let Some(rate_status) = rate_status {
             rate_status.write_headers(response.headers_mut(), self.clock.wall());
         }
@@ -310,15 +328,15 @@ impl Api {
             .map_err(Rejection::Failed)?;
         let admitted = self.limits.admit(bucket, (caller.user.id, caller.key), ctx.major_param()).await;
         let rate_status = admitted.map_err(Rejection::RateLimited)?;
-        let result = match ctx.deadline() {
-            None => handler.run(ctx).await,
-            // Stop working once the deadline has passed. A submitted command may still be applied.
-            Some(deadline) => {
-                let run = tokio::time::timeout(deadline.remaining(self.clock.now()), handler.run(ctx));
-                run.await.unwrap_or(Err(ApiError::OutcomeUnknown))
-            }
-        };
+        let result = self.within(ctx.deadline(), handler.run(ctx)).await;
         Ok((rate_status, result.map(|reply| reply.stale_if(is_stale))))
+    }
+
+    /// Stops a handler once the deadline has passed. A submitted command may still be applied.
+    async fn within(&self, deadline: Option<Deadline>, run: BoxFuture<HandlerResult>) -> HandlerResult {
+        let Some(deadline) = deadline else { return run.await };
+        let run = tokio::time::timeout(deadline.remaining(self.clock.now()), run);
+        run.await.unwrap_or(Err(ApiError::OutcomeUnknown))
     }
 
     /// Adds the fields that the parameter `with_counts` asks for.

@@ -75,7 +75,10 @@ fn readable_channels(
     guild.read(|state| {
         let can_read = |id: &Id| state.permissions_in(ctx.me.id, *id, ctx.now()).has(READ);
         let is_requested = |id: &Id| requested.is_empty() || requested.contains(id);
-        let channels = state.channels.values().filter(|channel| include_nsfw || !channel.nsfw);
+        let threads = state.threads.values().filter(|thread| thread.message_count > 0);
+        let is_nsfw = |id| state.channels.get(&state.parent_or_self(id)).is_some_and(|channel| channel.nsfw);
+        let all = state.channels.values().chain(threads.map(|thread| &thread.channel));
+        let channels = all.filter(|channel| include_nsfw || !is_nsfw(channel.id));
         channels.map(|channel| channel.id).filter(|id| is_requested(id) && can_read(id)).collect()
     })
 }

@@ -29,12 +29,20 @@ pub(super) fn restrict(event: &mut Event, state: &GuildState, members: &HiddenCh
 }
 
 /// CHANNEL_CREATE for the users that have gained access to each channel. They may never have received one, and
-/// libraries drop the events of a channel that they do not know.
+/// libraries drop the events of a channel that they do not know. Its threads follow it.
 pub(super) fn announce(
     state: &GuildState,
     revealed: BTreeMap<Id, Vec<Id>>,
 ) -> impl Iterator<Item = EntryBody> {
-    revealed.into_iter().filter_map(|(channel, users)| {
-        Some(to_users(users, EventKind::ChannelCreate, json!(state.channels.get(&channel)?).to_string()))
+    revealed.into_iter().flat_map(|(id, users)| {
+        let active = state.threads_in(id).filter(|thread| !thread.metadata.archived);
+        let threads = Vec::from_iter(active.map(|thread| thread.json(None)));
+        let sync = (!threads.is_empty()).then(|| {
+            let d =
+                json!({ "guild_id": state.guild.id, "channel_ids": [id], "threads": threads, "members": [] });
+            to_users(users.clone(), EventKind::ThreadListSync, d.to_string())
+        });
+        let create = |channel| to_users(users, EventKind::ChannelCreate, json!(channel).to_string());
+        state.channels.get(&id).map(create).into_iter().chain(sync)
     })
 }

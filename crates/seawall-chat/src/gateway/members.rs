@@ -184,6 +184,7 @@ mod tests {
             guild: serde_json::from_value(json!({"id": "1", "name": "g", "owner_id": "2"})).unwrap(),
             roles: BTreeMap::new(),
             channels: BTreeMap::new(),
+            threads: BTreeMap::new(),
             members: (1..=count).map(member).collect(),
         }
     }

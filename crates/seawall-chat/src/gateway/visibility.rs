@@ -124,6 +124,7 @@ mod tests {
             guild: from_json::<Guild>(json!({"id": GUILD, "name": "g", "owner_id": OWNER})),
             roles: BTreeMap::from([(GUILD, role)]),
             channels: BTreeMap::from([(CHANNEL, channel(false))]),
+            threads: BTreeMap::new(),
             members: [OWNER, ME].map(|id| (id, member(id))).into(),
         }
     }

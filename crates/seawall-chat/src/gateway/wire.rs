@@ -36,7 +36,7 @@ const TO_USERS: u8 = 3;
 const TO_SESSION: u8 = 4;
 
 /// An event kind is encoded as its index here. Only append; never remove or reorder.
-const KINDS: [EventKind; 31] = [
+const KINDS: [EventKind; 41] = [
     EventKind::GuildCreate,
     EventKind::GuildUpdate,
     EventKind::GuildDelete,
@@ -68,6 +68,16 @@ const KINDS: [EventKind; 31] = [
     EventKind::UserUpdate,
     EventKind::Resumed,
     EventKind::RateLimited,
+    EventKind::InteractionCreate,
+    EventKind::InteractionSuccess,
+    EventKind::ModalCreate,
+    EventKind::AutocompleteResponse,
+    EventKind::WebhooksUpdate,
+    EventKind::ThreadCreate,
+    EventKind::ThreadUpdate,
+    EventKind::ThreadDelete,
+    EventKind::ThreadListSync,
+    EventKind::ThreadMembersUpdate,
 ];
 
 const fn code(t: EventKind) -> u8 {
@@ -103,6 +113,16 @@ const fn code(t: EventKind) -> u8 {
         EventKind::UserUpdate => 28,
         EventKind::Resumed => 29,
         EventKind::RateLimited => 30,
+        EventKind::InteractionCreate => 31,
+        EventKind::InteractionSuccess => 32,
+        EventKind::ModalCreate => 33,
+        EventKind::AutocompleteResponse => 34,
+        EventKind::WebhooksUpdate => 35,
+        EventKind::ThreadCreate => 36,
+        EventKind::ThreadUpdate => 37,
+        EventKind::ThreadDelete => 38,
+        EventKind::ThreadListSync => 39,
+        EventKind::ThreadMembersUpdate => 40,
     }
 }
 

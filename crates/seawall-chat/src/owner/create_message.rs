@@ -102,7 +102,7 @@ impl GuildActor {
 
     fn slow_mode(&self, channel: Id) -> Option<Duration> {
         let ActorState::Guild(state) = &self.state else { return None };
-        let seconds = state.channels.get(&channel)?.rate_limit_per_user;
+        let seconds = state.channel_or_thread(channel)?.rate_limit_per_user;
         (seconds > 0).then(|| Duration::from_secs(u64::from(seconds)))
     }
 
@@ -189,12 +189,9 @@ impl GuildActor {
     }
 
     fn update_last_message_id(&mut self, channel: Id, message: Id) {
-        let channel = match &mut self.state {
-            ActorState::Guild(state) => state.channels.get_mut(&channel),
-            ActorState::Direct(channel) => Some(&mut **channel),
-        };
-        if let Some(channel) = channel {
-            channel.last_message_id = channel.last_message_id.max(Some(message));
+        match &mut self.state {
+            ActorState::Guild(state) => state.record_message(channel, message),
+            ActorState::Direct(direct) => direct.last_message_id = direct.last_message_id.max(Some(message)),
         }
     }
 

@@ -26,7 +26,7 @@ use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
 use crate::model::Channel;
 use crate::state::GuildState;
-use crate::storage::{self, ChannelLocation};
+use crate::storage::{self, ChannelLocation, ThreadRow};
 
 pub(super) enum ActorState {
     Guild(Box<GuildState>),
@@ -114,7 +114,10 @@ impl GuildActor {
         };
         let Some(state) = state else { return Ok(None) };
         let newest = match &state {
-            ActorState::Guild(guild) => guild.channels.values().filter_map(|c| c.last_message_id).max(),
+            ActorState::Guild(guild) => {
+                let threads = guild.threads.values().map(|thread| &thread.channel);
+                guild.channels.values().chain(threads).filter_map(|c| c.last_message_id).max()
+            }
             ActorState::Direct(channel) => channel.last_message_id,
         };
         term.advance_ids_past(newest.unwrap_or_default());
@@ -133,6 +136,16 @@ impl GuildActor {
         if envelope.deadline <= self.term.clock.now() {
             envelope.respond(Err(AttemptError::Rejected(ApiError::Overloaded)));
             return None;
+        }
+        if let Some(thread) = self.thread_to_enter(&envelope.request) {
+            let entered = match self.drain().await {
+                None => Box::pin(self.enter_thread(thread, &envelope)).await,
+                exit => Err((AttemptError::Retry, exit)),
+            };
+            if let Err((error, exit)) = entered {
+                envelope.respond(Err(error));
+                return exit;
+            }
         }
         let (requester, key) = (envelope.request.requester, envelope.request.key);
         if let Command::CreateMessage { channel, message } = &mut envelope.request.command {
@@ -153,14 +166,22 @@ impl GuildActor {
             envelope.respond(result);
             return None;
         }
+        if let Some(exit) = self.drain().await {
+            envelope.respond(Err(AttemptError::Retry));
+            return Some(exit);
+        }
+        self.handle_change(envelope).await
+    }
+
+    /// Waits until no message is in flight, unless one of them ends this run of the actor.
+    async fn drain(&mut self) -> Option<Exit> {
         while !self.pipeline.is_empty() {
             let (pending, result) = self.pipeline.next().await;
             if let Some(exit) = self.finish_message(pending, result).await {
-                envelope.respond(Err(AttemptError::Retry));
                 return Some(exit);
             }
         }
-        self.handle_change(envelope).await
+        None
     }
 
     /// The channel that a message command targets.
@@ -222,7 +243,7 @@ impl GuildActor {
         exit
     }
 
-    async fn write(
+    pub(super) async fn write(
         &mut self,
         plan: Plan,
         key: seawall_store::IdempotencyKey,
@@ -301,10 +322,14 @@ impl GuildActor {
         let mut is_guild_deleted = false;
         for row in &plan.rows {
             match (row, &self.state) {
-                (RowChange::ChannelDeleted(_, channel), _) => deleted_channels.push(*channel),
+                (RowChange::ChannelDeleted(_, channel), ActorState::Guild(state)) => {
+                    deleted_channels.push(*channel);
+                    deleted_channels.extend(state.threads_in(*channel).map(|thread| thread.channel.id));
+                }
+                (RowChange::Thread(ThreadRow::Deleted(thread)), _) => deleted_channels.push(*thread),
                 (RowChange::GuildDeleted(_), ActorState::Guild(state)) => {
                     is_guild_deleted = true;
-                    deleted_channels.extend(state.channels.keys());
+                    deleted_channels.extend(state.channels.keys().chain(state.threads.keys()));
                 }
                 _ => {}
             }
@@ -342,8 +367,12 @@ impl GuildActor {
 
 /// Whether an event may change what other processes have cached of a guild.
 fn changes_guild(event: &Event) -> bool {
-    use EventKind::{ChannelCreate, ChannelDelete, ChannelUpdate};
-    matches!(event.to, Audience::Guild(_)) || matches!(event.t, ChannelCreate | ChannelUpdate | ChannelDelete)
+    use EventKind::{ChannelCreate, ChannelDelete, ChannelUpdate, ThreadCreate, ThreadDelete, ThreadUpdate};
+    matches!(event.to, Audience::Guild(_))
+        || matches!(
+            event.t,
+            ChannelCreate | ChannelUpdate | ChannelDelete | ThreadCreate | ThreadUpdate | ThreadDelete
+        )
 }
 
 /// The error for a request whose guild or DM does not exist.

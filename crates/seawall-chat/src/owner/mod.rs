@@ -29,6 +29,8 @@ pub mod limits;
 mod links;
 mod lookup_repair;
 mod pipeline;
+mod plan_bots;
+mod plan_threads;
 mod planning;
 pub mod presences;
 pub mod remote;

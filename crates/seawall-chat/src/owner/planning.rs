@@ -28,7 +28,16 @@ const INVITE_ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopq
 impl GuildActor {
     /// Plans any request other than creating a message.
     pub(super) async fn plan(&self, request: &CommandRequest) -> PlanResult {
+        if let Some(result) = self.plan_for_thread(request) {
+            return result;
+        }
         match (&request.command, &self.state) {
+            (Command::Bot { channel, request: bot }, _) => {
+                Box::pin(self.plan_bot_request(request.requester, *channel, (**bot).clone())).await
+            }
+            (Command::Thread { channel, request: thread }, _) => {
+                self.plan_thread_request(request.requester, *channel, thread.clone()).await
+            }
             (Command::SyncProfile, _) => self.plan_profile_update(request.requester).await,
             (Command::Purge(purge), _) => self.plan_purge(purge).await,
             (Command::SetRetention { days, .. }, _) => self.plan_retention(request.requester, *days),
@@ -161,7 +170,8 @@ impl GuildActor {
             return Ok(recent);
         }
         let since = Wall(self.term.clock.wall().0.saturating_sub(i64::from(seconds) * 1000));
-        for channel in state.channels.keys() {
+        let threads = state.threads.iter().filter(|(_, t)| t.channel.last_message_id >= Some(Id::at(since)));
+        for channel in state.channels.keys().chain(threads.map(|(id, _)| id)) {
             let remaining = BAN_MESSAGES_MAX.saturating_sub(recent.len());
             if remaining == 0 {
                 break;
@@ -296,7 +306,12 @@ impl GuildActor {
 
     /// Reads a message from `reader`'s point of view. This precedes the permission check, but the response
     /// does not reveal it.
-    async fn message(&self, channel: Id, id: Id, reader: Option<Id>) -> Result<Option<Message>, ApiError> {
+    pub(super) async fn message(
+        &self,
+        channel: Id,
+        id: Id,
+        reader: Option<Id>,
+    ) -> Result<Option<Message>, ApiError> {
         let location = self.target.location;
         Ok(self.term.storage.message(location, channel, id, reader.unwrap_or_default()).await?)
     }

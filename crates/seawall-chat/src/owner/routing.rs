@@ -15,7 +15,7 @@ pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Res
         Command::ResetToken { user }
         | Command::DeleteUser { user, .. }
         | Command::SetRetention { subject: Subject::User(user), .. } => ActorKey::User(*user),
-        Command::UpdateUser { .. } | Command::Presence { .. } => {
+        Command::UpdateUser { .. } | Command::Presence { .. } | Command::EditCommands { .. } => {
             ActorKey::User(request.requester.ok_or(ApiError::Unauthorized)?)
         }
         Command::OpenDirect { recipient } => {
@@ -51,6 +51,8 @@ pub(super) async fn actor_of(storage: &Storage, request: &CommandRequest) -> Res
         | Command::Pin { channel, .. }
         | Command::AddReaction { channel, .. }
         | Command::RemoveReactions { channel, .. }
+        | Command::Bot { channel, .. }
+        | Command::Thread { channel, .. }
         | Command::Typing { channel } => of_channel(storage, *channel).await?,
         Command::DeleteInvite { code } | Command::UseInvite { code } => {
             let invite = storage.invite(code).await?.ok_or(ApiError::UnknownInvite)?;

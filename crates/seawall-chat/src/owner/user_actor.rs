@@ -10,9 +10,10 @@ use seawall_policy::Mono;
 use serde_json::json;
 
 use super::actors::{ActorKey, AttemptError, AttemptResult, Envelope};
-use super::decide::{self, Context, Plan, guilds, users};
+use super::decide::{self, Context, Plan, commands, guilds, users};
 use super::term::{OwnershipTerm, empty_response};
 use super::{cleanup, writes};
+use crate::bots::CommandsEdit;
 use crate::command::{Command, CommandRequest, CommandResponse, Patch};
 use crate::error::ApiError;
 use crate::id::Id;
@@ -62,6 +63,9 @@ impl Handler<'_> {
             }
             Command::SetRetention { subject: Subject::User(user), days } => {
                 cleanup::set_user_retention(self.term, requester, user, days, self.deadline).await
+            }
+            Command::EditCommands { guild, edit } => {
+                Box::pin(self.edit_commands(requester.ok_or(ApiError::Unauthorized)?, guild, edit)).await
             }
             Command::OpenDirect { recipient } => {
                 self.open_direct(requester.ok_or(ApiError::Unauthorized)?, recipient).await
@@ -222,6 +226,28 @@ impl Handler<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Needs no idempotency key: the write is conditional on what was read, and a repeated edit changes nothing.
+    async fn edit_commands(&self, bot: Id, guild: Option<Id>, edit: CommandsEdit) -> AttemptResult {
+        self.user(bot).await?;
+        let before = self.term.storage.commands(bot, guild).await.map_err(ApiError::from)?;
+        let (is_deletion, ids) = (matches!(edit, CommandsEdit::Delete(_)), &mut || self.term.next_id());
+        let (now, limits) = (self.term.clock.wall(), &self.term.limits);
+        let result = commands::edit(
+            &mut Context { requester: Some(bot), now, limits, ids },
+            guild,
+            &before.commands,
+            edit,
+        );
+        let (after, reply) = match result {
+            Err(ApiError::UnknownCommand) if is_deletion && self.is_retry => return Ok(empty_response()),
+            result => result?,
+        };
+        if after != before.commands {
+            self.term.write_lookup(hk_user(bot), before.replace(bot, guild, &after), self.deadline).await?;
+        }
+        Ok(CommandResponse { body: decide::raw(&reply), at: None, replayed: false })
     }
 
     async fn open_direct(&self, requester: Id, recipient: Id) -> AttemptResult {

@@ -109,7 +109,12 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
         RowChange::Role(guild, role) => ops::role_put(*guild, role),
         RowChange::RoleDeleted(guild, role) => ops::role_delete(*guild, *role),
         RowChange::Channel(guild, channel) => ops::channel_put(*guild, channel),
-        RowChange::ChannelDeleted(guild, channel) => ops::channel_delete(*guild, *channel),
+        RowChange::ChannelDeleted(guild, channel) => {
+            let contents = ops::channel_contents_delete(*guild, *channel);
+            return [ops::channel_delete(*guild, *channel)].into_iter().chain(contents).collect();
+        }
+        RowChange::Thread(row) => row.op(target.subject_id),
+        RowChange::Bot(row) => row.op(target.hk),
         RowChange::Member(guild, member) => ops::member_put(*guild, member),
         RowChange::MemberRemoved(guild, user) => ops::member_delete(*guild, *user),
         RowChange::Timeout(guild, user, until) => ops::timeout_set(*guild, *user, until.as_deref()),

@@ -15,6 +15,9 @@ use crate::model::Message;
 use crate::storage::push::{Pending, cursor_advance};
 use crate::storage::{Change, ChangeReader, ChangeStreamError, StorageError, Summary, Trait};
 
+/// The flags of messages that notify no user.
+const SILENT: u64 = Message::SUPPRESS_NOTIFICATIONS | Message::EPHEMERAL | Message::LOADING;
+
 /// How often the cursor is saved while no message notifies. The shard keeps the events after it.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -111,7 +114,7 @@ impl Collector<'_> {
             return Ok(None);
         }
         let message = match serde_json::from_str::<Message>(event.d.get()) {
-            Ok(message) if message.flags & Message::SUPPRESS_NOTIFICATIONS != 0 => return Ok(None),
+            Ok(message) if message.flags & SILENT != 0 => return Ok(None),
             Ok(message) => message,
             Err(error) => {
                 tracing::error!(%error, "a malformed message notifies no user");

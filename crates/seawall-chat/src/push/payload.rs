@@ -56,7 +56,7 @@ impl Notification {
                 return Ok(None);
             }
             guild_name = Some(state.guild.name.clone());
-            channel_name = state.channels.get(&channel_id).and_then(|channel| channel.name.clone());
+            channel_name = state.channel_or_thread(channel_id).and_then(|channel| channel.name.clone());
             let mentioned = message.iter().flat_map(|message| &message.mention_roles);
             roles.extend(mentioned.filter_map(|id| Some((*id, state.roles.get(id)?.name.clone()))));
         }

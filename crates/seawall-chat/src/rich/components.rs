@@ -289,7 +289,7 @@ fn default_value(form: &mut Form, select: i64) -> Option<Value> {
     Some(object(vec![("id", Some(json!(id?))), ("type", Some(kind?))]))
 }
 
-fn channel_types(form: &mut Form) -> Option<Value> {
+pub(crate) fn channel_types(form: &mut Form) -> Option<Value> {
     let mut types = Vec::new();
     for (i, value) in form.list("channel_types", CHOICES_MAX)?.iter().enumerate() {
         match parse_int(value).filter(|kind| matches!(kind, 0..=5 | 10..=16)) {
@@ -329,12 +329,12 @@ fn media_item(form: &mut Form) -> Option<Fields> {
     ])
 }
 
-fn required_text(form: &mut Form, key: &str, max: usize) -> Option<Value> {
+pub(crate) fn required_text(form: &mut Form, key: &str, max: usize) -> Option<Value> {
     let text = form.text(key, 1..=max, TextKind::Lines);
     form.required(key, text).map(Value::from)
 }
 
-fn optional_text(form: &mut Form, key: &str, max: usize) -> Option<Value> {
+pub(crate) fn optional_text(form: &mut Form, key: &str, max: usize) -> Option<Value> {
     form.text(key, 0..=max, TextKind::Lines).map(Value::from)
 }
 

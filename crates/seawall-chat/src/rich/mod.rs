@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 use crate::form::{Form, TextKind};
 
-pub(crate) use components::{check_layout, collect_text};
+pub(crate) use components::{channel_types, check_layout, collect_text, optional_text, required_text};
 
 /// Maximum JSON size of a message's embeds, or of its components. Keeps a reply and the message it refers to
 /// within the store's limit for one event.
@@ -63,8 +63,12 @@ fn check_size(form: &mut Form, key: &str, list: Vec<Value>) -> Option<Vec<Value>
     None
 }
 
-fn object(fields: Vec<(&str, Option<Value>)>) -> Value {
+pub(crate) fn object(fields: Vec<(&str, Option<Value>)>) -> Value {
     Value::Object(fields.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
+}
+
+pub(crate) fn http_url(form: &mut Form, key: &str) -> Option<Value> {
+    url(form, key, URL_MAX, HTTP_SCHEMES)
 }
 
 /// A URL with one of `schemes`. An empty string counts as absent.

@@ -57,7 +57,13 @@ impl Fields {
         document.add_u64(self.guild, guild.0);
         document.add_u64(self.channel, message.channel_id.0);
         document.add_u64(self.author, message.author.id.0);
-        let kind = if message.author.bot { AuthorType::Bot } else { AuthorType::User };
+        let kind = match message.author.bot {
+            false => AuthorType::User,
+            true if message.origin.webhook_id.is_some() && message.origin.user().is_none() => {
+                AuthorType::Webhook
+            }
+            true => AuthorType::Bot,
+        };
         document.add_u64(self.author_type, kind as u64);
         document.add_text(self.content, &message.content);
         for user in &message.mentions {
@@ -99,12 +105,16 @@ pub(super) enum IndexChange {
     Put(Id, Box<Message>),
     DeleteMessages(Vec<Id>),
     DeleteChannel(Id),
+    /// A channel and its threads.
+    DeleteChannels(Vec<Id>),
     DeleteGuild(Id),
 }
 
 #[derive(Deserialize)]
 struct IdPayload {
     id: Id,
+    #[serde(default)]
+    thread_ids: Vec<Id>,
 }
 
 #[derive(Deserialize)]
@@ -123,7 +133,10 @@ pub(super) fn change_for(event: &Event) -> Result<Option<IndexChange>, serde_jso
         EventKind::MessageCreate | EventKind::MessageUpdate => IndexChange::Put(guild, from_str(raw)?),
         EventKind::MessageDelete => IndexChange::DeleteMessages(vec![from_str::<IdPayload>(raw)?.id]),
         EventKind::MessageDeleteBulk => IndexChange::DeleteMessages(from_str::<IdsPayload>(raw)?.ids),
-        EventKind::ChannelDelete => IndexChange::DeleteChannel(from_str::<IdPayload>(raw)?.id),
+        EventKind::ChannelDelete | EventKind::ThreadDelete => match from_str(raw)? {
+            IdPayload { id, thread_ids } if thread_ids.is_empty() => IndexChange::DeleteChannel(id),
+            IdPayload { id, thread_ids } => IndexChange::DeleteChannels([vec![id], thread_ids].concat()),
+        },
         // GUILD_DELETE sent to a single user only means that the user left.
         EventKind::GuildDelete if matches!(event.to, Audience::Guild(_)) => IndexChange::DeleteGuild(guild),
         _ => return Ok(None),

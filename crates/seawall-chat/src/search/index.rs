@@ -208,6 +208,7 @@ impl Writer {
                 }
                 IndexChange::DeleteMessages(ids) => ids.iter().for_each(|id| delete(fields.id, *id)),
                 IndexChange::DeleteChannel(id) => delete(fields.channel, *id),
+                IndexChange::DeleteChannels(ids) => ids.iter().for_each(|id| delete(fields.channel, *id)),
                 IndexChange::DeleteGuild(id) => delete(fields.guild, *id),
             }
         }

@@ -34,8 +34,8 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
 pub const SEARCHES_MAX: usize = 4;
 /// How long a search waits for a permit, and how long another process waits for the owner's response.
 pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum size of a forwarded query. Fits the longest id lists and content, escaped.
-pub const QUERY_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of a forwarded query. Fits the ids of all threads of a guild, the other lists and the content.
+pub const QUERY_BYTES_MAX: usize = 512 << 10;
 /// Maximum size of the response, which has up to 25 pairs of ids.
 pub const HITS_BYTES_MAX: usize = 64 << 10;
 

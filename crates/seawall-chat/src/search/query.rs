@@ -47,7 +47,7 @@ impl Has {
 pub enum AuthorType {
     User,
     Bot,
-    /// A webhook. Matches nothing, since webhooks are not supported.
+    /// An incoming webhook. Responses to interactions count as their bot's.
     Webhook,
 }
 

@@ -92,6 +92,7 @@ impl Deletion {
             ops::tokens_revoke(id),
             password,
             token_records,
+            super::bots::commands_delete(id),
             super::push::subscriptions_delete(id),
             Subject::User(id).clear(),
         ]

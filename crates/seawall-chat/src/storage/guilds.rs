@@ -44,8 +44,10 @@ const TIMEOUT: Sql = Sql {
     text: "SELECT ends_at FROM chat_timeouts WHERE hk = $1 AND guild_id = $2 AND user_id = $3",
 };
 const CHANNEL_IDS: Sql = Sql {
-    name: "the ids of a guild's channels",
-    text: "SELECT id FROM chat_channels WHERE hk = $1 AND guild_id = $2 AND id > $3 ORDER BY id LIMIT $4",
+    name: "the ids of a guild's channels and threads",
+    text: "SELECT id FROM chat_channels WHERE hk = $1 AND guild_id = $2 AND id > $3
+           UNION ALL SELECT id FROM chat_threads WHERE hk = $1 AND guild_id = $2 AND id > $3
+           ORDER BY id LIMIT $4",
 };
 const GUILD_IDS: Sql = Sql {
     name: "the guilds of a shard",
@@ -74,6 +76,7 @@ impl Storage {
             .read_all_pages(&CHANNELS, hk_guild(guild), guild, |row| parse_channel(row, guild), |c| c.id)
             .await?;
         state.channels = channels.into_iter().map(|c| (c.id, c)).collect();
+        state.threads = self.threads(&state).await?;
         drop_deleted_roles(&mut state);
         Ok(Some((state, at)))
     }
@@ -94,6 +97,7 @@ impl Storage {
             guild: settings,
             roles: roles.into_iter().map(|r| (r.id, r)).collect::<BTreeMap<_, _>>(),
             channels: BTreeMap::new(),
+            threads: BTreeMap::new(),
             members: members.into_iter().map(|m| (m.user.id, m)).collect::<HashMap<_, _>>(),
         };
         self.share_guild(&state, at).await;
@@ -114,7 +118,7 @@ impl Storage {
         found.iter().map(|row| Ok((row.int(0)?, rows::id(row, 1)?))).collect()
     }
 
-    /// The channels of a guild, in the order of ids.
+    /// The channels and threads of a guild, in the order of ids.
     pub async fn channel_ids(&self, guild: Id) -> Result<Vec<Id>, StorageError> {
         self.read_all_pages(&CHANNEL_IDS, hk_guild(guild), guild, |row| id(row, 0), |id| *id).await
     }

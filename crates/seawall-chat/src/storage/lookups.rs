@@ -16,6 +16,16 @@ const CHANNELS: Sql = Sql {
     text: "SELECT hk, guild_id, id FROM chat_channels WHERE (hk, guild_id, id) > ($1, $2, $3)
            ORDER BY hk, guild_id, id LIMIT 500",
 };
+const THREADS: Sql = Sql {
+    name: "a page of threads",
+    text: "SELECT hk, guild_id, id FROM chat_threads WHERE (hk, guild_id, id) > ($1, $2, $3)
+           ORDER BY hk, guild_id, id LIMIT 500",
+};
+const WEBHOOKS: Sql = Sql {
+    name: "a page of webhooks",
+    text: "SELECT hk, guild_id, id FROM chat_webhooks WHERE (hk, guild_id, id) > ($1, $2, $3)
+           ORDER BY hk, guild_id, id LIMIT 500",
+};
 const MEMBERS: Sql = Sql {
     name: "a page of members",
     text: "SELECT hk, guild_id, user_id FROM chat_members WHERE (hk, guild_id, user_id) > ($1, $2, $3)
@@ -64,10 +74,19 @@ enum Target {
     Invites,
     Directs,
     Users,
+    Threads,
+    Webhooks,
 }
 
-const TARGETS: [Target; 5] =
-    [Target::Channels, Target::Members, Target::Invites, Target::Directs, Target::Users];
+const TARGETS: [Target; 7] = [
+    Target::Channels,
+    Target::Members,
+    Target::Invites,
+    Target::Directs,
+    Target::Users,
+    Target::Threads,
+    Target::Webhooks,
+];
 
 /// A lookup row that must exist.
 struct Lookup {
@@ -92,6 +111,8 @@ impl Target {
         let before = || Value::Int(-1);
         match self {
             Target::Channels => (&CHANNELS, vec![before(), before()]),
+            Target::Threads => (&THREADS, vec![before(), before()]),
+            Target::Webhooks => (&WEBHOOKS, vec![before(), before()]),
             Target::Members => (&MEMBERS, vec![before(), before()]),
             Target::Invites => (&INVITES, vec![before(), "".into()]),
             Target::Directs => (&DIRECTS, vec![before()]),
@@ -114,7 +135,7 @@ impl Target {
             put,
         };
         let lookups = match self {
-            Target::Channels => {
+            Target::Channels | Target::Threads | Target::Webhooks => {
                 key.push(row.int(2)?.into());
                 vec![channel(id(row, 2)?, ChannelLocation::Guild(parent))]
             }

@@ -8,6 +8,7 @@ use seawall_store::{Freshness, Position, ReadError, ReadResponse, Row, Rows, Sha
 
 use super::rows::{id, json, list, opt_id, opt_text};
 use super::{ChannelLocation, READ_TIMEOUT, Storage, StorageError};
+use crate::bots::Origin;
 use crate::id::Id;
 use crate::model::{CountDetails, Emoji, Message, MessageReference, Reaction, User, iso};
 use crate::rich;
@@ -349,6 +350,11 @@ impl ChannelReader<'_> {
     }
 }
 
+/// Parses the origin in the column `author`. Most messages have none.
+pub(super) fn parse_origin(row: &Row, column: usize) -> Result<Origin, StorageError> {
+    if row.text(column)?.contains("\"webhook_id\"") { json(row, column) } else { Ok(Origin::default()) }
+}
+
 /// Parses a message and its referenced message, if that still exists.
 fn parse_with_reference(row: &Row, location: ChannelLocation) -> Result<Message, StorageError> {
     let mut message = parse_message(row, FIRST_COLUMN, location)?;
@@ -390,5 +396,7 @@ fn parse_message(row: &Row, first: usize, location: ChannelLocation) -> Result<M
         nonce: None,
         message_reference: reference,
         referenced_message: None,
+        origin: parse_origin(row, at(1))?,
+        thread: None,
     })
 }

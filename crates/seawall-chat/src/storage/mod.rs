@@ -5,6 +5,7 @@
 //! its shard. This module writes on its own only what needs no owner process: session records
 //! and the deletion of unreachable rows. `hk` is the shard-key hash.
 
+mod bots;
 mod cache;
 mod changes;
 mod deletions;
@@ -27,6 +28,7 @@ mod schema;
 mod sessions;
 mod summary;
 mod sweep;
+mod threads;
 mod users;
 
 use std::sync::Arc;
@@ -43,6 +45,7 @@ use seawall_store::{
 };
 use tokio::sync::watch;
 
+pub use bots::BotRow;
 pub(crate) use cache::HOT_TTL;
 pub(crate) use changes::token_reset_event;
 pub use changes::{Change, SessionMove, TOPIC, TokenReset, event, parse_event};
@@ -65,6 +68,7 @@ pub(crate) use scan::{MessageUsers, ScanKey, progress_put};
 pub use schema::{OWNERSHIP, SCHEMA, SET};
 pub use sessions::SessionRecord;
 pub use summary::{Summary, Trait};
+pub use threads::ThreadRow;
 pub use users::{make_token, token_hash, token_user};
 
 use self::cache::{HotPages, Lookups, Shared};

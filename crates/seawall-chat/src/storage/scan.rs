@@ -19,7 +19,7 @@ const CHANNELS: Sql = Sql {
 };
 const MESSAGES: Sql = Sql {
     name: "the users in a range of messages",
-    text: "SELECT id, author_id, mentions FROM chat_messages
+    text: "SELECT id, author_id, mentions, author FROM chat_messages
            WHERE hk = $1 AND channel_id = $2 AND id > $3 AND id < $4 ORDER BY id LIMIT $5",
 };
 const REACTIONS: Sql = Sql {
@@ -68,6 +68,7 @@ impl ScanKey {
 pub(crate) struct MessageUsers {
     pub(crate) id: Id,
     pub(crate) author: Id,
+    /// Also the user whose interaction it responds to.
     pub(crate) mentions: Vec<Id>,
 }
 
@@ -132,7 +133,8 @@ impl Storage {
             }
         };
         let parse = |row| {
-            let mentions = list::<Mention>(row, 2)?.into_iter().map(|user| user.id).collect();
+            let mentioned = list::<Mention>(row, 2)?.into_iter().map(|user| user.id);
+            let mentions = mentioned.chain(super::messages::parse_origin(row, 3)?.user()).collect();
             Ok(MessageUsers { id: id(row, 0)?, author: id(row, 1)?, mentions })
         };
         rows.iter().map(parse).collect()

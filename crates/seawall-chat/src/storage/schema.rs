@@ -284,6 +284,7 @@ pub const SCHEMA: &[Migration] = &[
     super::journals::migration(8),
     Migration { version: 9, sql: "ALTER TABLE chat_sessions ADD COLUMN presence TEXT NOT NULL DEFAULT ''" },
     Migration { version: 10, sql: seawall_accounts::SCHEMA },
+    Migration { version: 11, sql: super::bots::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -17,7 +17,7 @@ use crate::id::Id;
 /// A property of an event. The values are stored.
 #[derive(Debug, Clone, Copy)]
 pub enum Trait {
-    /// It is about a message or its reactions, and so changes no guild.
+    /// It is about a message, its reactions or an interaction, and so changes no guild.
     Message = 1,
     /// It is a new message that may notify a user.
     Notifying = 2,
@@ -50,10 +50,18 @@ fn traits(event: &Event) -> u8 {
         || event.to.guild().is_none() || !event.mentions.is_empty() || event.d.get().contains('@');
     let changes_index = matches!(
         event.t,
-        MessageCreate | MessageUpdate | MessageDelete | MessageDeleteBulk | ChannelDelete | GuildDelete
+        MessageCreate
+            | MessageUpdate
+            | MessageDelete
+            | MessageDeleteBulk
+            | ChannelDelete
+            | ThreadDelete
+            | GuildDelete
     );
+    let is_interaction =
+        matches!(event.t, InteractionCreate | InteractionSuccess | ModalCreate | AutocompleteResponse);
     let traits = [
-        (Trait::Message, event.t.name().starts_with("MESSAGE_")),
+        (Trait::Message, is_interaction || event.t.name().starts_with("MESSAGE_")),
         (Trait::Notifying, event.t == MessageCreate && may_notify()),
         (Trait::Searchable, changes_index && event.to.guild().is_some()),
         (Trait::Profile, event.t == UserUpdate),

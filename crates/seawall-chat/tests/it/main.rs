@@ -3,6 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "a failing test should report its location")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
+mod bots_commands;
+mod bots_interactions;
+mod bots_support;
+mod bots_threads;
+mod bots_webhooks;
 mod cache_hot;
 mod cache_redis;
 mod cache_support;
@@ -29,6 +34,7 @@ mod rest_access;
 mod rest_admin;
 mod rest_bodies;
 mod rest_categories;
+mod rest_documented;
 mod rest_errors;
 mod rest_golden;
 mod rest_history;

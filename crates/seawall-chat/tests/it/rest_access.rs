@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use seawall_chat::api;
 use serde_json::{Value, json};
 
-use self::Payload::{Content, Days, Empty, Messages, Name, Nick, Overwrite, Positions, Recipient};
+use self::Payload::{
+    Command, Commands, Content, Days, Empty, Messages, Name, Nick, Overwrite, Positions, Recipient, Thread,
+};
 use crate::rest_support::{Account, Chat, chat, text};
 
 /// HTTP status and Discord error code, which is 0 on success.
@@ -17,6 +19,7 @@ const CREATED: Code = (201, 0);
 const NO_CONTENT: Code = (204, 0);
 const NO_GUILD: Code = (404, 10004);
 const NO_CHANNEL: Code = (404, 10003);
+const NO_WEBHOOK: Code = (404, 10015);
 const NO_ACCESS: Code = (403, 50001);
 const NO_PERMISSION: Code = (403, 50013);
 
@@ -32,6 +35,9 @@ enum Payload {
     Messages,
     Recipient,
     Days,
+    Command,
+    Commands,
+    Thread,
 }
 
 struct Row {
@@ -52,6 +58,11 @@ const fn row(method: &'static str, path: &'static str, payload: Payload, codes: 
 /// Allowed for any authenticated user.
 const fn open(method: &'static str, path: &'static str, payload: Payload, code: Code) -> Row {
     row(method, path, payload, [code; 4])
+}
+
+/// Allowed for the application in the path, which is the owner's.
+const fn application(method: &'static str, path: &'static str, payload: Payload, code: Code) -> Row {
+    row(method, path, payload, [NO_ACCESS, NO_ACCESS, NO_ACCESS, code])
 }
 
 /// Allowed for any guild member.
@@ -82,14 +93,71 @@ const ROUTES: &[Row] = &[
     open("GET", "/gateway/bot", Empty, OK),
     open("GET", "/oauth2/applications/@me", Empty, OK),
     open("GET", "/applications/@me", Empty, OK),
-    // The application in the path is the owner's.
-    row("GET", "/applications/{application_id}/commands", Empty, [NO_ACCESS, NO_ACCESS, NO_ACCESS, OK]),
+    application("GET", "/applications/{application_id}/commands", Empty, OK),
     row(
         "GET",
         "/applications/{application_id}/guilds/{guild_id}/commands",
         Empty,
         [NO_GUILD, NO_ACCESS, NO_ACCESS, OK],
     ),
+    application("PUT", "/applications/{application_id}/commands", Commands, OK),
+    row(
+        "PUT",
+        "/applications/{application_id}/guilds/{guild_id}/commands",
+        Commands,
+        [NO_GUILD, NO_ACCESS, NO_ACCESS, OK],
+    ),
+    application("POST", "/applications/{application_id}/commands", Command, CREATED),
+    row(
+        "POST",
+        "/applications/{application_id}/guilds/{guild_id}/commands",
+        Command,
+        [NO_GUILD, NO_ACCESS, NO_ACCESS, CREATED],
+    ),
+    application("GET", "/applications/{application_id}/commands/{command_id}", Empty, OK),
+    row(
+        "GET",
+        "/applications/{application_id}/guilds/{guild_id}/commands/{command_id}",
+        Empty,
+        [NO_GUILD, NO_ACCESS, NO_ACCESS, OK],
+    ),
+    application("PATCH", "/applications/{application_id}/commands/{command_id}", Command, OK),
+    row(
+        "PATCH",
+        "/applications/{application_id}/guilds/{guild_id}/commands/{command_id}",
+        Command,
+        [NO_GUILD, NO_ACCESS, NO_ACCESS, OK],
+    ),
+    application("DELETE", "/applications/{application_id}/commands/{command_id}", Empty, NO_CONTENT),
+    row(
+        "DELETE",
+        "/applications/{application_id}/guilds/{guild_id}/commands/{command_id}",
+        Empty,
+        [NO_GUILD, NO_ACCESS, NO_ACCESS, NO_CONTENT],
+    ),
+    in_guild("GET", "/guilds/{guild_id}/application-command-index", Empty, OK),
+    in_channel("GET", "/channels/{channel_id}/application-command-index", Empty, OK),
+    // The channel is in the body; `bots_commands` covers who may invoke a command.
+    open("POST", "/interactions", Empty, (400, 50035)),
+    manage_channel("POST", "/channels/{channel_id}/webhooks", Name, OK),
+    manage_channel("GET", "/channels/{channel_id}/webhooks", Empty, OK),
+    manage("GET", "/guilds/{guild_id}/webhooks", Empty, OK),
+    row("GET", "/webhooks/{webhook_id}", Empty, [NO_WEBHOOK, NO_PERMISSION, NO_PERMISSION, OK]),
+    row("PATCH", "/webhooks/{webhook_id}", Name, [NO_WEBHOOK, NO_ACCESS, NO_PERMISSION, OK]),
+    row("DELETE", "/webhooks/{webhook_id}", Empty, [NO_WEBHOOK, NO_ACCESS, NO_PERMISSION, NO_CONTENT]),
+    in_channel("POST", "/channels/{channel_id}/threads", Thread, CREATED),
+    row(
+        "POST",
+        "/channels/{channel_id}/messages/{message_id}/threads",
+        Name,
+        [NO_CHANNEL, NO_ACCESS, CREATED, (400, 160_004)],
+    ),
+    in_channel("GET", "/channels/{channel_id}/threads/archived/public", Empty, OK),
+    // The channel is a thread.
+    in_channel("GET", "/channels/{channel_id}/thread-members", Empty, OK),
+    in_channel("GET", "/channels/{channel_id}/thread-members/{user_id}", Empty, (404, 10007)),
+    in_channel("PUT", "/channels/{channel_id}/thread-members/{user_id}", Empty, NO_CONTENT),
+    manage_channel("DELETE", "/channels/{channel_id}/thread-members/{user_id}", Empty, NO_CONTENT),
     open("GET", "/voice/regions", Empty, OK),
     open("GET", "/soundboard-default-sounds", Empty, OK),
     in_guild("GET", "/guilds/{guild_id}/emojis", Empty, OK),
@@ -246,6 +314,21 @@ async fn fixture(chat: &Chat, n: usize) -> Fixture {
 }
 
 impl Fixture {
+    /// The path of a row, after creating the command, webhook or thread that it names.
+    async fn prepare(&self, chat: &Chat, row: &Row) -> String {
+        let (path, channel) = (self.path(row), format!("/channels/{}", self.channel));
+        let (name, collection, body) = if let Some(all) = path.strip_suffix("/{command_id}") {
+            ("{command_id}", all.to_owned(), json!({ "name": "command", "description": "words" }))
+        } else if path.contains("{webhook_id}") {
+            ("{webhook_id}", format!("{channel}/webhooks"), json!({ "name": "webhook" }))
+        } else if path.contains("thread-members") {
+            (self.channel.as_str(), format!("{channel}/threads"), json!({ "name": "thread", "type": 11 }))
+        } else {
+            return path;
+        };
+        path.replace(name, &text(&chat.post(&collection, &self.owner.token, body).await.ok()["id"]))
+    }
+
     fn path(&self, row: &Row) -> String {
         let query = if row.path.ends_with("/search") { "?query=m" } else { "" };
         let path = format!("{}{query}", row.path);
@@ -266,6 +349,9 @@ impl Fixture {
         match row.payload {
             Days => json!({ "days": 30 }),
             Empty => Value::Null,
+            Command => json!({ "name": "another", "description": "words" }),
+            Commands => json!([]),
+            Thread => json!({ "name": "thread", "type": 11 }),
             Name => json!({ "name": "another name" }),
             Content => json!({ "content": "words" }),
             Nick => json!({ "nick": "nick" }),
@@ -283,7 +369,9 @@ async fn matrix_covers_every_route() {
     // Search responses depend on index progress; `search_rest` covers its authorization.
     let excluded = [("GET", "/gateway"), ("GET", "/guilds/{guild_id}/messages/search")];
     let rows: BTreeSet<_> = ROUTES.iter().map(|r| (r.method, r.path)).chain(excluded).collect();
-    let routes: BTreeSet<_> = api::routes().into_iter().collect();
+    // A token in the URL takes the place of a user; the `bots_` tests cover those routes.
+    let routes: BTreeSet<_> =
+        api::routes().into_iter().filter(|(_, path)| !path.contains("{token}")).collect();
     assert_eq!(rows, routes);
 }
 
@@ -293,7 +381,7 @@ async fn every_route_enforces_authorization() {
     let mut failures = Vec::new();
     for (n, row) in ROUTES.iter().enumerate() {
         let fixture = fixture(&chat, n).await;
-        let (path, body) = (fixture.path(row), fixture.body(row));
+        let (path, body) = (fixture.prepare(&chat, row).await, fixture.body(row));
         let callers = [
             ("no token", "", (401, 0)),
             ("a forger", "MTIz.AAAAAAAA.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA", (401, 0)),

@@ -142,6 +142,8 @@ pub(crate) fn message(id: u64, channel: u64, author: &User, content: &str) -> Me
         nonce: None,
         message_reference: None,
         referenced_message: None,
+        origin: Default::default(),
+        thread: None,
     }
 }
 

@@ -8,6 +8,7 @@
 //! learn of it from the usual events. Every step may be repeated, so a new owner continues from the saved progress.
 
 mod erasure;
+mod expiry;
 mod plan;
 mod requests;
 mod retention;
@@ -55,11 +56,12 @@ enum JobKind {
     Erasure,
     GuildRetention,
     AccountRetention,
+    Expiry,
 }
 
 /// Starts the jobs, which end with the term.
 pub(super) fn start(term: &Arc<OwnershipTerm>) {
-    for kind in [JobKind::Erasure, JobKind::GuildRetention, JobKind::AccountRetention] {
+    for kind in [JobKind::Erasure, JobKind::GuildRetention, JobKind::AccountRetention, JobKind::Expiry] {
         let job = Job { term: term.clone(), working_since: term.clock.now() };
         let term = term.clone();
         term.tasks.clone().critical("chat-cleanup", async move {
@@ -101,6 +103,7 @@ impl Job {
             self.working_since = self.term.clock.now();
             let had_work = match kind {
                 JobKind::Erasure => erasure::run(&mut self).await,
+                JobKind::Expiry => expiry::run(&mut self).await,
                 JobKind::GuildRetention => retention::run_guilds(&mut self).await,
                 JobKind::AccountRetention => retention::run_accounts(&mut self).await,
             };
@@ -130,7 +133,7 @@ impl Job {
         let items = match &purge {
             Purge::Messages { ids, .. } => ids.len(),
             Purge::Reactions { keys, .. } => keys.len(),
-            Purge::Mentions { .. } | Purge::User(_) => 1,
+            Purge::Mentions { .. } | Purge::IdleThread(_) | Purge::User(_) => 1,
         };
         let (command, key) = (Command::Purge(purge), self.term.random()?);
         let request = CommandRequest { requester: None, command, key, timeout_ms: 0 };

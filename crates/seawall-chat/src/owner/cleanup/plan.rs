@@ -6,7 +6,7 @@ use crate::command::Purge;
 use crate::error::ApiError;
 use crate::id::Id;
 use crate::owner::decide::purge::{self, UserRows};
-use crate::owner::decide::{Caller, Plan, PlanResult, RowChange, require_in_guild};
+use crate::owner::decide::{Caller, Plan, PlanResult, RowChange, require_in_guild, threads};
 use crate::owner::guild_actor::{ActorState, GuildActor};
 use crate::permissions::Permissions;
 
@@ -37,6 +37,10 @@ impl GuildActor {
             (Purge::Mentions { channel, message, users }, _) => {
                 let found = storage.message(location, *channel, *message, Id(0)).await?;
                 Ok(purge::mentions(existing(*channel)?, found, users))
+            }
+            (Purge::IdleThread(id), _) => {
+                let thread = existing(*id)?.thread().ok_or(ApiError::UnknownChannel)?;
+                Ok(self.decide(None, |cx| threads::archive_if_idle(cx, thread)))
             }
             (Purge::User(user), ActorState::Direct(channel)) => Ok(purge::direct(channel, *user)),
             (Purge::User(user), ActorState::Guild(state)) => {

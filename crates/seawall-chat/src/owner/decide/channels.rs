@@ -71,7 +71,7 @@ pub fn update(state: &GuildState, cx: &mut Context<'_>, id: Id, fields: ChannelF
     Ok(plan_update(state, cx, found, channel))
 }
 
-/// Deletes a channel and its invites. A category's channels remain, without a parent.
+/// Deletes a channel with its invites, threads and webhooks. A category's channels remain, without a parent.
 ///
 /// # Errors
 /// A hidden channel or a missing permission.
@@ -80,6 +80,11 @@ pub fn delete(state: &GuildState, cx: &mut Context<'_>, id: Id, invites: &[Invit
     let guild = state.guild.id;
     let mut rows = vec![RowChange::ChannelDeleted(guild, id)];
     let mut events = vec![channel_event(state, cx, EventKind::ChannelDelete, channel)];
+    let threads = Vec::from_iter(state.threads_in(id).map(|thread| thread.channel.id));
+    if !threads.is_empty() {
+        // For the search index, which cannot look them up afterwards.
+        events[0].d = super::raw(&super::extended(channel, serde_json::json!({ "thread_ids": threads })));
+    }
     for child in state.channels.values().filter(|c| c.parent_id == Some(id)) {
         let child = Channel { parent_id: None, ..child.clone() };
         events.push(channel_event(state, cx, EventKind::ChannelUpdate, &child));

@@ -42,6 +42,7 @@ pub fn create(cx: &mut Context<'_>, name: String, owner: User) -> Plan {
         guild: guild.clone(),
         roles: [(id, everyone.clone())].into(),
         channels: [(channel.id, channel.clone())].into(),
+        threads: [].into(),
         members: [(owner, member.clone())].into(),
     };
     let rows = vec![
@@ -132,6 +133,7 @@ impl GuildState {
             guild: self.guild.clone(),
             roles: self.roles.clone(),
             channels: Default::default(),
+            threads: Default::default(),
             members: Default::default(),
         }
     }

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::guilds::patch;
+use super::messages::{ChannelRef, bulk_delete_event};
 use super::roles::check_below;
 use super::{
     Context, LookupRow, Plan, PlanResult, RowChange, event, extended, guild_permissions, ranks_above,
@@ -225,11 +226,11 @@ pub fn ban(state: &GuildState, cx: &mut Context<'_>, ban: Ban, recent: &[(Id, Id
         events.push(remove_event(state, cx, member));
         stale.push(LookupRow::Guild(id, guild));
     }
-    for channel in state.channels.keys() {
+    for channel in state.channels.keys().chain(state.threads.keys()) {
         let ids =
             recent.iter().filter(|(c, _)| c == channel).map(|(_, message)| *message).collect::<Vec<_>>();
         if !ids.is_empty() {
-            events.push(super::messages::bulk_delete_event(guild, *channel, cx.requester, &ids));
+            events.push(bulk_delete_event(ChannelRef::Guild(state, *channel), cx.requester, &ids));
         }
         rows.extend(ids.into_iter().map(|message| RowChange::MessageDeleted(*channel, message)));
     }

@@ -1,5 +1,6 @@
 //! Messages in guild channels and DMs: create, edit, delete, pin, and the typing indicator.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use seawall_policy::Wall;
@@ -9,6 +10,7 @@ use super::mentions::{AllowedMentions, parse_mentions};
 use super::{
     Caller, Context, Plan, PlanResult, RowChange, channel_permissions, event, extended, raw, timeouts,
 };
+use crate::bots::Origin;
 use crate::command::MessageFields;
 use crate::error::{ApiError, BulkDeleteError};
 use crate::event::{Audience, Event, EventKind};
@@ -18,6 +20,8 @@ use crate::owner::limits::BULK_DELETE_AGE_MAX;
 use crate::permissions::Permissions;
 use crate::rich;
 use crate::state::GuildState;
+use crate::storage::ThreadRow;
+use crate::thread::Thread;
 
 #[derive(Clone, Copy)]
 pub enum ChannelRef<'a> {
@@ -32,7 +36,12 @@ impl<'a> ChannelRef<'a> {
     /// The channel does not exist or is hidden from the caller.
     pub fn permissions(self, caller: Caller) -> Result<(&'a Channel, Permissions), ApiError> {
         match self {
-            ChannelRef::Guild(state, channel) => channel_permissions(state, caller, channel),
+            ChannelRef::Guild(state, id) => {
+                let found = channel_permissions(state, caller, state.parent_or_self(id))?;
+                let Some(thread) = self.thread() else { return Ok(found) };
+                let own = caller.user.map(|user| state.permissions_in(user, id, caller.now));
+                Ok((&thread.channel, own.unwrap_or(Permissions::ALL)))
+            }
             ChannelRef::Direct(channel) => {
                 let is_recipient =
                     caller.user.is_none_or(|user| channel.recipients.iter().any(|r| r.id == user));
@@ -79,11 +88,21 @@ impl<'a> ChannelRef<'a> {
         }
     }
 
+    #[must_use]
+    pub fn thread(self) -> Option<&'a Thread> {
+        match self {
+            ChannelRef::Guild(state, channel) => state.threads.get(&channel),
+            ChannelRef::Direct(_) => None,
+        }
+    }
+
     /// The recipients of the channel's events.
     #[must_use]
     pub fn audience(self) -> Audience {
         match self {
-            ChannelRef::Guild(state, channel) => Audience::Channel { guild: state.guild.id, channel },
+            ChannelRef::Guild(state, channel) => {
+                Audience::Channel { guild: state.guild.id, channel: state.parent_or_self(channel) }
+            }
             ChannelRef::Direct(channel) => Audience::Users(channel.recipients.iter().map(|r| r.id).collect()),
         }
     }
@@ -119,6 +138,31 @@ pub enum ReplyTarget {
     Missing,
 }
 
+/// Who sends a message: a member, or the bot or webhook of a token.
+pub struct Author {
+    pub user: User,
+    pub permissions: Permissions,
+    /// The message's type, unless it is a reply.
+    pub kind: u8,
+    pub origin: Origin,
+}
+
+/// Checks that the caller may post in a channel, and returns its permissions there.
+///
+/// # Errors
+/// A hidden channel or one without messages, a missing permission, or a locked thread.
+pub fn check_can_send(channel_ref: ChannelRef<'_>, cx: &Context<'_>) -> Result<Permissions, ApiError> {
+    let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::SEND_MESSAGES)?;
+    if !channel.has_messages() {
+        return Err(ApiError::WrongChannelType);
+    }
+    let is_locked = channel_ref.thread().is_some_and(|thread| thread.metadata.locked);
+    if is_locked && !permissions.has(Permissions::MANAGE_THREADS) {
+        return Err(ApiError::ThreadLocked);
+    }
+    Ok(permissions)
+}
+
 /// Creates a message. `wait` is the caller's remaining slow-mode time in seconds.
 ///
 /// # Errors
@@ -131,13 +175,7 @@ pub fn create(
     wait: Option<f64>,
 ) -> PlanResult {
     let author = cx.user()?;
-    let (channel, permissions) = channel_ref.require(cx.caller(), Permissions::SEND_MESSAGES)?;
-    if ![Channel::TEXT, Channel::DM].contains(&channel.kind) {
-        return Err(ApiError::WrongChannelType);
-    }
-    if fields.content.is_empty() && fields.embeds.is_empty() && fields.components.is_empty() {
-        return Err(ApiError::EmptyMessage);
-    }
+    let permissions = check_can_send(channel_ref, cx)?;
     if !fields.embeds.is_empty() && !permissions.has(Permissions::EMBED_LINKS) {
         return Err(ApiError::MissingPermissions);
     }
@@ -150,6 +188,24 @@ pub fn create(
     if let Some(retry_after) = wait.filter(|_| !user.bot && !permissions.has_any(bypass)) {
         return Err(ApiError::SlowMode { retry_after });
     }
+    let author = Author { user, permissions, kind: Message::DEFAULT, origin: Origin::default() };
+    create_as(channel_ref, cx, author, fields, reply_target)
+}
+
+/// Creates a message whose author may post it.
+pub(super) fn create_as(
+    channel_ref: ChannelRef<'_>,
+    cx: &mut Context<'_>,
+    author: Author,
+    fields: MessageFields,
+    reply_target: ReplyTarget,
+) -> PlanResult {
+    let Author { user, permissions, kind, origin } = author;
+    let channel = channel_ref.channel();
+    let is_empty = fields.content.is_empty() && fields.embeds.is_empty() && fields.components.is_empty();
+    if is_empty && fields.flags & Message::LOADING == 0 {
+        return Err(ApiError::EmptyMessage);
+    }
     let referenced = match reply_target {
         ReplyTarget::NotAReply => None,
         ReplyTarget::Found(message) => Some(message),
@@ -161,7 +217,7 @@ pub fn create(
     };
     let mut message = Message {
         id: (cx.ids)(),
-        channel_id: channel.id,
+        channel_id: channel,
         author: user,
         content: fields.content,
         timestamp: iso(cx.now),
@@ -175,11 +231,13 @@ pub fn create(
         components: fields.components,
         reactions: Vec::new(),
         pinned: false,
-        kind: Message::DEFAULT,
+        kind,
         flags: fields.flags,
         nonce: fields.nonce,
         message_reference: None,
         referenced_message: None,
+        origin,
+        thread: None,
     };
     rich::check_layout(&message)?;
     if let Some(mut referenced) = referenced {
@@ -189,7 +247,7 @@ pub fn create(
         message.message_reference = Some(MessageReference {
             kind: 0,
             message_id: Some(referenced.id),
-            channel_id: Some(channel.id),
+            channel_id: Some(channel),
             guild_id: channel_ref.guild(),
         });
         message.referenced_message = Some(referenced);
@@ -202,7 +260,9 @@ pub fn create(
     );
     let dispatch = message_event(channel_ref, EventKind::MessageCreate, &message);
     let reply = raw(&message);
-    Ok(Plan { reply, ..Plan::new(vec![RowChange::Message(Box::new(message))], vec![dispatch], &()) })
+    let count = channel_ref.thread().map(|_| RowChange::Thread(ThreadRow::Message(channel, message.id)));
+    let rows = [RowChange::Message(Box::new(message))].into_iter().chain(count).collect();
+    Ok(Plan { reply, ..Plan::new(rows, vec![dispatch], &()) })
 }
 
 fn resolve_mentions(
@@ -237,7 +297,9 @@ fn resolve_mentions(
 
 fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -> Event {
     let kind = match channel_ref {
-        ChannelRef::Guild(state, channel) => state.channels.get(&channel).map_or(Channel::TEXT, |c| c.kind),
+        ChannelRef::Guild(state, channel) => {
+            state.channel_or_thread(channel).map_or(Channel::TEXT, |c| c.kind)
+        }
         ChannelRef::Direct(_) => Channel::DM,
     };
     let d = channel_ref
@@ -247,7 +309,7 @@ fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -
     dispatch
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MessageChanges {
     pub content: Option<String>,
     pub embeds: Option<Vec<Value>>,
@@ -255,6 +317,19 @@ pub struct MessageChanges {
     pub flags: Option<u64>,
     /// Which mentions of the new text count.
     pub allowed_mentions: Option<Value>,
+}
+
+/// The edit that fills a message that is loading.
+impl From<MessageFields> for MessageChanges {
+    fn from(fields: MessageFields) -> MessageChanges {
+        MessageChanges {
+            content: Some(fields.content),
+            embeds: Some(fields.embeds),
+            components: Some(fields.components),
+            flags: Some(fields.flags),
+            allowed_mentions: fields.allowed_mentions,
+        }
+    }
 }
 
 /// Edits the caller's own message, or only the flags of another user's.
@@ -269,6 +344,17 @@ pub fn update(
 ) -> PlanResult {
     let (_, permissions) = channel_ref.permissions(cx.caller())?;
     channel_ref.forbid_timed_out(cx)?;
+    update_as(channel_ref, cx, permissions, found, changes)
+}
+
+/// Like [`update`], with these permissions. Without a requester, any message counts as the caller's own.
+pub(super) fn update_as(
+    channel_ref: ChannelRef<'_>,
+    cx: &mut Context<'_>,
+    permissions: Permissions,
+    found: Option<Message>,
+    changes: MessageChanges,
+) -> PlanResult {
     let before = found.ok_or(ApiError::UnknownMessage)?;
     let is_own = cx.requester.is_none_or(|requester| requester == before.author.id);
     let is_only_flags = changes.content.is_none() && changes.embeds.is_none() && changes.components.is_none();
@@ -308,9 +394,10 @@ pub fn update(
     if message == before {
         return Ok(Plan::no_op(&message));
     }
-    if !is_only_flags {
+    if !is_only_flags && message.flags & Message::LOADING == 0 {
         message.edited_timestamp = Some(iso(cx.now));
     }
+    message.flags &= !Message::LOADING;
     Ok(plan_edit(channel_ref, message))
 }
 
@@ -371,20 +458,20 @@ pub fn check_bulk_delete(channel_ref: ChannelRef<'_>, now: Wall, messages: &[Id]
 /// A hidden channel or a missing permission.
 pub fn bulk_delete(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>, mut existing: Vec<Id>) -> PlanResult {
     let (channel, _) = channel_ref.require(cx.caller(), Permissions::MANAGE_MESSAGES)?;
-    let guild = channel_ref.guild().ok_or(ApiError::WrongChannelType)?;
+    channel_ref.guild().ok_or(ApiError::WrongChannelType)?;
     existing.sort_unstable();
     existing.dedup();
     if existing.is_empty() {
         return Ok(Plan::no_op(&()));
     }
-    let dispatch = bulk_delete_event(guild, channel.id, cx.requester, &existing);
+    let dispatch = bulk_delete_event(channel_ref, cx.requester, &existing);
     let rows = existing.into_iter().map(|id| RowChange::MessageDeleted(channel.id, id)).collect();
     Ok(Plan::new(rows, vec![dispatch], &()))
 }
 
-pub(super) fn bulk_delete_event(guild: Id, channel: Id, author: Option<Id>, ids: &[Id]) -> Event {
-    let d = json!({ "ids": ids, "channel_id": channel, "guild_id": guild });
-    event(EventKind::MessageDeleteBulk, Audience::Channel { guild, channel }, author, &d)
+pub(super) fn bulk_delete_event(channel_ref: ChannelRef<'_>, author: Option<Id>, ids: &[Id]) -> Event {
+    let d = json!({ "ids": ids, "channel_id": channel_ref.channel(), "guild_id": channel_ref.guild() });
+    event(EventKind::MessageDeleteBulk, channel_ref.audience(), author, &d)
 }
 
 /// Pins or unpins a message. `pins` are the channel's pins, latest first.

@@ -10,16 +10,22 @@
 
 pub mod categories;
 pub mod channels;
+pub mod commands;
 pub mod guilds;
+pub mod interactions;
 pub mod invites;
 pub mod members;
 pub mod mentions;
 pub mod messages;
 pub mod purge;
 pub mod reactions;
+mod resolved;
+pub mod responses;
 pub mod roles;
+pub mod threads;
 mod timeouts;
 pub mod users;
+pub mod webhooks;
 
 use serde::Serialize;
 use serde_json::Value;
@@ -34,6 +40,7 @@ use crate::model::{Ban, Channel, Guild, Invite, Member, Message, Role, User};
 use crate::owner::limits::Limits;
 use crate::permissions::Permissions;
 use crate::state::GuildState;
+use crate::storage::{BotRow, ThreadRow};
 
 /// A row change. All rows of a plan are in one shard and commit together.
 #[derive(Debug, Clone, PartialEq)]
@@ -47,6 +54,8 @@ pub enum RowChange {
     Channel(Id, Channel),
     /// Deletes a channel and its messages.
     ChannelDeleted(Id, Id),
+    Thread(ThreadRow),
+    Bot(BotRow),
     Member(Id, Member),
     MemberRemoved(Id, Id),
     /// A timeout is set or removed: guild, user, its end.
@@ -78,7 +87,7 @@ pub enum RowChange {
 /// A secondary index entry on another shard. Written before the plan's rows; a stale one is harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LookupRow {
-    /// Maps a channel to its guild.
+    /// Maps a channel, a thread or a webhook to its guild.
     Channel(Id, Id),
     /// Maps a user to one of its guilds.
     Guild(Id, Id),

@@ -38,7 +38,7 @@ pub fn messages(channel_ref: ChannelRef<'_>, ids: &[Id], pins: &[(Id, Wall)]) ->
     let to_channel = |t, d| event(t, channel_ref.audience(), None, &channel_ref.with_guild_fields(d, None));
     let single = |id| to_channel(EventKind::MessageDelete, json!({ "id": id, "channel_id": channel }));
     let mut events = match channel_ref.guild() {
-        Some(guild) if ids.len() > 1 => vec![bulk_delete_event(guild, channel, None, ids)],
+        Some(_) if ids.len() > 1 => vec![bulk_delete_event(channel_ref, None, ids)],
         // No intent delivers MESSAGE_DELETE_BULK in a DM.
         _ => ids.iter().map(single).collect(),
     };
@@ -62,11 +62,14 @@ pub fn reactions(channel_ref: ChannelRef<'_>, keys: &[ReactionKey]) -> Plan {
     plan
 }
 
-/// Removes the profiles of `users` from a message's mentions. Its text is its author's, and stays.
+/// Removes the profiles of `users` from a message's mentions and its interaction. Its text is its author's, and stays.
 #[must_use]
 pub fn mentions(channel_ref: ChannelRef<'_>, found: Option<Message>, users: &[Id]) -> Plan {
     let Some(mut message) = found else { return Plan::no_op(&()) };
     message.mentions.retain(|user| !users.contains(&user.id));
+    if let Some(user) = message.origin.user().filter(|user| users.contains(user)) {
+        message.origin.set_user(&json!(placeholder(user)));
+    }
     // The response is stored with the idempotency key, and would copy the message there.
     channels::without_reply(plan_edit(channel_ref, message))
 }

@@ -264,7 +264,10 @@ impl Storage {
             self.lookups.count("guilds", "hit");
             let roles = roles.into_iter().map(|role| (role.id, role)).collect();
             let members = members.into_iter().map(|member| (member.user.id, member)).collect();
-            return Ok(Some((GuildState { guild, roles, channels: [].into(), members }, at)));
+            return Ok(Some((
+                GuildState { guild, roles, channels: [].into(), threads: [].into(), members },
+                at,
+            )));
         }
         self.lookups.count("guilds", "miss");
         Ok(None)

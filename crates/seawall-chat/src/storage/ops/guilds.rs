@@ -5,7 +5,9 @@ use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
 use crate::model::{Ban, Channel, Guild, Member, Role};
+use crate::storage::bots::{DELETE_CHANNEL_WEBHOOKS, DELETE_WEBHOOKS};
 use crate::storage::rows::{expect_any, expect_one, to_json};
+use crate::storage::threads::{DELETE_CHANNEL_THREADS, DELETE_THREADS};
 use crate::storage::{Subject, hk_guild};
 
 const INSERT: Sql = Sql {
@@ -114,8 +116,16 @@ fn settings(guild: &Guild) -> Vec<Value> {
 #[must_use]
 pub fn guild_delete(guild: Id) -> Vec<Op> {
     let args = || vec![hk_guild(guild).into(), guild.into()];
-    let all =
-        [&DELETE_ROLES, &DELETE_CHANNELS, &DELETE_MEMBERS, &DELETE_BANS, &DELETE_INVITES, &DELETE_TIMEOUTS];
+    let all = [
+        &DELETE_ROLES,
+        &DELETE_CHANNELS,
+        &DELETE_MEMBERS,
+        &DELETE_BANS,
+        &DELETE_INVITES,
+        &DELETE_TIMEOUTS,
+        &DELETE_THREADS,
+        &DELETE_WEBHOOKS,
+    ];
     let rest = all.map(|sql| expect_any(sql, args()));
     [expect_one(&DELETE, args()), Subject::Guild(guild).clear()].into_iter().chain(rest).collect()
 }
@@ -163,6 +173,12 @@ pub fn channel_put(guild: Id, channel: &Channel) -> Op {
 #[must_use]
 pub fn channel_delete(guild: Id, channel: Id) -> Op {
     expect_one(&CHANNEL_DELETE, key_args(guild, channel))
+}
+
+/// Deletes the threads and webhooks of a channel.
+#[must_use]
+pub fn channel_contents_delete(guild: Id, channel: Id) -> [Op; 2] {
+    [&DELETE_CHANNEL_THREADS, &DELETE_CHANNEL_WEBHOOKS].map(|sql| expect_any(sql, key_args(guild, channel)))
 }
 
 /// Upserts a member, with a copy of its profile.

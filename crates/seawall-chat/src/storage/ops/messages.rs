@@ -6,6 +6,7 @@ use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
 use crate::model::Message;
+use crate::owner::decide::extended;
 use crate::storage::ChannelLocation;
 use crate::storage::rows::{expect_any, expect_one, to_json, to_list};
 
@@ -18,7 +19,7 @@ const INSERT: Sql = Sql {
 const UPDATE: Sql = Sql {
     name: "update a message",
     text: "UPDATE chat_messages SET content = $4, edited_at = $5, flags = $6, mention_everyone = $7,
-               mentions = $8, mention_roles = $9, embeds = $10, components = $11
+               mentions = $8, mention_roles = $9, embeds = $10, components = $11, author = $12
            WHERE hk = $1 AND channel_id = $2 AND id = $3",
 };
 const DELETE: Sql = Sql {
@@ -56,7 +57,7 @@ pub fn message_insert(location: ChannelLocation, message: &Message) -> Op {
     let mut args = key_args(location, message.channel_id, message.id);
     args.extend([
         message.author.id.into(),
-        to_json(&message.author),
+        author_json(message),
         message.content.as_str().into(),
         message.edited_timestamp.clone().into(),
         i64::from(message.kind).into(),
@@ -85,8 +86,17 @@ pub fn message_update(location: ChannelLocation, message: &Message) -> Op {
         to_list(&message.mention_roles),
         to_list(&message.embeds),
         to_list(&message.components),
+        author_json(message),
     ]);
     expect_one(&UPDATE, args)
+}
+
+/// The column `author`: the profile, and in the same object the message's [`Origin`](crate::bots::Origin), if any.
+fn author_json(message: &Message) -> Value {
+    match message.origin.webhook_id {
+        None => to_json(&message.author),
+        Some(_) => to_json(&extended(&message.author, serde_json::json!(message.origin))),
+    }
 }
 
 /// Deletes a message and its reactions; the first statement conflicts if it does not exist. For a bulk

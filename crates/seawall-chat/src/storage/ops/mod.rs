@@ -11,8 +11,8 @@ mod users;
 
 pub use directs::{direct_claim, direct_close, direct_put, location_put};
 pub use guilds::{
-    ban_delete, ban_put, channel_delete, channel_put, guild_delete, guild_insert, guild_update,
-    member_delete, member_put, role_delete, role_put, timeout_set,
+    ban_delete, ban_put, channel_contents_delete, channel_delete, channel_put, guild_delete, guild_insert,
+    guild_update, member_delete, member_put, role_delete, role_put, timeout_set,
 };
 pub use invites::{invite_delete, invite_lookup_delete, invite_lookup_put, invite_put, invite_use};
 pub use messages::{

@@ -1,0 +1,20 @@
+//! Deletes expired interactions and ephemeral messages, and archives idle threads.
+
+use super::{Job, JobResult, PURGE_MAX};
+use crate::command::Purge;
+use crate::owner::actors::ActorKey;
+
+/// Does one page of each. Returns whether either may have more.
+pub(super) async fn run(job: &mut Job) -> JobResult<bool> {
+    let storage = job.term.storage.clone();
+    let deletions = storage.expired_interactions(PURGE_MAX).await?;
+    let mut had_work = !deletions.is_empty();
+    for (hk, delete) in deletions {
+        job.write(hk, delete).await?;
+        job.throttle(1).await;
+    }
+    for (guild, thread) in storage.due_threads(PURGE_MAX).await? {
+        had_work |= job.purge(ActorKey::Guild(guild), Purge::IdleThread(thread)).await? == Some(true);
+    }
+    Ok(had_work)
+}
