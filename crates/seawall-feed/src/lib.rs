@@ -38,11 +38,13 @@ pub mod metrics;
 pub mod model;
 mod notification_batch;
 mod page;
+mod people_index;
 pub mod rank;
 mod roles;
 pub mod service;
 mod stack;
 pub mod storage;
+mod text;
 pub mod time;
 pub mod warming;
 
@@ -205,6 +207,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         host.tasks.critical("feed-worker", worker.clone().run(shard));
     }
     notification_batch::start(worker, &host);
+    people_index::start(service.clone(), &host);
     erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
     let monitored = (degradation, ranker, cache, storage);
     let monitor =

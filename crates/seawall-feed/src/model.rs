@@ -53,6 +53,9 @@ pub struct Relation {
     pub followed: bool,
     /// The caller blocks them.
     pub block: bool,
+    /// The caller mutes them.
+    #[serde(default)]
+    pub mute: bool,
 }
 
 /// A post as one viewer sees it.

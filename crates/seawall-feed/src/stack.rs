@@ -44,7 +44,7 @@ fn requirement(path: &str) -> Requirement {
         _ if path.starts_with(cluster::PEER_PATHS) => Requirement::Internal,
         _ if path == "/v1/rank" => Requirement::Level(Level::Read),
         _ if seawall_accounts::is_page(path) => Requirement::Public,
-        "settings" | "signup" | "assets" | "openapi.json" => Requirement::Public,
+        "settings" | "signup" | "assets" | "worker.js" | "openapi.json" => Requirement::Public,
         // The handlers show public posts and profiles to anyone, and ask for a user's token for the rest.
         "" | "api" | "post" | "find" | "me" | "notifications" | "notices" | "events" => {
             Requirement::UserToken

@@ -13,6 +13,7 @@ mod deletions;
 pub(crate) mod events;
 pub(crate) mod home;
 mod operator;
+mod people;
 mod posts;
 pub(crate) mod problems;
 mod routes;

@@ -40,6 +40,7 @@ pub(super) fn routes<T: 'static>(sign_up: impl Handler<T, Arc<Api>>) -> Routes<A
     let op = Operation::new("post", "/api/v1/users", "signUp", "Sign up").security(&[]).body::<NewUser>();
     routes.add(op.idempotent().returns::<SignUpResponse>(201, "The new user.").replayable(), sign_up);
     add_users(&mut routes);
+    super::people::add_routes(&mut routes);
     add_posts(&mut routes);
     add_post_actions(&mut routes);
     add_notifications(&mut routes);
@@ -83,6 +84,11 @@ fn add_users(routes: &mut Routes<Arc<Api>>) {
     let effect = "The two users stop following each other and no longer see each other's posts.";
     routes.add(action("put", path, "block", "Block a user").description(effect), users::block);
     routes.add(action("delete", path, "unblock", "Remove the caller's block of a user"), users::unblock);
+
+    let path = "/api/v1/users/{who}/mute";
+    let effect = "Their posts and shares leave the caller's home feed, and their notifications are left out.";
+    routes.add(action("put", path, "mute", "Mute a user").description(effect), users::mute);
+    routes.add(action("delete", path, "unmute", "Unmute a user"), users::unmute);
 }
 
 fn add_posts(routes: &mut Routes<Arc<Api>>) {

@@ -115,23 +115,23 @@ pub(super) async fn issue_token(mut call: ApiCall) -> Result<Response, Problem> 
 }
 
 pub(super) async fn followers(user_ref: Path<String>, call: ApiCall) -> Result<Response, Problem> {
-    list_follows(user_ref, call, true).await
+    list_follows(user_ref, call, "followed_by").await
 }
 
 pub(super) async fn follows(user_ref: Path<String>, call: ApiCall) -> Result<Response, Problem> {
-    list_follows(user_ref, call, false).await
+    list_follows(user_ref, call, "follows").await
 }
 
 async fn list_follows(
     Path(user_ref): Path<String>,
     mut call: ApiCall,
-    are_followers: bool,
+    list: &str,
 ) -> Result<Response, Problem> {
     let params: PageParams = call.query().await?;
     let caller = call.caller().await?;
     let user = call.service().resolve_user(&user_ref, caller).await?;
     let (after, limit) = (params.after()?, limit(params.limit)?);
-    Ok(ok(call.service().list_follows(user, are_followers, after, limit, call.deadline).await?))
+    Ok(ok(call.service().list_users(user, list, after, limit, call.deadline).await?))
 }
 
 #[derive(Clone, Copy)]
@@ -140,6 +140,8 @@ enum RelationAction {
     Unfollow,
     Block,
     Unblock,
+    Mute,
+    Unmute,
 }
 
 async fn change_relation(
@@ -155,6 +157,8 @@ async fn change_relation(
         RelationAction::Unfollow => service.unfollow(user, other, deadline).await?,
         RelationAction::Block => service.block(user, other, deadline).await?,
         RelationAction::Unblock => service.unblock(user, other, deadline).await?,
+        RelationAction::Mute => service.mute(user, other, deadline).await?,
+        RelationAction::Unmute => service.unmute(user, other, deadline).await?,
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -173,6 +177,14 @@ pub(super) async fn block(user_ref: Path<String>, call: ApiCall) -> Result<Statu
 
 pub(super) async fn unblock(user_ref: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
     change_relation(user_ref, call, RelationAction::Unblock).await
+}
+
+pub(super) async fn mute(user_ref: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    change_relation(user_ref, call, RelationAction::Mute).await
+}
+
+pub(super) async fn unmute(user_ref: Path<String>, call: ApiCall) -> Result<StatusCode, Problem> {
+    change_relation(user_ref, call, RelationAction::Unmute).await
 }
 
 pub(super) async fn notifications(mut call: ApiCall) -> Result<Response, Problem> {

@@ -72,7 +72,8 @@ impl CachedFeed {
     pub(super) fn size(&self) -> usize {
         let built = self.built.as_ref();
         let entries = self.fresh.capacity() + built.map_or(0, |built| built.entries.capacity());
-        let ids = self.shown.capacity() + built.map_or(0, |built| built.celebrities.capacity());
+        let ids = self.shown.capacity()
+            + built.map_or(0, |built| built.celebrities.capacity() + built.muted.capacity());
         entries * size_of::<Entry>() + ids * size_of::<Id>()
     }
 
@@ -141,19 +142,22 @@ impl CachedFeed {
         let Some((_, _, preexisting)) = self.building.take_if(|(running, _, _)| *running == build_id) else {
             return false;
         };
-        self.fresh.retain(|fresh| !preexisting.contains(&fresh.post));
+        self.fresh.retain(|fresh| !preexisting.contains(&fresh.post) && !built.is_muted(fresh));
         self.fresh.retain(|fresh| built.entries.iter().all(|entry| entry.post != fresh.post));
         self.fresh.shrink_to_fit();
         (self.built, self.built_at) = (Some(built), now);
         true
     }
 
-    /// Returns false if the feed already has the post.
+    /// Returns false if the feed already has the post, or its source is muted.
     pub(super) fn push(&mut self, entry: Entry) -> bool {
         if self.fresh.iter().any(|fresh| fresh.post == entry.post) {
             return false;
         }
         if let Some(built) = &mut self.built {
+            if built.is_muted(&entry) {
+                return false;
+            }
             // Ignore the timestamp: a build can include posts created after it started.
             match built.entries.iter().position(|old| old.post == entry.post) {
                 Some(index) if entry.shared_by.is_none() || index < RESHARE_WINDOW => return false,

@@ -65,6 +65,18 @@ pub struct BuiltFeed {
     pub follows: u32,
     /// Followed users with too many followers for fan-out. Their newer posts are fetched at read time.
     pub celebrities: Vec<Id>,
+    /// The users that the reader mutes, sorted.
+    pub muted: Vec<Id>,
+}
+
+impl BuiltFeed {
+    /// Whether the reader mutes the entry's author or sharer.
+    pub(crate) fn is_muted(&self, entry: &Entry) -> bool {
+        [Some(entry.author), entry.shared_by]
+            .iter()
+            .flatten()
+            .any(|user| self.muted.binary_search(user).is_ok())
+    }
 }
 
 /// Requests a page of a reader's feed.

@@ -16,11 +16,12 @@ use crate::id::Id;
 use crate::service::ServiceDeps;
 
 /// The lists of a user that the feed writes. Blocks by others have no inverse, and are found through `apart`.
-pub(super) const USER_LISTS: [&str; 10] = [
+pub(super) const USER_LISTS: [&str; 11] = [
     "follows",
     "followed_by",
     "apart",
     "blocks",
+    "mutes",
     "likes",
     "shares",
     "hides",

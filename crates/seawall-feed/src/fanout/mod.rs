@@ -295,7 +295,7 @@ impl Worker {
         deadline: Deadline,
     ) {
         let weight = match notification.kind {
-            NotificationKind::Reacted { .. } => 1.0,
+            NotificationKind::Reacted { .. } | NotificationKind::Mentioned { .. } => 1.0,
             // Comments and shares signal more interest than a reaction.
             NotificationKind::Commented { .. } | NotificationKind::Shared { .. } => 2.0,
             NotificationKind::Followed => 0.5,

@@ -18,6 +18,7 @@ use crate::graph::query::range;
 use crate::graph::{Edge, EdgeWithFields, Graph, Object, counts, edges, edges_with_fields, number, objects};
 use crate::id::Id;
 use crate::rank::{CandidateSignals, DecayedCounts};
+use crate::service::MUTES_MAX;
 use crate::time::Timestamp;
 
 /// Maximum followed users read per feed. A reader following more gets a subset that rotates hourly.
@@ -54,6 +55,8 @@ pub(super) struct CandidateSet {
     pub(super) candidates: Vec<Candidate>,
     pub(super) follows: u32,
     pub(super) celebrities: Vec<Id>,
+    /// Sorted.
+    pub(super) muted: Vec<Id>,
     /// Some post lists or engagement counts were unavailable.
     pub(super) is_partial: bool,
 }
@@ -69,6 +72,7 @@ pub(super) struct CandidateLimits {
 struct ReaderLists {
     follows: u32,
     users: Vec<Id>,
+    muted: Vec<Id>,
     given: HashMap<Id, DecayedCounts>,
     received: HashMap<Id, DecayedCounts>,
     hidden: HashMap<Id, f32>,
@@ -105,6 +109,8 @@ pub(super) async fn gather_candidates(
     set.candidates = entries
         .into_iter()
         .zip(engagement)
+        // A followed user may have shared a muted user's post.
+        .filter(|(entry, _)| lists.muted.binary_search(&entry.author).is_err())
         .map(|(entry, [likes, comments, shares])| {
             let source = by_user.get(&entry.author);
             let signals = CandidateSignals {
@@ -121,6 +127,7 @@ pub(super) async fn gather_candidates(
             Candidate { entry, signals, hidden }
         })
         .collect();
+    set.muted = lists.muted;
     Ok(set)
 }
 
@@ -158,6 +165,7 @@ async fn fetch_reader_lists(
     let mut pipeline = Pipeline::new();
     pipeline.command(3).arg("ASSOC.COUNT").number(reader.get()).arg("follows");
     range(&mut pipeline, reader, "follows", 0, FOLLOWED_MAX);
+    range(&mut pipeline, reader, "mutes", 0, MUTES_MAX);
     for (list, limit) in
         [("interacted", INTERACTIONS_LIMIT), ("interacted_by", INTERACTIONS_LIMIT), ("hides", HIDDEN_LIMIT)]
     {
@@ -169,6 +177,8 @@ async fn fetch_reader_lists(
 
     let follows = u64::try_from(number(replies)?).unwrap_or(0);
     let mut users: Vec<Id> = edges(replies)?.iter().map(|edge| edge.to).collect();
+    let mut muted: Vec<Id> = edges(replies)?.iter().map(|edge| edge.to).collect();
+    muted.sort_unstable();
     let (given, received) = (decode_interactions(replies)?, decode_interactions(replies)?);
     let mut hidden = HashMap::new();
     let author = |author: &mut Option<Id>, name: &[u8], value: Value<'_>| {
@@ -184,9 +194,17 @@ async fn fetch_reader_lists(
     if follows > FOLLOWED_MAX {
         users = sample_follows(graph, reader, now, follows, deadline).await?;
     }
+    users.retain(|user| muted.binary_search(user).is_err());
     // The feed includes the reader's own posts.
     users.push(reader);
-    Ok(ReaderLists { follows: u32::try_from(follows).unwrap_or(u32::MAX), users, given, received, hidden })
+    Ok(ReaderLists {
+        follows: u32::try_from(follows).unwrap_or(u32::MAX),
+        users,
+        muted,
+        given,
+        received,
+        hidden,
+    })
 }
 
 /// Returns a slice of a long follow list that rotates hourly.

@@ -423,6 +423,7 @@ impl HomeFeeds {
             is_partial: set.is_partial || !is_synced,
             follows: set.follows,
             celebrities: set.celebrities,
+            muted: set.muted,
         };
         // The cache rejects the feed if a follow or block happened meanwhile. It still serves this request;
         // the next one rebuilds.

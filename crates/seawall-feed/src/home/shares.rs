@@ -15,6 +15,7 @@ use crate::error::FeedError;
 use crate::graph::query::{edge, range};
 use crate::graph::{Edge, Graph, edge_time, edges};
 use crate::id::Id;
+use crate::service::MUTES_MAX;
 
 /// The newest sharers of a post that are considered. An older one is found when the feed is next built.
 const SHARERS_MAX: u64 = 1_000;
@@ -31,6 +32,7 @@ pub(super) async fn fallbacks(
     graph.sync(deadline).await?;
     let mut pipeline = Pipeline::new();
     range(&mut pipeline, reader, "follows", 0, FOLLOWED_MAX);
+    range(&mut pipeline, reader, "mutes", 0, MUTES_MAX);
     for share in shares {
         range(&mut pipeline, share.post, "authored_by", 0, 1);
         range(&mut pipeline, share.post, "shared_by", 0, SHARERS_MAX);
@@ -38,7 +40,10 @@ pub(super) async fn fallbacks(
     }
     let response = graph.read_bulk(&pipeline, deadline).await?;
     let replies = &mut response.values();
-    let sources: HashSet<Id> = edges(replies)?.iter().map(|edge| edge.to).chain([reader]).collect();
+    let mut sources: HashSet<Id> = edges(replies)?.iter().map(|edge| edge.to).chain([reader]).collect();
+    for muted in edges(replies)? {
+        sources.remove(&muted.to);
+    }
     let fallback = |share: &Entry| {
         let (authors, sharers) = (edges(replies)?, edges(replies)?);
         let blocked = edge_time(replies)?.and(share.shared_by);

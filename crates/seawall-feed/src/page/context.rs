@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use askama::Template;
 use axum::extract::{FromRequest, Request};
@@ -19,6 +20,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use seawall_net::problem::Problem;
+use seawall_policy::deadline::Deadline;
 use url::form_urlencoded;
 
 use super::session;
@@ -31,6 +33,9 @@ use crate::service::ListCursor;
 const HTML: &str = "text/html; charset=utf-8";
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The longest wait for something that a page can do without.
+const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Why a page cannot be shown.
 #[derive(Debug)]
@@ -175,6 +180,12 @@ impl PageContext {
     /// Current time in Unix seconds.
     pub(super) fn now(&self) -> u32 {
         self.call.service().now()
+    }
+
+    /// The deadline for an optional part. It leaves time to render the page without it.
+    pub(super) fn optional_deadline(&self) -> Deadline {
+        let now = self.call.service().deps().clock.now();
+        Deadline::after(now, OPTIONAL_WAIT_MAX.min(self.call.deadline.remaining(now) / 2))
     }
 
     /// Renders a page with an `ETag`, so that the browser can cache it.

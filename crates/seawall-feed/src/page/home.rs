@@ -10,8 +10,11 @@ use crate::error::FeedError;
 use crate::home::FeedQuery;
 use crate::home::cursor::Cursor;
 use crate::id::Id;
-use crate::model::FeedPage;
+use crate::model::{FeedPage, User};
 use crate::service::{NewPost, PAGE_SIZE, TEXT_MAX};
+
+/// Users suggested below a feed that does not fill its first page.
+const SUGGESTIONS: usize = 5;
 
 #[derive(Template)]
 #[template(path = "home.html")]
@@ -19,6 +22,9 @@ struct HomePage<'a> {
     is_logged_in: bool,
     home: &'a FeedPage,
     cards: Vec<Card<'a>>,
+    people: Vec<User>,
+    /// Posts by `people`, in place of an empty feed.
+    recent: Vec<Card<'a>>,
     is_first: bool,
     /// The reader requested chronological order.
     latest: bool,
@@ -45,10 +51,21 @@ pub(super) async fn home(ctx: PageContext) -> Result<Response, PageError> {
     let (is_first, latest) =
         (after.is_none(), ctx.query_param("order").is_some_and(|order| order == "latest"));
     let query = FeedQuery { limit: PAGE_SIZE, after, latest };
-    let home = ctx.call.service().home(reader, query, ctx.call.deadline).await;
+    let (service, deadline) = (ctx.call.service(), ctx.call.deadline);
+    let home = service.home(reader, query, deadline).await;
+    let (mut people, mut recent) = (Vec::new(), Vec::new());
+    if is_first && home.next.is_none() && home.level == 0 && !home.stale {
+        let deadline = ctx.optional_deadline();
+        people = service.suggest_people(reader, SUGGESTIONS, deadline).await.unwrap_or_default();
+        if home.items.is_empty() {
+            recent = service.recent_posts(reader, &people, deadline).await.unwrap_or_default();
+        }
+    }
     ctx.render(&HomePage {
         is_logged_in: true,
-        cards: cards(&home.items, ctx.viewer, ctx.now()),
+        cards: cards(&ctx, &home.items).await,
+        people,
+        recent: cards(&ctx, &recent).await,
         home: &home,
         is_first,
         latest,

@@ -5,12 +5,12 @@ use axum::extract::Path;
 use axum::response::Response;
 
 use super::context::{Form, PageContext, PageError};
-use super::view::Card;
+use super::view::{Card, cards};
 use crate::api::not_found;
 use crate::error::FeedError;
 use crate::id::Id;
-use crate::model::{Comment, Explanation, Reaction, Timeline};
-use crate::service::PAGE_SIZE;
+use crate::model::{Comment, Explanation, Item, Reaction, Timeline};
+use crate::service::{PAGE_SIZE, TEXT_MAX};
 
 #[derive(Template)]
 #[template(path = "post.html")]
@@ -35,6 +35,23 @@ struct ExplanationPage {
     explanation: Explanation,
 }
 
+#[derive(Template)]
+#[template(path = "edit.html")]
+struct EditPage<'a> {
+    is_logged_in: bool,
+    item: &'a Item,
+    text_max: usize,
+}
+
+/// Asks before deleting a post, or one of its comments.
+#[derive(Template)]
+#[template(path = "delete.html")]
+struct DeletePage {
+    is_logged_in: bool,
+    post: Id,
+    comment: Option<Id>,
+}
+
 fn parse_id(text: &str) -> Result<Id, FeedError> {
     text.parse().map_err(|error| FeedError::Invalid(format!("{text:?}: {error}")))
 }
@@ -42,9 +59,10 @@ fn parse_id(text: &str) -> Result<Id, FeedError> {
 pub(super) async fn show(Path(post): Path<String>, ctx: PageContext) -> Result<Response, PageError> {
     let (post, viewer, call) = (parse_id(&post)?, ctx.viewer, &ctx.call);
     let after = ctx.list_cursor()?;
-    let item = call.service().get_post(post, viewer, call.deadline).await?;
+    let items = [call.service().get_post(post, viewer, call.deadline).await?];
     let comments = call.service().comments(post, viewer, after, PAGE_SIZE, call.deadline).await?;
-    let card = Card { item: &item, viewer, now: ctx.now(), is_full_text: true };
+    let card = cards(&ctx, &items).await.pop().ok_or(FeedError::PostNotFound(post))?;
+    let card = Card { is_full_text: true, ..card };
     ctx.render(&PostPage { is_logged_in: viewer.is_some(), card, comments })
 }
 
@@ -54,13 +72,33 @@ pub(super) async fn explain(Path(post): Path<String>, ctx: PageContext) -> Resul
         Ok(explanation) => explanation,
         // The post may have left the feed since the page was rendered.
         Err(FeedError::PostNotFound(_)) => Explanation {
-            words: vec!["It is no longer in your feed.".to_owned()],
+            words: vec!["It is not in your home feed.".to_owned()],
             points: Vec::new(),
             model: 0,
         },
         Err(error) => return Err(error.into()),
     };
     ctx.render(&ExplanationPage { is_logged_in: true, post, explanation })
+}
+
+/// Shows the form that edits or deletes a post.
+pub(super) async fn show_form(
+    Path((post, action)): Path<(String, String)>,
+    ctx: PageContext,
+) -> Result<Response, PageError> {
+    let (post, user) = (parse_id(&post)?, ctx.require_user()?);
+    let item = ctx.call.service().get_post(post, Some(user), ctx.call.deadline).await?;
+    let comment = ctx.query_param("comment").map(|comment| parse_id(&comment)).transpose()?;
+    match action.as_str() {
+        "delete" if comment.is_some() || item.author.id == user => {
+            ctx.render(&DeletePage { is_logged_in: true, post, comment })
+        }
+        "edit" if item.author.id == user => {
+            ctx.render(&EditPage { is_logged_in: true, item: &item, text_max: TEXT_MAX })
+        }
+        "delete" | "edit" => Err(FeedError::NotAuthor.into()),
+        _ => Err(not_found().await.into()),
+    }
 }
 
 /// Handles the buttons below a post.
@@ -82,6 +120,12 @@ pub(super) async fn apply_action(
         // The post is no longer there to return to, so offer an undo instead.
         "hide" => service.hide(user, post, deadline).await.map(|()| format!("/?hidden={post}")),
         "unhide" => service.unhide(user, post, deadline).await.map(|()| format!("/post/{post}")),
+        "edit" => {
+            let (text, url) = (form.field("text"), form.field("url"));
+            let content =
+                crate::service::NewPost { text: &text, url: Some(url.trim()).filter(|url| !url.is_empty()) };
+            service.edit(user, post, content, deadline).await.map(|_| format!("/post/{post}"))
+        }
         "delete" => service.delete(user, post, deadline).await.map(|()| "/".to_owned()),
         "comment" => {
             let result =

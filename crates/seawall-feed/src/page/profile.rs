@@ -1,4 +1,4 @@
-//! Pages for profiles, follower lists and notifications.
+//! Pages for profiles and lists of users.
 
 use std::sync::Arc;
 
@@ -6,14 +6,11 @@ use askama::Template;
 use axum::extract::{FromRequest, Path, Request, State};
 use axum::response::Response;
 
-use super::context::{Form, PageContext, PageError, redirect};
+use super::context::{Form, PageContext, PageError};
 use super::view::{Card, cards};
 use crate::api::{Api, not_found};
-use crate::error::FeedError;
-use crate::id::Id;
-use crate::model::{Author, Notification, Timeline, User};
-use crate::service::{PAGE_SIZE, check_handle};
-use crate::storage::NotificationKind;
+use crate::model::{Author, Timeline, User};
+use crate::service::PAGE_SIZE;
 
 #[derive(Template)]
 #[template(path = "profile.html")]
@@ -30,28 +27,9 @@ struct ProfilePage<'a> {
 struct UserListPage {
     is_logged_in: bool,
     user: Author,
-    are_followers: bool,
+    heading: &'static str,
+    are_mutes: bool,
     users: Timeline<Author>,
-}
-
-#[derive(Template)]
-#[template(path = "notifications.html")]
-struct NotificationsPage {
-    is_logged_in: bool,
-    now: u32,
-    notifications: Timeline<Notification>,
-}
-
-impl NotificationsPage {
-    /// Returns the phrase for a notification and the post it refers to.
-    fn describe(&self, notification: &Notification) -> (&'static str, Option<Id>) {
-        match notification.kind {
-            NotificationKind::Followed => ("follows you", None),
-            NotificationKind::Reacted { post } => ("reacted to", Some(post)),
-            NotificationKind::Commented { post, .. } => ("commented on", Some(post)),
-            NotificationKind::Shared { post } => ("shared", Some(post)),
-        }
-    }
 }
 
 pub(super) async fn show(Path(user_ref): Path<String>, ctx: PageContext) -> Result<Response, PageError> {
@@ -64,19 +42,21 @@ pub(super) async fn show(Path(user_ref): Path<String>, ctx: PageContext) -> Resu
         is_logged_in: viewer.is_some(),
         user: &user,
         is_me: viewer == Some(user_id),
-        cards: cards(&items, viewer, ctx.now()),
+        cards: cards(&ctx, &items).await,
         next,
     })
 }
 
-pub(super) async fn list_follows(
+pub(super) async fn list_users(
     State(api): State<Arc<Api>>,
     Path((user_ref, list)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, PageError> {
-    let are_followers = match list.as_str() {
-        "followers" => true,
-        "follows" => false,
+    let (list, heading) = match list.as_str() {
+        "followers" => ("followed_by", "Followers of"),
+        "follows" => ("follows", "Followed by"),
+        // Only users themselves see whom they mute.
+        "mutes" if user_ref == "me" => ("mutes", "Muted by"),
         _ => return Err(not_found().await.into()),
     };
     let ctx = PageContext::from_request(request, &api).await?;
@@ -84,8 +64,14 @@ pub(super) async fn list_follows(
     let user_id = call.service().resolve_user(&user_ref, ctx.viewer).await?;
     let user = call.service().profile(user_id, ctx.viewer, call.deadline).await?.author;
     let after = ctx.list_cursor()?;
-    let users = call.service().list_follows(user_id, are_followers, after, PAGE_SIZE, call.deadline).await?;
-    ctx.render(&UserListPage { is_logged_in: ctx.viewer.is_some(), user, are_followers, users })
+    let users = call.service().list_users(user_id, list, after, PAGE_SIZE, call.deadline).await?;
+    ctx.render(&UserListPage {
+        is_logged_in: ctx.viewer.is_some(),
+        user,
+        heading,
+        are_mutes: list == "mutes",
+        users,
+    })
 }
 
 /// Handles the buttons on a profile page.
@@ -100,6 +86,8 @@ pub(super) async fn apply_action(
         "follow" => service.follow(user, other, form.idempotency_key(), deadline).await,
         "unfollow" => service.unfollow(user, other, deadline).await,
         "block" => service.block(user, other, deadline).await,
+        "mute" => service.mute(user, other, deadline).await,
+        "unmute" => service.unmute(user, other, deadline).await,
         "unblock" => service.unblock(user, other, deadline).await,
         _ => return Err(not_found().await.into()),
     };
@@ -112,19 +100,4 @@ pub(super) async fn update_profile(form: Form) -> Result<Response, PageError> {
     let result =
         call.service().update_profile(user, Some(name.trim()), Some(about.trim()), call.deadline).await;
     Ok(form.respond(result.map(|()| "/@me".to_owned())))
-}
-
-/// Redirects to a profile, ignoring case and a leading `@` in the handle.
-pub(super) async fn find(ctx: PageContext) -> Result<Response, PageError> {
-    let handle = ctx.query_param("handle").unwrap_or_default().trim().trim_start_matches('@').to_lowercase();
-    check_handle(&handle).map_err(|_| FeedError::UserNotFound)?;
-    Ok(redirect(&format!("/@{handle}")))
-}
-
-pub(super) async fn notifications(ctx: PageContext) -> Result<Response, PageError> {
-    let (user, call) = (ctx.require_user()?, &ctx.call);
-    let before = ctx.query_param("after").map_or(Ok(i64::MAX), |after| after.parse());
-    let before = before.map_err(|_| FeedError::Invalid("after: invalid page cursor".to_owned()))?;
-    let notifications = call.service().notifications(user, before, PAGE_SIZE, call.deadline).await?;
-    ctx.render(&NotificationsPage { is_logged_in: true, now: ctx.now(), notifications })
 }

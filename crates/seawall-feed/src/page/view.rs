@@ -3,8 +3,11 @@
 use seawall_policy::Wall;
 use url::Url;
 
+use super::context::PageContext;
 use crate::id::Id;
 use crate::model::{Author, CachedItem, Item, Reaction};
+use crate::service::ShareDetails;
+use crate::text::{Span, spans};
 
 /// Length limits of a post in a list. The full text is on the post's own page.
 const PREVIEW_CHARS: usize = 700;
@@ -48,16 +51,21 @@ pub(super) struct Card<'a> {
     pub(super) now: u32,
     /// Shows the untruncated text, as on the post's own page.
     pub(super) is_full_text: bool,
+    pub(super) is_shared_by_me: bool,
+    /// When the post was written. For a share, that is unknown while the graph is unavailable.
+    pub(super) posted_at: Option<u32>,
 }
 
 impl<'a> Card<'a> {
-    pub(super) fn is_mine(&self) -> bool {
-        self.viewer == Some(self.item.author.id)
+    fn new(item: &'a Item, viewer: Option<Id>, now: u32, shares: &ShareDetails) -> Card<'a> {
+        let sharer = item.shared_by.as_ref().map(|sharer| sharer.id);
+        let is_shared_by_me = shares.by_viewer.contains(&item.id) || (sharer.is_some() && sharer == viewer);
+        let posted_at = sharer.map_or(Some(item.at), |_| shares.posted_at.get(&item.id).copied());
+        Card { item, viewer, now, is_full_text: false, is_shared_by_me, posted_at }
     }
 
-    /// Whether the post appears because the viewer shared it.
-    pub(super) fn is_shared_by_me(&self) -> bool {
-        self.viewer.is_some() && self.viewer == self.item.shared_by.as_ref().map(|sharer| sharer.id)
+    pub(super) fn is_mine(&self) -> bool {
+        self.viewer == Some(self.item.author.id)
     }
 
     pub(super) fn text(&self) -> &'a str {
@@ -67,7 +75,16 @@ impl<'a> Card<'a> {
         }
         let by_lines = text.match_indices('\n').nth(PREVIEW_LINES - 1).map(|(at, _)| at);
         let by_chars = text.char_indices().nth(PREVIEW_CHARS).map(|(at, _)| at);
-        let end = [by_lines, by_chars].into_iter().flatten().min().unwrap_or(text.len());
+        let Some(end) = [by_lines, by_chars].into_iter().flatten().min() else { return text };
+        // Half a link or mention would lead somewhere else.
+        let mut start = 0;
+        for span in spans(text) {
+            let next = start + span.text().len();
+            if (start..next).contains(&end) && !matches!(span, Span::Plain(_)) {
+                return &text[..next];
+            }
+            start = next;
+        }
         &text[..end]
     }
 
@@ -97,8 +114,10 @@ impl<'a> Card<'a> {
     }
 }
 
-pub(super) fn cards(items: &[CachedItem], viewer: Option<Id>, now: u32) -> Vec<Card<'_>> {
-    items.iter().map(|item| Card { item, viewer, now, is_full_text: false }).collect()
+pub(super) async fn cards<'a>(ctx: &PageContext, items: &'a [CachedItem]) -> Vec<Card<'a>> {
+    let shares = ctx.call.service().share_details(ctx.viewer, items, ctx.optional_deadline());
+    let shares = shares.await.unwrap_or_default();
+    items.iter().map(|item| Card::new(item, ctx.viewer, ctx.now(), &shares)).collect()
 }
 
 #[cfg(test)]
@@ -141,7 +160,7 @@ mod tests {
     #[test]
     fn only_http_urls_become_links() {
         let link = |url| {
-            Card { item: &item("x", Some(url)), viewer: None, now: 0, is_full_text: false }
+            Card::new(&item("x", Some(url)), None, 0, &ShareDetails::default())
                 .link()
                 .map(|(_, host, path)| (host, path))
         };
@@ -160,11 +179,13 @@ mod tests {
     fn long_post_is_truncated_by_characters_or_lines() {
         let preview = |text: &str| {
             let item = item(text, None);
-            let card = Card { item: &item, viewer: None, now: 0, is_full_text: false };
+            let card = Card::new(&item, None, 0, &ShareDetails::default());
             (card.text().chars().count(), card.is_truncated())
         };
         assert_eq!(preview(&"ä".repeat(PREVIEW_CHARS)), (PREVIEW_CHARS, false));
         assert_eq!(preview(&"ä".repeat(PREVIEW_CHARS + 1)), (PREVIEW_CHARS, true));
         assert_eq!(preview(&"\n".repeat(50)), (PREVIEW_LINES - 1, true));
+        let link_at_the_cut = format!("{} https://example.org/ and more", "a".repeat(PREVIEW_CHARS - 12));
+        assert_eq!(preview(&link_at_the_cut), (PREVIEW_CHARS + 9, true));
     }
 }

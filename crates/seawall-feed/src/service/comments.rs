@@ -38,6 +38,7 @@ impl Service {
         after_write(graph.link(comment, "commented_on", post, &[], key, deadline).await)?;
         let kind = NotificationKind::Commented { post, comment };
         after_write(self.notify(user, author, kind, key, deadline).await)?;
+        self.notify_mentioned(user, text, post, Some((comment, author)), deadline).await?;
         let commenter = after_write(self.author(user, deadline).await)?;
         Ok(Comment { id: comment, author: commenter, text: text.to_owned(), at: self.now() })
     }
@@ -147,7 +148,7 @@ impl Service {
         Ok((self.hydrate_notifications(user, found, deadline).await?, next))
     }
 
-    /// Adds user names, and drops notifications from blocked users or about deleted posts and comments.
+    /// Adds user names, and drops notifications from blocked or muted users, or about deleted posts and comments.
     async fn hydrate_notifications(
         &self,
         user: Id,
@@ -164,7 +165,10 @@ impl Service {
         found.retain(|notification| !notification.kind.targets().any(|id| deleted.contains(&id)));
         let user_ids: Vec<Id> = found.iter().map(|notification| notification.from).collect();
         let authors = self.authors(&user_ids, deadline).await?;
-        let blocked = self.blocked_among(user, &user_ids, deadline).await?;
+        let mut blocked = self.blocked_among(user, &user_ids, deadline).await?;
+        if !found.is_empty() {
+            blocked.extend(self.muted(user, deadline).await?);
+        }
         let unknown_user = |id| Author { id, handle: String::new(), name: "Somebody".to_owned() };
         let visible =
             found.into_iter().zip(authors).filter(|(notification, _)| !blocked.contains(&notification.from));

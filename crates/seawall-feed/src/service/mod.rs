@@ -7,6 +7,10 @@
 
 mod comments;
 mod deletion;
+mod details;
+mod mentions;
+mod mutes;
+mod people;
 mod posts;
 mod users;
 
@@ -34,6 +38,9 @@ use crate::model::{Author, Explanation, FeedPage};
 use crate::storage::{Job, Priority, Storage, token_user};
 use crate::time::{Timestamp, unix_seconds};
 
+pub(crate) use details::ShareDetails;
+pub(crate) use mutes::MUTES_MAX;
+pub(crate) use people::index_words;
 pub use posts::{NewPost, TEXT_MAX, URL_MAX};
 pub use users::{HANDLE_LEN, NAME_MAX, NewAccount, check_handle};
 
@@ -200,7 +207,11 @@ impl Service {
     }
 
     /// Looks up the names of users, in input order.
-    async fn authors(&self, ids: &[Id], deadline: Deadline) -> Result<Vec<Option<Author>>, FeedError> {
+    pub(crate) async fn authors(
+        &self,
+        ids: &[Id],
+        deadline: Deadline,
+    ) -> Result<Vec<Option<Author>>, FeedError> {
         let found = self.objects(ids, deadline).await?;
         let authors = ids.iter().zip(found).map(|(id, object)| match object {
             Some(Object::User(profile)) => {

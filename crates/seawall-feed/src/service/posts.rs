@@ -66,6 +66,7 @@ impl Service {
         let queued = self.deps.storage.enqueue(&[self.fan_out_job(entry)], Some(key), deadline).await;
         after_write(queued.map_err(FeedError::from))?;
         self.push_to_own_feed(author, entry);
+        self.notify_mentioned(author, content.text, post, None, deadline).await?;
         after_write(self.hydrate_one(entry, Some(author), deadline).await)
     }
 
@@ -142,6 +143,7 @@ impl Service {
         if !self.deps.graph.update(post, &fields, deadline).await? {
             return Err(FeedError::PostNotFound(post));
         }
+        self.notify_mentioned(user, content.text, post, None, deadline).await?;
         after_write(self.get_post(post, Some(user), deadline).await)
     }
 

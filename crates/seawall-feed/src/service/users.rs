@@ -159,8 +159,12 @@ impl Service {
             pipeline.command(3).arg("ASSOC.COUNT").number(id.get()).arg(list);
         }
         if let Some(caller) = other {
-            for (from, list, to) in [(caller, "follows", id), (id, "follows", caller), (caller, "blocks", id)]
-            {
+            for (from, list, to) in [
+                (caller, "follows", id),
+                (id, "follows", caller),
+                (caller, "blocks", id),
+                (caller, "mutes", id),
+            ] {
                 query::get(&mut pipeline, from, list, &[to]);
             }
         }
@@ -173,7 +177,12 @@ impl Service {
         let (followers, follows, posts) = (count()?, count()?, count()?);
         let mut has_edge = || Ok::<bool, FeedError>(!interaction_counts(replies)?.is_empty());
         let relation = match other {
-            Some(_) => Some(Relation { follow: has_edge()?, followed: has_edge()?, block: has_edge()? }),
+            Some(_) => Some(Relation {
+                follow: has_edge()?,
+                followed: has_edge()?,
+                block: has_edge()?,
+                mute: has_edge()?,
+            }),
             None => None,
         };
         let author = Author { id, handle: stored.handle, name: stored.name };
@@ -203,8 +212,15 @@ impl Service {
         if fields.is_empty() {
             return Err(FeedError::Invalid("name or about: send one of them".to_owned()));
         }
-        let exists = self.deps.graph.update(user, &fields, deadline).await?;
-        if exists { Ok(()) } else { Err(FeedError::UserNotFound) }
+        if !self.deps.graph.update(user, &fields, deadline).await? {
+            return Err(FeedError::UserNotFound);
+        }
+        if name.is_none() {
+            return Ok(());
+        }
+        let author = after_write(self.author(user, deadline).await)?;
+        let words = super::index_words(&author.handle, &author.name);
+        after_write(self.deps.storage.index_user(user, &words, true, deadline).await.map_err(FeedError::from))
     }
 
     /// Follows a user. Idempotent.
@@ -342,16 +358,15 @@ impl Service {
         Ok(self.deps.storage.enqueue(&[(Priority::Online, job)], Some(key), deadline).await?)
     }
 
-    /// Lists a user's followers or followed users, newest first.
-    pub async fn list_follows(
+    /// Lists the users in one of a user's lists, such as `follows`, newest first.
+    pub async fn list_users(
         &self,
         user: Id,
-        are_followers: bool,
+        list: &str,
         after: ListCursor,
         limit: usize,
         deadline: Deadline,
     ) -> Result<Timeline<Author>, FeedError> {
-        let list = if are_followers { "followed_by" } else { "follows" };
         let (page, next) = self.list_page(user, &[list], after, limit, deadline).await?;
         let ids: Vec<Id> = page.iter().map(|(_, edge)| edge.to).collect();
         let items = self.authors(&ids, deadline).await?.into_iter().flatten().collect();

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::accounts::DELETE_TOKENS;
 use super::activity::DELETE_ACTIVITY;
 use super::held::DELETE_HELD;
+use super::people::DELETE_WORDS;
+use super::read_marks::DELETE_READ_MARK;
 use super::{Storage, StorageError, StoredNotification, batch, expect_any, hk_user, read_shard};
 use crate::id::Id;
 
@@ -115,7 +117,14 @@ impl Storage {
             let release = expect_any(&RELEASE_HANDLE, vec![hk.into(), handle.into(), user.to_sql().into()]);
             self.write_background(hk, vec![release]).await?;
         }
-        let ops = [&DELETE_TOKENS, &DELETE_OWN_NOTIFICATIONS, &DELETE_HELD, &DELETE_ACTIVITY];
+        let ops = [
+            &DELETE_TOKENS,
+            &DELETE_OWN_NOTIFICATIONS,
+            &DELETE_HELD,
+            &DELETE_ACTIVITY,
+            &DELETE_WORDS,
+            &DELETE_READ_MARK,
+        ];
         self.write_background(hk_user(user), ops.map(|sql| user_op(sql, user, [])).into()).await
     }
 

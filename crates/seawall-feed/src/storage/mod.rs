@@ -7,7 +7,9 @@ mod deletions;
 mod held;
 mod models;
 mod notifications;
+mod people;
 mod queue;
+mod read_marks;
 mod scan;
 mod schema;
 

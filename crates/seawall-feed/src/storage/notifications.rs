@@ -1,4 +1,4 @@
-//! Stores notifications of follows, reactions, comments and shares. `hk` is the shard-key hash.
+//! Stores notifications of follows, reactions, comments, shares and mentions. `hk` is the shard-key hash.
 
 use seawall_store::{Op, ReadError, Sql};
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,15 @@ pub enum NotificationKind {
         /// Post id.
         post: Id,
     },
+    /// Mentioned the recipient in a post, or in a comment on it.
+    Mentioned {
+        /// Post id.
+        post: Id,
+        /// Comment id.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schema(nullable = false)]
+        comment: Option<Id>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +86,7 @@ impl NotificationKind {
             NotificationKind::Followed => [None, None],
             NotificationKind::Reacted { post } | NotificationKind::Shared { post } => [Some(post), None],
             NotificationKind::Commented { post, comment } => [Some(post), Some(comment)],
+            NotificationKind::Mentioned { post, comment } => [Some(post), comment],
         };
         targets.into_iter().flatten()
     }
@@ -91,6 +101,7 @@ impl StoredNotification {
             NotificationKind::Reacted { post } => format!("r:{from}:{post}"),
             NotificationKind::Shared { post } => format!("s:{from}:{post}"),
             NotificationKind::Commented { comment, .. } => format!("c:{comment}"),
+            NotificationKind::Mentioned { post, comment } => format!("m:{}", comment.unwrap_or(post)),
         }
     }
 }

@@ -107,6 +107,25 @@ pub const SCHEMA: &[Migration] = &[Migration {
             PRIMARY KEY (hk, user_id, id)
         );" },
     Migration { version: 6, sql: seawall_accounts::SCHEMA },
+    Migration { version: 7, sql: "
+        -- For people search: each word of a user's handle and name. In all_words, a space precedes every word.
+        CREATE TABLE feed_people (
+            hk BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            word TEXT NOT NULL,
+            all_words TEXT NOT NULL,
+            PRIMARY KEY (hk, user_id, word)
+        );
+        CREATE INDEX feed_people_word ON feed_people (word);
+        ALTER TABLE feed_handles ADD COLUMN is_indexed BIGINT NOT NULL DEFAULT 0;
+        CREATE INDEX feed_handles_unindexed ON feed_handles (hk) WHERE is_indexed = 0;
+        -- The newest notification that a user has seen.
+        CREATE TABLE feed_read_marks (
+            hk BIGINT NOT NULL,
+            user_id BIGINT NOT NULL,
+            notification_id BIGINT NOT NULL,
+            PRIMARY KEY (hk, user_id)
+        );" },
 ];
 
 /// Where the processes record who owns each range.

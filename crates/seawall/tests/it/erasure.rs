@@ -213,7 +213,8 @@ fn feed_account_is_erased(database: &Database) {
     );
     eventually("ada has the post", || f.home(&ada).contains(&MARKER.to_owned()));
     eventually("ada is notified", || f.get(&ada, "/notifications")["items"].as_array().unwrap().len() == 5);
-    assert_eq!(database.tables_with(&site, MARKER), ["feed_handles", "graph_objects"]);
+    eventually("the account is found", || f.get(&ada, "/people?q=zqm")["items"][0]["id"] == id);
+    assert_eq!(database.tables_with(&site, MARKER), ["feed_handles", "feed_people", "graph_objects"]);
 
     let other = Site::temporary();
     let standby = Site { feed: other.feed, feed_ranker: other.feed_ranker, ..site.clone() };

@@ -1,17 +1,17 @@
 //! Tests the feed's web pages, in a real browser and without JavaScript.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use seawall_testkit::http::Response;
-use seawall_testkit::webdriver::{Driver, ENTER, Window};
+use seawall_testkit::webdriver::{Driver, Window};
 use serde_json::json;
 
 use crate::feed::FeedFixture;
+use crate::feed_journey::wait_until_saved;
 use crate::harness::{Site, eventually, request};
 
 /// Selects the text of a page's posts, in order.
-const POSTS: &str = ".post .text";
+pub(crate) const POSTS: &str = ".post .text";
 
 /// A client that supports only forms and cookies.
 struct FormClient {
@@ -67,139 +67,73 @@ fn sign_up(window: &Window<'_>, feed: SocketAddr, handle: &str, name: &str) {
     window.click("#signup button");
 }
 
-fn compose(window: &Window<'_>, text: &str) {
-    window.type_text(".compose textarea", text);
-    window.click(".compose button");
-}
-
-#[test]
-fn two_users_interact_from_two_browsers() {
-    let fixture = FeedFixture::start(&[]);
-    let driver = Driver::start(&fixture.site.dir);
-    let ada = driver.open(1280, 800);
-    sign_up(&ada, fixture.site.feed, "ada", "Ada");
-    ada.wait_for_text(".empty", "There is nothing here yet");
-    compose(&ada, "hello\nworld");
-    ada.wait_for_text(POSTS, "hello\nworld");
-
-    let bob = driver.open(390, 844);
-    sign_up(&bob, fixture.site.feed, "bob", "Bob");
-    bob.type_text(".find input", &format!("@Ada{}", ENTER));
-    bob.wait_for_text("h1", "Ada");
-    bob.click(".towards .button");
-    bob.wait_for_text(".towards", "Unfollow");
-    bob.click(".brand");
-    bob.wait_for_text(POSTS, "hello\nworld");
-
-    // A post that arrives while the page is open is announced, and shown on click.
-    eventually("the hint appears", || {
-        // Post on each attempt: a post from the same second as the page load does not count as new.
-        compose(&ada, "something new");
-        std::thread::sleep(Duration::from_millis(500));
-        bob.script("return !document.querySelector('#new').hidden") == true
-    });
-    bob.wait_for_text("#new", "new post");
-    bob.click("#new");
-    bob.wait_for_text(POSTS, "something new");
-
-    // A hidden tab closes its connection and catches up when it becomes visible.
-    let set_hidden = |is_hidden: bool| {
-        let hidden =
-            format!("Object.defineProperty(document, 'hidden', {{value: {is_hidden}, configurable: true}})");
-        bob.script(&format!("{hidden}; document.dispatchEvent(new Event('visibilitychange'))"));
-    };
-    eventually("the page has a last event id", || bob.script("return last !== ''") == true);
-    std::thread::sleep(Duration::from_millis(1_100));
-    set_hidden(true);
-    compose(&ada, "while nobody looked");
-    ada.wait_for_text(POSTS, "while nobody looked");
-    assert_eq!(bob.script("return document.querySelector('#new').hidden"), true);
-    set_hidden(false);
-    bob.wait_for_text("#new", "1 new post");
-    bob.click("#new");
-    bob.wait_for_text(POSTS, "while nobody looked");
-
-    // React, undo, react differently, then comment.
-    bob.click("[name=reaction][value=like]");
-    bob.wait_for_text(".post .chosen", "👍 1");
-    bob.click(".post .chosen");
-    eventually("the reaction is removed", || bob.texts(".post .chosen").is_empty());
-    bob.click(".react summary");
-    bob.click(".menu [value=love]");
-    bob.wait_for_text(".post .chosen", "❤️ 1");
-    bob.click(".post .when");
-    compose(&bob, "well said");
-    bob.wait_for_text(".comment .text", "well said");
-    ada.click("#notices");
-    eventually("ada is notified", || {
-        ada.reload();
-        let notifications = ada.texts(".one").join(" ");
-        ["follows you", "reacted to", "commented on"].iter().all(|text| notifications.contains(text))
-    });
-
-    // Log out and in again.
-    ada.navigate(&format!("http://{}/@me", fixture.site.feed));
-    ada.click("form[action='/logout'] button");
-    ada.type_text("#login [name=name]", "ada");
-    ada.type_text("#login [name=password]", "correct horse");
-    ada.click("#login button");
-    ada.wait_for_text(POSTS, "hello\nworld");
-    assert_eq!(
-        ada.script("return document.cookie.includes('seawall_feed')"),
-        false,
-        "scripts cannot read it"
-    );
-}
-
 #[test]
 fn user_content_is_rendered_as_text_not_html() {
     const SCRIPT: &str = "<script>window.owned = true</script>";
     const IMAGE: &str = "\"><img src=x onerror=\"window.owned = true\">";
     const AREA: &str = "</textarea></title><img src=x onerror=\"window.owned = true\">";
-    let fixture = FeedFixture::start(&[]);
+    let mut fixture = FeedFixture::start(&[]);
     let (mallory, _) = FormClient::new(fixture.site.feed, "mallory");
     let about = format!("{AREA}{SCRIPT}");
     mallory.submit("/me", &[("name", IMAGE), ("about", &about)]);
     let url = "https://example.org/\"><img/src=x/onerror=window.owned=true>";
-    mallory.submit("/post", &[("text", SCRIPT), ("url", url)]);
-    let post = mallory.first_post("/@me");
-    mallory.submit(&format!("/post/{post}/comment"), &[("text", IMAGE)]);
-
+    let text = format!("{SCRIPT}{AREA} {url} javascript:window.owned=true @ada{IMAGE}");
     let driver = Driver::start(&fixture.site.dir);
     let ada = driver.open(1280, 800);
     sign_up(&ada, fixture.site.feed, "ada", AREA);
-    let assert_no_injection = |page: &str| {
-        let bad = "return document.querySelectorAll('main img, main script, body > img').length";
-        assert_eq!(ada.script(bad), 0, "{page}");
-        assert_eq!(ada.script("return window.owned === undefined"), true, "{page}");
+    mallory.submit("/post", &[("text", &text), ("url", url)]);
+    let post = mallory.first_post("/@me");
+    mallory.submit(&format!("/post/{post}/comment"), &[("text", IMAGE)]);
+
+    let open = |path: &str| ada.navigate(&format!("http://{}{path}", fixture.site.feed));
+    // The content security policy would stop a script too, so this looks for the elements themselves.
+    let assert_shown_as_text = |selector: &str, text: &str| {
+        ada.wait_for_text(selector, text);
+        let injected = "body script, [onerror], img[src=x], a[href^=javascript]";
+        assert_eq!(ada.texts(injected), [""; 0], "{selector}");
+        assert_eq!(ada.script("return window.owned === undefined"), true, "{selector}");
     };
-    assert_no_injection("home");
-    ada.navigate(&format!("http://{}/@mallory", fixture.site.feed));
-    ada.wait_for_text(".person h1", IMAGE);
-    ada.wait_for_text(".person .text", &about);
-    assert_no_injection("a profile");
-    ada.click(".towards .button");
-    ada.click(".brand");
-    ada.wait_for_text(POSTS, SCRIPT);
-    let hrefs = ada.script("return [...document.querySelectorAll('.link')].map(a => a.href)");
-    assert_eq!(hrefs, json!(["https://example.org/%22%3E%3Cimg/src=x/onerror=window.owned=true%3E"]));
-    assert_no_injection("home with posts");
-    ada.click(".post .when");
-    ada.wait_for_text(".comment .text", IMAGE);
-    assert_no_injection("a post");
-    // Rejected input is echoed back in the form field.
-    ada.script("document.querySelector('.compose textarea').maxLength = 1e6");
-    ada.script(&format!(
-        "document.querySelector('.compose textarea').value = {} + 'x'.repeat(2000)",
-        json!(AREA)
-    ));
-    ada.click(".compose button");
-    ada.wait_for_text("#trouble", "at most 2000 characters");
-    assert!(ada.texts("textarea")[0].starts_with(AREA));
-    assert_no_injection("an error page");
-    ada.navigate(&format!("http://{}/@me", fixture.site.feed));
-    ada.wait_for_text(".person h1", AREA);
-    assert_no_injection("the user's own profile");
+    open("/");
+    assert_shown_as_text(".people .name", IMAGE);
+    assert_shown_as_text(".recent .text", &text);
+    let hrefs = ada
+        .script("return [...document.querySelectorAll('.text a, .link')].map(a => a.getAttribute('href'))");
+    let attached = "https://example.org/%22%3E%3Cimg/src=x/onerror=window.owned=true%3E";
+    assert_eq!(hrefs, json!(["https://example.org/", "/@ada", attached]));
+    ada.type_text(".find input", "mallory");
+    assert_shown_as_text(".matches .name", IMAGE);
+    open("/find?q=%22%3E%3Cimg+src=x%3E");
+    assert_shown_as_text("h1", "\"><img src=x>");
+    ada.wait_for_text("#notices .badge", "1");
+    open("/notifications");
+    assert_shown_as_text(".excerpt", SCRIPT);
+    open("/@mallory");
+    assert_shown_as_text(".person h1", IMAGE);
+    assert_shown_as_text(".person .text", &about);
+    open(&format!("/post/{post}"));
+    assert_shown_as_text(".comment .text", IMAGE);
+
+    // Parts that scripts put into the page, and the copy that they save.
+    open("/@me");
+    assert_shown_as_text(".person h1", AREA);
+    open("/");
+    ada.set_value(".compose textarea", &text);
+    ada.click(".compose .button");
+    assert_shown_as_text("#items .text", &text);
+    ada.click("#items .last summary");
+    ada.click("#items [href$=edit]");
+    assert_shown_as_text("dialog textarea", &text);
+    wait_until_saved(&ada, "data-author=\"ada\"");
+    let rejected = mallory.send("/post", &[("text", &format!("{AREA}{}", "x".repeat(5000)))], &[]);
+    assert!(
+        rejected.status == 400
+            && rejected.text().contains("onerror")
+            && !rejected.text().contains("<img src=x")
+    );
+    fixture.up.process.kill().unwrap();
+    ada.reload();
+    ada.wait_for_text("#offline", "cannot be reached");
+    assert_shown_as_text("#items .text", &text);
 }
 
 #[test]
@@ -228,10 +162,26 @@ fn everything_works_without_javascript() {
         assert_eq!(bob.submit(&format!("/post/{post}/{action}"), fields), location, "{action}");
     }
     let page = bob.get(&format!("/post/{post}"), &[]).into_text();
-    assert!(page.contains(">hm<") && page.contains("name=\"comment\""), "{page}");
+    assert!(page.contains(">hm<") && page.contains("/delete?comment="), "{page}");
     assert!(bob.get(&format!("/post/{post}/why"), &[]).text().contains("You follow its author."));
     assert!(bob.get("/@ada/followers", &[]).text().contains("@bob"));
     eventually("ada is notified", || ada.get("/notices", &[]).text().contains("commented on"));
+
+    assert!(bob.get(&format!("/post/{post}"), &[]).text().contains("Undo share"));
+    assert!(ada.get(&format!("/post/{post}/edit"), &[]).text().contains("\none\ntwo</textarea>"));
+    assert_eq!(
+        ada.submit(&format!("/post/{post}/edit"), &[("text", "one\ntwo, three")]),
+        format!("/post/{post}")
+    );
+    assert!(bob.get("/", &[]).text().contains("two, three"));
+    assert!(ada.get(&format!("/post/{post}/delete"), &[]).text().contains("Delete this post?"));
+    assert_eq!(bob.get(&format!("/post/{post}/edit"), &[]).status, 403);
+    assert!(bob.get("/find?q=%40Ada", &[]).text().contains("Unfollow"));
+    bob.submit("/@ada/mute", &[]);
+    assert!(!bob.get("/", &[]).text().contains("two, three"));
+    assert!(bob.get("/@me/mutes", &[]).text().contains("/@ada/unmute"));
+    assert_eq!(ada.get("/@bob/mutes", &[]).status, 404);
+    bob.submit("/@ada/unmute", &[]);
 
     // Errors are HTML pages that preserve the user's input.
     let rejected = bob.send(&format!("/post/{post}/delete"), &[], &[]);
@@ -256,6 +206,36 @@ fn everything_works_without_javascript() {
     assert!(!bob.get("/", &[]).text().contains("one\ntwo"));
     let logout = ada.send("/logout", &[], &[]);
     assert!(logout.header("set-cookie").unwrap().starts_with("seawall_feed=; Path=/; Max-Age=0"));
+}
+
+#[test]
+fn shared_post_shows_when_it_was_written() {
+    let fixture = FeedFixture::start(&[]);
+    let ([ada], (bob, _)) = (fixture.create_users(["ada"]), FormClient::new(fixture.site.feed, "bob"));
+    let post = fixture.post(&ada, "old");
+    request(
+        fixture.site.graph,
+        "DELETE",
+        &format!("/v1/assocs/{}/authored/{post}", ada.id),
+        "localhost",
+        &[],
+        b"",
+    );
+    let backdated =
+        json!({"association": {"id1": ada.id, "type": "authored", "id2": post, "time": 1_000_000_000}});
+    let imported = request(
+        fixture.site.graph,
+        "POST",
+        "/v1/import",
+        "localhost",
+        &[],
+        format!("{backdated}\n").as_bytes(),
+    );
+    assert_eq!(imported.json()["associations"], 1);
+    bob.submit(&format!("/post/{post}/share"), &[]);
+    eventually("the share has the post's date", || {
+        bob.get("/@me", &[]).text().contains(">2001-09-09</time>")
+    });
 }
 
 #[test]
@@ -301,7 +281,7 @@ fn read_only_graph_shard_keeps_reads_and_shows_banner() {
         let pin = format!(r#"{{"level":{level}}}"#);
         request(fixture.site.feed, "PUT", "/api/v1/operator/ladder", "localhost", &[], pin.as_bytes());
         let page = ada.get("/", &[]).into_text();
-        let banner = page.lines().find(|line| line.contains("class=\"banner\""));
+        let banner = page.lines().find(|line| line.contains("<p class=\"banner\""));
         assert_eq!(banner.is_some(), expected.is_some(), "{page}");
         assert!(banner.zip(expected).is_none_or(|(banner, expected)| banner.contains(expected)), "{page}");
     }

@@ -76,9 +76,13 @@ fn format_profile(user: &User) -> String {
         text.push_str(&format!("{}\n", escape(about)));
     }
     text.push_str(&format!("posts {posts}  followers {followers}  follows {follows}"));
-    if let Some(Relation { follow, followed, block }) = you {
-        let relations =
-            [(follow, "you follow them"), (followed, "they follow you"), (block, "you block them")];
+    if let Some(Relation { follow, followed, block, mute }) = you {
+        let relations = [
+            (follow, "you follow them"),
+            (followed, "they follow you"),
+            (block, "you block them"),
+            (mute, "you mute them"),
+        ];
         let relations = relations.into_iter().filter(|(applies, _)| **applies).map(|(_, label)| label);
         relations.for_each(|label| text.push_str(&format!("\n{label}")));
     }

@@ -42,6 +42,12 @@ impl Sample {
     fn check(&self, settings: &[String]) {
         let mut first = self.start(settings);
         assert_eq!(self.differences(), [""; 0]);
+        // The release had no index of people.
+        let ada = "Authorization: Bearer PTYYE6VV7y8.ZSpv6MLjqhhVwWtTKqE7Y3VPs_QViS3U\r\n";
+        crate::harness::eventually("a user of the release is found", || {
+            request(self.site.feed, "GET", "/api/v1/people?q=cy", ada, b"").json()["items"][0]["handle"]
+                == "cyd"
+        });
         let code = self.site.shorten("https://example.org/after-the-upgrade");
         first.process.terminate().unwrap();
         assert_eq!(first.wait_exit(), Some(0), "{}", first.log());
