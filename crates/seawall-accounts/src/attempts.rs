@@ -45,6 +45,8 @@ pub(crate) enum Limit {
     SignUps = 3,
     /// Invite links and API tokens that one user creates.
     Secrets = 4,
+    /// Logins and password checks from one address, right or wrong. Each costs a hash or may revoke an old login.
+    Logins = 5,
 }
 
 impl Limit {
@@ -55,6 +57,7 @@ impl Limit {
             Limit::Name => 30,
             // An office shares an address.
             Limit::Address | Limit::SignUps | Limit::Secrets => 50,
+            Limit::Logins => 500,
         }
     }
 }

@@ -104,6 +104,7 @@ impl Accounts {
             }
             return Err(Problem::new(StatusCode::UNAUTHORIZED, "token_required", "this token is not valid"));
         };
+        self.count_attempt(&self.address_counter(Limit::Logins, client).await?).await?;
         let token = self.issue_token(caller.user, Purpose::Login, self.require_token(&caller)).await?;
         Ok(Caller { token, ..caller })
     }

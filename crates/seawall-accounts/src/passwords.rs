@@ -8,6 +8,7 @@ use seawall_net::problem::Problem;
 use seawall_store::{Op, Sql};
 use tokio::sync::SemaphorePermit;
 
+use crate::attempts::Limit;
 use crate::logins::{Caller, Purpose, credentials_changed};
 use crate::{Accounts, Link, UserId, hasher, internal, random_code, sha256};
 
@@ -98,7 +99,8 @@ impl Accounts {
     ) -> Result<bool, Problem> {
         let _permit = self.wait_for_hasher()?;
         let counters = self.guess_counters(name, client).await?;
-        self.count_attempt(&counters).await?;
+        self.count_attempt(&[self.address_counter(Limit::Logins, client).await?, counters.clone()].concat())
+            .await?;
         let password = password.to_owned();
         let is_right =
             self.hasher.run(move || hasher::verify(&password, hash.as_deref())).await.map_err(internal)?;

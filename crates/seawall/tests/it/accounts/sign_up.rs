@@ -13,8 +13,9 @@ fn server_with_operator_tokens_is_set_up_only_by_its_printed_link() {
     let file = site.dir.join("tokens");
     std::fs::write(&file, "an-operator-token-of-enough-length\n").unwrap();
     let tokens = format!("exposure.token_file={}", file.display());
-    let up =
-        site.start(&[&["chat", "--set", &tokens, "--set", "chat.sign_up=closed"][..], &PATIENT].concat());
+    let start =
+        || site.start(&[&["chat", "--set", &tokens, "--set", "chat.sign_up=closed"][..], &PATIENT].concat());
+    let up = start();
     eventually("the table is printed", || up.output().contains(" in a browser"));
     let path = between(&up.output(), &format!("open http://{}", site.chat), " in a browser");
 
@@ -42,6 +43,15 @@ fn server_with_operator_tokens_is_set_up_only_by_its_printed_link() {
         Some(&*invite)
     );
     assert!(local.submit(&invite, &[]).header("location").unwrap().starts_with("/app#"));
+
+    // Logins and passwords survive kill -9, and no further set-up link is printed.
+    drop(up);
+    let up = start();
+    eventually("the table is printed", || {
+        up.output().contains(&format!("http://{}/ in a browser", site.chat))
+    });
+    assert!(ada.token().is_some());
+    assert_eq!(Visitor::new(site.chat, STRANGER).log_in("ada", PASSWORD).status, 303);
 }
 
 /// Creates an invite to the user's first guild, and returns its path.
