@@ -120,6 +120,9 @@ pub enum EventKind {
     MessageDelete,
     #[serde(rename = "MESSAGE_DELETE_BULK")]
     MessageDeleteBulk,
+    /// The recipient's read position in a channel changed.
+    #[serde(rename = "MESSAGE_ACK")]
+    MessageAck,
     #[serde(rename = "MESSAGE_REACTION_ADD")]
     ReactionAdd,
     #[serde(rename = "MESSAGE_REACTION_REMOVE")]
@@ -220,6 +223,7 @@ impl EventKind {
             EventKind::MessageUpdate => "MESSAGE_UPDATE",
             EventKind::MessageDelete => "MESSAGE_DELETE",
             EventKind::MessageDeleteBulk => "MESSAGE_DELETE_BULK",
+            EventKind::MessageAck => "MESSAGE_ACK",
             EventKind::ReactionAdd => "MESSAGE_REACTION_ADD",
             EventKind::ReactionRemove => "MESSAGE_REACTION_REMOVE",
             EventKind::ReactionRemoveAll => "MESSAGE_REACTION_REMOVE_ALL",
@@ -280,7 +284,11 @@ impl EventKind {
             | EventKind::ReactionRemoveAll
             | EventKind::ReactionRemoveEmoji => (GUILD_MESSAGE_REACTIONS, DIRECT_MESSAGE_REACTIONS),
             EventKind::TypingStart => (GUILD_MESSAGE_TYPING, DIRECT_MESSAGE_TYPING),
-            EventKind::MembersChunk | EventKind::UserUpdate | EventKind::RateLimited | EventKind::Resumed => {
+            EventKind::MessageAck
+            | EventKind::MembersChunk
+            | EventKind::UserUpdate
+            | EventKind::RateLimited
+            | EventKind::Resumed => {
                 return None;
             }
         })

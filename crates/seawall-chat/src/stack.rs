@@ -38,7 +38,7 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
         _ if seawall_accounts::is_page(path) => Priority::P1,
         // The gateway and inter-process requests.
         _ if !path.starts_with("/api/") => Priority::P0,
-        _ if path.ends_with("/typing") => Priority::P2,
+        _ if path.ends_with("/typing") || path.ends_with("/ack") => Priority::P2,
         Method::GET | Method::HEAD => Priority::P1,
         _ => Priority::P0,
     }

@@ -16,6 +16,7 @@
 //! | `threads` | threads and their members |
 //! | `commands`, `interactions`, `webhooks` | application commands, interactions, incoming webhooks |
 //! | `url_token`, `token_messages` | the routes that the token of a webhook or an interaction authorizes |
+//! | `read_states` | acks, unread marks and mention counts |
 //! | `search` | message search |
 //! | `retention` | retention policies, deleting the current user |
 //! | `push` | Web Push subscriptions |
@@ -40,6 +41,7 @@ mod meta;
 mod push;
 mod rate;
 mod reactions;
+mod read_states;
 mod retention;
 mod roles;
 mod search;
@@ -197,6 +199,7 @@ fn route_table() -> RouteTable {
     interactions::register(&mut table);
     webhooks::register(&mut table);
     url_token::register(&mut table);
+    read_states::register(&mut table);
     search::register(&mut table);
     retention::register(&mut table);
     push::register(&mut table);

@@ -36,7 +36,7 @@ const TO_USERS: u8 = 3;
 const TO_SESSION: u8 = 4;
 
 /// An event kind is encoded as its index here. Only append; never remove or reorder.
-const KINDS: [EventKind; 41] = [
+const KINDS: [EventKind; 42] = [
     EventKind::GuildCreate,
     EventKind::GuildUpdate,
     EventKind::GuildDelete,
@@ -78,6 +78,7 @@ const KINDS: [EventKind; 41] = [
     EventKind::ThreadDelete,
     EventKind::ThreadListSync,
     EventKind::ThreadMembersUpdate,
+    EventKind::MessageAck,
 ];
 
 const fn code(t: EventKind) -> u8 {
@@ -123,6 +124,7 @@ const fn code(t: EventKind) -> u8 {
         EventKind::ThreadDelete => 38,
         EventKind::ThreadListSync => 39,
         EventKind::ThreadMembersUpdate => 40,
+        EventKind::MessageAck => 41,
     }
 }
 

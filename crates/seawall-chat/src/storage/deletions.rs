@@ -95,6 +95,7 @@ impl Deletion {
             super::bots::commands_delete(id),
             super::push::subscriptions_delete(id),
             Subject::User(id).clear(),
+            super::read_states::delete(id),
         ]
     }
 
@@ -118,7 +119,7 @@ pub(crate) fn direct_lookup_delete(user: Id, other: Id) -> Op {
 }
 
 /// A LIKE pattern for JSON that contains an object with this id.
-fn json_pattern(user: Id) -> String {
+pub(super) fn json_pattern(user: Id) -> String {
     format!("%\"id\":\"{user}\"%")
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Reads are methods of [`Storage`]. Writes are data: [`ops`] builds statements, the owner process puts them
 //! in a batch with an idempotency key, its epoch and the events, and [`Storage::write`] sends the batch to
-//! its shard. This module writes on its own only what needs no owner process: session records
-//! and the deletion of unreachable rows. `hk` is the shard-key hash.
+//! its shard. This module writes on its own only what needs no owner process: session records,
+//! read positions and the deletion of unreachable rows. `hk` is the shard-key hash.
 
 mod bots;
 mod cache;
@@ -21,6 +21,7 @@ mod messages;
 pub mod ops;
 mod placement;
 pub(crate) mod push;
+mod read_states;
 mod retention;
 mod rows;
 mod scan;

@@ -285,6 +285,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 9, sql: "ALTER TABLE chat_sessions ADD COLUMN presence TEXT NOT NULL DEFAULT ''" },
     Migration { version: 10, sql: seawall_accounts::SCHEMA },
     Migration { version: 11, sql: super::bots::SCHEMA },
+    Migration { version: 12, sql: super::read_states::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

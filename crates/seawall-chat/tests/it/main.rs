@@ -42,6 +42,7 @@ mod rest_messages;
 mod rest_moderation;
 mod rest_rates;
 mod rest_rates_cluster;
+mod rest_read_states;
 mod rest_rich;
 mod rest_support;
 mod rest_unsupported;

@@ -171,6 +171,9 @@ const ROUTES: &[Row] = &[
     // The owner cannot leave its own guild.
     row("DELETE", "/users/@me/guilds/{guild_id}", Empty, [NO_GUILD, NO_CONTENT, NO_CONTENT, (403, 50013)]),
     open("GET", "/users/@me/channels", Empty, OK),
+    open("GET", "/users/@me/read-states", Empty, OK),
+    in_guild("GET", "/users/@me/guilds/{guild_id}/read-states", Empty, OK),
+    in_channel("POST", "/channels/{channel_id}/messages/{message_id}/ack", Empty, OK),
     open("POST", "/users/@me/channels", Recipient, OK),
     open("GET", "/users/@me/retention", Empty, OK),
     open("PUT", "/users/@me/retention", Days, OK),

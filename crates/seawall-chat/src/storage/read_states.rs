@@ -1,0 +1,137 @@
+//! How far each user has read in each channel. The rows share the user's shard-key hash (`hk`).
+//!
+//! Mentions are not counted as messages arrive, which would cost one write per member for `@everyone`. They are found
+//! when a client asks, among the channel's unread messages, and so stay right after edits and deletions.
+
+use std::collections::HashMap;
+
+use seawall_store::{Op, Sql};
+use serde_json::json;
+
+use super::deletions::json_pattern;
+use super::rows::{expect_any, expect_one, id, list};
+use super::{ChannelLocation, Storage, StorageError, batch, hk_user};
+use crate::event::{Audience, Event, EventKind};
+use crate::id::Id;
+
+/// Positions read for one guild, the most recent first. Those of deleted channels sink to the end.
+const POSITIONS_MAX: i64 = 2000;
+/// The newest unread messages of a channel that are searched for mentions.
+const SCANNED_MAX: i64 = 1000;
+/// Mentions reported for one channel. Clients show "99+".
+const MENTIONS_MAX: usize = 100;
+
+pub(super) const SCHEMA: &str = "
+    -- guild_id is 0 for a DM.
+    CREATE TABLE chat_read_states (
+        hk BIGINT NOT NULL,
+        user_id BIGINT NOT NULL,
+        guild_id BIGINT NOT NULL,
+        channel_id BIGINT NOT NULL,
+        message_id BIGINT NOT NULL,
+        PRIMARY KEY (hk, user_id, guild_id, channel_id)
+    );";
+
+/// Selects from `chat_users`, so that a request in flight leaves no row behind a deleted account.
+const ACK: Sql = Sql {
+    name: "set a read position",
+    text: "INSERT INTO chat_read_states (hk, user_id, guild_id, channel_id, message_id)
+           SELECT hk, id, CAST($3 AS BIGINT), CAST($4 AS BIGINT), CAST($5 AS BIGINT)
+           FROM chat_users WHERE hk = $1 AND id = $2
+           ON CONFLICT (hk, user_id, guild_id, channel_id) DO UPDATE SET message_id = $5
+           WHERE chat_read_states.message_id < $5 OR $6 RETURNING message_id",
+};
+const POSITIONS: Sql = Sql {
+    name: "read positions",
+    text:
+        "SELECT channel_id, message_id FROM chat_read_states WHERE hk = $1 AND user_id = $2 AND guild_id = $3
+           ORDER BY message_id DESC LIMIT $4",
+};
+const MENTIONS: Sql = Sql {
+    name: "unread messages with mentions",
+    text: "SELECT u.id, CASE WHEN $7 OR u.mention_everyone OR u.mentions LIKE $6 THEN 1 ELSE 0 END, u.mention_roles
+           FROM (SELECT id, author_id, mention_everyone, mentions, mention_roles FROM chat_messages
+                 WHERE hk = $1 AND channel_id = $2 AND id > $3 ORDER BY id DESC LIMIT $4) AS u
+           WHERE u.author_id <> $5
+               AND ($7 OR u.mention_everyone OR u.mentions LIKE $6 OR u.mention_roles IS NOT NULL)
+           ORDER BY u.id DESC",
+};
+const DELETE: Sql = Sql {
+    name: "delete a user's read positions",
+    text: "DELETE FROM chat_read_states WHERE hk = $1 AND user_id = $2",
+};
+
+/// Shard key: the user.
+pub(super) fn delete(user: Id) -> Op {
+    expect_any(&DELETE, vec![hk_user(user).into(), user.into()])
+}
+
+impl Storage {
+    /// Sets a user's read position and sends MESSAGE_ACK to its sessions. Unless `is_manual`, the position only
+    /// advances, so the acks of several clients may arrive in any order.
+    pub(crate) async fn ack(
+        &self,
+        user: Id,
+        location: ChannelLocation,
+        channel: Id,
+        message: Id,
+        is_manual: bool,
+    ) -> Result<(), StorageError> {
+        let (hk, guild) = (hk_user(user), location.guild().unwrap_or_default());
+        let args =
+            vec![hk.into(), user.into(), guild.into(), channel.into(), message.into(), is_manual.into()];
+        let d = json!({ "channel_id": channel, "message_id": message, "manual": is_manual });
+        let event = Event {
+            t: EventKind::MessageAck,
+            to: Audience::Users(vec![user]),
+            author: Some(user),
+            mentions: Vec::new(),
+            d: serde_json::value::to_raw_value(&d).map_err(|e| StorageError::Failed(e.to_string()))?,
+        };
+        let mut write = batch(hk, None, vec![expect_one(&ACK, args)]);
+        write.tell.push(super::event(&event, user));
+        match self.write_resolved(write).await {
+            Ok(_) | Err(StorageError::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The newest message that a user has read, for each channel of a guild, or each DM, where it has read any.
+    pub(crate) async fn read_positions(
+        &self,
+        user: Id,
+        location: ChannelLocation,
+    ) -> Result<HashMap<Id, Id>, StorageError> {
+        let args = vec![user.into(), location.guild().unwrap_or_default().into(), POSITIONS_MAX.into()];
+        let found = self.read(&POSITIONS, hk_user(user), args).await?;
+        found.rows.iter().map(|row| Ok((id(row, 0)?, id(row, 1)?))).collect()
+    }
+
+    /// The messages after `after` that mention a user, one of its roles or everyone, newest first. In a DM, every
+    /// message of the other user does.
+    pub(crate) async fn mentions_after(
+        &self,
+        location: ChannelLocation,
+        channel: Id,
+        after: Id,
+        user: Id,
+        roles: &[Id],
+    ) -> Result<Vec<Id>, StorageError> {
+        let args = vec![
+            channel.into(),
+            after.into(),
+            SCANNED_MAX.into(),
+            user.into(),
+            json_pattern(user).into(),
+            location.guild().is_none().into(),
+        ];
+        let mut ids = Vec::new();
+        for row in &self.read(&MENTIONS, location.hk(channel), args).await?.rows {
+            if row.int(1)? == 1 || list::<Id>(row, 2)?.iter().any(|role| roles.contains(role)) {
+                ids.push(id(row, 0)?);
+            }
+        }
+        ids.truncate(MENTIONS_MAX);
+        Ok(ids)
+    }
+}
