@@ -6,6 +6,7 @@ const WAITS_MAX = 3;
 const WAIT_MAX = 10;
 /** After so long without an answer a call has failed. */
 const PATIENCE_MS = 15_000;
+const UPLOAD_MS = 300_000;
 
 /** An answer that is no success; `status` is 0 where there was no answer. */
 export class ApiError extends Error {
@@ -22,9 +23,16 @@ export class Api {
     this.#token = token;
   }
 
-  me = () => this.#call("GET", "/users/@me");
-  say = (channel, content, nonce) =>
-    this.#call("POST", `/channels/${channel}/messages`, { content, nonce, enforce_nonce: true });
+  call = (method, path, body) => this.#call(method, path, body);
+
+  say(channel, message, files) {
+    const payload = { ...message, enforce_nonce: true };
+    const form = new FormData();
+    form.append("payload_json", JSON.stringify(payload));
+    files.forEach((file, at) => form.append(`files[${at}]`, file));
+    return this.#call("POST", `/channels/${channel}/messages`, files.length > 0 ? form : payload);
+  }
+
   typing = (channel) => this.#call("POST", `/channels/${channel}/typing`);
   directWith = (user) => this.#call("POST", "/users/@me/channels", { recipient_id: user });
   join = (code) => this.#call("POST", `/invites/${encodeURIComponent(code)}`, {});
@@ -51,22 +59,30 @@ export class Api {
         await new Promise((done) => setTimeout(done, said.retry_after * 1000));
         continue;
       }
-      throw new ApiError(answer.status, said.code ?? 0, said.message ?? `The server returned status ${answer.status}`);
+      throw new ApiError(answer.status, said.code ?? 0, fieldError(said.errors) ?? said.message ?? `The server returned status ${answer.status}`);
     }
   }
 
   async #once(method, path, body) {
     const headers = { Authorization: this.#token };
-    if (body !== undefined) headers["Content-Type"] = "application/json";
+    const isUpload = body instanceof FormData;
+    if (body !== undefined && !isUpload) headers["Content-Type"] = "application/json";
     try {
       return await fetch(`/api/v10${path}`, {
         method,
         headers,
-        body: body === undefined ? undefined : JSON.stringify(body),
-        signal: AbortSignal.timeout(PATIENCE_MS),
+        body: isUpload ? body : JSON.stringify(body),
+        // The last ack is sent while the page closes.
+        keepalive: path.endsWith("/ack"),
+        signal: AbortSignal.timeout(isUpload ? UPLOAD_MS : PATIENCE_MS),
       });
     } catch {
       throw new ApiError(0, 0, "The server is not responding.");
     }
   }
+}
+
+/** The first message in the `errors` tree of a validation error. */
+function fieldError(errors) {
+  return errors?._errors?.[0].message ?? Object.values(errors ?? {}).map(fieldError)[0];
 }

@@ -1,9 +1,12 @@
 // Elements, made and kept. What others wrote reaches the document only as text: there is no innerHTML here.
 
-/** The element with this id; it is part of the page. */
+/** The element with this id; it is part of the page. @type {(id: string) => HTMLElement} */
 export const $ = (id) => document.getElementById(id);
 
-/** An element with properties, data attributes under `data`, other attributes under `attrs`, and children. */
+/**
+ * An element with properties, data attributes under `data`, other attributes under `attrs`, and children.
+ * @type {(tag: string, props?: object, ...children: (Node | string | null | undefined)[]) => any}
+ */
 export function el(tag, { data, attrs, ...props } = {}, ...children) {
   const made = Object.assign(document.createElement(tag), props);
   Object.assign(made.dataset, data);
@@ -52,7 +55,10 @@ export function write(element, text) {
 export function avatar(user) {
   const hue = Number(BigInt(user.id) / 4194304n % 8n);
   const letter = [...nameOf(user)][0]?.toUpperCase() ?? "?";
-  return el("span", { className: `avatar hue-${hue}`, textContent: letter, attrs: { "aria-hidden": "true" } });
+  const mark = el("span", { className: `avatar hue-${hue}`, textContent: letter, attrs: { "aria-hidden": "true" } });
+  const src = `/avatars/${user.id}/${user.avatar}.png`;
+  if (user.avatar) mark.append(el("img", { src, alt: "", onerror: (event) => event.target.remove() }));
+  return mark;
 }
 
 /** The name shown for a user. */

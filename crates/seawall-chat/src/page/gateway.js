@@ -5,8 +5,8 @@ const OP = {
   DISPATCH: 0, HEARTBEAT: 1, IDENTIFY: 2, RESUME: 6, RECONNECT: 7, INVALID_SESSION: 9, HELLO: 10, HEARTBEAT_ACK: 11,
 };
 
-/** GUILDS, MEMBERS, PRESENCES, MESSAGES, TYPING, DIRECT_MESSAGES, DIRECT_TYPING, MESSAGE_CONTENT. */
-const INTENTS = 1 | 1 << 1 | 1 << 8 | 1 << 9 | 1 << 11 | 1 << 12 | 1 << 14 | 1 << 15;
+/** GUILDS, MEMBERS, MESSAGE_CONTENT, PRESENCES, and messages, reactions and typing in guilds and DMs. */
+const INTENTS = 1 | 1 << 1 | 0xff << 8;
 
 /** Close codes after which the same try would end the same way, and what to tell the user. */
 const FINAL = new Map([

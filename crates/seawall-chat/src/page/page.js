@@ -1,15 +1,17 @@
 // Start reading here: logs in, then ties the gateway (gateway.js) to what we know (state.js) and that to what is
-// drawn: places.js, talk.js, people.js. Sending is outbox.js, REST api.js.
+// drawn: places.js, talk.js, people.js. Sending is composer.js, REST api.js.
 
 import { logIn, logOut } from "./account.js";
 import { Api } from "./api.js";
+import { Composer } from "./composer.js";
 import { $ } from "./dom.js";
 import { Gateway } from "./gateway.js";
-import { Invites } from "./invites.js";
+import { channelMenu, createGuild, editProfile, guildMenu, invite, joinGuild } from "./guilds.js";
+import { Interactions } from "./interactions.js";
 import { Notifications } from "./notifications.js";
-import { Outbox } from "./outbox.js";
 import { People } from "./people.js";
 import { Places } from "./places.js";
+import { search } from "./search.js";
 import { State } from "./state.js";
 import { Talk } from "./talk.js";
 
@@ -30,17 +32,31 @@ const RESUMED_MS = 5_000;
 function session(token) {
   const api = new Api(token);
   const dirty = new Set();
-  const state = new State((part) => {
+  const state = new State(api, (part) => {
     if (dirty.size === 0) setTimeout(draw, DRAW_MS);
     dirty.add(part);
   });
-  const outbox = new Outbox(state, api, () => state.open && talk.draw());
-  const talk = new Talk(state, api, outbox);
-  const invites = new Invites(state, api);
-  const places = new Places(state, { open, invite: (guild) => invites.open(guild) });
+  const app = { state, api, open, bots: new Interactions(state, api) };
+  const outbox = app.outbox = new Composer(app, () => state.open && talk.draw());
+  const talk = new Talk(app);
+  const places = new Places(state, { open, invite: (guild) => invite(app, guild), menu: (guild) => guildMenu(app, guild) });
+  /** A channel to open as soon as the gateway has announced it. */
+  let wanted = sessionStorage.getItem(OPEN_KEY);
+  const actions = { join: joinGuild, create: createGuild, search, "channel-menu": channelMenu, "my-name": editProfile };
+  for (const [id, action] of Object.entries(actions)) $(id).onclick = () => action(app);
+  addEventListener("keydown", (event) => {
+    const step = event.altKey && { ArrowUp: -1, ArrowDown: 1 }[event.key];
+    if (!step || !state.open) return;
+    event.preventDefault();
+    const all = places.all().filter((one) => !event.shiftKey || one.id === state.open || state.isUnread(one));
+    open(all.at((all.findIndex((one) => one.id === state.open) + step) % all.length).id);
+  });
   const people = new People(state, direct);
   const gateway = new Gateway(token, {
-    dispatch: (t, d) => state.apply(t, d),
+    dispatch(t, d) {
+      state.apply(t, d);
+      app.bots.apply(t, d);
+    },
     status: showStatus,
     refused: leave,
   });
@@ -52,34 +68,39 @@ function session(token) {
     const parts = [...dirty];
     dirty.clear();
     if (!state.me) return;
-    if (!state.open || !state.channel(state.open)) settle();
+    if (state.channel(wanted)) open(wanted);
+    if (!state.channel(state.open) || !state.can(state.channel(state.open), "view")) settle();
     if (parts.includes("places")) places.draw();
     if (parts.includes("timeline")) talk.draw();
     if (parts.includes("members")) people.draw();
     if (parts.includes("typing")) talk.drawTyping();
   }
 
-  /** Somewhere to be: where we last were, or the first channel there is. */
+  /** Opens the first channel there is, unless a guild that is still loading may have the wanted one. */
   function settle() {
-    const last = sessionStorage.getItem(OPEN_KEY);
     const channels = [...state.guilds.values()].flatMap((guild) => state.textChannels(guild));
-    const home = state.channel(last) ?? channels[0] ?? state.directList()[0];
+    if (state.loading.size > 0 && (wanted || channels.length === 0)) return;
+    const home = channels[0] ?? state.directList()[0];
     if (home) return open(home.id);
     state.open = null;
-    $("hint").textContent = "You have no guild yet. Join one with an invite.";
+    $("hint").textContent = "You have no guild yet. Create one, or join one with an invite.";
     talk.draw();
   }
 
-  function open(id) {
+  function open(id, message) {
+    wanted = state.channel(id) ? null : id;
+    if (wanted) return;
+    if (message && id === state.open) return talk.jump(message);
     state.open = id;
     sessionStorage.setItem(OPEN_KEY, id);
     const channel = state.channel(id);
-    outbox.open(id, channel.name ? `#${channel.name}` : state.directName(channel));
+    outbox.open(id, state.label(channel));
     talk.open(id);
     talk.drawTyping();
     places.draw();
     people.draw();
     drawers(false, null);
+    if (message) talk.jump(message);
   }
 
   async function direct(user) {

@@ -57,7 +57,7 @@ export class People {
 
   #row({ user, name, status }) {
     const mine = user.id === this.#state.me.id;
-    const row = this.#kept.get(user.id, () => el("li", {}, el("button", {
+    const row = this.#kept.get(`${user.id} ${user.avatar}`, () => el("li", {}, el("button", {
       type: "button",
       className: "person",
       disabled: mine,

@@ -7,7 +7,7 @@ export class Places {
   #act;
   #kept = new Kept();
 
-  /** `act` has `open(channel)` and `invite(guild)`. */
+  /** `act` has `open(channel)`, `invite(guild)` and `menu(guild)`. */
   constructor(state, act) {
     this.#state = state;
     this.#act = act;
@@ -24,19 +24,28 @@ export class Places {
     }
     arrange($("place-list"), sections);
     write($("my-name"), state.me ? state.me.global_name ?? state.me.username : "");
-    const unread = this.#all().filter((channel) => state.isUnread(channel)).length;
+    const unread = this.all().filter((channel) => state.isUnread(channel));
+    const mentions = unread.reduce((sum, channel) => sum + state.reads.of(channel.id).mentions.size, 0);
+    $("show-places").classList.toggle("has-unread", unread.length > 0);
     const open = state.open && state.channel(state.open);
-    const place = open ? ` ${open.name ? `#${open.name}` : state.directName(open)} ·` : "";
-    document.title = `${unread > 0 ? `(${unread})` : ""}${place} Seawall chat`.trim();
+    const place = open ? ` ${state.label(open)} ·` : "";
+    document.title = `${mentions > 0 ? `(${mentions})` : unread.length > 0 ? "•" : ""}${place} Seawall chat`.trim();
   }
 
-  #all() {
-    const guilds = [...this.#state.guilds.values()];
-    return [...this.#state.directs.values(), ...guilds.flatMap((guild) => this.#state.textChannels(guild))];
+  /** Every channel, as listed. */
+  all() {
+    return [...this.#state.directList(), ...[...this.#state.guilds.values()].flatMap((guild) => this.#channels(guild))];
+  }
+
+  #channels(guild) {
+    return this.#state.textChannels(guild).flatMap((channel) => [channel, ...this.#state.threads(guild, channel)]);
   }
 
   #guild(guild) {
-    const rows = this.#state.textChannels(guild).map((channel) => this.#row(channel, "#", channel.name));
+    const rows = this.#channels(guild).map((channel) => this.#row(channel, channel.thread_metadata ? "└" : "#", channel.name));
+    const more = this.#kept.get(`menu ${guild.id}`, () => el("button", {
+      type: "button", className: "quiet guild-menu", textContent: "⋯", ariaLabel: "Guild menu", onclick: () => this.#act.menu(guild.id),
+    }));
     const invite = this.#kept.get(`invite ${guild.id}`, () => el("button", {
       type: "button",
       className: "quiet",
@@ -44,15 +53,15 @@ export class Places {
       onclick: () => this.#act.invite(guild.id),
     }));
     invite.setAttribute("aria-label", `Invite people to ${guild.name}`);
-    return this.#section(`guild ${guild.id}`, guild.name, rows, invite);
+    return this.#section(`guild ${guild.id}`, guild.name, rows, invite, more);
   }
 
-  #section(key, name, rows, button) {
+  #section(key, name, rows, ...buttons) {
     const section = this.#kept.get(key, () =>
       el("section", {}, el("div", { className: "section-head" }, el("h2")), el("ul")));
     const [head, list] = section.children;
     write(head.firstElementChild, name);
-    arrange(head, [head.firstElementChild, ...(button ? [button] : [])]);
+    arrange(head, [head.firstElementChild, ...buttons]);
     arrange(list, rows);
     return section;
   }
@@ -68,7 +77,9 @@ export class Places {
     const [button] = row.children;
     const unread = this.#state.isUnread(channel);
     write(button.children[1], name);
-    write(button.children[2], unread ? "unread" : "");
+    const mentions = this.#state.reads.of(channel.id).mentions.size;
+    write(button.children[2], mentions > 99 ? "99+" : `${mentions || ""}`);
+    button.ariaLabel = `${name}${unread ? ", unread" : ""}${mentions > 0 ? `, ${mentions} for you` : ""}`;
     button.classList.toggle("unread", unread);
     if (channel.id === this.#state.open) button.setAttribute("aria-current", "page");
     else button.removeAttribute("aria-current");

@@ -2,6 +2,8 @@
 // of what changed come out; drawing is somebody else's.
 
 import { byId, nameOf } from "./dom.js";
+import { can } from "./permissions.js";
+import { ReadStates } from "./read-states.js";
 import { Timeline } from "./timeline.js";
 
 /** Channel types in which people write: text in a guild, direct message. */
@@ -11,34 +13,44 @@ const DIRECT = 1;
 const TYPING_MS = 10_000;
 /** Channels whose messages are kept; the one looked at longest ago goes first. */
 const TIMELINES_MAX = 20;
-/** Where the newest message read of each channel is kept, by user. */
-const READ_KEY = "seawall-chat-read-";
+const EPHEMERAL = 64;
 
 export class State {
   me = null;
   guilds = new Map();
   directs = new Map();
+  /** Guilds that READY has named and whose GUILD_CREATE is still to come. */
+  loading = new Set();
   /** The channel looked at. */
   open = null;
   #timelines = new Map();
   #typing = new Map();
-  #read = new Map();
+  reads;
   #changed;
 
   /** `changed(what)` with "places", "members", "timeline" or "typing". */
-  constructor(changed) {
+  constructor(api, changed) {
+    this.reads = new ReadStates(api, () => changed("places"));
     this.#changed = changed;
   }
 
   /** Applies one dispatch. Unknown ones are passed over: the protocol grows. */
   apply(t, d) {
+    if (t.startsWith("MESSAGE_REACTION_")) return this.#touch(d.channel_id, (timeline) => timeline.react(t, d, this.me.id));
     switch (t) {
       case "READY": return this.#ready(d);
       case "GUILD_CREATE": return this.#guild(d);
       case "GUILD_UPDATE": return this.#rename(d);
       case "GUILD_DELETE": return this.#guildGone(d);
+      case "GUILD_ROLE_CREATE":
+      case "GUILD_ROLE_UPDATE":
+      case "GUILD_ROLE_DELETE": return this.#role(d);
+      case "THREAD_LIST_SYNC": return d.threads.forEach((thread) => this.#channel(thread));
+      case "THREAD_CREATE":
+      case "THREAD_UPDATE":
       case "CHANNEL_CREATE":
       case "CHANNEL_UPDATE": return this.#channel(d);
+      case "THREAD_DELETE":
       case "CHANNEL_DELETE": return this.#channelGone(d);
       case "GUILD_MEMBER_ADD":
       case "GUILD_MEMBER_UPDATE": return this.#member(d);
@@ -47,9 +59,10 @@ export class State {
       case "USER_UPDATE": return this.#profile(d);
       case "TYPING_START": return this.#types(d);
       case "MESSAGE_CREATE": return this.#said(d);
-      case "MESSAGE_UPDATE": return this.#touch(d.channel_id, (timeline) => timeline.replace(d));
-      case "MESSAGE_DELETE": return this.#touch(d.channel_id, (timeline) => timeline.drop([d.id]));
-      case "MESSAGE_DELETE_BULK": return this.#touch(d.channel_id, (timeline) => timeline.drop(d.ids));
+      case "MESSAGE_UPDATE": return this.#edited(d);
+      case "MESSAGE_DELETE":
+      case "MESSAGE_DELETE_BULK": return this.#deleted(d.channel_id, d.ids ?? [d.id]);
+      case "MESSAGE_ACK": return this.reads.advance(d.channel_id, d.message_id, d.manual);
     }
   }
 
@@ -67,8 +80,34 @@ export class State {
   /** Text channels of a guild, as they are listed. */
   textChannels(guild) {
     return [...guild.channels.values()]
-      .filter((channel) => channel.type === TEXT)
+      .filter((channel) => channel.type === TEXT && this.can(channel, "view"))
       .sort((a, b) => a.position - b.position || byId(a.id, b.id));
+  }
+
+  /** A channel's active threads. */
+  threads(guild, parent) {
+    return [...guild.channels.values()].filter((channel) => channel.parent_id === parent.id
+      && channel.thread_metadata && (!channel.thread_metadata.archived || channel.id === this.open));
+  }
+
+  can(channel, permission) {
+    return can(this.me.id, this.guilds.get(channel?.guild_id), channel, permission);
+  }
+
+  label(channel) {
+    if (!channel) return "an archived thread";
+    return channel.type === DIRECT ? this.directName(channel) : `${channel.type === TEXT ? "#" : ""}${channel.name}`;
+  }
+
+  usersIn(channel) {
+    const members = this.guildOf(channel)?.members.values();
+    return members ? [...members].map((member) => member.user) : [this.me, ...this.channel(channel)?.recipients ?? []];
+  }
+
+  mentionsMe(message) {
+    const roles = this.guildOf(message.channel_id)?.members.get(this.me.id)?.roles ?? [];
+    return message.mention_everyone || message.mentions.some((user) => user.id === this.me.id)
+      || message.mention_roles.some((role) => roles.includes(role));
   }
 
   /** Direct messages, the most recent first. */
@@ -97,7 +136,12 @@ export class State {
 
   /** The name somebody goes by in a channel. */
   nameIn(channel, user) {
-    return this.guildOf(channel)?.members.get(user.id)?.nick ?? nameOf(user);
+    return this.guildOf(channel)?.members.get(user.id)?.nick ?? nameOf(this.current(channel, user));
+  }
+
+  /** A user's present profile; a message holds the one from when it was sent. */
+  current(channel, user) {
+    return this.guildOf(channel)?.members.get(user.id)?.user ?? user;
   }
 
   /** Names of those who are typing in a channel now, without us. */
@@ -120,66 +164,64 @@ export class State {
 
   /** The newest message read in a channel. */
   readUpTo(channel) {
-    return this.#read.get(channel) ?? "0";
+    return this.reads.of(channel).read ?? "0";
   }
 
   isUnread(channel) {
-    const read = this.#read.get(channel.id);
-    // A channel never looked at has nothing to be compared with: a newcomer is not shown a wall of marks.
-    return channel.last_message_id !== null && read !== undefined && byId(read, channel.last_message_id) < 0;
+    const { read, mentions } = this.reads.of(channel.id);
+    return mentions.size > 0 || (read !== undefined && byId(read, channel.last_message_id ?? "0") < 0);
   }
 
   /** Everything in the channel has been seen. */
   markRead(id) {
-    const newest = this.channel(id)?.last_message_id ?? "0";
-    if (this.#read.get(id) === newest) return;
-    this.#read.set(id, newest);
-    localStorage.setItem(READ_KEY + this.me.id, JSON.stringify([...this.#read]));
-    this.#changed("places");
+    this.reads.ack(id, this.channel(id)?.last_message_id ?? "0");
   }
 
   #ready(d) {
     this.me = d.user;
-    this.#read = new Map(JSON.parse(localStorage.getItem(READ_KEY + this.me.id) ?? "[]"));
+    this.reads.reset();
     // What happened since is unknown: what we hold of messages may have holes.
     for (const timeline of this.#timelines.values()) timeline.forget();
     this.#typing.clear();
-    const stay = new Set(d.guilds.map((guild) => guild.id));
+    const stay = this.loading = new Set(d.guilds.map((guild) => guild.id));
     for (const id of this.guilds.keys()) if (!stay.has(id)) this.guilds.delete(id);
     this.directs = new Map((d.private_channels ?? []).filter((c) => c.type === DIRECT).map((c) => [c.id, c]));
-    this.#seen(this.directs.values());
     this.#all();
   }
 
   #guild(d) {
+    this.loading.delete(d.id);
     if (d.unavailable) return;
     const presences = new Map((d.presences ?? []).map((p) => [p.user.id, p.status]));
     this.guilds.set(d.id, {
       id: d.id,
       name: d.name,
+      owner_id: d.owner_id,
+      roles: new Map(d.roles.map((role) => [role.id, role])),
       count: d.member_count ?? d.members.length,
-      channels: new Map(d.channels.map((channel) => [channel.id, { ...channel, guild_id: d.id }])),
+      channels: new Map([...d.channels, ...d.threads].map((channel) => [channel.id, { ...channel, guild_id: d.id }])),
       members: new Map(d.members.map((member) => [member.user.id, member])),
       presences,
     });
-    this.#seen(this.guilds.get(d.id).channels.values());
+    this.reads.load(d.id);
     this.#all();
   }
 
-  /** From here on these channels can become unread. */
-  #seen(channels) {
-    for (const channel of channels) {
-      if (!this.#read.has(channel.id)) this.#read.set(channel.id, channel.last_message_id ?? "0");
-    }
+  #role(d) {
+    const roles = this.guilds.get(d.guild_id)?.roles;
+    if (d.role) roles?.set(d.role.id, d.role);
+    else roles?.delete(d.role_id);
+    this.#all();
   }
 
   #rename(d) {
     const guild = this.guilds.get(d.id);
-    if (guild) guild.name = d.name;
+    if (guild) Object.assign(guild, { name: d.name, owner_id: d.owner_id });
     this.#changed("places");
   }
 
   #guildGone(d) {
+    this.loading.delete(d.id);
     // Unavailable: it comes back by itself, and until then nobody loses sight of it.
     if (d.unavailable) return;
     this.guilds.delete(d.id);
@@ -191,7 +233,8 @@ export class State {
     const known = home?.get(d.id);
     const last_message_id = d.last_message_id ?? known?.last_message_id ?? null;
     home?.set(d.id, { ...known, ...d, last_message_id });
-    this.#seen(home ? [home.get(d.id)] : []);
+    if (!known && last_message_id) this.reads.load(d.guild_id);
+    else if (!known) this.reads.advance(d.id, "0");
     this.#all();
   }
 
@@ -208,7 +251,7 @@ export class State {
     const known = guild.members.get(d.user.id);
     if (!known) guild.count += 1;
     guild.members.set(d.user.id, { ...known, ...d });
-    this.#changed("members");
+    this.#all();
   }
 
   #memberGone(d) {
@@ -243,11 +286,26 @@ export class State {
 
   #said(d) {
     const channel = this.channel(d.channel_id);
-    if (channel && byId(channel.last_message_id ?? "0", d.id) < 0) channel.last_message_id = d.id;
-    // Our own words, also from another window, are read.
-    if (d.author.id === this.me.id) this.markRead(d.channel_id);
+    // An ephemeral message is not stored, and so is never unread.
+    if (channel && !(d.flags & EPHEMERAL)) {
+      if (byId(channel.last_message_id ?? "0", d.id) < 0) channel.last_message_id = d.id;
+      const isNew = byId(this.readUpTo(channel.id), d.id) < 0;
+      if (d.author.id === this.me.id) this.markRead(channel.id);
+      else if (isNew && (channel.type === DIRECT || this.mentionsMe(d))) this.reads.of(channel.id).mentions.add(d.id);
+    }
     if (this.#typing.get(d.channel_id)?.delete(d.author.id)) this.#changed("typing");
     this.#touch(d.channel_id, (timeline) => timeline.add([d]));
+    this.#changed("places");
+  }
+
+  #edited(d) {
+    // The event is the same for all recipients, so its reactions do not say which are this user's.
+    this.#touch(d.channel_id, (timeline) => timeline.replace({ ...d, reactions: timeline.find(d.id)?.reactions }));
+  }
+
+  #deleted(channel, ids) {
+    for (const id of ids) this.reads.of(channel).mentions.delete(id);
+    this.#touch(channel, (timeline) => timeline.drop(ids));
     this.#changed("places");
   }
 

@@ -1,7 +1,8 @@
 // The middle: messages of the open channel, older ones on scrolling up, what is on its way, who is typing.
 
 import { $, Kept, arrange, avatar, byId, el, write } from "./dom.js";
-import { words } from "./words.js";
+import { body, context } from "./message.js";
+import { toast } from "./widgets.js";
 
 /** So near to the end, in pixels, counts as reading the newest. */
 const NEAR_END = 60;
@@ -9,6 +10,10 @@ const NEAR_END = 60;
 const NEAR_TOP = 400;
 /** Messages of one author within this time stand under one name. */
 const TOGETHER_MS = 5 * 60_000;
+
+/** Pages of history that a jump to a message loads at most. */
+const JUMP_PAGES = 20;
+const KEYS = { r: "reply", e: "edit", t: "start-thread", "+": "react", Delete: "delete", Backspace: "delete" };
 
 const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
@@ -18,6 +23,7 @@ export class Talk {
   #state;
   #api;
   #outbox;
+  #app;
   #kept = new Kept();
   #box = $("timeline");
   /** Follows the newest message, as long as its reader has not scrolled up. */
@@ -25,7 +31,9 @@ export class Talk {
   /** What had been read when the channel was opened with something unread in it: the line "New" stands below it. */
   #readBefore = null;
 
-  constructor(state, api, outbox) {
+  constructor(app) {
+    const { state, api, outbox } = this.#app = app;
+    this.#box.onkeydown = (event) => this.#key(event);
     this.#state = state;
     this.#api = api;
     this.#outbox = outbox;
@@ -46,19 +54,51 @@ export class Talk {
     this.#seen();
   }
 
+  /** Scrolls to a message of the open channel. */
+  async jump(id) {
+    const timeline = this.#state.timeline(this.#state.open);
+    for (let page = 0; page < JUMP_PAGES && !timeline.find(id); page++) {
+      while (timeline.loading) await new Promise((done) => setTimeout(done, 50));
+      this.#following = false;
+      await timeline.older(this.#api);
+    }
+    this.#following = false;
+    this.draw();
+    const row = this.#box.querySelector(`[data-id="${id}"]`);
+    row?.scrollIntoView({ block: "center" });
+    row?.focus();
+    this.#scrolled();
+    if (!row) toast("That message is deleted, or too far back to jump to.");
+  }
+
+  #key(event) {
+    if (event.ctrlKey || event.metaKey || event.altKey) return;
+    const rows = [...this.#box.querySelectorAll(".message[data-id]")];
+    const row = event.target.closest(".message");
+    if (event.key === "ArrowUp") (row ? rows[rows.indexOf(row) - 1] : rows.at(-1))?.focus();
+    else if (event.key === "ArrowDown") (rows[rows.indexOf(row) + 1] ?? $("text")).focus();
+    else if (event.key === "Escape") $("text").focus();
+    else if (KEYS[event.key]) row?.querySelector(`.toolbar .${KEYS[event.key]}`)?.click();
+    else return;
+    event.preventDefault();
+  }
+
   draw() {
     const state = this.#state;
     const channel = state.open && state.channel(state.open);
-    $("composer").hidden = !channel;
-    write($("channel-name"), channel ? channel.name ? `# ${channel.name}` : state.directName(channel) : "");
+    $("composer").hidden = !channel || !state.can(channel, "send");
+    $("channel-menu").hidden = !channel || !state.can(channel, "channels");
+    write($("channel-name"), channel ? state.label(channel) : "");
     write($("channel-topic"), channel?.topic ?? "");
     $("hint").hidden = Boolean(channel);
     if (!channel) return arrange(this.#box, []);
     const timeline = state.timeline(channel.id);
     if (this.#following) timeline.trim();
     const anchor = this.#anchor();
+    const focused = document.activeElement?.closest(".message")?.dataset.id;
     this.#kept.begin();
     arrange(this.#box, [this.#top(timeline), ...this.#rows(timeline), ...this.#sending(timeline)]);
+    if (focused && !this.#box.contains(document.activeElement)) this.#box.querySelector(`[data-id="${focused}"]`)?.focus();
     if (this.#following) this.#toEnd();
     else if (anchor?.element.isConnected) this.#box.scrollTop += anchor.element.offsetTop - anchor.top;
     if (!timeline.loaded && !timeline.trouble) this.#older();
@@ -156,24 +196,24 @@ export class Talk {
     const read = this.#readBefore;
     if (read === null || byId(message.id, read) <= 0 || message.author.id === this.#state.me.id) return false;
     const previous = before ?? timeline.messages[timeline.messages.indexOf(message) - 1];
-    return previous !== undefined && byId(previous.id, read) <= 0;
+    return previous === undefined ? timeline.complete : byId(previous.id, read) <= 0;
   }
 
   #message(message, before) {
-    const follows = before?.author.id === message.author.id
+    const follows = before?.author.id === message.author.id && message.type === 0 && !message.webhook_id
       && Date.parse(message.timestamp) - Date.parse(before.timestamp) < TOGETHER_MS;
     const name = this.#state.nameIn(message.channel_id, message.author);
-    const key = JSON.stringify([message.id, message.content, message.edited_timestamp, name, follows]);
+    const author = this.#state.current(message.channel_id, message.author);
+    const key = JSON.stringify([message, name, author.avatar, follows]);
     return this.#kept.get(key, () => {
       const at = new Date(message.timestamp);
       const time = el("time", { dateTime: message.timestamp, textContent: TIME.format(at), title: FULL.format(at) });
-      const content = el("p", { className: "content" }, ...words(message, this.#state));
-      if (message.edited_timestamp) content.append(el("span", { className: "edited", textContent: " (edited)" }));
       const head = follows ? el("p", { className: "head unseen" }, name, time)
         : el("p", { className: "head" }, el("span", { className: "author", textContent: name }),
           message.author.bot ? el("span", { className: "badge", textContent: "bot" }) : null, time);
-      return el("article", { className: follows ? "message follows" : "message", data: { id: message.id } },
-        follows ? null : avatar(message.author), head, content);
+      const className = `message${follows ? " follows" : ""}${this.#state.mentionsMe(message) ? " mentioned" : ""}`;
+      return el("article", { className, tabIndex: -1, data: { id: message.id } },
+        context(this.#app, message), follows ? null : avatar(author), head, ...body(this.#app, message));
     });
   }
 
@@ -193,7 +233,7 @@ export class Talk {
           el("p", { className: "head" },
             el("span", { className: "author", textContent: this.#state.nameIn(timeline.channel, this.#state.me) }),
             el("span", { className: "sending", textContent: failed ? "not sent" : "sending…" })),
-          el("p", { className: "content", textContent: sending.content }), actions);
+          el("p", { className: "content", textContent: sending.text }), actions);
       });
     });
   }

@@ -73,12 +73,34 @@ export class Timeline {
   replace(message) {
     const at = this.messages.findIndex((known) => known.id === message.id);
     if (at >= 0) this.messages[at] = { ...this.messages[at], ...message };
+    this.#quote([message.id], this.messages[at]);
+  }
+
+  find(id) {
+    return this.messages.find((message) => message.id === id);
+  }
+
+  /** Applies one of the four reaction events. */
+  react(t, { message_id: id, emoji, user_id: user }, me) {
+    const all = this.find(id)?.reactions ?? [];
+    const old = all.find((one) => one.emoji.name === emoji?.name);
+    const step = { MESSAGE_REACTION_ADD: 1, MESSAGE_REACTION_REMOVE: -1 }[t] ?? -Infinity;
+    const now = { emoji, count: (old?.count ?? 0) + step, me: user === me ? step > 0 : old?.me ?? false };
+    const reactions = old ? all.map((one) => one === old ? now : one) : [...all, now];
+    this.replace({ id, reactions: emoji ? reactions.filter((one) => one.count > 0) : [] });
   }
 
   drop(ids) {
     const gone = new Set(ids);
     if (this.#loading) ids.forEach((id) => this.#gone.add(id));
     this.messages = this.messages.filter((message) => !gone.has(message.id));
+    this.#quote(ids, null);
+  }
+
+  /** Updates the replies to these messages. */
+  #quote(ids, referenced_message) {
+    if (referenced_message === undefined) return;
+    this.messages = this.messages.map((m) => ids.includes(m.referenced_message?.id) ? { ...m, referenced_message } : m);
   }
 
   /** What is here may have holes: only what we were sending stays. */

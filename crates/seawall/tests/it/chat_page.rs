@@ -21,33 +21,38 @@ fn send_message(window: &Window<'_>, text: &str) {
     window.type_text("#text", &format!("{text}{ENTER}"));
 }
 
+fn sign_up(window: &Window<'_>, name: &str) {
+    window.type_text("#signup [name=name]", name);
+    window.type_text("#signup [name=password]", "a long enough passphrase");
+    window.click("#signup button");
+    window.wait_for_text("#status", "Connected");
+}
+
+/// Taps the newest message, and then a button of its toolbar.
+fn act_on_newest(window: &Window<'_>, action: &str) {
+    eventually("nothing is pending", || window.texts(".pending").is_empty());
+    window.click(".message:last-child .content");
+    window.click(&format!(".message:last-child .toolbar .{action}"));
+}
+
 fn message_count(window: &Window<'_>, text: &str) -> usize {
     window.texts(MESSAGES).iter().filter(|shown| *shown == text).count()
 }
 
 #[test]
-fn two_users_chat_from_two_browsers() {
+fn two_people_go_from_a_fresh_server_to_talking() {
     let chat = ChatServer::start(&[]);
-    let (alice_token, bob_token) = (chat.user("alice"), chat.user("bob"));
-    chat.guild("Harbour crew", "alice");
     let driver = Driver::start(&chat.up.site.dir);
-    let alice = driver.open(1280, 800);
-    log_in(&alice, &chat, &alice_token);
-    alice.wait_for_text("#place-list", "Harbour crew");
-
-    // Bob joins by invite, in a phone-sized window.
+    let (alice, bob) = (driver.open(1280, 800), driver.open(390, 844));
+    bob.set_viewport(390, 844);
+    alice.navigate(&format!("http://{}/", chat.addr));
+    alice.type_text("[name=group]", "Harbour crew");
+    sign_up(&alice, "alice");
     alice.click(".section-head button");
-    alice.click("#invite-form .primary");
-    eventually("there is a code", || !alice.texts("#invite-code")[0].is_empty());
-    let code = alice.texts("#invite-code")[0].clone();
-    alice.click("#invite-dialog [data-close]");
-    let bob = driver.open(390, 844);
-    log_in(&bob, &chat, &bob_token);
-    bob.wait_for_text("#hint", "no guild yet");
-    bob.click("#show-places");
-    bob.click("#join");
-    bob.type_text("#join-code", &code);
-    bob.click("#join-form .primary");
+    alice.click("dialog .primary");
+    bob.navigate(&alice.value("dialog [name=link]"));
+    alice.click("dialog:has([name=link]) .actions button");
+    sign_up(&bob, "bob");
     bob.wait_for_text("#channel-name", "general");
     alice.wait_for_text("[data-status=online] .name", "bob");
 
@@ -62,14 +67,30 @@ fn two_users_chat_from_two_browsers() {
     bob.wait_for_text(MESSAGES, "here I am");
     assert_eq!(message_count(&bob, "are you there?"), 1);
 
-    // A message in another channel marks that channel unread.
-    let guild = chat.json(Some(&alice_token), &["guild", "list"])[0]["id"].clone();
-    let created = chat.json(Some(&alice_token), &["channel", "create", &string(&guild), "night-watch"]);
-    let other = string(&created[0]["id"]);
-    alice.click(&format!("[data-channel='{other}']"));
+    // Bob reacts, replies, and edits his reply.
+    act_on_newest(&bob, "react");
+    bob.click("dialog .emoji button");
+    alice.wait_for_text(".reaction[aria-pressed=false]", "👍 1");
+    act_on_newest(&bob, "reply");
+    send_message(&bob, "**good**");
+    alice.wait_for_text(".context", "alice: here I am");
+    act_on_newest(&bob, "edit");
+    send_message(&bob, " news");
+    alice.wait_for_text(MESSAGES, "good news (edited)");
+    act_on_newest(&bob, "delete");
+    bob.click("dialog .primary");
+    eventually("the reply is gone", || alice.texts(".context").is_empty());
+
+    // A typed name is a mention. The server counts it while Alice is in another channel.
+    alice.click(".guild-menu");
+    alice.click("dialog .menu button");
+    alice.type_text("dialog [name=name]", &format!("night-watch{ENTER}"));
     alice.wait_for_text("#channel-name", "night-watch");
     send_message(&bob, "come back");
-    alice.wait_for_text(".place.unread", "general");
+    send_message(&bob, "@alice now");
+    alice.wait_for_text(".place.unread .mark", "1");
+    alice.reload();
+    alice.wait_for_text(".place.unread .mark", "1");
     alice.click(".place.unread");
     alice.wait_for_text(MESSAGES, "come back");
     eventually("the channel is marked read", || alice.texts(".place.unread").is_empty());
@@ -127,24 +148,77 @@ fn user_content_is_rendered_as_text_not_html() {
     chat.run_ok(None, &["guild", "add", &guild, "mallory"]);
     let attack = "<img src=x onerror=\"window.owned = true\"><script>window.owned = true</script>";
     let link = "javascript:window.owned=true https://example.org/?a=<b>";
-    for text in [attack, link] {
+    let markdown = "**<b>x</b>** [a](javascript:owned=true) (https://example.org/a), ```html\n<script>owned=true</script>```";
+    for text in [attack, link, markdown] {
         chat.run_ok(Some(&mallory_token), &["send", &channel, text]);
     }
     let driver = Driver::start(&chat.up.site.dir);
     let alice = driver.open(1280, 800);
     log_in(&alice, &chat, &alice_token);
     alice.wait_for_text(MESSAGES, link);
-    assert_eq!(alice.texts(MESSAGES), [attack, link]);
+    let shown = "<b>x</b> [a](javascript:owned=true) (https://example.org/a), <script>owned=true</script>";
+    assert_eq!(alice.texts(".content strong, .content pre"), ["<b>x</b>", "<script>owned=true</script>"]);
+    assert_eq!(alice.texts(MESSAGES), [attack, link, shown]);
     alice.wait_for_text("#place-list h2", "<b>Harbour</b>");
     assert_eq!(alice.script("return document.querySelectorAll('#app img, #app script, #app b').length"), 0);
     let hrefs = alice.script("return [...document.querySelectorAll('#timeline a')].map(a => a.href)");
-    assert_eq!(hrefs, serde_json::json!(["https://example.org/?a="]));
+    assert_eq!(hrefs, serde_json::json!(["https://example.org/?a=", "https://example.org/a"]));
     assert_eq!(alice.script("return window.owned === undefined"), true);
 
     // Logging out leaves nothing in the tab.
     alice.click("#log-out");
     alice.wait_for_text("h1", "Log in");
     assert_eq!(alice.script("return sessionStorage.length"), 0);
+}
+
+/// A bot that runs beside the page. It defers its command, and responds to its button with an ephemeral message.
+const BOT: &str = r#"
+    const call = (method, path, body) => fetch('/api/v10' + path,
+        {method, headers: {Authorization: 'Bot ' + token, 'Content-Type': 'application/json'}, body: JSON.stringify(body)});
+    const socket = new WebSocket(`ws://${location.host}/?v=10`);
+    socket.onopen = () => socket.send(JSON.stringify({op: 2, d: {token, intents: 1}}));
+    return new Promise(ready => socket.onmessage = ({data}) => {
+        const {t, d} = JSON.parse(data);
+        const options = [{type: 3, name: 'port', description: 'Where', required: true}];
+        if (t === 'READY') call('POST', `/applications/${d.user.id}/commands`, {name: 'tide', description: 'When', options}).then(() => ready());
+        if (t !== 'INTERACTION_CREATE') return;
+        call('POST', `/interactions/${d.id}/${d.token}/callback`, d.type === 2 ? {type: 5} : {type: 4, data: {content: 'pressed', flags: 64}});
+        window.finish = () => call('PATCH', `/webhooks/${d.application_id}/${d.token}/messages/@original`, {
+            embeds: [{title: '<b>' + d.data.options[0].value, description: '<img src=x>'}],
+            components: [{type: 1, components: [{type: 2, style: 1, label: 'More', custom_id: 'more'}]}]});
+    })"#;
+
+#[test]
+fn page_runs_commands_and_starts_threads() {
+    let chat = ChatServer::start(&[]);
+    let token = chat.user("alice");
+    let (guild, _) = chat.guild("Harbour crew", "alice");
+    let bot = chat.json(None, &["bot", "create", "tides"])[0]["token"].clone();
+    chat.run_ok(None, &["guild", "add", &guild, "tides"]);
+    let driver = Driver::start(&chat.up.site.dir);
+    let alice = driver.open(1280, 800);
+    log_in(&alice, &chat, &token);
+    alice.wait_for_text("#channel-name", "general");
+    alice.script(&format!("const token = {bot}; {BOT}"));
+    alice.type_text("#text", "/ti");
+    alice.click("#suggestions li");
+    alice.type_text("dialog [name=port]", &format!("Hull{ENTER}"));
+    alice.wait_for_text(MESSAGES, "tides is thinking");
+    alice.script("finish()");
+    alice.wait_for_text(".embed", "<b>Hull<img src=x>");
+    alice.click(".component");
+    alice.wait_for_text(".message:last-child", "Only you can see this.");
+
+    send_message(&alice, "a topic");
+    act_on_newest(&alice, "start-thread");
+    alice.click("dialog .primary");
+    alice.wait_for_text("#channel-name", "a topic");
+
+    // A long paste is kept whole, and the page says why it is not sent.
+    alice.set_value("#text", &"x".repeat(2004));
+    send_message(&alice, "y");
+    alice.wait_for_text("#draft", "5 characters too long");
+    assert_eq!(alice.value("#text").len(), 2005);
 }
 
 #[test]

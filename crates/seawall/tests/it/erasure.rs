@@ -111,6 +111,7 @@ fn chat_account_is_erased(database: &Database) {
             Value::Null,
         );
         chat.run_ok(Some(&gone), &["invite", "create", channel]);
+        ok(&gone, "POST", &format!("/channels/{channel}/messages/{reply}/ack"), json!({}));
         ok(&alice, "PUT", &format!("/channels/{channel}/permissions/{id}"), json!({"type": 1, "deny": "64"}));
     }
     ok(&alice, "PUT", &format!("/guilds/{former}/bans/{id}"), json!({}));
