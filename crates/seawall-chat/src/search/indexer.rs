@@ -347,7 +347,7 @@ impl Indexer {
         if state.caught_up_at != listed_at {
             // A deleted channel's messages outlive its event, so they may have been read after it was applied.
             let left = self.retry_while_busy(|| self.storage.channel_ids(guild)).await?;
-            let deleted = channels.into_iter().filter(|channel| !left.contains(channel));
+            let deleted = channels.into_iter().filter(|channel| left.binary_search(channel).is_err());
             self.apply(state, deleted.map(IndexChange::DeleteChannel).collect()).await?;
         }
         Ok(messages)

@@ -114,6 +114,9 @@ async fn threads_are_archived_when_idle_and_reopened_by_a_message_unless_locked(
         chat.post(&format!("{path}/messages"), &g.person.token, edit).await.code(),
         (403, Some(160_005))
     );
+    let command = g.register(json!({ "name": "say", "description": "text" })).await;
+    let invocation = json!({ "type": 2, "channel_id": idle, "data": { "id": command } });
+    assert_eq!(g.interact(&g.person, invocation).await.code(), (403, Some(160_005)));
     assert_eq!(chat.delete(&path, &g.person.token).await.code(), (403, Some(50013)));
     chat.delete(&path, &f.owner.token).await.ok();
     assert_eq!(next(&mut bot, "THREAD_DELETE").await["id"], idle);

@@ -1,5 +1,6 @@
 //! Incoming webhooks.
 
+use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 
 use crate::bots_support::{Guild, assert_invalid, next};
@@ -42,6 +43,12 @@ async fn a_webhook_posts_and_edits_only_its_own_messages_in_its_own_channel() {
     for method in ["GET", "PATCH", "DELETE"] {
         assert_eq!(chat.call(method, &other, "", json!({ "content": "x" })).await.code(), (404, Some(10008)));
     }
+    let search = format!("/guilds/{}/messages/search?author_type=webhook", f.guild);
+    eventually("search finds the webhook's message alone", async || {
+        let found = chat.get(&search, &f.owner.token).await.json();
+        found["total_results"] == 1 && found["messages"][0][0]["id"] == stored["id"]
+    })
+    .await;
     chat.delete(&own, "").await.ok();
 
     let hi = || json!({ "content": "hi" });

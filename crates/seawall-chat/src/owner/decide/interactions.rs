@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::messages::ChannelRef;
+use super::messages::{self, ChannelRef};
 use super::{Caller, Context, Plan, PlanResult, RowChange, event, extended, resolved};
 use crate::bots::definition::{self, CHANNEL, CHAT_INPUT, MESSAGE_COMMAND, USER, USER_COMMAND};
 use crate::bots::{Input, Interaction, Reference, find_component, items, modal};
@@ -59,6 +59,10 @@ pub fn invoke(channel_ref: ChannelRef<'_>, cx: &mut Context<'_>, invocation: Inv
     let mut rows = Vec::new();
     let details = match input {
         Input::Command { command, options, references, target, is_autocomplete } => {
+            if command["type"] == CHAT_INPUT {
+                // The response would be a way to post in a locked thread.
+                messages::check_can_send(channel_ref, cx)?;
+            }
             let kind = if is_autocomplete { Interaction::AUTOCOMPLETE } else { Interaction::COMMAND };
             let target = (target, message);
             Details {
