@@ -56,14 +56,14 @@ async def slow(interaction):
     await interaction.response.defer()
     while not await asyncio.to_thread(os.path.exists, FILE):
         await asyncio.sleep(0.1)
-    await interaction.edit_original_response(content="finished", attachments=FILES())
+    await interaction.edit_original_response(content="finished")
 
 
 @tree.command(description="Starts a thread")
 async def discuss(interaction, topic: str):
-    await interaction.response.send_message("see the thread", files=FILES())
+    await interaction.response.send_message("see the thread")
     thread = await (await interaction.original_response()).create_thread(name=topic)
-    await thread.send("by the bot", files=FILES())
+    await thread.send("by the bot")
     webhook = await interaction.channel.create_webhook(name="hook")
     await webhook.send("by its webhook", thread=thread, wait=True)
 
@@ -78,10 +78,6 @@ async def topics(interaction, typed):
 async def on_ready():
     assert len(await tree.sync()) == len(await tree.fetch_commands()) == 3
     print("ready", flush=True)
-
-
-def FILES():
-    return []
 
 
 client.run(TOKEN, log_level=logging.WARNING)

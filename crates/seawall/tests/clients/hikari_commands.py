@@ -17,10 +17,6 @@ bot = hikari.GatewayBot(TOKEN, rest_url=f"https://{HOST}/api/v10", banner=None, 
 rest = bot.rest
 
 
-def FILES():
-    return hikari.UNDEFINED
-
-
 def option(kind, name, **extra):
     return CommandOption(type=kind, name=name, description=name, is_required=True, **extra)
 
@@ -56,12 +52,12 @@ async def on_command(event):
         await interaction.create_initial_response(ResponseType.DEFERRED_MESSAGE_CREATE)
         while not await asyncio.to_thread(os.path.exists, FILE):
             await asyncio.sleep(0.1)
-        await interaction.edit_initial_response("finished", attachments=FILES())
+        await interaction.edit_initial_response("finished")
     else:
-        await interaction.create_initial_response(ResponseType.MESSAGE_CREATE, "see the thread", attachments=FILES())
+        await interaction.create_initial_response(ResponseType.MESSAGE_CREATE, "see the thread")
         message = await interaction.fetch_initial_response()
         thread = await rest.create_message_thread(message.channel_id, message, values[0])
-        await thread.send("by the bot", attachments=FILES())
+        await thread.send("by the bot")
         webhook = await rest.create_webhook(message.channel_id, "hook")
         await rest.execute_webhook(webhook, webhook.token, "by its webhook", thread=thread)
 

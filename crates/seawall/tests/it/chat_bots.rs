@@ -114,13 +114,8 @@ impl Session<'_> {
         self.interact(3, roll, json!({ "custom_id": "again" }));
         assert_eq!(self.message("rolled again")["id"], roll["id"]);
         assert_eq!(self.message("see the thread")["thread"]["name"], "tides");
-        for message in [
-            self.message("finished"),
-            self.message("see the thread"),
-            self.curl.message(thread, "by the bot"),
-        ] {
-            let _ = message; // FILES
-        }
+        self.message("finished");
+        self.curl.message(thread, "by the bot");
     }
 }
 
