@@ -54,6 +54,7 @@ mod tests {
         let role =
             json!({"id": 1, "name": "@everyone", "position": 0, "permissions": Permissions::VIEW_CHANNEL});
         let mut guild = GuildState {
+            threads: Default::default(),
             guild: from_value(json!({"id": 1, "name": "guild", "owner_id": 1})).unwrap(),
             roles: [(Id(1), from_value::<Role>(role).unwrap())].into(),
             channels: [(Id(2), from_value::<Channel>(json!({"id": 2, "type": 0})).unwrap())].into(),
