@@ -194,11 +194,11 @@ fn guesses_are_limited(pair: &Pair<'_>) {
     // Three wrong passwords were tried earlier in this test.
     assert_eq!(guess("203.0.113.2", 10) + guess("203.0.113.3", 10), 30 - 10 - 3);
 
-    let unknown = from("203.0.113.4", 0).log_in("nobody", "a guess");
+    let unknown = from("203.0.113.4", 0).log_in("absent", "a guess");
     assert_page(&unknown, 401, "Wrong username or password.");
     for n in 1..50 {
         assert_eq!(from("203.0.113.4", n).get(&format!("/invite/guess{n}")).status, 404);
     }
     assert_eq!(from("203.0.113.4", 0).get("/invite/another").status, 429);
-    assert_eq!(from("203.0.113.4", 1).log_in("somebody", "a guess").status, 429);
+    assert_eq!(from("203.0.113.4", 1).log_in("stranger", "a guess").status, 429);
 }
