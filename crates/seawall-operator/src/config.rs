@@ -1,5 +1,6 @@
 //! The `[operator]` section of the configuration file.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_net::access::SYSTEMS;
@@ -28,6 +29,10 @@ pub struct Config {
     /// How long a lost instance is shown as down, if neither the configuration nor the registry lists it.
     #[serde(with = "duration")]
     pub forget_after: Duration,
+    /// The cluster's `regions.toml`. Empty without regions.
+    pub regions_file: PathBuf,
+    /// The region in which this operator runs.
+    pub region: String,
     /// Users' own targets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scrape: Vec<Job>,
@@ -52,6 +57,8 @@ impl Default for Config {
             probe_interval: Duration::from_secs(1),
             scrape_interval: Duration::from_secs(5),
             forget_after: Duration::from_secs(24 * 3600),
+            regions_file: PathBuf::new(),
+            region: String::new(),
             scrape: Vec::new(),
             series: Default::default(),
             alerts: Default::default(),
@@ -71,6 +78,9 @@ impl Config {
             if !(INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
                 problems.push(format!("operator.{key}_interval: use 100ms to 1m"));
             }
+        }
+        if self.regions_file.as_os_str().is_empty() != self.region.is_empty() {
+            problems.push("operator.region: set both it and operator.regions_file, or neither".into());
         }
         problems.extend(self.scaling.check(self.scrape_interval));
         if self.series.memory_max < 16 << 20 {
