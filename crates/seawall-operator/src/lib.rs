@@ -19,6 +19,7 @@ pub mod peers;
 pub mod plan;
 pub mod promql;
 pub mod records;
+pub mod regions;
 pub mod scaling;
 mod service;
 pub mod simulate;

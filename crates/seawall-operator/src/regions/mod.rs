@@ -1,0 +1,3 @@
+//! Regions: which exist, and what runs in each.
+
+pub mod topology;
