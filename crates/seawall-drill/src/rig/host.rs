@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::namespace::Namespace;
+use super::namespace::{Namespace, on_thread};
 use super::network::Bridge;
 use super::{RigError, program, wait_until};
 use crate::fault::process::{Process, Spec};
@@ -40,14 +40,16 @@ struct State {
     namespace: Namespace,
     /// The hosts that do not get this one's packets.
     unreachable: BTreeSet<u8>,
+    /// The hosts in other regions.
+    distant: BTreeSet<u8>,
 }
 
 impl Host {
     pub(super) fn new(name: &str, number: u8, bridge: &Arc<Bridge>) -> Result<Host, RigError> {
         let dir = bridge.dir.join(name);
         fs::create_dir_all(&dir).map_err(RigError::io(format!("create {}", dir.display())))?;
-        let state =
-            Arc::new(Mutex::new(State { namespace: Namespace::new()?, unreachable: BTreeSet::new() }));
+        let (unreachable, distant) = Default::default();
+        let state = Arc::new(Mutex::new(State { namespace: Namespace::new()?, unreachable, distant }));
         let host = Host { name: name.to_owned(), number, dir, state, bridge: bridge.clone() };
         host.connect(&host.state())?;
         Ok(host)
@@ -60,7 +62,7 @@ impl Host {
     /// Links a new namespace to the bridge.
     fn connect(&self, state: &State) -> Result<(), RigError> {
         let (number, namespace) = (self.number, &state.namespace);
-        let peer = format!("name eth0 address {} netns {}", mac(number), namespace.pid());
+        let peer = format!("name eth0 address {} netns {}", mac(number, false), namespace.pid());
         self.bridge
             .namespace
             .ip(&format!("link add name port{number} up master bridge0 type veth peer {peer}"))?;
@@ -75,7 +77,10 @@ impl Host {
     /// The entry is permanent, or ARP would fail for a silent peer and senders would get EHOSTUNREACH. An
     /// unreachable peer gets this host's own MAC address: the bridge drops a frame for the port it came from.
     fn set_neighbour(&self, state: &State, peer: u8) -> Result<(), RigError> {
-        let mac = mac(if state.unreachable.contains(&peer) { self.number } else { peer });
+        let mac = match state.unreachable.contains(&peer) {
+            true => mac(self.number, false),
+            false => mac(peer, state.distant.contains(&peer)),
+        };
         state
             .namespace
             .ip(&format!("neighbour replace {} lladdr {mac} dev eth0 nud permanent", ip(peer)))
@@ -94,6 +99,12 @@ impl Host {
     pub(super) fn drop_packets_to(&self, peers: &[&Host]) -> Result<(), RigError> {
         let mut state = self.state();
         state.unreachable.extend(peers.iter().map(|peer| peer.number));
+        peers.iter().try_for_each(|peer| self.set_neighbour(&state, peer.number))
+    }
+
+    pub(super) fn delay_packets_to(&self, peers: &[&Host]) -> Result<(), RigError> {
+        let mut state = self.state();
+        state.distant.extend(peers.iter().map(|peer| peer.number));
         peers.iter().try_for_each(|peer| self.set_neighbour(&state, peer.number))
     }
 
@@ -146,12 +157,10 @@ impl Host {
     /// Runs `work` on a thread whose sockets belong to this host, as do those of the threads that it starts.
     /// These threads have the machine's `/etc/hosts`, so they must use addresses.
     pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, RigError> {
-        let inside = || {
+        on_thread(|| {
             self.state().namespace.enter()?;
             Ok(work())
-        };
-        std::thread::scope(|scope| scope.spawn(inside).join())
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     }
 
     /// Drops every packet to and from this host, with no error on either side: its link stays up, but is
@@ -240,6 +249,7 @@ fn ip(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, number)
 }
 
-fn mac(number: u8) -> String {
-    format!("02:00:00:00:00:{number:02x}")
+/// A host's MAC address, or the alias that leads to it through the [delay](super::wan).
+fn mac(number: u8, is_alias: bool) -> String {
+    format!("02:00:00:00:{:02x}:{number:02x}", u8::from(is_alias))
 }

@@ -12,6 +12,9 @@
 //! | SIGSTOP | [`Host::pause`] | [`Host::resume`] |
 //! | partition, one-way cut | [`Network::partition`], [`Network::cut`] | [`Network::heal`] |
 //! | delay | a fault on a [`Relay`] | clearing it |
+//! | delay between regions | [`Network::separate`] | |
+//! | loss of a region | [`Region::power_off`] | [`Region::power_on`] |
+//! | partition of a region | [`Network::isolate`] | [`Network::heal`] |
 //!
 //! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Patroni`] runs a
 //! member of a replicated PostgreSQL. [`Capture`] records the bridge's packets. All calls block.
@@ -30,7 +33,9 @@ mod patroni;
 mod postgres;
 mod program;
 mod redis;
+mod region;
 mod relay;
+mod wan;
 
 use std::time::Duration;
 
@@ -44,6 +49,7 @@ pub use network::Network;
 pub use patroni::Patroni;
 pub use postgres::Postgres;
 pub use redis::Redis;
+pub use region::Region;
 pub use relay::Relay;
 
 use crate::fault::process::POLL_INTERVAL;

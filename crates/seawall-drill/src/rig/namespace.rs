@@ -59,6 +59,11 @@ impl Namespace {
         program::output(&format!("ip {args}"), self.command(IP.find()?).args(args.split(' ')))
     }
 
+    /// Runs `work` on a thread inside the namespace.
+    pub(super) fn run_inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, RigError> {
+        on_thread(|| self.enter().map(|()| work()))
+    }
+
     /// Moves the calling thread, and the threads that it starts afterwards, into the namespace.
     pub(super) fn enter(&self) -> Result<(), RigError> {
         let enter = || -> io::Result<()> {
@@ -107,6 +112,12 @@ impl Drop for Namespace {
         drop(self.holder.kill());
         drop(self.holder.wait());
     }
+}
+
+/// Runs `work` on a new thread and waits for it, so that the caller's thread stays in its namespace.
+pub(super) fn on_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn link(pid: u32) -> PathBuf {

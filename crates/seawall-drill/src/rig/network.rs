@@ -4,13 +4,16 @@ use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use seawall_policy::Clock;
 use tempfile::TempDir;
 
 use super::namespace::Namespace;
 use super::program::{self, MOUNT, UNSHARE};
-use super::{Host, RigError};
+use super::wan::Wan;
+use super::{Host, Region, RigError};
 
 /// The addresses of a /24 network.
 const HOSTS_MAX: usize = 254;
@@ -33,6 +36,7 @@ pub(super) struct Bridge {
     pub(super) unshare: PathBuf,
     pub(super) mount: PathBuf,
     pub(super) dir: PathBuf,
+    wan: OnceLock<Wan>,
     _temporary: Option<TempDir>,
 }
 
@@ -72,7 +76,8 @@ impl Network {
             .and_then(|()| fs::set_permissions(&hosts_file, Permissions::from_mode(0o644)))
             .map_err(RigError::io(format!("write {}", hosts_file.display())))?;
         let (unshare, mount, ports) = (UNSHARE.find()?, MOUNT.find()?, names.len() as u8);
-        let bridge = Arc::new(Bridge { namespace, ports, hosts_file, unshare, mount, dir, _temporary });
+        let wan = OnceLock::new();
+        let bridge = Arc::new(Bridge { namespace, ports, hosts_file, unshare, mount, dir, wan, _temporary });
         let hosts = names.iter().zip(1..=ports).map(|(name, number)| Host::new(name, number, &bridge));
         let hosts = hosts.collect::<Result<Vec<_>, _>>()?;
         let network = Network { bridge, hosts };
@@ -98,6 +103,35 @@ impl Network {
         let file = OpenOptions::new().append(true).open(&self.bridge.hosts_file);
         file.and_then(|mut file| file.write_all(format!("{} {name}\n", host.ip()).as_bytes()))
             .map_err(RigError::io("add a name to the hosts file"))
+    }
+
+    /// Delays every packet from one region to another by `delay`, so a round trip takes twice that. A host in no
+    /// region is close to all. It can be called once, and needs a kernel with VXLAN.
+    pub fn separate(
+        &self,
+        regions: &[Region],
+        delay: Duration,
+        clock: Arc<dyn Clock>,
+    ) -> Result<(), RigError> {
+        let mut hosts: Vec<_> = regions.iter().flat_map(Region::hosts).map(Host::ip).collect();
+        hosts.sort();
+        if self.bridge.wan.get().is_some() || hosts.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Err(RigError::Invalid(
+                "a network is separated once, and a host is in one region".to_owned(),
+            ));
+        }
+        drop(self.bridge.wan.set(Wan::start(&self.bridge.namespace, delay, clock)?));
+        for (index, region) in regions.iter().enumerate() {
+            let others = regions[..index].iter().chain(&regions[index + 1..]);
+            let distant: Vec<&Host> = others.flat_map(Region::hosts).collect();
+            region.hosts().into_iter().try_for_each(|host| host.delay_packets_to(&distant))?;
+        }
+        Ok(())
+    }
+
+    /// Partitions `region` from the `others`. Hosts in none of them, such as the clients', still reach all.
+    pub fn isolate(&self, region: &Region, others: &[&Region]) -> Result<(), RigError> {
+        others.iter().try_for_each(|other| self.partition(&region.hosts(), &other.hosts()))
     }
 
     /// Drops every packet between the two sets, with no error on either side. Other hosts still reach both.

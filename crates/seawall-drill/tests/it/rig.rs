@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use seawall_drill::fault::process::Process;
 use seawall_drill::fault::{Stream, Toxic};
-use seawall_drill::rig::{Capture, Host, Network, Postgres, Redis, Relay};
+use seawall_drill::rig::{Capture, Host, Network, Postgres, Redis, Region, Relay};
 use seawall_testkit::hosts::{network, rig};
 use seawall_testkit::wait::{HANG, eventually_blocking};
 
@@ -78,6 +78,42 @@ fn run(command: &mut Command) -> Result<String, String> {
     let output = command.output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+#[test]
+fn regions_are_delayed_and_fail_silently() {
+    const DELAY: Duration = Duration::from_millis(40);
+    let Some((network, hosts)) = &rig(["east1", "east2", "west", "client"]) else { return };
+    let ([east1, east2, west, client], clock) = (hosts, clock());
+    let regions = [Region::new(&[east1, east2]), Region::new(&[west])];
+    network.separate(&regions, DELAY, clock.clone()).unwrap();
+
+    // The handshake is a round trip. The data spans many frames, and the last has an odd length.
+    let listener = west.enter(|| TcpListener::bind(address(west))).unwrap().unwrap();
+    let (sent, start) = ((0..100_001).map(|index| (index % 251) as u8).collect::<Vec<_>>(), clock.now());
+    let mut stream = connect(east1, address(west));
+    assert!(clock.now().since(start) >= 2 * DELAY);
+    let (mut accepted, mut received) = (listener.accept().unwrap().0, vec![0; sent.len()]);
+    accepted.set_read_timeout(Some(HANG)).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| stream.write_all(&sent).unwrap());
+        accepted.read_exact(&mut received).unwrap();
+    });
+    assert!(received == sent);
+
+    network.isolate(&regions[0], &[&regions[1]]).unwrap();
+    assert_dropped(hosts, &[(east1, west), (east2, west), (west, east1), (west, east2)]);
+    network.heal().unwrap();
+    regions[0].power_off().unwrap();
+    drop(stream);
+    assert_eq!(read(&mut accepted, QUIET), Err(ErrorKind::WouldBlock));
+    regions[0].power_on().unwrap();
+    assert_dropped(hosts, &[]);
+    let start = clock.now();
+    connect(east2, address(west));
+    assert!(clock.now().since(start) >= 2 * DELAY, "the delay outlasts a boot");
+    let twice = network.separate(&[Region::new(&[client])], DELAY, clock).unwrap_err();
+    assert!(twice.to_string().contains("separated once"), "{twice}");
 }
 
 #[test]
