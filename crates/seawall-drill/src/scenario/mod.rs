@@ -165,7 +165,7 @@ pub enum Mechanism {
     Synchronous,
     /// The registry evicts every instance whose TTL expires.
     Preservation,
-    /// The operator probes instances only every 20 s, or GeoDNS does not probe its regions.
+    /// The operator probes instances only every 20 s, or the balancers and GeoDNS probe nothing.
     Probe,
     /// The operator's faults also hit the other systems on its host.
     Isolation,
@@ -384,6 +384,7 @@ pub fn list() -> &'static [Scenario] {
             hosts::partition::SCENARIO,
             hosts::datacenter_loss::SCENARIO,
             hosts::geodns_failover::SCENARIO,
+            hosts::zone_loss::SCENARIO,
             hosts::database_restart::SCENARIO,
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,

@@ -14,11 +14,11 @@ use http::{Method, Request, Response};
 use http_body_util::Full;
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::api::{get, parse, request};
+use super::dns_clients::resolve_without_timeout;
 use super::setup::REGISTRY_PORT;
 use super::{POLL_INTERVAL, logs};
 use crate::Endpoint;
@@ -31,7 +31,6 @@ use crate::scenario::{
 };
 
 const DNS_PORT: u16 = 8600;
-const DNS_QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x06consul\0\0\x01\0\x01";
 const BALANCER_PORT: u16 = 8080;
 pub(super) const WEB_PORT: u16 = 3000;
 const RELAY_PORT: u16 = 18500;
@@ -211,8 +210,9 @@ impl Datacenters<'_> {
                 return result["Nodes"][0]["Service"]["Address"].as_str()?.parse().ok();
             }
             Client::Dns => {
-                let answer = timeout(TIMEOUT, resolve((self.home.ip(), DNS_PORT).into(), DNS_QUERY)).await;
-                return answer.ok()?.map(|(address, _)| address);
+                let answer = resolve_without_timeout((self.home.ip(), DNS_PORT).into(), "web.service.consul");
+                let answer = timeout(TIMEOUT, answer).await.ok()??;
+                return (answer.addresses == 1).then_some(answer.address);
             }
             Client::Balancer => self.home,
             Client::Edge => self.edge,
@@ -240,18 +240,6 @@ async fn write(registry: &Host, method: Method, path: &str, body: &Json) -> Resu
     };
     let problem = format!("{} did not accept {path}", registry.name());
     timeout(WAIT_MAX, repeat).await.map_err(|_| DrillError::not_serving(problem, WAIT_MAX))
-}
-
-/// The address and the TTL of the only A record in the response to `query`.
-pub(super) async fn resolve(server: SocketAddr, query: &[u8]) -> Option<(Ipv4Addr, Duration)> {
-    /// One answer and no further record, so the address is at the end.
-    const COUNTS: &[u8] = b"\0\x01\0\0\0\0";
-    let (socket, mut buffer) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?, [0; 512]);
-    socket.send_to(query, server).await.ok()?;
-    let length = socket.recv(&mut buffer).await.ok()?;
-    let record = buffer[..length].last_chunk::<10>().filter(|_| buffer[6..12] == *COUNTS)?;
-    let (ttl, address) = (u32::from_be_bytes(*record.first_chunk()?), *record.last_chunk::<4>()?);
-    Some((address.into(), Duration::from_secs(ttl.into())))
 }
 
 /// Starts an instance of `web` on each host. Dropping the result stops them.

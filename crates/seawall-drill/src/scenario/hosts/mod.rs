@@ -13,6 +13,7 @@ mod cluster;
 pub(super) mod database_failover;
 pub(super) mod database_restart;
 pub(super) mod datacenter_loss;
+mod dns_clients;
 mod fencing;
 pub(super) mod geodns_failover;
 mod journal;
@@ -28,6 +29,7 @@ pub(super) mod rolling_restart;
 pub(super) mod scale;
 mod setup;
 mod staleness;
+pub(super) mod zone_loss;
 
 use std::time::Duration;
 
