@@ -33,6 +33,8 @@ pub struct Config {
     pub shards: u32,
     /// Who may create an account in the browser.
     pub sign_up: SignUp,
+    /// Take no ranges: serve clients, and forward to the processes that do.
+    pub follower_only: bool,
     /// Client heartbeat interval. A client is disconnected after 1.5 intervals without a heartbeat.
     #[serde(with = "duration")]
     pub heartbeat_interval: Duration,
@@ -82,6 +84,7 @@ impl Default for Config {
             gateway_url: String::new(),
             shards: 1,
             sign_up: SignUp::Invite,
+            follower_only: false,
             heartbeat_interval: Duration::from_millis(41_250),
             session_ttl: Duration::from_secs(600),
             identify_max: 16,

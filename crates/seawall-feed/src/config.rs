@@ -28,6 +28,8 @@ pub struct Config {
     pub role: Role,
     /// Number of database shards. Fixed when they are created.
     pub shards: u32,
+    /// Take no ranges: serve clients, and forward to the processes that do.
+    pub follower_only: bool,
     /// Memory for cached feeds. A feed with four authors takes about 2 KiB, a full one 16 KiB.
     #[serde(with = "size")]
     pub cache: u64,
@@ -88,6 +90,7 @@ impl Default for Config {
             ranker_listen: SocketAddr::from(([127, 0, 0, 1], 7041)),
             role: Role::All,
             shards: 1,
+            follower_only: false,
             cache: 128 << 20,
             fresh_for: Duration::from_secs(5 * 60),
             stale_max: Duration::from_secs(26 * 3600),

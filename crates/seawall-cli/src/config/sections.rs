@@ -1,5 +1,6 @@
 //! The sections `[up]`, `[log]` and `[store]`, which belong to no system.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -76,12 +77,56 @@ pub(crate) struct Store {
     pub(crate) password_file: PathBuf,
     /// The most connections that this process opens to each database.
     pub(crate) connections_max: usize,
+    /// This process's region; empty without regions.
+    pub(crate) region: String,
+    /// For each URL, the region that has its primary unless it has failed over.
+    pub(crate) homes: Vec<String>,
+    /// For each URL, its weight when shards are created.
+    pub(crate) shares: Vec<u32>,
+    /// The database hosts of each region.
+    pub(crate) regions: BTreeMap<String, Vec<String>>,
+    pub(crate) lag: Lag,
+}
+
+/// The section `[store.lag]`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Lag {
+    /// The regions whose standbys are held to the bound.
+    pub(crate) regions: Vec<String>,
+    #[serde(with = "seawall_policy::duration")]
+    pub(crate) max: Duration,
+    pub(crate) action: LagAction,
+}
+
+impl Default for Lag {
+    fn default() -> Lag {
+        Lag { regions: Vec::new(), max: Duration::from_secs(30), action: LagAction::Alert }
+    }
+}
+
+/// What happens while a region is beyond the lag bound.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum LagAction {
+    /// The metrics show it.
+    Alert,
+    /// Writes are refused too.
+    Hold,
 }
 
 impl Default for Store {
     fn default() -> Store {
-        let connections_max = seawall_store::limits::CONNECTIONS_DEFAULT;
-        Store { url: Vec::new(), password_file: PathBuf::new(), connections_max }
+        Store {
+            url: Vec::new(),
+            password_file: PathBuf::new(),
+            connections_max: seawall_store::limits::CONNECTIONS_DEFAULT,
+            region: String::new(),
+            homes: Vec::new(),
+            shares: Vec::new(),
+            regions: BTreeMap::new(),
+            lag: Lag::default(),
+        }
     }
 }
 
