@@ -121,6 +121,7 @@ pub struct Metrics {
     pub connections: Gauge,
     /// When the first certificate expires, in Unix seconds; 0 without certificates.
     pub certificate_expiry: Gauge,
+    pub files_rejected: Gauge,
     /// The request rate as a multiple of the usual one; 0 until that is known.
     pub spike_ratio: Gauge<f64, AtomicU64>,
     pub spike_active: Gauge,
@@ -157,6 +158,10 @@ impl Metrics {
             ),
             hedges: scope.counter("hedges", "Copies of slow requests sent to another backend"),
             connections: scope.gauge("connections", "Open client connections"),
+            files_rejected: scope.gauge(
+                "files_rejected",
+                "1 while a changed file is invalid, and the loaded ones stay in use",
+            ),
             certificate_expiry: scope.gauge(
                 "certificate_expiry_timestamp_seconds",
                 "When the first of the certificates expires; 0 if there are none",

@@ -113,6 +113,7 @@ impl Updater {
             }
         };
         (self.config, self.files) = (config, Arc::new(files));
+        self.set_file_errors(Vec::new());
         self.discover().await;
         self.acme.configure(&self.config, self.files.acme_client_tls().cloned()).await;
         self.install_certificates();
@@ -203,7 +204,8 @@ impl Updater {
     async fn reload_files(&mut self) {
         let files = self.files.clone();
         if !self.host.tasks.blocking(move || files.are_outdated()).await.unwrap_or(false) {
-            return;
+            // A rejected file may have been moved back.
+            return self.set_file_errors(Vec::new());
         }
         let errors = self.apply(self.config.clone()).await.err().unwrap_or_default();
         if errors.is_empty() {
@@ -211,6 +213,12 @@ impl Updater {
         } else if errors != self.file_errors {
             tracing::error!(problems = errors.join("; "), "changed files rejected, keeping the loaded ones");
         }
+        self.set_file_errors(errors);
+    }
+
+    fn set_file_errors(&mut self, errors: Vec<String>) {
+        self.balancer.metrics.files_rejected.set((!errors.is_empty()).into());
+        self.geodns.set_file_errors(errors.clone());
         self.file_errors = errors;
     }
 

@@ -43,6 +43,7 @@ pub(crate) struct Control {
     states: Gauges,
     bgp_up: Gauges,
     bfd_up: Gauges,
+    bird_error: Gauge,
     changes: Counter,
 }
 
@@ -59,6 +60,8 @@ impl Control {
             states: metrics.gauges("anycast_state", "1 for the current state of the announcement"),
             bgp_up: metrics.gauges("anycast_bgp_up", "1 if the BGP session is established"),
             bfd_up: metrics.gauges("anycast_bfd_up", "1 if the BFD session is up"),
+            bird_error: metrics
+                .gauge("anycast_bird_error", "1 while BIRD does not respond or runs another configuration"),
             changes: metrics.counter("anycast_changes", "Changes of what the node announces"),
         }
     }
@@ -114,6 +117,7 @@ impl Control {
 
     fn export(&self) {
         let status = self.status();
+        self.bird_error.set(status.bird_error.is_some().into());
         for state in STATES {
             self.states.get_or_create(&[("state", state.to_owned())]).set((state == status.state).into());
         }

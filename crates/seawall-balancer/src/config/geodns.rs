@@ -2,6 +2,7 @@
 
 use super::check::Report;
 use super::listener::overlap;
+use super::pool::{Location, Pool};
 use super::{Config, WEIGHT_MAX};
 use crate::geodns::config::{GeoDns, Region};
 
@@ -48,6 +49,14 @@ impl Config {
                      whether the region is up"
                 ),
             );
+            if let Some(size) = self.pool.get(pool).and_then(fixed_size) {
+                report.require(
+                    region.backends_min <= size,
+                    format_args!(
+                        "backends_min: the pool {pool:?} has only {size}, so the region would never be up"
+                    ),
+                );
+            }
             check_region(geodns, region, report);
         }
     }
@@ -70,6 +79,12 @@ impl Config {
             taken.insert(0, (key, addr));
         }
     }
+}
+
+/// `None` for a service, and with a host name, which may have several addresses.
+fn fixed_size(pool: &Pool) -> Option<usize> {
+    let has_name = pool.backends.iter().any(|backend| matches!(backend.location(), Some(Location::Name(..))));
+    (!pool.backends.is_empty() && !has_name).then_some(pool.backends.len())
 }
 
 fn check_region(geodns: &GeoDns, region: &Region, report: &mut Report<'_>) {

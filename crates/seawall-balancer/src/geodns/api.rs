@@ -19,6 +19,9 @@ pub struct Status {
     pub ttl_seconds: u32,
     pub regions: Vec<Region>,
     pub locations: Vec<Location>,
+    /// Why the balancer's changed files are not in use. One invalid file holds back all of them.
+    #[serde(default)]
+    pub file_errors: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -78,6 +81,7 @@ impl Steering {
             Location { nearest: names(*nearest), ipv4, ipv6 }
         };
         Ok(Status {
+            file_errors: state.file_errors.clone(),
             ttl_seconds: snapshot.loaded.zones.geo_ttl,
             regions: configured.iter().map(region).collect(),
             locations: snapshot

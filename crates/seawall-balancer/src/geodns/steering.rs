@@ -40,6 +40,7 @@ pub(crate) struct Steering {
 #[derive(Default)]
 pub(super) struct State {
     pub drained: BTreeSet<String>,
+    pub file_errors: Vec<String>,
     /// By name. A reload keeps a region's state.
     pub regions: HashMap<String, RegionState>,
     /// By the nearest regions, and then by address family.
@@ -75,6 +76,10 @@ impl Steering {
     pub(crate) fn set_drained(&self, regions: BTreeSet<String>) {
         self.state().drained = regions;
         self.refresh();
+    }
+
+    pub(crate) fn set_file_errors(&self, errors: Vec<String>) {
+        self.state().file_errors = errors;
     }
 
     /// Publishes a snapshot for the current routing table.

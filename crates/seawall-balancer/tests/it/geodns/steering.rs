@@ -65,12 +65,32 @@ fn files_locate_clients_and_are_followed() {
     let problem = || seawall_balancer::check_files(&dns.fixture.config).concat();
     std::fs::write(&networks, "10.0.0.0/8\nparis\n").unwrap();
     assert!(problem().contains("region[0].networks_file") && problem().contains("line 2"), "{}", problem());
+    let errors = || {
+        serde_json::from_slice::<super::Status>(&dns.fixture.admin_get("/geodns").body).unwrap().file_errors
+    };
+    wait_until("the status names the line", || errors().concat().contains("line 2"));
+    assert!(dns.fixture.metrics().contains("files_rejected 1"));
+    std::fs::write(&networks, "10.0.0.0/8\n").unwrap();
+    wait_until("the corrected file is accepted", || errors().is_empty());
+    assert!(dns.fixture.metrics().contains("files_rejected 0"));
     mmdb::write(&database, &[("40.0.0.0/8", json!({ "autonomous_system_number": 64500 }))]);
     std::fs::write(&networks, "10.0.0.0/8\n").unwrap();
     assert!(problem().contains("has no countries"), "{}", problem());
     std::fs::write(&database, "half a download").unwrap();
     assert!(problem().starts_with("balancer.geodns.database_file: "), "{}", problem());
     assert_eq!(dns.address_for("40.0.0.0/24"), "192.0.2.3");
+}
+
+#[test]
+fn a_region_that_needs_more_backends_than_its_pool_has_is_refused() {
+    for (backend, needed, is_refused) in
+        [("192.0.2.1:80", 2, true), ("192.0.2.1:80", 1, false), ("a.test:80", 2, false)]
+    {
+        let region = format!("{{ name = 'us', pool = 'us', backends_min = {needed} }}");
+        let text = format!("pool.us.backends = ['{backend}']\ngeodns.region = [{region}]");
+        let problems = toml::from_str::<seawall_balancer::Config>(&text).unwrap().check().concat();
+        assert_eq!(problems.contains("backends_min: the pool \"us\" has only 1"), is_refused, "{problems}");
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use seawall_balancer::live::api::DrainRegion;
 
 use super::table;
 use crate::cmd::http::ApiClient;
+use crate::cmd::terminal::escape;
 use crate::exit::Failure;
 
 #[derive(Subcommand)]
@@ -74,9 +75,11 @@ fn describe(status: &Status) -> String {
     let location = |Location { nearest, ipv4, ipv6 }: &Location| {
         [nearest.join(" "), for_family(true, ipv4), for_family(false, ipv6)]
     };
+    let rejected = |error: &String| format!("\n\nchanged files are not in use: {}", escape(error));
     format!(
-        "{}\n\n{}",
+        "{}\n\n{}{}",
         table(["region", "health", "backends up", "weight", "addresses"], status.regions.iter().map(region)),
-        table(["clients nearest to", "IPv4 goes to", "IPv6 goes to"], status.locations.iter().map(location))
+        table(["clients nearest to", "IPv4 goes to", "IPv6 goes to"], status.locations.iter().map(location)),
+        status.file_errors.iter().map(rejected).collect::<String>()
     )
 }

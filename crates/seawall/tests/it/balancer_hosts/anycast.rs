@@ -52,9 +52,12 @@ fn routes_follow_health_and_the_operator() {
         assert_eq!(Vec::from_iter(names), ["a", "b"]);
     }
     wait_for_status(a, "203.0.113.10/32, 2001:db8::10/128: announced (healthy)");
-    for line in
-        ["bgp_up{neighbor=\"10.0.0.2\"} 1", "bfd_up{neighbor=\"fd00::2\"} 1", "state{state=\"announced\"} 1"]
-    {
+    for line in [
+        "bgp_up{neighbor=\"10.0.0.2\"} 1",
+        "bfd_up{neighbor=\"fd00::2\"} 1",
+        "state{state=\"announced\"} 1",
+        "bird_error 0",
+    ] {
         eventually(line, || metrics(a).contains(&format!("seawall_balancer_anycast_{line}")));
     }
 
