@@ -26,6 +26,9 @@ pub(crate) struct TokenArgs {
     /// Use this token file (see exposure.token_file) instead of the registry
     #[arg(long, value_name = "FILE", global = true, conflicts_with = "addr")]
     file: Option<PathBuf>,
+    /// Act on every federated datacenter, such as the regions of one cluster, and not only on the server's own
+    #[arg(long, global = true, conflicts_with = "file")]
+    all_datacenters: bool,
     #[command(flatten)]
     remote: ServerArgs,
     #[command(flatten)]
@@ -72,7 +75,7 @@ trait Store {
 pub(crate) fn run(args: TokenArgs) -> Result<ExitCode, Failure> {
     let mut store: Box<dyn Store + '_> = match &args.file {
         Some(path) => Box::new(file::FileStore::open(path, matches!(args.verb, Verb::Create { .. }))?),
-        None => Box::new(registry::RegistryStore { remote: &args.remote, source: &args.source }),
+        None => Box::new(registry::RegistryStore::open(&args.remote, &args.source, args.all_datacenters)?),
     };
     let tokens = store.list()?;
     let valid_named = |name: &str| -> Vec<Token> {

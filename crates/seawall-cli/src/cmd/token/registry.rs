@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use seawall_cluster::discovery::KeyValue;
 use seawall_cluster::tokens::PREFIX;
 use seawall_net::access::Token;
@@ -19,11 +20,50 @@ use crate::exit::Failure;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) struct RegistryStore<'a> {
-    pub(super) remote: &'a ServerArgs,
-    pub(super) source: &'a ConfigSource,
+    remote: &'a ServerArgs,
+    source: &'a ConfigSource,
+    /// The server's own is the empty name.
+    datacenters: Vec<String>,
 }
 
-impl RegistryStore<'_> {
+impl<'a> RegistryStore<'a> {
+    pub(super) fn open(
+        remote: &'a ServerArgs,
+        source: &'a ConfigSource,
+        all_datacenters: bool,
+    ) -> Result<RegistryStore<'a>, Failure> {
+        let mut store = RegistryStore { remote, source, datacenters: vec![String::new()] };
+        if all_datacenters {
+            let names = decode(&store.call(Method::GET, "/v1/catalog/datacenters", Bytes::new())?)?;
+            store.datacenters = serde_json::from_value(names)
+                .map_err(|error| Failure::Failed(format!("invalid list of datacenters: {error}")))?;
+        }
+        Ok(store)
+    }
+
+    /// Requests `path`, which ends in `?` or `&`, from one datacenter.
+    fn call_in(
+        &self,
+        datacenter: &str,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, Failure> {
+        let (is_read, name) = (method == Method::GET, utf8_percent_encode(datacenter, NON_ALPHANUMERIC));
+        let path = if datacenter.is_empty() {
+            path.trim_end_matches(['?', '&']).to_owned()
+        } else {
+            format!("{path}dc={name}")
+        };
+        let response = self.call(method, &path, body)?;
+        match decode(&response) {
+            Ok(_) => Ok(response),
+            Err(_) if is_read && response.status() == StatusCode::NOT_FOUND => Ok(response),
+            Err(failure) if datacenter.is_empty() => Err(failure),
+            Err(failure) => Err(Failure::Failed(format!("datacenter {name}: {failure}"))),
+        }
+    }
+
     fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Bytes>, Failure> {
         let server = self.remote.server(self.source, |config| config.registry.listen)?;
         block_on(REQUEST_TIMEOUT, async |http| {
@@ -44,22 +84,27 @@ struct LocalTokens {
 impl Store for RegistryStore<'_> {
     /// Includes the tokens in the server's file, so that those can be revoked for the whole cluster too.
     fn list(&mut self) -> Result<Vec<Token>, Failure> {
-        let LocalTokens { file: mut tokens, shared } =
+        let LocalTokens { file, shared } =
             decode_json(&self.call(Method::GET, "/-/tokens", Bytes::new())?)?;
         if !shared {
             return Err(Failure::Failed(
                 "this server ignores tokens in the registry; use --file FILE, or set exposure.shared_tokens = true".into(),
             ));
         }
-        let response =
-            self.call(Method::GET, &format!("{}?recurse", KeyValue::path(PREFIX)), Bytes::new())?;
-        if response.status() != StatusCode::NOT_FOUND {
-            decode(&response)?;
+        let mut tokens = Vec::new();
+        for datacenter in &self.datacenters {
+            let path = format!("{}?recurse&", KeyValue::path(PREFIX));
+            let entries = KeyValue::parse(&self.call_in(datacenter, Method::GET, &path, Bytes::new())?)
+                .map_err(Failure::Failed)?;
+            let mut own = file.clone();
+            own.extend(entries.iter().filter_map(|entry| serde_json::from_slice(&entry.value).ok()));
+            // Of several records of one token, a revoked one counts.
+            own.sort_by_key(|token| (token.sha256.clone(), !token.revoked));
+            own.dedup_by(|a, b| a.sha256 == b.sha256);
+            tokens.extend(own);
         }
-        let entries = KeyValue::parse(&response).map_err(Failure::Failed)?;
-        tokens.extend(entries.iter().filter_map(|entry| serde_json::from_slice(&entry.value).ok()));
-        // Of several records of one token, a revoked one counts.
-        tokens.sort_by_key(|token| (token.sha256.clone(), !token.revoked));
+        // It is valid while any datacenter accepts it, so a revocation that failed halfway can be repeated.
+        tokens.sort_by_key(|token| (token.sha256.clone(), token.revoked));
         tokens.dedup_by(|a, b| a.sha256 == b.sha256);
         tokens.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(tokens)
@@ -67,7 +112,10 @@ impl Store for RegistryStore<'_> {
 
     /// The key is the hash, so a new token of the same name never replaces the record of a revoked one.
     fn put(&mut self, token: &Token) -> Result<(), Failure> {
-        let path = KeyValue::path(&format!("{PREFIX}{}", token.sha256));
-        decode(&self.call(Method::PUT, &path, token.to_line().into())?).map(drop)
+        let path = KeyValue::path(&format!("{PREFIX}{}", token.sha256)) + "?";
+        let put = |datacenter: &String| {
+            self.call_in(datacenter, Method::PUT, &path, token.to_line().into()).map(drop)
+        };
+        self.datacenters.iter().try_for_each(put)
     }
 }
