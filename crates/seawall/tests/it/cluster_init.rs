@@ -1,5 +1,7 @@
 //! The files that `seawall cluster init`, `add` and `renew` write. Nothing here opens a connection.
 
+mod regions;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -8,6 +8,7 @@ use std::io::Read;
 use std::path::Path;
 
 use percent_encoding::{percent_decode_str, percent_encode};
+use toml::Value;
 
 use super::names::is_loopback;
 use crate::config::paths::{ESCAPED_IN_URL, map_url_files};
@@ -16,10 +17,10 @@ use crate::config::paths::{ESCAPED_IN_URL, map_url_files};
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const ENCODE: &str = "percent-encode the special characters of the user and the password: @ as %40, / as %2F";
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Databases {
     /// Values by dotted key.
-    pub(super) keys: Vec<(&'static str, String)>,
+    pub(super) keys: Vec<(&'static str, Value)>,
     /// Contents by file name.
     pub(super) files: BTreeMap<String, Vec<u8>>,
     pub(super) warnings: Vec<&'static str>,
@@ -51,13 +52,14 @@ impl Databases {
                 .push("--postgres does not verify the server; add sslmode=verify-full and sslrootcert");
         }
         let text = self.copy_files(&url.without_password(), "postgres")?;
-        self.keys.push(("store.url", text));
+        self.keys.push(("store.url", text.into()));
         self.add_password("store.password_file", "postgres.password", url.password()?.or(fallback_password))
     }
 
-    /// For a server that the cluster's own CA vouches for, so that `url` names only files that each host has.
-    pub(super) fn add_own_postgres(&mut self, url: String, password: String) -> Result<(), String> {
-        self.keys.push(("store.url", url));
+    /// For servers that the cluster's own CA vouches for, so that `urls` name only files that each host has.
+    pub(super) fn add_own_postgres(&mut self, urls: &[String], password: String) -> Result<(), String> {
+        self.keys
+            .push(("store.url", if let [url] = urls { url.as_str().into() } else { urls.to_vec().into() }));
         self.add_password("store.password_file", "postgres.password", Some(password))
     }
 
@@ -88,7 +90,7 @@ impl Databases {
             None => self.warnings.push("--redis is not encrypted; use rediss://"),
         }
         let text = self.copy_files(&url.without_password(), "redis")?;
-        self.keys.push(("links.redis.url", text));
+        self.keys.push(("links.redis.url", text.into()));
         self.add_password("links.redis.password_file", "redis.password", password)
     }
 
@@ -103,7 +105,7 @@ impl Databases {
             return Err("a password file cannot hold a line break, or a space at either end".into());
         }
         self.files.insert(file.to_owned(), format!("{password}\n").into());
-        self.keys.push((key, file.to_owned()));
+        self.keys.push((key, file.into()));
         Ok(())
     }
 
@@ -205,8 +207,8 @@ mod tests {
                 true => databases.add_redis(url, None).unwrap(),
                 false => databases.add_postgres(url, Some("fallback".into())).unwrap(),
             }
-            assert_eq!(databases.keys[0].1, stored);
-            assert_eq!(databases.files[&databases.keys[1].1], password.as_bytes(), "{url}");
+            assert_eq!(databases.keys[0].1.as_str(), Some(stored));
+            assert_eq!(databases.files[databases.keys[1].1.as_str().unwrap()], password.as_bytes(), "{url}");
         }
     }
 

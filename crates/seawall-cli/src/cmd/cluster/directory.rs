@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use seawall_operator::regions::topology::{self, Topology};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -24,6 +25,9 @@ pub(super) struct Manifest {
     /// The database hosts, if Patroni runs the database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) patroni: Vec<String>,
+    /// Whether `regions.toml` divides the hosts into regions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) regions: bool,
 }
 
 impl Manifest {
@@ -33,7 +37,7 @@ impl Manifest {
         let text = fs::read_to_string(&file).map_err(|error| {
             invalid(&format!("{error}; pass the directory that `seawall cluster init` wrote as --dir"))
         })?;
-        let Manifest { domain, hosts, patroni } =
+        let Manifest { domain, hosts, patroni, regions } =
             toml::from_str(&text).map_err(|error| invalid(error.message()))?;
         let domain = names::domain(&domain).map_err(|error| invalid(&format!("domain: {error}")))?;
         let canonical = |key: &str, hosts: &[String]| {
@@ -44,8 +48,13 @@ impl Manifest {
         if hosts.is_empty() {
             Err(invalid("it lists no host"))
         } else {
-            Ok(Manifest { domain, hosts, patroni })
+            Ok(Manifest { domain, hosts, patroni, regions })
         }
+    }
+
+    /// The regions of the cluster in `dir`, if it has any.
+    pub(super) fn topology(&self, dir: &Path) -> Result<Option<Topology>, Failure> {
+        self.regions.then(|| Topology::read(&dir.join(topology::FILE))).transpose().map_err(Failure::Config)
     }
 
     pub(super) fn write(&self, dir: &Path) -> Result<(), Failure> {

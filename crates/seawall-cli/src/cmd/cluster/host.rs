@@ -55,13 +55,17 @@ pub(super) fn write_certificates(
     domain: &str,
     ca: &Authority,
 ) -> Result<(), Failure> {
-    let mut own = [host, "localhost", "127.0.0.1", PEER_NAME].map(str::to_owned).to_vec();
-    own.dedup();
-    let common_name = &host[..host.len().min(COMMON_NAME_LEN_MAX)];
-    directory::write(&dir.join(NODE_CERTIFICATE), ca.issue(common_name, own, &[ServerAuth, ClientAuth])?)?;
+    write_node_certificate(dir, host, ca)?;
     // It faces the public, so it has neither the peer name nor the right to act as a client.
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).to_vec();
     directory::write(&dir.join(BALANCER_CERTIFICATE), ca.issue("Seawall balancer", public, &[ServerAuth])?)
+}
+
+pub(super) fn write_node_certificate(dir: &Path, host: &str, ca: &Authority) -> Result<(), Failure> {
+    let mut own = [host, "localhost", "127.0.0.1", PEER_NAME].map(str::to_owned).to_vec();
+    own.dedup();
+    let common_name = &host[..host.len().min(COMMON_NAME_LEN_MAX)];
+    directory::write(&dir.join(NODE_CERTIFICATE), ca.issue(common_name, own, &[ServerAuth, ClientAuth])?)
 }
 
 /// Writes `shared` with the keys of `host`, one of `hosts`, and checks that `seawall up` would accept the directory.

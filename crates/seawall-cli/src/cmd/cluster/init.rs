@@ -4,30 +4,28 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use seawall_net::tls::PEER_NAME;
-use toml::Table;
+use seawall_operator::regions::topology::Topology;
 
 use super::authority::{Authority, CA_CERTIFICATE};
 use super::database::Databases;
-use super::directory::{self, ADMIN_TOKEN, METRICS_TOKEN, Manifest, Staging};
-use super::patroni::{self, Patroni};
-use super::{Validity, host, names, prometheus, random_hex};
+use super::directory::{self, ADMIN_TOKEN, Manifest, Staging};
+use super::new_cluster::NewCluster;
+use super::{Validity, host, names, patroni, prometheus, regions};
 use crate::exit::Failure;
-
-const TEMPLATE: &str = include_str!("template.toml");
-// A symbolic link to the packages' unit: `cargo package` includes only files inside the crate.
-const UNIT: &str = include_str!("seawall.service");
 
 #[derive(Args)]
 pub(crate) struct InitArgs {
     /// Names or IP addresses at which the hosts reach each other; three tolerate one failure
-    #[arg(value_name = "HOST", required = true, value_parser = names::host)]
+    #[arg(value_name = "HOST", required_unless_present = "regions", value_parser = names::host)]
     hosts: Vec<String>,
+    /// Instead of hosts: a file that lists regions, each with its hosts and database hosts
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "postgres", "patroni", "redis"])]
+    regions: Option<PathBuf>,
     /// Directory to create; it must not exist, or be empty
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The database of all hosts; without a password in it, PGPASSWORD is used
-    #[arg(long, value_name = "URL", required_unless_present = "patroni")]
+    #[arg(long, value_name = "URL", required_unless_present_any = ["patroni", "regions"])]
     postgres: Option<String>,
     /// Instead of --postgres: three or more hosts on which Patroni runs the database, with automatic failover
     #[arg(long, value_name = "HOST,...", value_delimiter = ',', value_parser = names::host, conflicts_with = "postgres")]
@@ -35,10 +33,10 @@ pub(crate) struct InitArgs {
     /// Where PostgreSQL's programs are on those hosts
     #[arg(long, value_name = "DIR", default_value = "/usr/lib/postgresql/15/bin", value_parser = patroni::bin_dir,
         conflicts_with = "postgres")]
-    postgres_bin_dir: String,
+    pub(super) postgres_bin_dir: String,
     /// Where backups go: s3://BUCKET/PREFIX, or a directory that all hosts share
     #[arg(long, value_name = "URL")]
-    backup_url: Option<String>,
+    pub(super) backup_url: Option<String>,
     /// A Redis server, as a shared cache for links
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
@@ -53,17 +51,19 @@ pub(crate) struct InitArgs {
 }
 
 pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
-    names::check(&args.hosts)?;
+    let topology = args.regions.as_deref().map(regions::read).transpose()?;
     let mut databases = Databases::default();
     let invalid = |flag| move |error| Failure::Usage(format!("{flag}: {error}"));
+    names::check(&args.hosts)?;
     match &args.postgres {
         Some(url) => {
             databases.add_postgres(url, std::env::var("PGPASSWORD").ok()).map_err(invalid("--postgres"))?
         }
+        None if topology.is_some() => {}
         None => patroni::check_hosts(&args.patroni)?,
     }
     if let Some(url) = &args.backup_url {
-        databases.keys.push(("backup.url", backup_url(url)?));
+        databases.keys.push(("backup.url", backup_url(url)?.into()));
     }
     if let Some(url) = &args.redis {
         databases.add_redis(url, args.redis_ca_file.as_deref()).map_err(invalid("--redis"))?;
@@ -77,59 +77,50 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
             args.out.display()
         )));
     }
-    let written = write(args, &mut databases);
+    let written = write(args, topology.as_ref(), &mut databases);
     if written.is_err() && is_new {
         // The first error is the one to report.
         drop(fs::remove_dir(&args.out));
     }
     let expiry = written?;
     databases.warnings.iter().for_each(|warning| eprintln!("seawall: warning: {warning}"));
-    super::warn_if_even(args.hosts.len());
-    print_next_steps(args, &expiry);
+    match &topology {
+        Some(topology) => regions::print_next_steps(topology, &args.out, args.backup_url.is_some()),
+        None => print_next_steps(args),
+    }
+    println!(
+        "The console is at https://operator.{domain}:8443/.\n\
+         Clients trust {ca}, and {token} has every scope.\n\
+         Keep {dir} private and backed up: it holds the CA's key.\n\
+         Before {expiry}, run: seawall cluster renew --dir {dir}",
+        domain = args.domain,
+        ca = args.out.join(CA_CERTIFICATE).display(),
+        token = args.out.join(ADMIN_TOKEN).display(),
+        dir = args.out.display(),
+    );
     Ok(())
 }
 
 /// Returns the date on which the certificates expire.
-fn write(args: &InitArgs, databases: &mut Databases) -> Result<String, Failure> {
-    let InitArgs { hosts, domain, .. } = args;
+fn write(args: &InitArgs, topology: Option<&Topology>, databases: &mut Databases) -> Result<String, Failure> {
     let staging = Staging::new(&args.out)?;
     let root = staging.path();
     let authority = Authority::create(root, args.validity.days)?;
-    let manifest = Manifest { domain: domain.clone(), hosts: hosts.clone(), patroni: args.patroni.clone() };
+    let (hosts, patroni) =
+        topology.map_or_else(|| (args.hosts.clone(), args.patroni.clone()), regions::all_hosts);
+    let manifest = Manifest { domain: args.domain.clone(), hosts, patroni, regions: topology.is_some() };
     manifest.write(root)?;
-
-    let mut tokens = host::write_token(&root.join(ADMIN_TOKEN), "admin", &["all:admin"])?.to_line();
-    tokens += &host::write_token(&root.join(METRICS_TOKEN), "metrics", &["all:metrics"])?.to_line();
-    for name in hosts {
-        tokens += &host::write_own_token(&staging.directory(name)?, name)?.to_line();
-    }
-    if !args.patroni.is_empty() {
-        let (bin_dir, backup_url) = (&args.postgres_bin_dir, args.backup_url.as_deref());
-        tokens += &Patroni { manifest: &manifest, bin_dir, backup_url }
-            .write(root, &authority, databases)?
-            .to_line();
-    }
-    let template = TEMPLATE.replace("{domain}", domain).replace("{peer_name}", PEER_NAME);
-    let mut shared: Table = template.parse().map_err(Failure::internal)?;
-    for (key, value) in &databases.keys {
-        host::set(&mut shared, key, value.as_str())?;
-    }
-    let mut secrets = databases.files.clone();
-    secrets.insert(host::TOKENS.into(), tokens.into());
-    secrets.insert("raft.key".into(), (random_hex()? + "\n").into());
-    secrets.insert("ticket.key".into(), (random_hex()? + "\n").into());
-
-    for name in hosts {
-        let dir = root.join(name);
-        secrets.iter().try_for_each(|(file, contents)| directory::write(&dir.join(file), contents))?;
-        directory::write_public(&dir.join(CA_CERTIFICATE), authority.certificate())?;
-        directory::write_public(&dir.join("seawall.service"), UNIT)?;
-        host::write_certificates(&dir, name, domain, &authority)?;
-        let config = host::write_config(&dir, &shared, name, hosts)?;
-        if *name == hosts[0] {
-            prometheus::write(root, hosts, &config)?;
+    let mut cluster = NewCluster::new(root, &authority, &manifest, args)?;
+    let config = if let Some(topology) = topology {
+        regions::write(&mut cluster, topology, databases)?
+    } else {
+        if !args.patroni.is_empty() {
+            let token = patroni::write(&cluster, databases)?;
+            cluster.tokens += &token.to_line();
         }
-    }
+        cluster.write_hosts(&manifest.hosts, databases, &|_, _| Ok(()))?
+    };
+    prometheus::write(root, &manifest.hosts, &config, topology)?;
     staging.commit().map(|()| authority.expiry_date())
 }
 
@@ -146,7 +137,8 @@ fn backup_url(text: &str) -> Result<String, Failure> {
     is_valid.then(|| text.to_owned()).ok_or_else(|| Failure::Usage(advice.to_owned()))
 }
 
-fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &InitArgs, expiry: &str) {
+fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &InitArgs) {
+    super::warn_if_even(hosts.len());
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).join(", ");
     println!("Wrote {} for {}.\n", out.display(), hosts.join(", "));
     if !patroni.is_empty() {
@@ -164,16 +156,7 @@ fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &I
         println!();
     }
     print_start_steps(out, "HOST", &hosts[0]);
-    println!(
-        "4. Point these names at the hosts, which serve them on port 8443:\n     {public}\n\n\
-         The console is at https://operator.{domain}:8443/.\n\
-         Clients trust {ca}, and {token} has every scope.\n\
-         Keep {dir} private and backed up: it holds the CA's key.\n\
-         Before {expiry}, run: seawall cluster renew --dir {dir}",
-        ca = out.join(CA_CERTIFICATE).display(),
-        token = out.join(ADMIN_TOKEN).display(),
-        dir = out.display(),
-    );
+    println!("4. Point these names at the hosts, which serve them on port 8443:\n     {public}\n");
 }
 
 /// How to start `host`, and to check the result with the configuration of `any_host`.

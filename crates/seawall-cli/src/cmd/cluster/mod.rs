@@ -4,6 +4,7 @@
 //! DIR/               stays with the operator: the CA's key, the admin token, the list of hosts
 //! DIR/HOST/          is copied to that host: its configuration, certificates and secrets
 //! DIR/patroni/HOST/  is copied to that database host
+//! DIR/global/HOST/   is copied to that member of the global registry, with regions
 //! ```
 
 mod add;
@@ -13,8 +14,10 @@ mod directory;
 mod host;
 mod init;
 mod names;
+mod new_cluster;
 mod patroni;
 mod prometheus;
+mod regions;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,7 +35,8 @@ pub(crate) enum Verb {
     /// Write a directory for each host, with its configuration, certificates from a new CA, and tokens
     #[command(after_help = "  seawall cluster init --out cluster --domain example.org \\\n    \
         --postgres 'postgres://seawall@db.example.org/seawall?sslmode=verify-full&sslrootcert=db-ca.pem' \\\n    \
-        sw1.example.org sw2.example.org sw3.example.org")]
+        sw1.example.org sw2.example.org sw3.example.org\n  \
+        seawall cluster init --out cluster --domain example.org --regions regions.toml")]
     Init(Box<init::InitArgs>),
     /// Write the directory of one more host, and make the running hosts accept its token
     Add(add::AddArgs),
@@ -78,14 +82,17 @@ fn renew(args: &RenewArgs) -> Result<(), Failure> {
     let dir = &args.existing.dir;
     let _lock = directory::lock(dir)?;
     let manifest = Manifest::read(dir)?;
-    let is_known = |host: &&String| manifest.hosts.contains(host) || manifest.patroni.contains(host);
-    if let Some(unknown) = args.hosts.iter().find(|host| !is_known(host)) {
-        let mut known = manifest.hosts.clone();
-        known.extend(manifest.patroni.iter().filter(|host| !manifest.hosts.contains(host)).cloned());
+    let members = manifest.topology(dir)?.map(|topology| topology.global_members()).unwrap_or_default();
+    let members: Vec<String> = members.into_iter().map(|member| member.host).collect();
+    let mut known = manifest.hosts.clone();
+    for host in manifest.patroni.iter().chain(&members) {
+        known.extend((!known.contains(host)).then(|| host.clone()));
+    }
+    if let Some(unknown) = args.hosts.iter().find(|host| !known.contains(host)) {
         let known = known.join(", ");
         return Err(Failure::Usage(format!("{unknown} is not a host of this cluster; it has {known}")));
     }
-    let [hosts, database_hosts] = [&manifest.hosts, &manifest.patroni].map(|all| {
+    let [hosts, database_hosts, members] = [&manifest.hosts, &manifest.patroni, &members].map(|all| {
         all.iter()
             .filter(|host| args.hosts.is_empty() || args.hosts.contains(host))
             .cloned()
@@ -98,6 +105,10 @@ fn renew(args: &RenewArgs) -> Result<(), Failure> {
     }
     for host in &database_hosts {
         patroni::write_certificate(staging.path(), host, &authority)?;
+    }
+    for host in &members {
+        let dir = staging.directory(&format!("{}/{host}", regions::GLOBAL_DIRECTORY))?;
+        host::write_node_certificate(&dir, host, &authority)?;
     }
     staging.commit()?;
     if !hosts.is_empty() {
@@ -114,10 +125,18 @@ fn renew(args: &RenewArgs) -> Result<(), Failure> {
     if !database_hosts.is_empty() {
         println!(
             "Issued database certificates for {}, valid until {}.\n\n\
-             Copy {} to /etc/patroni on each of them, and run: systemctl reload patroni",
+             Copy {} to /etc/patroni on each of them, and run: systemctl reload {}",
             database_hosts.join(", "),
             authority.expiry_date(),
             dir.join(patroni::DIRECTORY).join("HOST").join(patroni::CERTIFICATE).display(),
+            if manifest.regions { "'patroni@*'" } else { "patroni" },
+        );
+    }
+    if !members.is_empty() {
+        println!(
+            "Issued the global registry's certificates for {}.\n\nCopy {} to /etc/seawall-global on each of them.",
+            members.join(", "),
+            dir.join(regions::GLOBAL_DIRECTORY).join("HOST").join(host::NODE_CERTIFICATE).display(),
         );
     }
     Ok(())

@@ -6,25 +6,30 @@ use std::path::{Path, PathBuf};
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use seawall_net::access::Token;
 use seawall_net::resolve::with_port;
+use seawall_operator::regions::topology::PATRONI_NAMESPACE;
+use seawall_operator::regions::topology::names::MEMBER_LEN_MAX;
 use toml::Table;
 
 use super::authority::{Authority, CA_CERTIFICATE};
 use super::database::Databases;
 use super::directory::{self, Manifest};
+use super::new_cluster::NewCluster;
 use super::{host, names};
 use crate::config::Config;
 use crate::exit::Failure;
 
 const TEMPLATE: &str = include_str!("patroni.yml");
+const BOOTSTRAP: &str = include_str!("bootstrap.yml");
+const FAILOVER: &str = include_str!("failover.yml");
+pub(super) const ONE_REGISTRY: &str =
+    "Seawall's registry. Patroni takes one address; failsafe_mode covers the loss of that host.";
 
 /// In the operator's directory: the parent of the database hosts' directories, and `USER:PASSWORD` for the REST API.
 pub(super) const DIRECTORY: &str = "patroni";
 const CREDENTIALS: &str = "patroni.credentials";
 pub(super) const CERTIFICATE: &str = "server.pem";
 
-const NAMESPACE: &str = "patroni";
 const SCOPE: &str = "seawall";
-const DATA_DIR: &str = "/var/lib/postgresql/seawall";
 const PORT: u16 = 5432;
 const API_PORT: u16 = 8008;
 const API_USER: &str = "patroni";
@@ -32,8 +37,6 @@ const API_USER: &str = "patroni";
 const CONNECTIONS_MIN: usize = 200;
 /// A primary, and two standbys so that one is left to confirm commits after a failover.
 const HOSTS_MIN: usize = 3;
-/// A member's name is its `application_name`, which PostgreSQL truncates to this length.
-const NAME_LEN_MAX: usize = 63;
 
 /// What `seawall backup setup` expects of a server, and the way back from the archive for a standby that fell behind.
 const ARCHIVE: &str = r#"        archive_mode: "on"
@@ -42,7 +45,6 @@ const ARCHIVE: &str = r#"        archive_mode: "on"
       recovery_conf:
         restore_command: '{pgbackrest} archive-get %f "%p"'
 "#;
-const PGBACKREST: &str = "pgbackrest --config=/var/lib/pgbackrest/seawall/pgbackrest.conf --stanza=seawall";
 
 /// How to reach the REST API of a cluster's Patroni.
 pub(crate) struct Api {
@@ -55,7 +57,13 @@ pub(crate) struct Api {
 impl Api {
     /// Of the cluster that `seawall cluster init` wrote to `dir`.
     pub(crate) fn of_cluster(dir: &Path) -> Result<Api, Failure> {
-        let hosts = Manifest::read(dir)?.patroni;
+        let Manifest { patroni: hosts, regions, .. } = Manifest::read(dir)?;
+        if regions {
+            return Err(Failure::Usage(format!(
+                "this cluster has regions, and so several Patroni clusters; pass --addr https://PRIMARY:PORT \
+                 --ca-file {CA_CERTIFICATE} --credentials-file {CREDENTIALS}, or use `seawall region failover`"
+            )));
+        }
         if hosts.is_empty() {
             return Err(Failure::Usage(
                 "this cluster was created without --patroni; pass Patroni's --addr".into(),
@@ -83,89 +91,183 @@ pub(super) fn check_hosts(hosts: &[String]) -> Result<(), Failure> {
             "--patroni needs at least {HOSTS_MIN} hosts, separated by commas, because commits need a standby after a failover too"
         )));
     }
-    if let Some(long) = hosts.iter().find(|host| host.len() > NAME_LEN_MAX) {
-        return Err(Failure::Usage(format!("--patroni: {long} is longer than {NAME_LEN_MAX} characters")));
+    if let Some(long) = hosts.iter().find(|host| host.len() > MEMBER_LEN_MAX) {
+        return Err(Failure::Usage(format!("--patroni: {long} is longer than {MEMBER_LEN_MAX} characters")));
     }
     names::check(hosts)
 }
 
-/// The database hosts of a new cluster.
+/// What the database hosts of a new cluster have in common.
 pub(super) struct Patroni<'a> {
-    pub(super) manifest: &'a Manifest,
+    root: &'a Path,
+    authority: &'a Authority,
     pub(super) bin_dir: &'a str,
-    pub(super) backup_url: Option<&'a str>,
+    backup_url: Option<&'a str>,
+    /// Of Seawall's role.
+    password: String,
+    /// The placeholders that are the same in every file.
+    values: Vec<(&'static str, String)>,
+    /// The stored form of their registry token.
+    pub(super) token: Token,
 }
 
-impl Patroni<'_> {
-    /// Writes their directories under `root`, and points `databases` at them. Returns their registry token.
-    pub(super) fn write(
-        &self,
-        root: &Path,
-        authority: &Authority,
-        databases: &mut Databases,
-    ) -> Result<Token, Failure> {
-        let Manifest { hosts: registries, patroni: hosts, .. } = self.manifest;
-        let scope = format!("registry:write:key:{NAMESPACE}/{SCOPE}/").parse().map_err(Failure::Internal)?;
+/// One PostgreSQL server and its Patroni.
+pub(super) struct Server<'a> {
+    pub(super) host: &'a str,
+    pub(super) scope: &'a str,
+    /// Of the data directory and of pgBackRest's stanza.
+    pub(super) data_name: &'a str,
+    pub(super) port: u16,
+    pub(super) api_port: u16,
+    /// `HOST:PORT`, and a comment on that choice.
+    pub(super) registry: (String, &'a str),
+    /// `None` for a server that may not create its cluster. Otherwise the text for `bootstrap.dcs`, and further lines
+    /// for its `postgresql.parameters`.
+    pub(super) bootstrap: Option<(&'a str, &'a str)>,
+    /// Further lines for `postgresql`.
+    pub(super) replica_methods: &'a str,
+    /// The names of Patroni's configuration and of that for `seawall backup`.
+    pub(super) files: [&'a str; 2],
+}
+
+impl<'a> Patroni<'a> {
+    /// Creates the secrets, for a cluster that has `seawall_hosts` and whose scopes start with `scope_prefix`.
+    pub(super) fn new(
+        cluster: &NewCluster<'a>,
+        seawall_hosts: usize,
+        scope_prefix: &str,
+    ) -> Result<Patroni<'a>, Failure> {
+        let NewCluster { root, authority, args, .. } = *cluster;
+        let scope = format!("registry:write:key:{PATRONI_NAMESPACE}/{scope_prefix}");
+        let scope = scope.parse().map_err(Failure::Internal)?;
         let (secret, token) = Token::generate("patroni", vec![scope]).map_err(Failure::internal)?;
-        let (password, api_password) = (super::random_hex()?, super::random_hex()?);
+        let api_password = super::random_hex()?;
         directory::write(&root.join(CREDENTIALS), format!("{API_USER}:{api_password}\n"))?;
-
-        let addresses: Vec<String> = hosts.iter().map(|host| with_port(host, PORT)).collect();
-        let url = format!(
-            "postgres://seawall@{}/seawall?sslmode=verify-full&sslrootcert={CA_CERTIFICATE}",
-            addresses.join(",")
-        );
-        databases.add_own_postgres(url, password.clone()).map_err(Failure::Internal)?;
-
-        let defaults = Config::default();
         // One host's share is left for operators, backups and upgrades.
-        let connections = CONNECTIONS_MIN.max((registries.len() + 1) * defaults.store.connections_max);
-        let shared = fill(
-            TEMPLATE,
+        let connections = CONNECTIONS_MIN.max((seawall_hosts + 1) * Config::default().store.connections_max);
+        let values = vec![
+            ("namespace", PATRONI_NAMESPACE.to_owned()),
+            ("token", secret),
+            ("api_user", API_USER.to_owned()),
+            ("api_password", api_password),
+            ("connections", connections.to_string()),
+            ("bin_dir", args.postgres_bin_dir.clone()),
+            ("replication_password", super::random_hex()?),
+            ("rewind_password", super::random_hex()?),
+        ];
+        let (bin_dir, backup_url) = (args.postgres_bin_dir.as_str(), args.backup_url.as_deref());
+        Ok(Patroni { root, authority, bin_dir, backup_url, password: super::random_hex()?, values, token })
+    }
+
+    /// Points `databases` at one database for each of `ports`, on all of `hosts`.
+    pub(super) fn add_to(
+        &self,
+        databases: &mut Databases,
+        hosts: &[String],
+        ports: &[u16],
+    ) -> Result<(), Failure> {
+        let url = |port: &u16| {
+            let addresses = hosts.iter().map(|host| with_port(host, *port)).collect::<Vec<_>>().join(",");
+            format!("postgres://seawall@{addresses}/seawall?sslmode=verify-full&sslrootcert={CA_CERTIFICATE}")
+        };
+        let urls: Vec<String> = ports.iter().map(url).collect();
+        databases.add_own_postgres(&urls, self.password.clone()).map_err(Failure::Internal)
+    }
+
+    /// Writes the files that all servers on `host` share, and returns their directory.
+    pub(super) fn write_host(&self, host: &str) -> Result<PathBuf, Failure> {
+        let dir = write_certificate(self.root, host, self.authority)?;
+        let sql = format!(
+            "-- Keeps the password out of the log if a statement fails.\nSET log_min_error_statement = panic;\n\
+             CREATE ROLE seawall LOGIN PASSWORD '{}';\nCREATE DATABASE seawall OWNER seawall;\n",
+            self.password
+        );
+        directory::write(&dir.join("bootstrap.sql"), sql)?;
+        directory::write_public(&dir.join(CA_CERTIFICATE), self.authority.certificate()).map(|()| dir)
+    }
+
+    pub(super) fn write_server(&self, server: &Server<'_>) -> Result<(), Failure> {
+        let Server { host, data_name, port, api_port, files: [config, backup], .. } = *server;
+        let (failover, parameters) = server.bootstrap.unwrap_or_default();
+        let archive = if self.backup_url.is_some() { ARCHIVE } else { "" };
+        let more = format!("{parameters}{archive}");
+        let (data_dir, work_dir) =
+            (format!("/var/lib/postgresql/{data_name}"), format!("/var/lib/pgbackrest/{data_name}"));
+        let bootstrap = server.bootstrap.map_or(String::new(), |_| format!("{BOOTSTRAP}\n"));
+        let own = [
+            // These replace whole lines.
+            ("{bootstrap}\n", bootstrap.as_str()),
+            ("{failover}\n", failover),
+            ("{more}\n", &more),
+            ("{clone}\n", server.replica_methods),
+        ]
+        .iter()
+        .fold(TEMPLATE.to_owned(), |text, (line, lines)| text.replace(line, lines));
+        let own = fill(
+            &own,
             &[
-                ("archive", if self.backup_url.is_some() { ARCHIVE } else { "" }),
-                ("pgbackrest", PGBACKREST),
-                ("scope", SCOPE),
-                ("namespace", NAMESPACE),
-                ("token", &secret),
-                ("api_port", &API_PORT.to_string()),
-                ("api_user", API_USER),
-                ("api_password", &api_password),
-                ("port", &PORT.to_string()),
-                ("connections", &connections.to_string()),
-                ("data_dir", DATA_DIR),
-                ("bin_dir", self.bin_dir),
-                ("replication_password", &super::random_hex()?),
-                ("rewind_password", &super::random_hex()?),
+                (
+                    "pgbackrest",
+                    format!("pgbackrest --config={work_dir}/pgbackrest.conf --stanza={data_name}"),
+                ),
+                ("scope", server.scope.into()),
+                ("api_port", api_port.to_string()),
+                ("port", port.to_string()),
+                ("data_dir", data_dir.clone()),
+                ("host", host.into()),
+                ("registry", server.registry.0.clone()),
+                ("about_registry", server.registry.1.into()),
+                ("any_address", if host.parse::<Ipv6Addr>().is_ok() { "[::]" } else { "0.0.0.0" }.into()),
+                ("api_address", with_port(host, api_port)),
+                ("address", with_port(host, port)),
             ],
         );
-        let bootstrap = format!(
-            "-- Keeps the password out of the log if a statement fails.\nSET log_min_error_statement = panic;\n\
-             CREATE ROLE seawall LOGIN PASSWORD '{password}';\nCREATE DATABASE seawall OWNER seawall;\n"
-        );
-        for (name, in_turn) in hosts.iter().zip(registries.iter().cycle()) {
-            // A host that has a registry uses its own, so that no other host's loss cuts it off.
-            let registry = if registries.contains(name) { name } else { in_turn };
-            let own = [
-                ("host", name.as_str()),
-                ("registry", &with_port(registry, defaults.registry.listen.port())),
-                ("any_address", if name.parse::<Ipv6Addr>().is_ok() { "[::]" } else { "0.0.0.0" }),
-                ("api_address", &with_port(name, API_PORT)),
-                ("address", &with_port(name, PORT)),
-            ];
-            let dir = write_certificate(root, name, authority)?;
-            directory::write(&dir.join("config.yml"), fill(&shared, &own))?;
-            directory::write(&dir.join("bootstrap.sql"), &bootstrap)?;
-            directory::write_public(&dir.join(CA_CERTIFICATE), authority.certificate())?;
-            if let Some(url) = self.backup_url {
-                write_backup_config(&dir, name, url)?;
-            }
+        let dir = self.root.join(DIRECTORY).join(host);
+        directory::write(&dir.join(config), fill(&own, &self.values))?;
+        let Some(url) = self.backup_url else { return Ok(()) };
+        let mut table = Table::new();
+        host::set(&mut table, "backup.url", url)?;
+        host::set(&mut table, "backup.host", format!("{DIRECTORY}-{}", host::plain_name(host)))?;
+        host::set(&mut table, "backup.postgres.data_dir", data_dir)?;
+        if data_name != SCOPE {
+            host::set(&mut table, "backup.postgres.stanza", data_name)?;
+            host::set(&mut table, "backup.postgres.work_dir", work_dir)?;
         }
-        Ok(token)
+        let text = toml::to_string(&table).map_err(Failure::internal)?;
+        directory::write(&dir.join(backup), format!("# `seawall backup` on {host}.\n\n{text}"))
     }
 }
 
-fn fill(template: &str, values: &[(&str, &str)]) -> String {
+/// Writes the directories of a cluster without regions, points `databases` at them, and returns their registry token.
+pub(super) fn write(cluster: &NewCluster<'_>, databases: &mut Databases) -> Result<Token, Failure> {
+    let Manifest { hosts: registries, patroni: hosts, .. } = cluster.manifest;
+    let patroni = Patroni::new(cluster, registries.len(), &format!("{SCOPE}/"))?;
+    patroni.add_to(databases, hosts, &[PORT])?;
+    for (index, host) in hosts.iter().enumerate() {
+        let registry =
+            with_port(registry_for(host, index, registries), Config::default().registry.listen.port());
+        patroni.write_host(host)?;
+        patroni.write_server(&Server {
+            host,
+            scope: SCOPE,
+            data_name: SCOPE,
+            port: PORT,
+            api_port: API_PORT,
+            registry: (registry, ONE_REGISTRY),
+            bootstrap: Some((FAILOVER, "")),
+            replica_methods: "",
+            files: ["config.yml", "backup.toml"],
+        })?;
+    }
+    Ok(patroni.token)
+}
+
+/// A host that has a registry uses its own, so that no other host's loss cuts it off. The others take them in turn.
+pub(super) fn registry_for<'a>(host: &'a str, index: usize, registries: &'a [String]) -> &'a str {
+    if registries.iter().any(|own| own == host) { host } else { &registries[index % registries.len()] }
+}
+
+pub(super) fn fill(template: &str, values: &[(&str, String)]) -> String {
     values.iter().fold(template.to_owned(), |text, (name, value)| text.replace(&format!("{{{name}}}"), value))
 }
 
@@ -176,14 +278,4 @@ pub(super) fn write_certificate(root: &Path, name: &str, authority: &Authority) 
     directory::create(&dir)?;
     let certificate = authority.issue(name, vec![name.to_owned()], &[ServerAuth])?;
     directory::write(&dir.join(CERTIFICATE), certificate).map(|()| dir)
-}
-
-/// The configuration for `seawall backup` on a database host.
-fn write_backup_config(dir: &Path, name: &str, url: &str) -> Result<(), Failure> {
-    let mut table = Table::new();
-    host::set(&mut table, "backup.url", url)?;
-    host::set(&mut table, "backup.host", format!("{DIRECTORY}-{}", host::plain_name(name)))?;
-    host::set(&mut table, "backup.postgres.data_dir", DATA_DIR)?;
-    let text = toml::to_string(&table).map_err(Failure::internal)?;
-    directory::write(&dir.join("backup.toml"), format!("# `seawall backup` on {name}.\n\n{text}"))
 }

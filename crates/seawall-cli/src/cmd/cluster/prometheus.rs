@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use seawall_net::resolve::with_port;
+use seawall_operator::regions::topology::{GLOBAL_DATACENTER, GLOBAL_REGISTRY_PORT, Topology};
 
 use super::authority::CA_CERTIFICATE;
 use super::directory::{self, METRICS_TOKEN};
@@ -13,7 +14,12 @@ use crate::up::System;
 const FILE: &str = "prometheus.yml";
 
 /// `config` gives the ports of all `hosts`.
-pub(super) fn write(dir: &Path, hosts: &[String], config: &Config) -> Result<(), Failure> {
+pub(super) fn write(
+    dir: &Path,
+    hosts: &[String],
+    config: &Config,
+    topology: Option<&Topology>,
+) -> Result<(), Failure> {
     let mut text = format!(
         "# `seawall cluster add` rewrites this file. Copy it with {CA_CERTIFICATE} and {METRICS_TOKEN}. Use it as\n\
          # Prometheus's configuration, or from version 2.43 list it under scrape_config_files.\n\
@@ -30,7 +36,34 @@ pub(super) fn write(dir: &Path, hosts: &[String], config: &Config) -> Result<(),
     for host in hosts {
         let targets: Vec<_> =
             systems.iter().map(|system| with_port(host, system.ops_addr(config).port())).collect();
-        text += &format!("      - targets: {targets:?}\n        labels: {{ host: {host:?} }}\n");
+        let region = topology.and_then(|topology| topology.region_of(host));
+        text += &group(&targets, host, region.map(|region| region.name.as_str()));
+    }
+    if let Some(topology) = topology {
+        for member in topology.global_members() {
+            text += &group(
+                &[with_port(&member.host, GLOBAL_REGISTRY_PORT)],
+                &member.host,
+                Some(GLOBAL_DATACENTER),
+            );
+        }
+        text += &format!(
+            "  - job_name: patroni\n    scheme: https\n    tls_config: {{ ca_file: {CA_CERTIFICATE} }}\n    static_configs:\n"
+        );
+        let databases = topology.databases();
+        for region in &topology.regions {
+            for host in &region.databases {
+                let targets: Vec<_> =
+                    databases.iter().map(|database| with_port(host, database.api_port)).collect();
+                text += &group(&targets, host, Some(&region.name));
+            }
+        }
     }
     directory::write_public(&dir.join(FILE), text)
+}
+
+/// The label is not `region`, which several metrics use for the region that they describe.
+fn group(targets: &[String], host: &str, datacenter: Option<&str>) -> String {
+    let datacenter = datacenter.map(|name| format!(", datacenter: {name:?}")).unwrap_or_default();
+    format!("      - targets: {targets:?}\n        labels: {{ host: {host:?}{datacenter} }}\n")
 }

@@ -50,12 +50,10 @@ impl Topology {
         if !(LAG_MIN..=LAG_MAX).contains(&self.lag_max) {
             problems.push("lag_max: use 1s to 1h".into());
         }
-        let databases = self.databases();
-        if databases.is_empty() {
+        if self.databases().is_empty() {
             problems.push("share: give at least one region a share above 0".into());
-        } else if self.on_lag == OnLag::Hold && databases.iter().all(|database| database.clusters.len() == 1)
-        {
-            problems.push("on_lag: \"hold\" needs a region with asynchronous replication".into());
+        } else if self.on_lag == OnLag::Hold && self.watched_regions().is_empty() {
+            problems.push("on_lag: \"hold\" needs an asynchronous region that is not follower_only".into());
         }
         if let Some(region) = self.witness.as_ref().and_then(|witness| self.region_of(&witness.host)) {
             problems.push(format!(

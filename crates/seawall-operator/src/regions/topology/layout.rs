@@ -3,7 +3,7 @@
 use seawall_net::resolve::with_port;
 
 use super::{
-    BALANCER_ADMIN_PORT, GLOBAL_REGISTRY_PORT, PATRONI_NAMESPACE, REGISTRY_PORT, Region, Replication,
+    BALANCER_ADMIN_PORT, GLOBAL_REGISTRY_PORT, OnLag, PATRONI_NAMESPACE, REGISTRY_PORT, Region, Replication,
     Topology,
 };
 
@@ -139,6 +139,17 @@ impl Topology {
             clusters: self.clusters(home),
         };
         shares.filter(|(_, share)| *share > 0).zip(0..).map(database).collect()
+    }
+
+    /// The regions that `lag_max` applies to. A follower's lag must not hold writes: it is never promoted.
+    pub fn watched_regions(&self) -> Vec<String> {
+        let databases = self.databases();
+        let is_watched = |region: &&Region| {
+            region.replication == Replication::Asynchronous
+                && databases.iter().any(|database| database.name != region.name)
+                && !(region.follower_only && self.on_lag == OnLag::Hold)
+        };
+        self.regions.iter().filter(is_watched).map(|region| region.name.clone()).collect()
     }
 
     fn clusters(&self, home: &Region) -> Vec<Cluster> {

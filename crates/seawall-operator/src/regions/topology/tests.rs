@@ -90,6 +90,7 @@ fn invalid_files_are_refused_with_the_key() {
         (TWO.replace("eu2", "eu2:5432"), "without a user or a port"),
         (TWO.replace("eu2", "127.0.0.1"), "cannot reach"),
         (format!("{TWO}witness.host = \"eu2\""), "witness.host: it is in the region"),
+        (TWO.replace("\"eu\",", "\"eu\", follower_only = true,") + "on_lag = 'hold'", "on_lag"),
         (format!("{TWO}lag_max = \"0s\""), "lag_max"),
         (THREE.replace("redis =", "cache ="), "line 12: unknown field `cache`"),
     ] {

@@ -1,0 +1,215 @@
+//! A cluster of several regions, from `regions.toml`.
+
+mod geodns;
+mod global;
+mod patroni;
+mod steps;
+
+use std::path::Path;
+
+use seawall_net::access::{Network, Token};
+use seawall_operator::regions::topology::{
+    self, Dcs, GLOBAL_REGISTRY_PORT, OnLag, REGISTRY_PORT, Region, Topology,
+};
+use toml::{Table, Value};
+
+pub(super) use self::global::DIRECTORY as GLOBAL_DIRECTORY;
+pub(super) use self::steps::{print_next_steps, print_steps_for_added_host};
+use super::database::Databases;
+use super::directory::{self, Manifest, Staging};
+use super::host;
+use super::new_cluster::NewCluster;
+use crate::config::Config;
+use crate::exit::Failure;
+
+const FEDERATION_TOKEN: &str = "federation.token";
+/// Each system starts with as many shards as the shares need, and every shard costs each process memory and polling.
+const SHARDS_MAX: u32 = 64;
+
+pub(super) fn read(file: &Path) -> Result<Topology, Failure> {
+    let text = directory::read(file)?;
+    let located = |problems: Vec<String>| {
+        Failure::Config(problems.iter().map(|text| format!("{}: {text}", file.display())).collect())
+    };
+    let topology = Topology::parse(&text).map_err(located)?;
+    let problems = problems(&topology);
+    if problems.is_empty() { Ok(topology) } else { Err(located(problems)) }
+}
+
+/// What this command requires beyond a valid topology.
+fn problems(topology: &Topology) -> Vec<String> {
+    let mut problems = Vec::new();
+    let shards: u32 = shares(topology).iter().sum();
+    if shards > SHARDS_MAX {
+        problems
+            .push(format!("share: these ratios need {shards} shards; round them to at most {SHARDS_MAX}"));
+    }
+    for region in &topology.regions {
+        let mut refuse = |text: String| problems.push(format!("region {:?}: {text}", region.name));
+        for host in &region.hosts {
+            if [GLOBAL_DIRECTORY, super::patroni::DIRECTORY].contains(&host.as_str()) {
+                refuse(format!("hosts: the directory {host} has another use; use the host's full name"));
+            }
+        }
+        for error in region.networks.iter().filter_map(|text| Network::try_from(text.clone()).err()) {
+            refuse(format!("networks: {error}"));
+        }
+        if let Err(error) = add_redis(&mut Databases::default(), region) {
+            refuse(format!("redis: {error}"));
+        }
+    }
+    problems
+}
+
+/// Seawall's hosts, and the database hosts.
+pub(super) fn all_hosts(topology: &Topology) -> (Vec<String>, Vec<String>) {
+    let regions = || topology.regions.iter();
+    (regions().flat_map(|r| r.hosts.clone()).collect(), regions().flat_map(|r| r.databases.clone()).collect())
+}
+
+/// The hosts and the HTTP port of each registry cluster.
+pub(super) fn registries(topology: &Topology) -> Vec<(Vec<String>, u16)> {
+    let mut all: Vec<_> =
+        topology.regions.iter().map(|region| (region.hosts.clone(), REGISTRY_PORT)).collect();
+    let members: Vec<_> = topology.global_members().into_iter().map(|member| member.host).collect();
+    all.extend((!members.is_empty()).then_some((members, GLOBAL_REGISTRY_PORT)));
+    all
+}
+
+/// Writes everything below the cluster's root but Prometheus's file. Returns one host's configuration.
+pub(super) fn write(
+    cluster: &mut NewCluster<'_>,
+    topology: &Topology,
+    databases: &mut Databases,
+) -> Result<Config, Failure> {
+    let domain = &cluster.manifest.domain;
+    let patroni_token = patroni::write(cluster, topology, databases)?;
+    let scope = "registry:read".parse().map_err(Failure::Internal)?;
+    let (secret, token) = Token::generate("federation", vec![scope]).map_err(Failure::internal)?;
+    cluster.tokens += &(patroni_token.to_line() + &token.to_line());
+    databases.files.insert(FEDERATION_TOKEN.into(), (secret + "\n").into());
+    write_copies(cluster.root, topology, cluster.manifest)?;
+    global::write(cluster, topology)?;
+
+    let mut config = None;
+    for region in &topology.regions {
+        let mut own = databases.clone();
+        add_redis(&mut own, region).map_err(Failure::Internal)?;
+        own.keys.extend(keys(topology, region));
+        config = Some(cluster.write_hosts(&region.hosts, &own, &|table, host| {
+            if geodns::is_name_server(topology, host) { geodns::add(table, topology, domain) } else { Ok(()) }
+        })?);
+    }
+    config.ok_or_else(|| Failure::internal("a cluster without regions"))
+}
+
+/// Writes the topology for the operator's directory and for each host, and the records that follow from it.
+fn write_copies(root: &Path, topology: &Topology, manifest: &Manifest) -> Result<(), Failure> {
+    let text = toml::to_string(topology).map_err(Failure::internal)?;
+    let text = format!(
+        "# The hosts' files were generated from these values, and do not follow a change here.\n{text}"
+    );
+    for dir in manifest.hosts.iter().map(|host| root.join(host)).chain([root.to_owned()]) {
+        directory::write(&dir.join(topology::FILE), &text)?;
+    }
+    directory::write_public(&root.join(geodns::DELEGATION), geodns::delegation(topology, &manifest.domain))
+}
+
+/// Links and chat share the region's server.
+fn add_redis(databases: &mut Databases, region: &Region) -> Result<(), String> {
+    let Some(url) = &region.redis else { return Ok(()) };
+    databases.add_redis(url, None)?;
+    for (from, to) in
+        [("links.redis.url", "chat.redis.url"), ("links.redis.password_file", "chat.redis.password_file")]
+    {
+        let value = databases.keys.iter().find(|(key, _)| *key == from).map(|(_, value)| value.clone());
+        databases.keys.extend(value.map(|value| (to, value)));
+    }
+    Ok(())
+}
+
+/// The databases' shares in lowest terms.
+fn shares(topology: &Topology) -> Vec<u32> {
+    let shares: Vec<u32> = topology.databases().iter().map(|database| database.share).collect();
+    let smallest = shares.iter().copied().min().unwrap_or(1);
+    let divisor =
+        (1..=smallest).rev().find(|n| shares.iter().all(|share| share.is_multiple_of(*n))).unwrap_or(1);
+    shares.iter().map(|share| share / divisor).collect()
+}
+
+/// What the hosts of `region` add to the configuration of a cluster without regions.
+fn keys(topology: &Topology, region: &Region) -> Vec<(&'static str, Value)> {
+    let by_region = |value: &dyn Fn(&Region) -> Vec<String>| -> Value {
+        topology
+            .regions
+            .iter()
+            .map(|region| (region.name.clone(), value(region).into()))
+            .collect::<Table>()
+            .into()
+    };
+    let homes: Vec<String> = topology.databases().into_iter().map(|database| database.name).collect();
+    let (name, shares) = (region.name.as_str(), shares(topology));
+    let shards: u32 = shares.iter().sum();
+    let mut keys = vec![
+        ("registry.datacenter", name.into()),
+        ("registry.federation.token_file", FEDERATION_TOKEN.into()),
+        (
+            "registry.federation.datacenters",
+            by_region(&|region| topology.registry_addresses(&Dcs::Region(region.name.clone()))),
+        ),
+        ("operator.region", name.into()),
+        ("operator.regions_file", topology::FILE.into()),
+        ("store.region", name.into()),
+        ("store.regions", by_region(&|region| region.databases.clone())),
+        ("store.lag.regions", topology.watched_regions().into()),
+        ("store.lag.max", seawall_policy::duration::format(topology.lag_max).into()),
+        ("store.lag.action", if topology.on_lag == OnLag::Hold { "hold" } else { "alert" }.into()),
+        ("store.homes", homes.into()),
+    ];
+    if shares.len() > 1 {
+        keys.push(("store.shares", shares.into()));
+        keys.extend(
+            ["links.shards", "chat.shards", "graph.shards", "feed.shards"].map(|key| (key, shards.into())),
+        );
+    }
+    if region.follower_only {
+        keys.extend(
+            ["chat.follower_only", "graph.follower_only", "feed.follower_only"].map(|key| (key, true.into())),
+        );
+    }
+    keys
+}
+
+/// The topology with `host` in `region`, and that region's hosts.
+pub(super) fn with_host(
+    topology: &Topology,
+    region: Option<&str>,
+    host: &str,
+) -> Result<(Topology, Vec<String>), Failure> {
+    let mut new = topology.clone();
+    let Some(region) = new.regions.iter_mut().find(|own| Some(own.name.as_str()) == region) else {
+        let names: Vec<&str> = topology.regions.iter().map(|region| region.name.as_str()).collect();
+        return Err(Failure::Usage(format!("pass --region with one of {}", names.join(", "))));
+    };
+    region.hosts.push(host.to_owned());
+    let hosts = region.hosts.clone();
+    let problems = new.validate().err().unwrap_or_else(|| problems(&new));
+    if problems.is_empty() { Ok((new, hosts)) } else { Err(Failure::Usage(problems.join("; "))) }
+}
+
+/// Writes the new topology, and adapts `config`, that of the first host in the region, to the added `host`.
+pub(super) fn write_for_added_host(
+    staging: &Staging,
+    topology: &Topology,
+    manifest: &Manifest,
+    host: &str,
+    config: &mut Table,
+) -> Result<(), Failure> {
+    manifest.hosts.iter().try_for_each(|host| staging.directory(host).map(drop))?;
+    write_copies(staging.path(), topology, manifest)?;
+    if geodns::is_name_server(topology, host) {
+        return Ok(());
+    }
+    geodns::remove(config, topology);
+    host::set(config, "exposure.insecure", false)
+}
