@@ -57,10 +57,20 @@ impl Shard {
         keys: Range<&[u8]>,
         from: Position,
     ) -> Result<Option<ReadResponse<Vec<Event>>>, ReadError> {
+        self.changes_of_at(Freshness::Primary, keys, from).await
+    }
+
+    /// Like [`Shard::changes_of`], with the events that a read at `freshness` includes.
+    pub async fn changes_of_at(
+        &self,
+        freshness: Freshness,
+        keys: Range<&[u8]>,
+        from: Position,
+    ) -> Result<Option<ReadResponse<Vec<Event>>>, ReadError> {
         let last = Position(from.0.saturating_add(SCAN_MAX));
         let mut args = vec![from.to_sql().into(), last.to_sql().into()];
         args.extend([keys.start.to_vec().into(), keys.end.to_vec().into(), (KEY_EVENTS_MAX as i64).into()]);
-        let ReadResponse { rows, at } = match self.read(Freshness::Primary, &EVENTS_OF_KEYS, args).await {
+        let ReadResponse { rows, at } = match self.read(freshness, &EVENTS_OF_KEYS, args).await {
             Err(ReadError::TooMany) => return Ok(None),
             found => found?,
         };

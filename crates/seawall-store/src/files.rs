@@ -31,7 +31,7 @@ use crate::reader::{self, Reader, StandbyRoute};
 use crate::shard::{CommitWatcher, Core, RunningShard, Shard};
 use crate::shard_map::{Servers, ShardMapStore};
 use crate::sql::postgres::history::Witness;
-use crate::sql::postgres::{self, Databases, SchemaLocation, Server};
+use crate::sql::postgres::{self, Databases, LagBound, SchemaLocation, Server};
 use crate::sql::schema::{self, FileKind, Identity, PrepareError};
 use crate::sql::{fence, sqlite};
 use crate::tail::Tail;
@@ -152,6 +152,11 @@ impl Files {
         assert!(connections_max >= limits::CONNECTIONS_MIN, "the connection budget is too small");
         self.inner.databases.connections_max.store(connections_max, Ordering::Relaxed);
         self
+    }
+
+    /// Sets the lag bound of all databases that have [regions](Server::with_regions). It applies at once.
+    pub fn set_lag_bound(&self, bound: LagBound) {
+        self.inner.databases.lag_bound.send_replace(bound);
     }
 
     /// The data directory, for components that keep their own files there.
@@ -398,6 +403,7 @@ impl Inner {
             standbys: database
                 .as_ref()
                 .and_then(|(database, schema)| Some(StandbyRoute::new(database.standbys.clone()?, schema))),
+            lag: database.as_ref().and_then(|(database, _)| database.lag()),
             databases: self.databases.clone(),
             tail: Tail::default(),
             headers: Default::default(),

@@ -12,7 +12,7 @@
 //! wakes change stream followers, which `selective` spares the events that they do not need. `files` opens each shard once
 //! per process, and `shard_map` locates shards across several databases. [`moving`] moves or splits a live shard, and `layout`
 //! finds the result. [`cache`] adds cache tiers for read-heavy workloads, and [`outbox`] delivers messages that commit with
-//! a change.
+//! a change. `regions` keeps reads in the process's region.
 //!
 //! ## What is absent
 //!
@@ -47,6 +47,7 @@ mod outdated;
 mod queue;
 mod read_only;
 mod reader;
+mod regions;
 mod selective;
 mod shard;
 mod shard_map;
@@ -67,7 +68,7 @@ pub use reader::ReadError;
 pub use selective::{Change, ChangePage, NeedsBody, SelectiveReader};
 pub use shard::{ClaimError, Shard};
 pub use shard_map::{ShardMap, ShardMapStore};
-pub use sql::postgres::{Server, ServerError, UrlError};
+pub use sql::postgres::{LagBound, RegionError, Server, ServerError, UrlError};
 pub use topology::Topology;
 pub use types::{
     Batch, Epoch, Event, Expect, Freshness, IdempotencyKey, Op, OwnerEpoch, Position, ReadResponse,

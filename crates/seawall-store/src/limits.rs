@@ -145,6 +145,21 @@ pub const READERS_STANDBY: usize = 2;
 /// Reads queued for a standby. Further reads go to the primary.
 pub const STANDBY_QUEUE_MAX: usize = 16;
 
+/// [`READERS_STANDBY`] for a process that has a region, whose standby may serve most of its reads.
+pub const READERS_REGION: usize = 4;
+
+/// [`STANDBY_QUEUE_MAX`] for a process that has a region. That many reads take less time than one in another region.
+pub const REGION_QUEUE_MAX: usize = 256;
+
+/// How long a read waits for its region's standby to reach a position before it goes to another region.
+pub const REGION_READ_WAIT: Duration = Duration::from_millis(30);
+
+/// The same for a read of the change stream. Followers confirm their streams with 300 ms to spare.
+pub const REGION_CHANGES_WAIT: Duration = Duration::from_millis(200);
+
+/// Nothing waits for a standby that is this far behind, and another in the region is tried.
+pub const REGION_LAG_MAX: Duration = Duration::from_secs(5);
+
 /// Timeout of a standby read, after which it goes to the primary. Callers have one second for both.
 pub const STANDBY_TIME_MAX: Duration = Duration::from_millis(200);
 

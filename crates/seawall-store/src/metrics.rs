@@ -10,6 +10,8 @@ use prometheus_client::registry::Registry;
 
 /// A metric family labelled by shard: `shard="links-0"`.
 type ByShard<M> = Family<[(&'static str, String); 1], M>;
+/// One labelled by `database` and `region`.
+type ByRegion<M> = Family<[(&'static str, String); 2], M>;
 
 /// Handles to the store's metrics. Clones share their values.
 #[derive(Debug, Clone)]
@@ -44,6 +46,11 @@ pub struct Metrics {
     pub read_seconds: Histogram,
     /// Replication lag of a standby at the time of a read, in seconds.
     pub standby_lag_seconds: Histogram,
+    /// No series while the lag is unknown.
+    pub(crate) region_lag_seconds: ByRegion<Gauge<f64, AtomicU64>>,
+    pub(crate) region_lag_exceeded: ByRegion<Gauge>,
+    /// By `database`.
+    pub(crate) writes_held: Family<[(&'static str, String); 1], Gauge>,
     /// Expired rows deleted.
     pub expired_rows: Counter,
     /// Batches per group.
@@ -73,6 +80,9 @@ impl Metrics {
             readers_busy_seconds: Family::default(),
             read_seconds: Histogram::new(SECONDS),
             standby_lag_seconds: Histogram::new([0.01, 0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 60.0]),
+            region_lag_seconds: Family::default(),
+            region_lag_exceeded: Family::default(),
+            writes_held: Family::default(),
             expired_rows: Counter::default(),
             group_batches: Histogram::new([1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0]),
             commit_seconds: Histogram::new(SECONDS),
@@ -111,6 +121,12 @@ impl Metrics {
         registry.register("seawall_store_readers", help, self.readers.clone());
         let help = "Time reader threads were busy";
         registry.register("seawall_store_readers_busy_seconds", help, self.readers_busy_seconds.clone());
+        let help = "Time since the standbys of a region were last known to have every commit";
+        registry.register("seawall_store_region_lag_seconds", help, self.region_lag_seconds.clone());
+        let help = "Whether a region's lag is unknown or above store.lag.max";
+        registry.register("seawall_store_region_lag_exceeded", help, self.region_lag_exceeded.clone());
+        let help = "Whether writes are refused because of store.lag";
+        registry.register("seawall_store_writes_held", help, self.writes_held.clone());
         let histograms = [
             ("group_batches", "Write batches per group commit", &self.group_batches),
             (

@@ -67,17 +67,24 @@ pub(crate) enum ReadKind {
     Changes {
         from: Position,
         max: usize,
+        /// A standby may serve it if it has reached this position.
+        standby_from: Option<Position>,
         reply: oneshot::Sender<Result<Vec<(Position, Event)>, ChangesError>>,
     },
+    /// The position of a standby. The reply is dropped if none responds.
+    Replayed(oneshot::Sender<Position>),
 }
 
 impl ReadRequest {
     /// Passes the request to a standby if one is ready and the freshness allows it; otherwise returns it.
     pub(crate) fn offer(self, core: &Arc<Core>) -> Option<ReadRequest> {
-        match (&self.kind, &core.standbys) {
-            (ReadKind::Rows { freshness, .. }, Some(route)) if *freshness != Freshness::Primary => {
-                route.standbys.submit(core, self).err()
-            }
+        let is_allowed = match &self.kind {
+            ReadKind::Rows { freshness, .. } => *freshness != Freshness::Primary,
+            ReadKind::Changes { standby_from, .. } => standby_from.is_some(),
+            ReadKind::Replayed(_) => true,
+        };
+        match &core.standbys {
+            Some(route) if is_allowed => route.standbys.submit(core, self).err(),
             _ => Some(self),
         }
     }
@@ -87,6 +94,7 @@ impl ReadRequest {
         match &self.kind {
             ReadKind::Rows { reply, .. } => reply.is_closed(),
             ReadKind::Changes { reply, .. } => reply.is_closed(),
+            ReadKind::Replayed(reply) => reply.is_closed(),
         }
     }
 
@@ -95,6 +103,7 @@ impl ReadRequest {
         match self.kind {
             ReadKind::Rows { reply, .. } => drop(reply.send(Err(error))),
             ReadKind::Changes { reply, .. } => drop(reply.send(Err(error.into()))),
+            ReadKind::Replayed(_) => {}
         }
     }
 }
@@ -261,7 +270,8 @@ impl Reader {
                 let _ = reply.send(result);
                 is_ok
             }
-            ReadKind::Changes { from, max, reply } => {
+            ReadKind::Replayed(_) => return,
+            ReadKind::Changes { from, max, reply, .. } => {
                 let result = self.engine.changes(request.deadline, from, max);
                 let is_ok = result.is_ok();
                 let _ = reply.send(result);

@@ -19,7 +19,7 @@ use crate::changes::ChangesError;
 use crate::headers::{Header, SLOTS, WINDOW, window_end};
 use crate::reader::ReadError;
 use crate::shard::Shard;
-use crate::types::{Event, Freshness, Position, ReadResponse, Sql};
+use crate::types::{Event, Position, ReadResponse, Sql};
 use crate::value::{Mismatch, Row};
 
 /// A row without a topic has the position up to which events were deleted, if that is after `$1`. The subqueries hide
@@ -120,7 +120,8 @@ impl SelectiveReader {
         let mut through = newest.max(from);
         if !self.shard.is_end_of_changes(from, newest) {
             let args = vec![from.to_sql().into(), self.prediction.clone().into()];
-            let ReadResponse { rows, at } = self.shard.read(Freshness::Primary, &HEADERS, args).await?;
+            let ReadResponse { rows, at } =
+                self.shard.read(self.shard.freshness_local(), &HEADERS, args).await?;
             if let Some(row) = rows.iter().find(|row| row.is_null(2)) {
                 return Err(ChangesError::TooOld { oldest: position(row).map_err(corrupt)? });
             }
@@ -179,7 +180,7 @@ impl Shard {
         }
         let positions = Vec::from_iter(changes.iter().map(|change| change.at.0.to_string())).join(",");
         let body = |row: &Row| Some((position(row).ok()?, row.blob(1).ok()?.to_vec()));
-        match self.read(Freshness::Primary, &BODIES, vec![format!("{{{positions}}}").into()]).await {
+        match self.read(self.freshness_local(), &BODIES, vec![format!("{{{positions}}}").into()]).await {
             Err(ReadError::TooMany) => Ok(None),
             response => Ok(response?.rows.iter().map(body).collect()),
         }

@@ -26,7 +26,7 @@ use crate::queue::Queue;
 use crate::reader::{ReadError, ReadKind, ReadRequest, StandbyRoute};
 use crate::sql::postgres::history::Witness;
 use crate::sql::postgres::replica::Replica;
-use crate::sql::postgres::{Databases, Watch};
+use crate::sql::postgres::{Databases, Lag, Watch};
 use crate::sql::{fence, statements};
 use crate::tail::Tail;
 use crate::types::{
@@ -55,6 +55,8 @@ pub(crate) struct Core {
     pub(crate) reads: Queue<ReadRequest>,
     /// Present if the server has standbys.
     pub(crate) standbys: Option<StandbyRoute>,
+    /// Present if the process has a region.
+    pub(crate) lag: Option<Arc<Lag>>,
     /// The process's PostgreSQL connections. A SQLite shard needs them once it has moved.
     pub(crate) databases: Arc<Databases>,
     pub(crate) tail: Tail,
@@ -206,6 +208,16 @@ impl Shard {
     /// deadline. For callers to which an unknown outcome costs more than the delay, such as an owner that
     /// would have to reload its in-memory state.
     pub async fn write_with_grace(&self, batch: Batch, deadline: Mono, grace: Duration) -> WriteOutcome {
+        if self.holds_writes() {
+            self.core().metrics.rejected.inc();
+            return WriteOutcome::Rejected(RejectReason::ReadOnly);
+        }
+        self.write_despite_lag(batch, deadline, grace).await
+    }
+
+    /// Like [`Shard::write_with_grace`], also while the shard [holds writes](Shard::holds_writes). For state that reads
+    /// depend on and that may be lost, such as who owns a range.
+    pub async fn write_despite_lag(&self, batch: Batch, deadline: Mono, grace: Duration) -> WriteOutcome {
         if let Some(reason) = self.validate(&batch) {
             self.core().metrics.rejected.inc();
             return WriteOutcome::Rejected(reason);
@@ -214,7 +226,8 @@ impl Shard {
     }
 
     /// Like [`Shard::write`], but a batch without events takes no position, so it wakes no subscriber of
-    /// [`Shard::changed`]. For frequent writes that no cache depends on, such as lease renewals.
+    /// [`Shard::changed`]. For frequent writes that no cache depends on, such as lease renewals. They are never
+    /// [held](Shard::holds_writes).
     pub async fn write_unannounced(&self, batch: Batch, deadline: Mono) -> WriteOutcome {
         if let Some(reason) = self.validate(&batch) {
             self.core().metrics.rejected.inc();
@@ -306,6 +319,12 @@ impl Shard {
             subscription
         });
         let (span, (reply, receiver)) = (self.start_span(sql.name), oneshot::channel());
+        if let Freshness::AtLeast(at) = freshness
+            && !self.is_home()
+        {
+            // Boxed, so that the futures of other reads stay small.
+            Box::pin(self.catch_up_for_read(at)).await;
+        }
         self.enqueue_read(ReadKind::Rows { freshness, sql, args, reply })
             .inspect_err(|_| span.fail("busy"))?;
         await_reply(self.core(), receiver)
@@ -358,8 +377,9 @@ impl Shard {
         if self.is_end_of_changes(from, newest) {
             return Ok(Vec::new());
         }
+        let standby_from = if self.is_home() { None } else { Box::pin(self.catch_up_for_changes()).await };
         let (reply, receiver) = oneshot::channel();
-        self.enqueue_read(ReadKind::Changes { from, max, reply })?;
+        self.enqueue_read(ReadKind::Changes { from, max, standby_from, reply })?;
         await_reply(core, receiver).await?
     }
 

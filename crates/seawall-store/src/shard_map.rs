@@ -155,6 +155,17 @@ impl ShardMap {
     }
 }
 
+/// The database of each of `shards` shards, as an index into `shares`. Neighbours stay together.
+pub(crate) fn spread_by_share(shares: &[u32], shards: usize) -> Vec<usize> {
+    let ends = Vec::from_iter(
+        (1..=shares.len()).map(|len| shares[..len].iter().copied().map(u64::from).sum::<u64>()),
+    );
+    let total = ends.last().copied().unwrap_or(0);
+    (0..shards as u64)
+        .map(|index| ends.partition_point(|end| *end <= index * total / shards as u64))
+        .collect()
+}
+
 /// The databases that shards may be in.
 pub(crate) struct Servers {
     /// At least one.
@@ -369,17 +380,47 @@ impl Servers {
             let databases = (0..shards).map(|index| address(holders(index).next().unwrap_or(0)));
             return Ok(ShardMap::new(id, databases));
         }
+        let planned = spread_by_share(&Vec::from_iter(self.all.iter().map(Server::share)), shards as usize);
+        let plan = ShardMap::new(id, planned.iter().map(|at| address(*at)));
+        if self.all[0].region().is_some() && self.is_being_created(options, set, found, &planned)? {
+            return Ok(plan);
+        }
         // Processes that start together may list the databases in different orders: the first plan stored
         // wins.
-        let spread = |index: u32| index as usize * found.len() / shards as usize;
         let is_new = found.iter().all(Vec::is_empty);
-        let plan = is_new.then(|| ShardMap::new(id, (0..shards).map(|index| address(spread(index)))));
+        let plan = is_new.then_some(plan);
         match (self.maps)(set, plan.as_ref(), limits::REGISTRY_TIME_MAX) {
             Ok(Some(map)) => Ok(map),
             Err(reason) if is_new => Err(OpenError::NoRegistry { set: set.to_owned(), why: reason }),
             Err(reason) => Err(OpenError::MapUnavailable { set: set.to_owned(), why: reason }),
             Ok(None) => Err(OpenError::Scattered { set: set.to_owned() }),
         }
+    }
+
+    /// Whether the shards that exist are unused and where `planned` puts them. Regions share no registry in which a plan
+    /// could win, so they must all make the same one, and take the set's id from its first shard.
+    fn is_being_created(
+        &self,
+        options: &Options,
+        set: &str,
+        found: &[Vec<u32>],
+        planned: &[usize],
+    ) -> Result<bool, OpenError> {
+        for (at, (server, present)) in self.all.iter().zip(found).enumerate() {
+            for index in present {
+                let location = SchemaLocation { server: server.clone(), schema: format!("{set}_{index}") };
+                if planned.get(*index as usize) != Some(&at)
+                    || !postgres::is_unused(&location, &options.clock)?
+                {
+                    // Another region may have completed the set and begun to use it since it was listed.
+                    return match self.list_shards(options, set)? == found {
+                        true => Ok(false),
+                        false => Err(OpenError::Retired { place: location.to_string() }),
+                    };
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// Whether there is only one database and the shards it lacks have yet to be created. It may hold a
@@ -432,6 +473,14 @@ mod tests {
         let entry =
             |&(database, epoch): &(&str, u64)| Entry { database: database.to_owned(), epoch: Epoch(epoch) };
         ShardMap { format: FORMAT, id, shards: shards.iter().map(entry).collect(), resharded: None }
+    }
+
+    #[test]
+    fn shards_are_spread_by_share() {
+        assert_eq!(spread_by_share(&[1, 1], 3), [0, 0, 1]);
+        assert_eq!(spread_by_share(&[1, 2, 1], 4), [0, 1, 1, 2]);
+        assert_eq!(spread_by_share(&[33, 17, 25], 9), [0, 0, 0, 0, 1, 1, 2, 2, 2]);
+        assert_eq!(spread_by_share(&[1, u32::MAX], 2), [0, 1]);
     }
 
     #[test]

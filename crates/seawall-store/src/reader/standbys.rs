@@ -1,4 +1,4 @@
-//! Serves reads that tolerate staleness from the nearest PostgreSQL standby.
+//! Serves reads that tolerate staleness from the nearest PostgreSQL standby, or from one in this process's region.
 //!
 //! A standby reports the position it has replayed, which is enough for read-your-writes. Staleness is
 //! measured against samples of the primary's position ([`PositionSamples`]), so no server clock is trusted,
@@ -24,7 +24,8 @@ use crate::limits;
 use crate::queue::{Queue, TakeResult};
 use crate::shard::Core;
 use crate::sql::postgres::StandbyConnection;
-use crate::types::{Freshness, Position};
+use crate::types::{Freshness, Position, ReadResponse, Sql};
+use crate::value::{Rows, Value};
 
 /// A shard's way to its database's standbys.
 pub(crate) struct StandbyRoute {
@@ -35,18 +36,29 @@ pub(crate) struct StandbyRoute {
     lag: Mutex<(Duration, Mono)>,
     /// Until when the standby is assumed to lack the positions that reads ask for.
     behind_until: AtomicU64,
+    /// The position that the standby last reported.
+    pub(crate) replayed: AtomicU64,
+    /// The last position for which the change stream waited in vain.
+    pub(crate) missed: AtomicU64,
 }
 
 impl StandbyRoute {
     pub(crate) fn new(standbys: Arc<Standbys>, schema: &str) -> StandbyRoute {
         let (samples, lag) = (PositionSamples::default(), Mutex::new((Duration::ZERO, Mono(0))));
-        StandbyRoute { standbys, schema: schema.to_owned(), samples, lag, behind_until: AtomicU64::new(0) }
+        let (behind_until, replayed, missed) = Default::default();
+        StandbyRoute { standbys, schema: schema.to_owned(), samples, lag, behind_until, replayed, missed }
     }
 
     /// Whether a standby is connected and keeps up. Asking makes the readers connect.
     pub(crate) fn is_usable(&self, now: Mono) -> bool {
         self.standbys.offered.fetch_add(1, Ordering::Relaxed);
         self.standbys.ready.load(Ordering::Acquire) > 0 && now.0 >= self.behind_until.load(Ordering::Relaxed)
+    }
+
+    /// Whether a standby at position `at` has lacked a commit for longer than [`limits::REGION_LAG_MAX`].
+    pub(crate) fn is_far_behind(&self, core: &Core, at: Position) -> bool {
+        let lag = self.samples.lag(at, core.clock.now()).map_or_else(|at_least| at_least, Some);
+        at < *core.newest.borrow() && lag > Some(limits::REGION_LAG_MAX)
     }
 
     fn lag(&self) -> MutexGuard<'_, (Duration, Mono)> {
@@ -59,14 +71,14 @@ pub(crate) struct Standbys {
     reads: Queue<(Arc<Core>, ReadRequest)>,
     /// The number of threads connected to a usable standby.
     ready: AtomicUsize,
-    /// The number of reads offered so far. Threads connect only while it grows.
+    /// The number of reads offered so far. Threads connect only while it grows, or the primary is in another region.
     offered: AtomicU64,
 }
 
 impl Standbys {
-    pub(crate) fn new() -> Standbys {
+    pub(crate) fn new(queue_max: usize) -> Standbys {
         Standbys {
-            reads: Queue::new(limits::STANDBY_QUEUE_MAX, usize::MAX),
+            reads: Queue::new(queue_max, usize::MAX),
             ready: AtomicUsize::new(0),
             offered: AtomicU64::new(0),
         }
@@ -191,7 +203,7 @@ impl StandbyReader {
                 .for_each(|(core, request)| send_to_primary(&core, request));
         }
         let offered = self.standbys.offered.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.offered, offered) == offered {
+        if std::mem::replace(&mut self.offered, offered) == offered && !self.connection.is_primary_remote() {
             return;
         }
         match self.connection.connect() {
@@ -230,43 +242,87 @@ impl StandbyReader {
                 .submit(core, request)
                 .unwrap_or_else(|request| send_to_primary(core, request));
         }
-        let started = self.clock.now();
-        let (ReadKind::Rows { freshness, sql, args, .. }, Some(route)) = (&request.kind, &core.standbys)
-        else {
-            return send_to_primary(core, request);
-        };
-        let (last_lag, holds_until) = *route.lag();
-        if matches!(freshness, Freshness::Within(lag_max) if last_lag > *lag_max) && started < holds_until {
-            return send_to_primary(core, request);
+        let Some(route) = &core.standbys else { return send_to_primary(core, request) };
+        if let Some(request) = self.serve(core, route, request) {
+            send_to_primary(core, request);
         }
-        let deadline = request.deadline.min(started + limits::STANDBY_TIME_MAX);
-        let Ok(response) = self.connection.rows(core, &route.schema, deadline, sql, args) else {
-            // Other errors are caused by the request itself, or by a table that has not been replicated yet.
-            if !self.connection.is_connected() {
-                self.disconnect();
+        // Other errors are caused by the request itself, or by a table that has not been replicated yet.
+        if !self.connection.is_connected() {
+            self.disconnect();
+        }
+    }
+
+    /// Returns the request if the primary must serve it. A reply fails only if the caller has stopped waiting.
+    fn serve(&mut self, core: &Core, route: &StandbyRoute, request: ReadRequest) -> Option<ReadRequest> {
+        let (shard, deadline) = ((core, &*route.schema), request.deadline);
+        let timeout_at = deadline.min(self.clock.now() + limits::STANDBY_TIME_MAX);
+        let kind = match request.kind {
+            ReadKind::Rows { freshness, sql, args, reply } => {
+                let Some(response) = self.rows(core, route, freshness, (sql, &args), timeout_at) else {
+                    return Some(ReadRequest {
+                        deadline,
+                        kind: ReadKind::Rows { freshness, sql, args, reply },
+                    });
+                };
+                core.metrics.standby_reads.inc();
+                drop(reply.send(Ok(response)));
+                return None;
             }
-            return send_to_primary(core, request);
+            ReadKind::Changes { from, max, standby_from, reply } => {
+                match self.connection.changes(shard, timeout_at, from, max) {
+                    Some(response) if Some(response.at) >= standby_from => {
+                        core.metrics.standby_reads.inc();
+                        drop(reply.send(Ok(response.rows)));
+                        return None;
+                    }
+                    _ => ReadKind::Changes { from, max, standby_from, reply },
+                }
+            }
+            ReadKind::Replayed(reply) => {
+                let at = self.connection.replayed(shard, timeout_at)?;
+                self.record_position(core, route, at);
+                _ = reply.send(at);
+                return None;
+            }
         };
+        Some(ReadRequest { deadline, kind })
+    }
+
+    /// `None` if the standby fails or is not fresh enough.
+    fn rows(
+        &mut self,
+        core: &Core,
+        route: &StandbyRoute,
+        freshness: Freshness,
+        (sql, args): (&'static Sql, &[Value]),
+        deadline: Mono,
+    ) -> Option<ReadResponse<Rows>> {
+        let (started, (last_lag, holds_until)) = (self.clock.now(), *route.lag());
+        if matches!(freshness, Freshness::Within(lag_max) if last_lag > lag_max) && started < holds_until {
+            return None;
+        }
+        let response = self.connection.rows((core, &route.schema), deadline, sql, args).ok()?;
+        self.record_position(core, route, response.at);
         let lag = route.samples.lag(response.at, started);
         if let Ok(lag) | Err(Some(lag)) = lag {
             core.metrics.standby_lag_seconds.observe(lag.as_secs_f64());
         }
         let lag = lag.unwrap_or(Duration::MAX);
         *route.lag() = (lag, started + limits::STANDBY_PAUSE);
-        let is_fresh_enough = match *freshness {
+        let is_fresh_enough = match freshness {
             Freshness::Within(lag_max) => lag <= lag_max,
             other => response.at >= other.at_least(),
         };
-        if !is_fresh_enough {
-            if matches!(freshness, Freshness::AtLeast(_)) && lag > limits::STANDBY_PAUSE {
-                route.behind_until.store((started + limits::STANDBY_PAUSE).0, Ordering::Relaxed);
-            }
-            return send_to_primary(core, request);
+        if !is_fresh_enough && matches!(freshness, Freshness::AtLeast(_)) && lag > limits::STANDBY_PAUSE {
+            route.behind_until.store((started + limits::STANDBY_PAUSE).0, Ordering::Relaxed);
         }
-        core.metrics.standby_reads.inc();
-        if let ReadKind::Rows { reply, .. } = request.kind {
-            // The send fails only if the caller has stopped waiting.
-            let _ = reply.send(Ok(response));
+        is_fresh_enough.then_some(response)
+    }
+
+    fn record_position(&mut self, core: &Core, route: &StandbyRoute, at: Position) {
+        route.replayed.store(at.0, Ordering::Relaxed);
+        if core.lag.is_some() && route.is_far_behind(core, at) {
+            self.connection.try_another();
         }
     }
 }

@@ -21,6 +21,7 @@ mod pgbouncer;
 mod pool;
 mod postgres;
 mod processes;
+mod regions;
 mod reshard;
 mod rollback;
 mod selective;

@@ -1,8 +1,9 @@
-//! Plans which shards move to which database, so that all have about the same number.
+//! Plans which shards move to which database, so that all have about the same number, or their share.
 
 use super::Change;
 use super::state::SetState;
 use crate::layout::ShardId;
+use crate::shard_map::spread_by_share;
 
 /// A shard and its database, as indexes.
 #[derive(Debug, Clone, Copy)]
@@ -14,7 +15,7 @@ struct Placed {
 }
 
 /// The moves that have begun, and those that are needed after them.
-pub(super) fn plan(states: &[SetState<'_>], databases: usize) -> Vec<Change> {
+pub(super) fn plan(states: &[SetState<'_>], shares: &[u32]) -> Vec<Change> {
     let (mut shards, mut placed) = (Vec::new(), Vec::new());
     for (set, state) in states.iter().enumerate() {
         let moved: Vec<ShardId> =
@@ -27,7 +28,11 @@ pub(super) fn plan(states: &[SetState<'_>], databases: usize) -> Vec<Change> {
             shards.push((shard, copy.map_or(ShardId { generation, ..shard.id }, |copy| copy.id)));
         }
     }
-    balance(&mut placed, states.len(), databases);
+    if shares.iter().all(|share| *share == shares[0]) {
+        balance(&mut placed, states.len(), shares.len());
+    } else {
+        placed.chunk_by_mut(|a, b| a.set == b.set).for_each(|set| balance_by_share(set, shares));
+    }
     let moves =
         shards.into_iter().zip(placed).filter(|((shard, _), placed)| shard.database != placed.database);
     moves
@@ -37,6 +42,20 @@ pub(super) fn plan(states: &[SetState<'_>], databases: usize) -> Vec<Change> {
             targets: vec![(id, database)],
         })
         .collect()
+}
+
+/// Gives each database as many of one set's shards as it would get of a new set.
+fn balance_by_share(shards: &mut [Placed], shares: &[u32]) {
+    let mut lacking = vec![0_i64; shares.len()];
+    spread_by_share(shares, shards.len()).into_iter().for_each(|database| lacking[database] += 1);
+    shards.iter().for_each(|shard| lacking[shard.database] -= 1);
+    for shard in shards.iter_mut().rev().filter(|shard| shard.is_movable) {
+        if let Some(to) = lacking.iter().position(|count| *count > 0).filter(|_| lacking[shard.database] < 0)
+        {
+            lacking[std::mem::replace(&mut shard.database, to)] += 1;
+            lacking[to] -= 1;
+        }
+    }
 }
 
 /// Evens out each set, and then the totals with moves that keep each set even.
@@ -81,6 +100,13 @@ mod tests {
         let count =
             |at| shards.iter().filter(|s| s.database == at && set.is_none_or(|set| s.set == set)).count();
         (0..3).map(count).max().unwrap() - (0..3).map(count).min().unwrap()
+    }
+
+    #[test]
+    fn only_the_surplus_over_a_share_moves() {
+        let mut shards = [0, 1, 0, 1, 0, 1].map(|database| Placed { set: 0, database, is_movable: true });
+        balance_by_share(&mut shards, &[4, 1, 1]);
+        assert_eq!(shards.map(|shard| shard.database), [0, 1, 0, 2, 0, 0]);
     }
 
     proptest::proptest! {

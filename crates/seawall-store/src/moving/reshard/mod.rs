@@ -269,7 +269,9 @@ impl Reshard {
             (Plan::Rebalance, _) if self.databases.is_empty() => Err(MoveError::Unsupported(
                 "rebalancing moves shards between PostgreSQL databases, and store.url is not set".to_owned(),
             )),
-            (Plan::Rebalance, _) => Ok(balance::plan(states, self.databases.len())),
+            (Plan::Rebalance, _) => {
+                Ok(balance::plan(states, &Vec::from_iter(self.databases.iter().map(Server::share))))
+            }
         }
     }
 

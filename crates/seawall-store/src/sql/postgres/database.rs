@@ -6,22 +6,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{io, thread};
 
 use seawall_policy::{Clock, Mono};
+use tokio::sync::watch;
 
 use super::SchemaLocation;
 use super::budget::Access;
 use super::history::Contacts;
 use super::monitor::{Monitor, Watch};
 use super::pool::{CheckoutError, Lease, Pool};
-use super::read::StandbyConnection;
-use super::server::Server;
+use super::server::{Lag, LagBound, Server};
+use super::standby::StandbyConnection;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::reader::{StandbyReader, Standbys};
 use crate::shard::Core;
 
+/// How often, 20 ms apart, the first open looks for a lag within the bound before it goes on with writes held.
+const LAG_CHECKS_MAX: usize = 100;
+
 /// The databases that the process uses, each set up on first use.
 pub(crate) struct Databases {
     pub(crate) connections_max: AtomicUsize,
+    pub(crate) lag_bound: watch::Sender<LagBound>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) metrics: Metrics,
     pub(super) contacts: Contacts,
@@ -32,6 +37,7 @@ impl Databases {
     pub(crate) fn new(clock: &Arc<dyn Clock>, metrics: &Metrics) -> Databases {
         Databases {
             connections_max: AtomicUsize::new(limits::CONNECTIONS_DEFAULT),
+            lag_bound: watch::Sender::default(),
             clock: clock.clone(),
             metrics: metrics.clone(),
             contacts: Contacts::default(),
@@ -44,8 +50,12 @@ impl Databases {
         let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
         let database = by_name.entry(server.to_string()).or_insert_with(|| {
             let size = self.connections_max.load(Ordering::Relaxed);
-            let pool = Arc::new(Pool::new(server, size, &self.clock, &self.metrics));
-            let standbys = server.standbys().map(|_| Arc::new(Standbys::new()));
+            let has_region = server.region().is_some() && !server.is_read_only();
+            let lag = has_region
+                .then(|| Arc::new(Lag::new(server, self.lag_bound.subscribe(), &self.clock, &self.metrics)));
+            let pool = Arc::new(Pool::new(server, size, lag, &self.clock, &self.metrics));
+            let queue_max = if has_region { limits::REGION_QUEUE_MAX } else { limits::STANDBY_QUEUE_MAX };
+            let standbys = server.standbys().map(|_| Arc::new(Standbys::new(queue_max)));
             Arc::new(Database { monitor: Arc::default(), pool, standbys, has_threads: Mutex::new(false) })
         });
         database.pool.add_set(set);
@@ -76,15 +86,32 @@ impl Database {
             self.start_standby_readers()?;
             self.monitor.start(&self.pool)?;
             *has_threads = true;
+            self.await_lag()?;
         }
         Ok(self.monitor.watch(core, schema))
+    }
+
+    pub(crate) fn lag(&self) -> Option<Arc<Lag>> {
+        self.pool.lag.clone()
+    }
+
+    /// An unknown lag holds writes, so a process that has just started waits for the first measurement.
+    fn await_lag(&self) -> io::Result<()> {
+        let Some(lag) = &self.pool.lag else { return Ok(()) };
+        self.pool.watch_standbys()?;
+        (0..LAG_CHECKS_MAX)
+            .take_while(|_| lag.holds_writes())
+            .for_each(|_| thread::sleep(limits::WATCH_EVERY));
+        Ok(())
     }
 
     fn start_standby_readers(&self) -> io::Result<()> {
         let (Some(standbys), Some(server)) = (&self.standbys, self.pool.server.standbys()) else {
             return Ok(());
         };
-        (0..limits::READERS_STANDBY).try_for_each(|i| {
+        let readers =
+            if server.region().is_some() { limits::READERS_REGION } else { limits::READERS_STANDBY };
+        (0..readers).try_for_each(|i| {
             let connection = StandbyConnection::new(&server, &self.pool);
             let reader = StandbyReader::new(standbys, connection, &self.pool.clock);
             thread::Builder::new().name(format!("standby-{i}")).spawn(|| reader.run()).map(drop)

@@ -14,12 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{OptionFuture, join, select};
 use seawall_policy::{Clock, Mono};
 use tokio::sync::oneshot;
 
 use super::budget::{Budget, Class};
-use super::server::{Server, ServerError};
+use super::server::{Lag, Server, ServerError};
 use super::session::Session;
 use crate::limits;
 use crate::metrics::Metrics;
@@ -39,6 +39,8 @@ const HELD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Pool {
     pub(super) server: Server,
     pub(super) clock: Arc<dyn Clock>,
+    /// Present if the process has a region and may write.
+    pub(super) lag: Option<Arc<Lag>>,
     metrics: Metrics,
     state: Mutex<State>,
 }
@@ -61,12 +63,19 @@ pub(super) enum CheckoutError {
 }
 
 impl Pool {
-    pub(super) fn new(server: &Server, size: usize, clock: &Arc<dyn Clock>, metrics: &Metrics) -> Pool {
+    pub(super) fn new(
+        server: &Server,
+        size: usize,
+        lag: Option<Arc<Lag>>,
+        clock: &Arc<dyn Clock>,
+        metrics: &Metrics,
+    ) -> Pool {
         let state =
             State { budget: Budget::new(size - UNPOOLED), idle: Vec::new(), generation: 0, watcher: None };
         Pool {
             server: server.clone(),
             clock: clock.clone(),
+            lag,
             metrics: metrics.clone(),
             state: Mutex::new(state),
         }
@@ -155,17 +164,19 @@ impl Pool {
         }
     }
 
-    /// Starts the thread that notices promotions, unless it runs or the URL has only one host.
-    fn watch_standbys(&self) -> io::Result<()> {
+    /// Starts the thread that notices promotions and measures the lag, unless it runs or the URL has only one host.
+    pub(super) fn watch_standbys(&self) -> io::Result<()> {
         let mut state = self.lock();
         if state.watcher.as_ref().is_some_and(|stop| !stop.is_closed()) || self.server.primary().is_none() {
             return Ok(());
         }
         let (server, clock, (stop, stopped)) = (self.server.clone(), self.clock.clone(), oneshot::channel());
+        let lag = self.lag.clone();
         thread::Builder::new().name("store-promotion".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
-                    runtime.block_on(select(pin!(server.watch_standbys(&*clock)), stopped));
+                    let measuring = OptionFuture::from(lag.as_deref().map(Lag::watch));
+                    runtime.block_on(select(pin!(join(server.watch_standbys(&*clock), measuring)), stopped));
                     runtime.shutdown_background();
                 }
                 Err(error) => tracing::error!(%server, %error, "cannot watch the standbys for a promotion"),

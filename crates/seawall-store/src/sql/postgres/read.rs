@@ -7,11 +7,11 @@ use tokio_postgres::error::SqlState;
 
 use super::budget::Access;
 use super::database::Database;
-use super::history::{self, READ_STAMP, STANDBY_STAMP, Stamp};
-use super::pool::{CheckoutError, Lease, Pool};
+use super::history::{self, READ_STAMP, Stamp};
+use super::pool::{CheckoutError, Lease};
 use super::session::{Call, Session, StatementResult, call, call_no_args};
-use super::transaction::{BEGIN_READ, END_READ, first_int};
-use super::{Failure, SchemaLocation, Server, chain, is_inactive, replica, with_advice};
+use super::transaction::{BEGIN_READ, END_READ};
+use super::{Failure, SchemaLocation, chain, is_inactive, replica, with_advice};
 use crate::changes::ChangesError;
 use crate::limits;
 use crate::moving::forward;
@@ -56,17 +56,7 @@ impl ReadConnection {
         from: Position,
         max: usize,
     ) -> Result<Vec<(Position, Event)>, ChangesError> {
-        let args = vec![from.to_sql().into(), Value::Int(max.min(limits::ROWS_MAX) as i64)];
-        let queries =
-            [self.stamp(), call_no_args(&statements::TRIMMED), call(&statements::EVENTS_AFTER, args)];
-        let [_, trimmed, result] = self.snapshot(deadline, queries)?;
-        let oldest = position(&trimmed)?;
-        if from < oldest {
-            return Err(ChangesError::TooOld { oldest });
-        }
-        // If the result was truncated, the next call reads the rest.
-        let events = result.rows.iter().map(event);
-        events.map(|event| event.map_err(|mismatch| corrupt_tables(&mismatch).into())).collect()
+        events(&self.snapshot(deadline, changes_queries(self.stamp(), from, max))?, from)
     }
 
     pub(crate) fn newest(&mut self, deadline: Mono) -> Result<Position, ReadError> {
@@ -167,80 +157,36 @@ impl ReadConnection {
     }
 }
 
-/// A connection to the nearest standby, for all shards of a database.
-pub(crate) struct StandbyConnection {
-    server: Server,
-    primary: Arc<Pool>,
-    session: Option<Session>,
+pub(super) fn changes_queries(stamp: Call<'static>, from: Position, max: usize) -> [Call<'static>; 3] {
+    let args = vec![from.to_sql().into(), Value::Int(max.min(limits::ROWS_MAX) as i64)];
+    [stamp, call_no_args(&statements::TRIMMED), call(&statements::EVENTS_AFTER, args)]
 }
 
-impl StandbyConnection {
-    pub(super) fn new(server: &Server, primary: &Arc<Pool>) -> StandbyConnection {
-        StandbyConnection { server: server.clone(), primary: primary.clone(), session: None }
+/// The events in the results of [`changes_queries`].
+pub(super) fn events(
+    [_, trimmed, result]: &[StatementResult; 3],
+    from: Position,
+) -> Result<Vec<(Position, Event)>, ChangesError> {
+    let oldest = position(trimmed)?;
+    if from < oldest {
+        return Err(ChangesError::TooOld { oldest });
     }
-
-    /// Connects, and returns the timeline that the standby follows. Each promotion starts a new one.
-    pub(crate) fn connect(&mut self) -> Option<i64> {
-        const STANDBY_TIMELINE: Sql = Sql {
-            name: "a standby's timeline",
-            text: "SELECT min_recovery_end_timeline::int8 FROM pg_control_recovery()",
-        };
-        let clock = &self.primary.clock;
-        let session = self.session.insert(Session::open_shared(&self.server, clock).ok()?);
-        let output = session.run(&[call_no_args(&STANDBY_TIMELINE)], clock.now() + limits::CONNECT_TIME_MAX);
-        first_int(&output.ok()?.results.first()?.rows)
-    }
-
-    pub(crate) fn disconnect(&mut self) {
-        self.session = None;
-    }
-
-    pub(crate) fn is_connected(&self) -> bool {
-        self.session.is_some()
-    }
-
-    /// The primary's timeline; 0 until it is known.
-    pub(crate) fn primary_timeline(&self) -> i64 {
-        self.primary.timeline()
-    }
-
-    /// Disconnects after an error that leaves the connection unusable.
-    pub(crate) fn rows(
-        &mut self,
-        core: &Core,
-        schema: &str,
-        deadline: Mono,
-        sql: &'static Sql,
-        args: &[Value],
-    ) -> Result<ReadResponse<Rows>, ReadError> {
-        let session = self.session.as_mut().ok_or(ReadError::Lost)?;
-        session.use_schema(schema);
-        let calls = in_snapshot([call_no_args(&STANDBY_STAMP), call(sql, args)]);
-        let (result, is_reusable) = run_snapshot(session, &calls, deadline);
-        self.session.take_if(|_| !is_reusable);
-        let results: [StatementResult; 2] = result.map_err(|error| match error {
-            SnapshotError::Read(error) => error,
-            SnapshotError::Engine(error) => ReadError::Engine(with_advice(&error)),
-        })?;
-        // The standby may have followed a promotion since it was connected, or this process may have.
-        if !results[0].rows.first().is_some_and(|stamp| core.witness.record_standby_read(stamp)) {
-            return Err(ReadError::Engine("the standby is on another timeline".to_owned()));
-        }
-        response(results)
-    }
+    // If the result was truncated, the next call reads the rest.
+    let events = result.rows.iter().map(event);
+    events.map(|event| event.map_err(|mismatch| corrupt_tables(&mismatch).into())).collect()
 }
 
-enum SnapshotError {
+pub(super) enum SnapshotError {
     Read(ReadError),
     Engine(tokio_postgres::Error),
 }
 
-fn in_snapshot<const N: usize>(queries: [Call<'_>; N]) -> Vec<Call<'_>> {
+pub(super) fn in_snapshot<const N: usize>(queries: [Call<'_>; N]) -> Vec<Call<'_>> {
     [call_no_args(&BEGIN_READ)].into_iter().chain(queries).chain([call_no_args(&END_READ)]).collect()
 }
 
 /// Runs the calls of [`in_snapshot`]. Also returns whether the connection can be used again.
-fn run_snapshot<const N: usize>(
+pub(super) fn run_snapshot<const N: usize>(
     session: &mut Session,
     calls: &[Call<'_>],
     deadline: Mono,
@@ -276,7 +222,7 @@ fn run_snapshot<const N: usize>(
 }
 
 /// The response from the shard's position and a query's result.
-fn response([newest, result]: [StatementResult; 2]) -> Result<ReadResponse<Rows>, ReadError> {
+pub(super) fn response([newest, result]: [StatementResult; 2]) -> Result<ReadResponse<Rows>, ReadError> {
     if result.is_truncated {
         return Err(ReadError::TooMany);
     }
@@ -284,7 +230,7 @@ fn response([newest, result]: [StatementResult; 2]) -> Result<ReadResponse<Rows>
 }
 
 /// Extracts the position from a query on `sw_shard`.
-fn position(result: &StatementResult) -> Result<Position, ReadError> {
+pub(super) fn position(result: &StatementResult) -> Result<Position, ReadError> {
     let row = result.rows.first().ok_or_else(missing_row)?;
     row.int(0).map(|seq| Position(seq as u64)).map_err(|mismatch| corrupt_tables(&mismatch))
 }

@@ -13,7 +13,7 @@ use super::move_source::{CAPTURE_STATE, DROP_CAPTURE};
 use super::move_target::ARRIVING;
 use super::server::{Server, ServerError, ServerErrorKind};
 use super::session::{Call, Session, TimedOut, call, call_no_args};
-use super::transaction::{BEGIN_READ, END_READ};
+use super::transaction::{BEGIN_READ, END_READ, first_int};
 use super::{Failure, SchemaLocation, is_inactive};
 use crate::error::OpenError;
 use crate::files::Migration;
@@ -59,6 +59,14 @@ pub(crate) fn is_colocated(location: &SchemaLocation, clock: &Arc<dyn Clock>) ->
         SchemaSession::new(&mut connect(location, clock)?, location, clock.now() + limits::OPEN_TIME_MAX)
             .meta()?;
     Ok(meta.number(COLOCATED) == 1)
+}
+
+/// Whether no batch has taken a position in the shard.
+pub(crate) fn is_unused(location: &SchemaLocation, clock: &Arc<dyn Clock>) -> Result<bool, OpenError> {
+    let rows =
+        SchemaSession::new(&mut connect(location, clock)?, location, clock.now() + limits::OPEN_TIME_MAX)
+            .query(call_no_args(&statements::NEWEST))?;
+    Ok(first_int(&rows) == Some(0))
 }
 
 /// Creates the internal tables in a new schema, or validates an existing one, then applies missing

@@ -2,13 +2,16 @@
 //! standby.
 //!
 //! `conninfo` splits the string, `settings` gives the parameters their meaning, and `connect` reaches one host with
-//! the help of `password` and `tls`. `primary` chooses among several hosts. Files are read and names are resolved for each connection.
+//! the help of `password` and `tls`. `primary` chooses among several hosts, `regions` says where they are, and `lag`
+//! how far behind. Files are read and names are resolved for each connection.
 
 mod connect;
 mod conninfo;
 mod error;
+mod lag;
 mod password;
 mod primary;
+mod regions;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -27,8 +30,12 @@ use tokio_postgres::config::TargetSessionAttrs;
 
 pub(super) use error::ServerErrorKind;
 pub use error::{ServerError, UrlError};
+pub(crate) use lag::Lag;
+pub use lag::LagBound;
 use primary::Opened;
 pub(super) use primary::Primary;
+pub use regions::RegionError;
+use regions::Regions;
 use settings::{Env, Settings};
 use tls::SslMode;
 
@@ -48,6 +55,10 @@ pub struct Server {
     primary: Arc<Primary>,
     /// Present if any host will do, because the process only reads: the index of the last one that accepted.
     read_only_host: Option<Arc<AtomicUsize>>,
+    regions: Option<Arc<Regions>>,
+    /// The index of the one standby to connect to.
+    only_host: Option<usize>,
+    share: u32,
 }
 
 impl std::fmt::Debug for Server {
@@ -87,6 +98,9 @@ impl Server {
             has_warned: Arc::default(),
             primary: Arc::default(),
             read_only_host: None,
+            regions: None,
+            only_host: None,
+            share: 1,
         })
     }
 
@@ -115,16 +129,19 @@ impl Server {
         self.settings.passwords.inline.is_some()
     }
 
-    /// The same hosts, configured for standby reads; `None` if there is only one. All are tried concurrently,
-    /// and the first to accept is taken as the nearest.
+    /// The same hosts, configured for standby reads; `None` if there is only one, or none in this process's region.
+    /// All are tried concurrently, and the first to accept is taken as the nearest.
     pub(crate) fn standbys(&self) -> Option<Server> {
-        (self.settings.hosts.len() > 1 && !self.is_read_only())
-            .then(|| Server { target: TargetSessionAttrs::ReadOnly, ..self.clone() })
+        (self.settings.hosts.len() > 1
+            && !self.is_read_only()
+            && self.region().is_none_or(|own| self.has_host_in(own)))
+        .then(|| Server { target: TargetSessionAttrs::ReadOnly, ..self.clone() })
     }
 
     /// The same hosts, for a process that only reads and takes a standby or the primary.
     pub(crate) fn read_only(&self) -> Server {
-        Server { target: TargetSessionAttrs::Any, read_only_host: Some(Arc::default()), ..self.clone() }
+        let read_only_host = Some(Arc::new(self.first_local_host()));
+        Server { target: TargetSessionAttrs::Any, read_only_host, ..self.clone() }
     }
 
     pub(super) fn is_read_only(&self) -> bool {
@@ -150,8 +167,8 @@ impl Server {
         if let Some(last) = &self.read_only_host {
             return Box::pin(self.connect_in_turn(last));
         }
-        let mut attempts: FuturesUnordered<_> =
-            self.settings.hosts.iter().map(|host| self.connect_host(host)).collect();
+        let hosts = self.only_host.map_or(&self.settings.hosts[..], |host| &self.settings.hosts[host..=host]);
+        let mut attempts: FuturesUnordered<_> = hosts.iter().map(|host| self.connect_host(host)).collect();
         Box::pin(async move {
             let mut errors = Vec::new();
             while let Some(attempt) = attempts.next().await {

@@ -16,6 +16,7 @@ pub(super) const BEGIN: Sql =
 pub(super) const BEGIN_READ: Sql =
     Sql { name: "begin a read", text: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY" };
 pub(super) const END_READ: Sql = Sql { name: "end a read", text: "COMMIT" };
+pub(super) const COMMIT: Sql = Sql { name: "commit", text: "COMMIT" };
 pub(super) const ROLLBACK: Sql = Sql { name: "roll back", text: "ROLLBACK" };
 
 /// Why a transaction was aborted before COMMIT was sent. It had no effect.

@@ -15,6 +15,7 @@ use seawall_policy::{Mono, Rng, Wall};
 use super::budget::Access;
 use super::database::Database;
 use super::maintenance::Schedule;
+use super::one_trip::{self, Attempt};
 use super::pool::{CheckoutError, Lease};
 use super::session::{CommitOutcome, Session};
 use super::transaction::{Abort, Uncommitted};
@@ -81,6 +82,7 @@ impl WriteConnection {
         mut group: Vec<Job>,
         work: impl Fn(&mut Session, &Core, &[Job], Mono) -> Result<Uncommitted, Abort>,
     ) -> Result<(), Redirect> {
+        let mut tries_one_trip = !self.core.is_home() && one_trip::is_eligible(&group);
         loop {
             group = self.core.drop_expired(group, &self.core.timeout_reason());
             let Some(earliest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
@@ -108,6 +110,10 @@ impl WriteConnection {
                 session.release();
                 return Ok(());
             };
+            if std::mem::take(&mut tries_one_trip) {
+                group = self.commit_in_one_trip(session, group);
+                continue;
+            }
             let now = self.core.clock.now();
             let result = work(&mut session, &self.core, &group, earliest.max(now + limits::GROUP_TIME_MIN));
             if result.is_err() {
@@ -147,6 +153,29 @@ impl WriteConnection {
                 }
             }
         }
+    }
+
+    /// Replies, or returns the jobs to run in the ordinary way.
+    fn commit_in_one_trip(&mut self, mut session: Lease, group: Vec<Job>) -> Vec<Job> {
+        let (core, started) = (&self.core, self.core.clock.now());
+        let deadline = group.iter().map(|job| job.deadline).fold(started + limits::GROUP_TIME_MIN, Mono::max);
+        let outcomes = match one_trip::commit(&mut session, core, &group, deadline) {
+            Attempt::Committed(outcomes) => {
+                session.release();
+                self.housekeeping.record_commit(started, false, true);
+                core.metrics.commits.inc();
+                core.metrics.commit_seconds.observe(core.clock.now().since(started).as_secs_f64());
+                core.record_write_success();
+                outcomes
+            }
+            Attempt::RolledBack => {
+                group.iter().for_each(|job| job.state.requeue());
+                return group;
+            }
+            Attempt::Unknown => vec![WriteOutcome::Unknown; group.len()],
+        };
+        group.into_iter().zip(outcomes).for_each(|(job, outcome)| core.send_reply((job.reply, outcome)));
+        Vec::new()
     }
 
     fn checkout(&self, deadline: Mono) -> Result<(Lease, bool), CheckoutError> {

@@ -33,7 +33,7 @@ use crate::error::OpenError;
 use crate::limits;
 use crate::shard::Core;
 use crate::types::Sql;
-use crate::value::Rows;
+use crate::value::{Rows, Value};
 use admission::{Admission, Applicant};
 pub(super) use identity::Contacts;
 use identity::{NOW, started_sql};
@@ -138,6 +138,22 @@ pub(super) fn may_write(
     }
     session.run_all(&[call_no_args(&ROLLBACK)], deadline)?;
     admit(session, core, stamp.source, deadline).map(|()| false)
+}
+
+/// Makes the checks of [`may_write`] and of the shard's epoch on the server, and aborts the transaction if one fails.
+pub(super) const GUARD: Sql = Sql {
+    name: "check the server and the epoch",
+    text: concat!(
+        "SELECT 1 / count(*) FROM sw_shard WHERE epoch = $1 AND tableoid::int8 = $2 AND ",
+        started_sql!(),
+        " = $3 AND coalesce((SELECT value FROM sw_meta WHERE name = 'history'), '0') = $4"
+    ),
+};
+
+/// The arguments of [`GUARD`], if a server is admitted.
+pub(super) fn guard_args(core: &Core, epoch: i64) -> Option<Vec<Value>> {
+    let (Source { started, table }, _) = core.witness.registration()?;
+    Some(vec![epoch.into(), table.into(), started.into(), core.history.to_string().into()])
 }
 
 fn missing_row() -> Abort {

@@ -97,6 +97,11 @@ impl Primary {
         self.known.borrow().map_or(0, |known| known.timeline)
     }
 
+    /// Its index among the URL's hosts, once it is known.
+    pub(super) fn host(&self) -> Option<usize> {
+        self.known.borrow().map(|known| known.host)
+    }
+
     /// Whether a server on `timeline` has been replaced by a promoted standby.
     pub(in crate::sql::postgres) fn supersedes(&self, timeline: i64) -> bool {
         timeline != 0 && timeline < self.timeline()
