@@ -119,7 +119,9 @@ async fn store_id(set: &ShardSet, host: &Host) -> Result<String, Fault> {
     let candidate = i64::from_ne_bytes(seawall_net::random::bytes()?) & i64::MAX;
     let ops = vec![Op { sql: &OFFER_ID, args: vec![candidate.into()], expect: Expect::Any }];
     let batch = Batch { hk: shard.hk_min(), key: None, owned: None, ops, tell: Vec::new() };
-    if let WriteOutcome::Rejected(reason) = shard.write(batch, host.clock.now() + WRITE_TIMEOUT).await {
+    if let WriteOutcome::Rejected(reason) =
+        shard.write_despite_lag(batch, host.clock.now() + WRITE_TIMEOUT, Duration::ZERO).await
+    {
         return Err(Fault::because("cannot write the store's id", reason));
     }
     read().await?.ok_or_else(|| Fault::new("cannot write the store's id: the database did not respond"))

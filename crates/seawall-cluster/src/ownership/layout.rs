@@ -2,9 +2,13 @@
 //!
 //! Each range has an *owner*, which may serve it, and a *target*, where the ring wants it. A range changes owner in only
 //! two ways: the owner releases it to the target, or the owner is removed.
+//!
+//! With regions, each member declares the ranges whose shard has its primary in the member's region. A range goes to
+//! those members if there are any. The targets so depend only on the stored layout, and members that disagree about a
+//! promotion for a moment do not undo each other's changes.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -37,6 +41,14 @@ pub struct Member {
     pub(super) is_placed: bool,
     /// The members that it cannot reach.
     pub(super) unreachable: BTreeSet<u32>,
+    /// It is never on the ring.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_follower_only: bool,
+    /// The first and last index of each run of ranges whose home is its region. Empty without regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) homes: Vec<(usize, usize)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) region: Option<String>,
 }
 
 impl Member {
@@ -62,6 +74,10 @@ impl Member {
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
+    }
+
+    fn is_home_of(&self, range: Range) -> bool {
+        self.homes.iter().any(|(first, last)| (*first..=*last).contains(&range.index()))
     }
 
     /// Whether `other` has exited, because this member has bound its port. The address alone does not prove that:
@@ -127,6 +143,7 @@ impl Layout {
             self.members.retain(|member| member.number != old);
             self.owners.iter_mut().chain(&mut self.targets).filter(|n| **n == old).for_each(|n| *n = number);
         }
+        member.is_placed &= !member.is_follower_only;
         self.members.push(member);
         self.rebalance();
         Some(number)
@@ -153,40 +170,67 @@ impl Layout {
     }
 
     /// Whether `number` is on the losing side of a partition between members that all reach the store: it has no link
-    /// to a member with ranges that fewer members miss, or as many and it is older.
+    /// to a member with ranges that fewer members miss, or as many and it is older. A follower always loses.
     pub(super) fn is_isolated(&self, number: u32) -> bool {
         let Some(own) = self.member(number) else { return false };
         let is_cut =
             |a: &Member, b: &Member| a.unreachable.contains(&b.number) || b.unreachable.contains(&a.number);
         let rank = |a: &Member| (self.members.iter().filter(|b| is_cut(a, b)).count(), a.number);
-        self.members.iter().any(|other| other.is_placed && is_cut(own, other) && rank(other) < rank(own))
+        let loses_to = |other: &Member| own.is_follower_only || rank(other) < rank(own);
+        self.members.iter().any(|other| other.is_placed && is_cut(own, other) && loses_to(other))
     }
 
     fn rebalance(&mut self) {
         // Any owner is better than none.
         if !self.members.iter().any(|member| member.is_placed)
-            && let Some(best) = self.members.iter_mut().max_by_key(|m| (m.is_healthy, Reverse(m.number)))
+            && let Some(best) = self
+                .members
+                .iter_mut()
+                .filter(|m| !m.is_follower_only)
+                .max_by_key(|m| (m.is_healthy, Reverse(m.number)))
         {
             best.is_placed = true;
         }
-        let placed: BTreeSet<u32> = self.members.iter().filter(|m| m.is_placed).map(|m| m.number).collect();
-        let before: BTreeSet<u32> = self.targets.iter().copied().filter(|n| *n != NO_MEMBER).collect();
-        if placed != before {
-            self.targets = reassign(&self.targets, &before, &placed).unwrap_or(vec![NO_MEMBER; RANGES]);
-        }
+        let mut by_candidates: BTreeMap<BTreeSet<u32>, Vec<Range>> = BTreeMap::new();
+        Range::all().for_each(|range| by_candidates.entry(self.candidates(range)).or_default().push(range));
+        by_candidates.iter().for_each(|(candidates, ranges)| self.spread(ranges, candidates));
         for range in Range::all() {
             if self.member(self.owner(range)).is_none() {
                 self.release(range);
             }
         }
     }
+
+    /// The members on the ring that are in the range's home, or else all that are on the ring.
+    fn candidates(&self, range: Range) -> BTreeSet<u32> {
+        let placed = || self.members.iter().filter(|member| member.is_placed);
+        let has_home = placed().any(|member| member.is_home_of(range));
+        placed().filter(|member| !has_home || member.is_home_of(range)).map(|member| member.number).collect()
+    }
+
+    /// Changes the targets of `ranges` as little as possible, unless they are exactly the `candidates` already.
+    fn spread(&mut self, ranges: &[Range], candidates: &BTreeSet<u32>) {
+        let targets = Vec::from_iter(ranges.iter().map(|range| self.targets[range.index()]));
+        let before: BTreeSet<u32> = targets.iter().copied().filter(|n| *n != NO_MEMBER).collect();
+        if before != *candidates {
+            let new =
+                reassign(ranges, &targets, &before, candidates).unwrap_or(vec![NO_MEMBER; ranges.len()]);
+            ranges.iter().zip(new).for_each(|(range, target)| self.targets[range.index()] = target);
+        }
+    }
 }
 
-fn reassign(targets: &[u32], before: &BTreeSet<u32>, after: &BTreeSet<u32>) -> Option<Vec<u32>> {
+fn reassign(
+    ranges: &[Range],
+    targets: &[u32],
+    before: &BTreeSet<u32>,
+    after: &BTreeSet<u32>,
+) -> Option<Vec<u32>> {
     let ring =
         |numbers: &BTreeSet<u32>| Ring::new(&Vec::from_iter(numbers.iter().map(|n| (*n, 1))), RING_POINTS);
-    let current: Vec<_> = (0..=u8::MAX).zip(targets).map(|(i, n)| (hash::of(&[i]), Some(n))).collect();
-    let (ring, before) = (ring(after), ring(before));
+    let keys = ranges.iter().map(|range| hash::of(&[range.index() as u8]));
+    let (current, ring, before) =
+        (Vec::from_iter(keys.zip(targets.iter().map(Some))), ring(after), ring(before));
     Some(ring.reassign(&before, &current, Bound::new(LOAD_BOUND).ok()?)?.into_iter().copied().collect())
 }
 
@@ -241,6 +285,31 @@ mod tests {
         assert_eq!(new, NUMBERS_DISTINCT + 3);
         let expected = |range| if before.owner(range) == old { new } else { first };
         assert!(Range::all().all(|range| layout.owner(range) == expected(range) && !layout.is_moving(range)));
+    }
+
+    #[test]
+    fn ranges_go_to_their_home_or_else_to_any_member_but_a_follower() {
+        let mut layout = Layout::default();
+        let member = |homes: &[(usize, usize)], is_follower_only| Member {
+            is_healthy: true,
+            homes: homes.to_vec(),
+            is_follower_only,
+            ..Member::default()
+        };
+        let targets = |layout: &Layout| {
+            [&layout.targets[..64], &layout.targets[64..]]
+                .map(|part| Vec::from_iter(BTreeSet::from_iter(part.to_vec())))
+        };
+        layout.join(member(&[(0, 255)], true), None);
+        assert_eq!(targets(&layout), [[NO_MEMBER], [NO_MEMBER]]);
+        for homes in [&[][..], &[(0, 63)], &[(64, 255)], &[(64, 255)]] {
+            layout.join(member(homes, false), None);
+        }
+        assert_eq!(targets(&layout), [vec![3], vec![4, 5]]);
+        layout.remove(3);
+        assert_eq!(targets(&layout), [vec![2, 4, 5], vec![4, 5]]);
+        layout.update(Member { homes: vec![(0, 63)], ..layout.member(2).unwrap().clone() });
+        assert_eq!(targets(&layout), [vec![2], vec![4, 5]]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use seawall_net::host::chain;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
+use seawall_store::ShardSet;
 use tokio::time::sleep;
 
 use super::expiry::Expiries;
@@ -32,6 +33,7 @@ pub(super) struct Membership {
     system: &'static str,
     ownership: Ownership,
     table: Table,
+    set: ShardSet,
     tasks: Tasks,
     /// This process as it would join.
     candidate: Member,
@@ -56,6 +58,7 @@ impl Membership {
         system: &'static str,
         ownership: Ownership,
         table: Table,
+        set: ShardSet,
         candidate: Member,
         tasks: Tasks,
     ) -> Membership {
@@ -65,6 +68,7 @@ impl Membership {
             system,
             ownership,
             table,
+            set,
             tasks,
             candidate,
             expiries: Expiries::default(),
@@ -205,9 +209,8 @@ impl Membership {
         let is_earlier_self = |m: &&Member| m.holder == self.candidate.holder || self.is_predecessor(m);
         let replaced = layout.members.iter().find(is_earlier_self).map(|member| member.number);
         let is_healthy = self.ownership.0.health().is_healthy && !self.tasks.is_stopping();
-        let Some(number) = layout.join(Member { is_healthy, ..self.candidate.clone() }, replaced) else {
-            return Ok(None);
-        };
+        let joiner = Member { is_healthy, homes: self.homes(), ..self.candidate.clone() };
+        let Some(number) = layout.join(joiner, replaced) else { return Ok(None) };
         let sent_at = self.now();
         let written = self.table.swap(seen, &layout, layout.member(number)).await?;
         if written.is_some() {
@@ -228,6 +231,10 @@ impl Membership {
         self.step_down_since = should_step_down.then(|| self.step_down_since.unwrap_or(self.now()));
         let is_due = |since| is_leaving || self.now().since(since) >= STEP_DOWN_AFTER;
         own.is_placed = own.is_healthy || own.is_placed && !self.step_down_since.is_some_and(is_due);
+        // Again each time, because an older release drops what it does not know.
+        (own.is_follower_only, own.homes) = (self.candidate.is_follower_only, self.homes());
+        own.region.clone_from(&self.candidate.region);
+        own.is_placed &= !own.is_follower_only;
         layout.update(own);
         let view = self.ownership.view();
         for (range, state) in Range::all().zip(&view.ranges) {
@@ -235,6 +242,14 @@ impl Membership {
                 layout.release(range);
             }
         }
+    }
+
+    /// The runs of ranges whose first hash is on a shard with its primary in this process's region.
+    fn homes(&self) -> Vec<(usize, usize)> {
+        let is_home =
+            |range: &Range| self.candidate.region.is_some() && self.set.of(range.bounds().0).is_home();
+        let indexes = Vec::from_iter(Range::all().filter(is_home).map(Range::index));
+        indexes.chunk_by(|a, b| a + 1 == *b).map(|run| (run[0], run[run.len() - 1])).collect()
     }
 
     /// Publishes a snapshot that was requested at `asked_at`.

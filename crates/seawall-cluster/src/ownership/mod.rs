@@ -10,7 +10,8 @@
 //! load, and a join, a drain or a failure moves only the share that must move (`layout`). The lease decides who owns a
 //! range. An epoch, which each [`Term`] claims on every storage shard, decides whose writes commit.
 //!
-//! The registry takes no part: ownership needs only the store, without which an owner could not work anyway.
+//! The registry takes no part: ownership needs only the store, without which an owner could not work anyway. So
+//! the processes of all regions share one layout, in which a range prefers those in the home of its shard.
 
 mod call;
 mod expiry;
@@ -234,6 +235,10 @@ impl Ownership {
         let problem = problems.into_iter().find_map(|(is_present, problem)| is_present.then_some(problem));
         drop(health);
         let is_unowned = !is_member && !self.has_resigned() && self.view().members.is_empty();
+        let has_only_followers =
+            is_member && self.view().members.iter().all(|member| member.is_follower_only);
+        let problem =
+            problem.or(has_only_followers.then_some("waiting for a process that is not follower_only"));
         problem.or(is_unowned.then_some("cannot write the lease to the store"))
     }
 

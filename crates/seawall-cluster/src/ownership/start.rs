@@ -37,6 +37,7 @@ pub struct Settings {
     set: ShardSet,
     statements: &'static Statements,
     address: String,
+    is_follower_only: bool,
 }
 
 impl Settings {
@@ -49,7 +50,13 @@ impl Settings {
         statements: &'static Statements,
         address: String,
     ) -> Settings {
-        Settings { system, set: set.clone(), statements, address }
+        Settings { system, set: set.clone(), statements, address, is_follower_only: false }
+    }
+
+    /// With `true`, the process is a member that never takes a range.
+    #[must_use]
+    pub fn follower_only(self, is_follower_only: bool) -> Settings {
+        Settings { is_follower_only, ..self }
     }
 }
 
@@ -76,16 +83,17 @@ async fn start(
     hooks: Arc<dyn Hooks>,
     host: Host,
 ) -> Result<(), Fault> {
-    let Settings { system, set, statements, address } = settings;
+    let Settings { system, set, statements, address, is_follower_only } = settings;
     let namespace = network_namespace().map(|id| format!("@{id}")).unwrap_or_default();
     let holder = format!("{}{namespace}", seawall_net::random::hex_id()?);
+    let (key, region) = (ownership.0.key.clone(), set.get(0).region().map(str::to_owned));
     let candidate =
-        Member { holder: holder.clone(), address, key: ownership.0.key.clone(), ..Member::default() };
+        Member { holder: holder.clone(), address, key, is_follower_only, region, ..Member::default() };
     let table = Table { shard: set.get(0).clone(), statements, clock: host.clock.clone() };
     // The previous incarnation saw them a moment ago, and the process should stay ready.
     ownership.0.health().has_seen_peers = crate::relay::is_relaying(system);
     let mut membership =
-        Membership::new(system, ownership.clone(), table.clone(), candidate, host.tasks.clone());
+        Membership::new(system, ownership.clone(), table.clone(), set.clone(), candidate, host.tasks.clone());
     let skips_fencing = host.plants.has("no-fencing");
     membership.ignores_expiry = skips_fencing;
     let begun = host.metrics.counter("range_terms", "Times this process began to serve a range");

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use seawall_policy::{Clock, Wall};
 use seawall_store::limits::CONTROL_TIME_MAX;
@@ -161,9 +162,11 @@ impl Table {
     }
 
     pub(super) async fn renew(&self, holder: &str) -> Result<Option<Snapshot>, TableError> {
-        let touch =
-            self.op(&self.statements.touch, Expect::Rows(1), [MEMBERS.into(), self.clock.wall().0.into()]);
-        self.write(vec![touch, self.op(&RENEW, Expect::Rows(1), [holder.into()])], false).await
+        // Without expectations the store needs one round trip, and does not keep the shard locked between regions.
+        let expect = if self.shard.is_home() { Expect::Rows(1) } else { Expect::Any };
+        let touch = self.op(&self.statements.touch, expect, [MEMBERS.into(), self.clock.wall().0.into()]);
+        let renewed = self.write(vec![touch, self.op(&RENEW, expect, [holder.into()])], false).await?;
+        Ok(renewed.filter(|snapshot| snapshot.leases.contains_key(holder)))
     }
 
     pub(super) async fn revoke(&self, holder: &str, renewals: i64) -> Result<Option<Snapshot>, TableError> {
@@ -212,7 +215,7 @@ impl Table {
         let batch = Batch { hk: self.shard.hk_min(), key: None, owned: None, ops, tell: Vec::new() };
         let deadline = self.clock.now() + CONTROL_TIME_MAX;
         let outcome = match is_announced {
-            true => self.shard.write(batch, deadline).await,
+            true => self.shard.write_despite_lag(batch, deadline, Duration::ZERO).await,
             false => self.shard.write_unannounced(batch, deadline).await,
         };
         match outcome {

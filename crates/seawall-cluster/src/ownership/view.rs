@@ -99,6 +99,7 @@ impl View {
             let is_unreachable = |other: &&Arc<Member>| member.unreachable.contains(&other.number);
             json!({
                 "address": member.addr(0),
+                "region": member.region,
                 "is_self": self.is_own(member),
                 "is_healthy": member.is_healthy || member.is_single_leader(),
                 "cannot_reach": Vec::from_iter(self.members.iter().filter(is_unreachable).map(|other| other.addr(0))),
