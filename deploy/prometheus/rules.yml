@@ -304,6 +304,15 @@ groups:
           summary: "{{ $labels.instance }}: serves stale redirects from a standby that is behind or cut off"
           action: "Check the standby's replication, and that a links process with the API runs on the primary"
 
+      - alert: SeawallRegionLag
+        expr: |
+          seawall_store_region_lag_exceeded > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: region {{ $labels.region }} is beyond the lag bound of {{ $labels.database }}"
+          action: "Check the network to the region and its standbys; with store.lag.action = hold, writes are refused until it catches up"
+
       - alert: SeawallLostCommits
         expr: |
           increase(seawall_store_history_changes_total[1h]) > 0

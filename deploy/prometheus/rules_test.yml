@@ -160,6 +160,18 @@ tests:
 
   - interval: 1m
     input_series:
+      # Within the bound, beyond it for one scrape, and for longer.
+      - {series: 'seawall_store_region_lag_exceeded{instance="a", database="db", region="west"}', values: '0x10'}
+      - {series: 'seawall_store_region_lag_exceeded{instance="b", database="db", region="west"}', values: '0x9 1'}
+      - {series: 'seawall_store_region_lag_exceeded{instance="c", database="db", region="west"}', values: '0x5 1x4'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SeawallRegionLag", instance="c", severity="critical"}', value: 1}
+
+  - interval: 1m
+    input_series:
       # Never, lately, long ago, while starting, and long before the first scrape.
       - {series: 'seawall_store_history_changes_total{instance="a"}', values: '0x120'}
       - {series: 'seawall_store_history_changes_total{instance="b"}', values: '0x100 1x19'}
