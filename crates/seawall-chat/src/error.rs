@@ -112,6 +112,9 @@ pub enum ApiError {
     /// The server is overloaded; the client should back off.
     #[error("API resource is currently overloaded. Try again a little later")]
     Overloaded,
+    /// A region is beyond the lag bound.
+    #[error("Writes are held until another region has caught up. Try again a little later")]
+    Held,
     /// The search index is not ready, or search is shed.
     #[error("Index not yet available. Try again later")]
     NotIndexed,
@@ -187,7 +190,7 @@ impl ApiError {
             | ApiError::BadJson
             | ApiError::Form(_) => 400,
             ApiError::TooLarge => 413,
-            ApiError::Overloaded => 503,
+            ApiError::Overloaded | ApiError::Held => 503,
             ApiError::NotIndexed => 202,
             ApiError::OutcomeUnknown => 504,
             ApiError::Internal => 500,
@@ -250,7 +253,7 @@ impl ApiError {
             ApiError::Form(_) => 50035,
             ApiError::BadJson => 50109,
             ApiError::NotIndexed => 110_000,
-            ApiError::Overloaded => 130_000,
+            ApiError::Overloaded | ApiError::Held => 130_000,
         }
     }
 }

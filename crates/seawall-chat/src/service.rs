@@ -38,7 +38,8 @@ impl Service {
     ) -> Result<Service, Fault> {
         let data_dir = files.data_dir().to_owned();
         let storage = Storage::start(files, config, host).await?;
-        let owner = owner::start(storage.clone(), Limits::default(), host, listen_addr).await?;
+        let owner =
+            owner::join(storage.clone(), Limits::default(), host, listen_addr, config.follower_only).await?;
         let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {
             let position = storage.position(shard).await;

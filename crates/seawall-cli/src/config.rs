@@ -15,6 +15,7 @@ mod preflight;
 pub(crate) mod renamed;
 mod sections;
 mod source;
+mod store_regions;
 mod table;
 
 use std::collections::BTreeSet;
@@ -237,6 +238,7 @@ impl Config {
         problems.extend(self.tls.check());
         problems.extend(self.exposure.check());
         problems.extend(self.store.check_connections_max());
+        problems.extend(self.store.check_regions());
         problems.extend(self.backup.check());
         problems.extend(self.discovery.check());
         problems.extend(systems.iter().flat_map(|system| match system {

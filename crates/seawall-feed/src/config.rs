@@ -57,7 +57,7 @@ pub struct Config {
     pub rank_timeout: Duration,
     /// Circuit breaker for the ranker. By default, 5 failures in 10 s open it for 30 s.
     pub rank_breaker: breaker::Policy,
-    /// Degradation policy: when to reduce ranking, extend cache TTLs or disable writes (levels 1 to 3).
+    /// Degradation policy: when to reduce ranking, extend cache TTLs, disable writes or report a failover.
     pub degradation: degradation::Policy,
     /// Scheduled and predictive cache warming.
     pub warming: crate::warming::Config,

@@ -9,11 +9,12 @@
 //! | `ranking=chronological` | feeds are chronological and the ranker is not called |
 //! | `cache-ttl=4x` | cached feeds last four times as long |
 //! | `writes=off` | posts and reactions are rejected; reads continue |
+//! | `staleness=shown` | pages and responses say that a backup region serves them, unless another warning applies |
 //! | `banner=…` | pages and responses carry a warning; without it, they mention any reduced ranking |
 //!
 //! The other effects are always on and only appear in the log: cached scores replace an unavailable ranker
 //! (`ranking-fallback=cached`), concurrent feed builds are limited (`posts=bounded-pull`), and the graph's
-//! cached data is served regardless of age (`reads=stale`).
+//! cached data is served regardless of age (`reads=stale`). The operator and GeoDNS move the traffic (`region=backup`).
 //!
 //! ## Recovery
 //!
@@ -37,6 +38,8 @@ const TTL_MULTIPLIER: u32 = 4;
 /// Banner for `banner=connectivity-issues`.
 const BANNER_CONNECTIVITY: &str =
     "We are having connectivity issues. You can keep reading; posting will be back shortly.";
+/// Fallback banner for `staleness=shown`.
+const BANNER_FAILOVER: &str = "We are serving you from a backup region. It may be slower, and the latest posts from before the outage may be missing.";
 /// Fallback banner for `ranking=chronological`.
 const BANNER_CHRONOLOGICAL: &str = "We are under heavy load, so your feed is temporarily not personalized.";
 /// Fallback banner for `candidates=half`.
@@ -77,16 +80,17 @@ impl Effects {
         let has_effect = |feature, mode| core.effect(feature) == Some(mode);
         let (half_candidates, chronological) =
             (has_effect("candidates", "half"), has_effect("ranking", "chronological"));
-        let ranking_banner = chronological
+        let fallback_banner = chronological
             .then_some(BANNER_CHRONOLOGICAL)
-            .or(half_candidates.then_some(BANNER_HALF_CANDIDATES));
+            .or(half_candidates.then_some(BANNER_HALF_CANDIDATES))
+            .or(has_effect("staleness", "shown").then_some(BANNER_FAILOVER));
         Effects {
             level: core.level(),
             half_candidates,
             chronological,
             ttl_multiplier: if has_effect("cache-ttl", "4x") { TTL_MULTIPLIER } else { 1 },
             read_only: has_effect("writes", "off"),
-            banner: core.effect("banner").map(|_| BANNER_CONNECTIVITY).or(ranking_banner),
+            banner: core.effect("banner").map(|_| BANNER_CONNECTIVITY).or(fallback_banner),
         }
     }
 }
@@ -101,15 +105,26 @@ pub struct Signals {
     pub cache_hit_ratio: Option<f64>,
     /// Fraction of the graph's shards that are degraded.
     pub degraded_shards: Option<f64>,
+    /// Whether a shard of the feed has its primary outside its home region. The operator has then confirmed that the
+    /// region is unreachable, or was told to leave it.
+    pub has_failed_over: Option<bool>,
 }
 
 impl Signals {
     fn get(&self, signal: &Signal) -> Option<Value> {
+        let region = |[home, away]: [&str; 2]| {
+            self.has_failed_over.map(|is_away| Value::Word(if is_away { away } else { home }.to_owned()))
+        };
         match (signal.what.as_str(), signal.of.as_deref()) {
             ("p95", Some("ranking")) => self.ranker_p95.map(Value::Number),
             ("breaker", Some("ranking")) => self.ranker_breaker.map(|state| Value::Word(state.to_owned())),
             ("hit", Some("feed-cache")) => self.cache_hit_ratio.map(Value::Number),
             ("degraded", Some("shards")) => self.degraded_shards.map(Value::Number),
+            ("unreachable", Some("region")) => {
+                self.has_failed_over.map(|is_away| Value::Number(u8::from(is_away).into()))
+            }
+            ("failover", Some("region")) => region(["home", "backup"]),
+            ("region", None) => region(["reachable", "unreachable"]),
             _ => None,
         }
     }
@@ -227,6 +242,7 @@ mod tests {
         ranker_breaker: Some("closed"),
         cache_hit_ratio: Some(0.9),
         degraded_shards: Some(0.0),
+        has_failed_over: Some(false),
     };
 
     /// Steps once per second from `from` until `to`.
@@ -278,6 +294,20 @@ mod tests {
         assert!(effects.read_only && effects.banner.is_some() && effects.level == 3, "{effects:?}");
         assert!(matches!(degradation.state(), State::Degraded(_)));
         assert_eq!(degradation.report().levels.iter().filter(|level| level.active).count(), 1);
+    }
+
+    #[test]
+    fn failover_shows_a_banner_and_keeps_writes_until_failback() {
+        for policy in [Policy::feed_dependencies(), Policy::feed_immediate()] {
+            let degradation = Degradation::new(policy, at(0));
+            steps(&degradation, 0, 20, Signals { has_failed_over: Some(true), ..HEALTHY });
+            let effects = Effects { level: 4, banner: Some(BANNER_FAILOVER), ..Effects::default() };
+            assert_eq!(degradation.effects(), effects);
+            steps(&degradation, 20, 200, Signals { has_failed_over: None, ..HEALTHY });
+            assert_eq!(degradation.effects(), effects);
+            steps(&degradation, 200, 202, HEALTHY);
+            assert_eq!(degradation.effects(), Effects::default());
+        }
     }
 
     #[test]

@@ -35,6 +35,9 @@ pub enum FeedError {
     /// Writes are disabled; reads still work (level 3).
     #[error("writes are temporarily disabled; reads still work")]
     ReadOnly { retry_after: Duration },
+    /// A region is beyond the lag bound.
+    #[error("writes are held until another region has caught up; reads still work")]
+    Held { retry_after: Duration },
     #[error("the graph is temporarily unavailable")]
     Unavailable { retry_after: Duration },
     #[error("the server is overloaded")]

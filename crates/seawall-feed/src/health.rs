@@ -16,7 +16,7 @@ use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_policy::signal::Share;
 use seawall_policy::{Clock, Mono};
-use seawall_store::Position;
+use seawall_store::{Position, Shard};
 use serde::Deserialize;
 use tokio::sync::watch;
 
@@ -174,6 +174,7 @@ impl HealthMonitor {
                 hit_ratio
             },
             degraded_shards: degraded,
+            has_failed_over: self.storage.shards.iter().filter_map(Shard::has_failed_over).max(),
         };
         self.degradation.step(now, signals);
         let effects = self.degradation.effects();

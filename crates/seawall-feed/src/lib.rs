@@ -186,7 +186,8 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         drop(timeout(GRAPH_WAIT_MAX, graph.has_been_usable().wait_for(|is_found| *is_found)).await);
     }
     ownership.set_healthy(graph.is_connected());
-    let settings = Settings::new(NAME, &storage.shards, OWNERSHIP, addr.to_string());
+    let settings =
+        Settings::new(NAME, &storage.shards, OWNERSHIP, addr.to_string()).follower_only(config.follower_only);
     ownership.start(settings, Arc::new(RangeHooks(service.clone())), &host).await?;
     host.tasks.critical("feed-pins", broadcast::adopt_pins(service.clone(), host.tasks.clone()));
     let state = publish_state(ownership.clone(), graph.clone(), degradation.clone(), &host);

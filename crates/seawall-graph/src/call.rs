@@ -186,6 +186,9 @@ pub enum GraphError {
     /// The storage engine failed, or an internal invariant was violated.
     #[error("the store failed: {0}")]
     Internal(String),
+    /// A region is beyond the lag bound.
+    #[error("writes to shard {shard} are held until another region has caught up")]
+    Held { shard: u32, retry_ms: u64 },
 }
 
 impl Key {

@@ -323,7 +323,7 @@ impl RequestContext {
         match self.api.storage.channel_location(id).await? {
             None => Err(ApiError::UnknownChannel),
             Some(ChannelLocation::Direct) => {
-                let found = self.api.storage.direct(id).await?;
+                let found = self.api.storage.local_direct(id).await?;
                 found
                     .filter(|c| c.recipients.iter().any(|r| r.id == self.me.id))
                     .map(ChannelAccess::Direct)
@@ -383,6 +383,7 @@ impl Api {
         if affects_replica {
             self.replica.observe_write(response.at);
         }
+        self.storage.until_local(response.at).await;
         Ok(response)
     }
 }

@@ -3,6 +3,9 @@
 //! Such a gateway still acknowledges heartbeats, so its clients would wait for events until it is back. It does not
 //! disconnect them merely because it is not ready: while the store is down for all gateways nothing is committed,
 //! and no client could resume. So it first asks the others whether they are ready.
+//!
+//! If its whole region is cut off, none of them is. With regions it therefore also disconnects them after a longer time,
+//! by which another region has taken over and the name leads there.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,6 +28,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Checks in a row that must find this gateway cut off. After an outage of the store, the gateways become ready up to
 /// a second apart.
 const CHECKS_MIN: u32 = 4;
+/// Checks in a row without being ready, after which clients are sent to another region: at least 30 s, which is longer
+/// than a failover within a region.
+const REGION_CHECKS_MIN: u32 = 60;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const PROBE_BYTES_MAX: usize = 64 * 1024;
 /// Gateways asked in one check.
@@ -37,11 +43,13 @@ pub(super) struct OtherGateways {
     instances: watch::Receiver<Snapshot>,
     own: SocketAddr,
     http: Client,
+    /// Whether there are more in other regions, which are not registered here.
+    pub(super) has_regions: bool,
 }
 
 impl OtherGateways {
     pub(super) fn new(instances: watch::Receiver<Snapshot>, own: SocketAddr, host: &Host) -> OtherGateways {
-        OtherGateways { instances, own, http: Client::for_peers(host) }
+        OtherGateways { instances, own, http: Client::for_peers(host), has_regions: false }
     }
 
     /// Whether one of them is ready, or none responds, which suggests that this process's network has failed.
@@ -62,9 +70,11 @@ impl OtherGateways {
 
 /// Runs until the system stops.
 pub(super) async fn run(tasks: Tasks, log: Arc<Log>, others: OtherGateways, is_ready: impl Fn() -> bool) {
-    let mut checks: u32 = 0;
+    let (mut checks, mut unready): (u32, u32) = (0, 0);
     while tasks.sleep(CHECK_INTERVAL).await {
-        let is_cut_off = !is_ready() && others.may_serve().await && !is_ready();
+        unready = if is_ready() { 0 } else { unready.saturating_add(1) };
+        let is_region_lost = others.has_regions && unready >= REGION_CHECKS_MIN;
+        let is_cut_off = unready > 0 && (is_region_lost || others.may_serve().await) && !is_ready();
         checks = if is_cut_off { checks.saturating_add(1) } else { 0 };
         if checks == CHECKS_MIN {
             tracing::warn!(

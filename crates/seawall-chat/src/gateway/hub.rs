@@ -144,7 +144,8 @@ impl Hub {
         own: SocketAddr,
         host: &Host,
     ) {
-        let (log, others) = (self.housekeeping.log.clone(), OtherGateways::new(instances, own, host));
+        let (log, mut others) = (self.housekeeping.log.clone(), OtherGateways::new(instances, own, host));
+        others.has_regions = owner.has_regions();
         let is_ready = move || owner.condition().is_none();
         host.tasks.critical("chat-cut-off", cut_off::run(host.tasks.clone(), log, others, is_ready));
     }

@@ -105,6 +105,17 @@ pub async fn start(
     host: &Host,
     own_address: SocketAddr,
 ) -> Result<Client, Fault> {
+    join(storage, limits, host, own_address, false).await
+}
+
+/// Like [`start`]. With `is_follower_only` the process is given no ranges.
+pub(crate) async fn join(
+    storage: Arc<Storage>,
+    limits: Limits,
+    host: &Host,
+    own_address: SocketAddr,
+    is_follower_only: bool,
+) -> Result<Client, Fault> {
     let ownership = Ownership::new(host)?;
     let settings = Settings::new(crate::NAME, &storage.shards, OWNERSHIP, reachable(own_address).to_string());
     let terms = Arc::new_cyclic(|terms| {
@@ -128,7 +139,7 @@ pub async fn start(
         })))
     });
     let client = terms.client.clone();
-    ownership.start(settings, terms, host).await?;
+    ownership.start(settings.follower_only(is_follower_only), terms, host).await?;
     host.tasks.critical("chat-owner-presences", ephemeral::keep_publishing(client.clone()));
     Ok(client)
 }
@@ -156,6 +167,10 @@ impl Client {
     pub async fn wait_for_ownership(&self, owner: bool) {
         let mut view = self.0.ownership.subscribe();
         drop(view.wait_for(|view| view.term(Range::FIRST).is_some() == owner).await);
+    }
+
+    pub(crate) fn has_regions(&self) -> bool {
+        self.0.storage.has_regions()
     }
 
     /// Whether this process knows an owner for every range.

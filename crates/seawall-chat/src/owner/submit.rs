@@ -22,7 +22,11 @@ impl Client {
     pub async fn submit(&self, request: CommandRequest) -> Result<CommandResponse, ApiError> {
         let deadline = self.deadline_of(&request);
         let actor_key = routing::actor_of(&self.0.storage, &request).await?;
-        self.submit_to(actor_key, &request, deadline).await
+        // The owner decides, so that commands that write nothing still succeed.
+        let is_held = || self.0.storage.shards.of(actor_key.hk()).holds_writes();
+        let result = self.submit_to(actor_key, &request, deadline).await;
+        result
+            .map_err(|error| if error == ApiError::Overloaded && is_held() { ApiError::Held } else { error })
     }
 
     /// The headers that lead a balancer to the owner of a channel, if that is another process.

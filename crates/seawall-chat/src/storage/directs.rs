@@ -41,7 +41,7 @@ impl Storage {
             self.locations.insert(channel, location);
             return Ok(Some(location));
         }
-        let found = self.read(&LOCATION, hk_channel(channel), vec![channel.into()]).await?;
+        let found = self.find_local(&LOCATION, hk_channel(channel), vec![channel.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let location = opt_id(row, 0)?.map_or(ChannelLocation::Direct, ChannelLocation::Guild);
         self.locations.insert(channel, location);
@@ -52,6 +52,12 @@ impl Storage {
     /// A DM channel, with both users as `recipients`.
     pub async fn direct(&self, channel: Id) -> Result<Option<Channel>, StorageError> {
         let found = self.read(&DIRECT, hk_direct(channel), vec![channel.into()]).await?;
+        found.rows.first().map(parse_direct).transpose()
+    }
+
+    /// Like [`Storage::direct`], to check a client's access.
+    pub(crate) async fn local_direct(&self, channel: Id) -> Result<Option<Channel>, StorageError> {
+        let found = self.find_local(&DIRECT, hk_direct(channel), vec![channel.into()]).await?;
         found.rows.first().map(parse_direct).transpose()
     }
 

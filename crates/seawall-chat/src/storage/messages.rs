@@ -146,7 +146,7 @@ impl Storage {
         max: u64,
     ) -> Result<HashSet<(Id, String, Id)>, StorageError> {
         let args = vec![channel.into(), from.into(), max.cast_signed().into()];
-        let found = self.read(&REACTIONS_SINCE, location.hk(channel), args).await?;
+        let found = self.find_local(&REACTIONS_SINCE, location.hk(channel), args).await?;
         found.rows.iter().map(|row| Ok((id(row, 0)?, row.text(1)?.to_owned(), id(row, 2)?))).collect()
     }
 
@@ -284,8 +284,12 @@ struct ChannelReader<'a> {
 
 impl ChannelReader<'_> {
     /// Lets a standby serve the reads if it has everything that the primary has now. What this process has seen
-    /// would not do: the reader may just have written through another one.
+    /// would not do: the reader may just have written through another one. Outside the shard's home, that one has waited
+    /// for the standby instead.
     async fn caught_up(self) -> Result<Self, ReadError> {
+        if !self.shard.is_home() {
+            return Ok(ChannelReader { freshness: self.shard.freshness_local(), ..self });
+        }
         // Without a standby this needs no read, and must not count as a success of the store.
         if self.shard.freshness_seen() == Freshness::Primary {
             return Ok(self);

@@ -16,6 +16,7 @@ mod guard;
 mod guilds;
 mod invites;
 mod journals;
+mod local;
 mod lookups;
 mod messages;
 pub mod ops;
@@ -41,8 +42,8 @@ use seawall_net::host::{Fault, Host};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Wall};
 use seawall_store::{
-    Batch, Epoch, Files, Freshness, IdempotencyKey, Op, Position, ReadError, ReadResponse, Rows, Shard,
-    ShardSet, Sql, Topology, Value, WriteOutcome,
+    Batch, Epoch, Files, Freshness, IdempotencyKey, Op, Position, ReadError, ReadResponse, RejectReason,
+    Rows, Shard, ShardSet, Sql, Topology, Value, WriteOutcome,
 };
 use tokio::sync::watch;
 
@@ -171,9 +172,18 @@ impl Storage {
     /// Applies a batch atomically on the shard of its `hk`. One caller's batches apply in the order in which
     /// their futures were first polled.
     pub async fn write(&self, batch: Batch, deadline: Deadline) -> WriteOutcome {
+        // Before the breaker, because the store has not failed.
+        if self.shards.of(batch.hk).holds_writes() {
+            return WriteOutcome::Rejected(RejectReason::ReadOnly);
+        }
+        self.write_despite_lag(batch, deadline).await
+    }
+
+    /// For session records, without which no client could connect while writes are held.
+    async fn write_despite_lag(&self, batch: Batch, deadline: Deadline) -> WriteOutcome {
         let shard = self.shards.of(batch.hk);
         let shared = self.shared.as_ref().map(|shared| (shared, Shared::users_changed_by(&batch)));
-        let write = shard.write_with_grace(batch, deadline.at, COMMIT_GRACE);
+        let write = shard.write_despite_lag(batch, deadline.at, COMMIT_GRACE);
         let outcome = match self.guards.get(shard.index() as usize) {
             Some(guards) => guards.write(write, deadline.remaining(self.clock.now())).await,
             None => write.await,
@@ -210,13 +220,13 @@ impl Storage {
         Deadline::after(self.clock.now(), WRITE_TIMEOUT)
     }
 
-    /// Writes an idempotent batch, retrying once to resolve an unknown outcome.
+    /// Writes an idempotent batch, retrying once to resolve an unknown outcome. The lag bound does not hold it.
     async fn write_resolved(&self, batch: Batch) -> Result<Committed, StorageError> {
-        match Committed::from_written(self.write(batch.clone(), self.write_deadline()).await) {
+        match Committed::from_written(self.write_despite_lag(batch.clone(), self.write_deadline()).await) {
             Err(StorageError::OutcomeUnknown) => {}
             result => return result,
         }
-        match Committed::from_written(self.write(batch, self.write_deadline()).await) {
+        match Committed::from_written(self.write_despite_lag(batch, self.write_deadline()).await) {
             // Only these results reflect the first attempt; after any other, its outcome is still unknown.
             result @ (Ok(_) | Err(StorageError::Conflict { .. } | StorageError::KeyReused)) => result,
             Err(_) => Err(StorageError::OutcomeUnknown),

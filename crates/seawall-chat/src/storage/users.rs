@@ -64,6 +64,21 @@ impl Storage {
         self.read(&USER, hk_user(id), vec![id.into()]).await?.rows.first().map(parse_user).transpose()
     }
 
+    /// Like [`Storage::user`], within the region if possible.
+    pub(super) async fn local_user(&self, id: Id) -> Result<Option<User>, StorageError> {
+        self.find_local(&USER, hk_user(id), vec![id.into()]).await?.rows.first().map(parse_user).transpose()
+    }
+
+    /// Like [`Storage::user_of_token`], within the region if possible. It reflects each revocation that has arrived here.
+    pub(super) async fn local_user_of_token(
+        &self,
+        token: &str,
+    ) -> Result<Option<(User, [u8; 32])>, StorageError> {
+        let (Some(id), hash) = (token_user(token), token_hash(token)) else { return Ok(None) };
+        let found = self.find_local(&USER_OF_TOKEN, hk_user(id), vec![id.into(), hash.into()]).await?;
+        found.rows.first().map(|row| Ok((parse_user(row)?, hash))).transpose()
+    }
+
     /// These users, in this order; those that do not exist are left out.
     pub async fn users(&self, ids: &[Id]) -> Result<Vec<User>, StorageError> {
         let mut users = Vec::with_capacity(ids.len());

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::paths::RelativeTo;
+use super::store_regions::Lag;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -88,33 +89,6 @@ pub(crate) struct Store {
     pub(crate) lag: Lag,
 }
 
-/// The section `[store.lag]`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Lag {
-    /// The regions whose standbys are held to the bound.
-    pub(crate) regions: Vec<String>,
-    #[serde(with = "seawall_policy::duration")]
-    pub(crate) max: Duration,
-    pub(crate) action: LagAction,
-}
-
-impl Default for Lag {
-    fn default() -> Lag {
-        Lag { regions: Vec::new(), max: Duration::from_secs(30), action: LagAction::Alert }
-    }
-}
-
-/// What happens while a region is beyond the lag bound.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum LagAction {
-    /// The metrics show it.
-    Alert,
-    /// Writes are refused too.
-    Hold,
-}
-
 impl Default for Store {
     fn default() -> Store {
         Store {
@@ -139,10 +113,12 @@ impl Store {
 
     /// Parses the configured URLs.
     pub(super) fn databases(&self, password: Option<&str>) -> Result<Vec<seawall_store::Server>, String> {
-        let parse = |url: &String| {
-            seawall_store::Server::parse(url, password).map_err(|error| format!("store.url: {error}"))
+        let parse = |(index, url): (usize, &String)| {
+            let server =
+                seawall_store::Server::parse(url, password).map_err(|error| format!("store.url: {error}"))?;
+            self.place(server, index)
         };
-        self.url.iter().map(parse).collect()
+        self.url.iter().enumerate().map(parse).collect()
     }
 }
 

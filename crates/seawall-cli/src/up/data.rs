@@ -93,7 +93,7 @@ pub(super) fn storage(
     };
     let local = Files::new(options()).with_connections_max(store.connections_max);
     let databases = config::databases(store)?;
-    let store = if databases.is_empty() {
+    let files = if databases.is_empty() {
         local.clone()
     } else {
         let names: Vec<String> = databases.iter().map(ToString::to_string).collect();
@@ -108,7 +108,9 @@ pub(super) fn storage(
         )
         .with_connections_max(store.connections_max)
     };
-    Ok(Storage { local, store })
+    let storage = Storage { local, store: files };
+    storage.reload(store);
+    Ok(storage)
 }
 
 /// The storage location of each system.
@@ -119,6 +121,11 @@ pub(super) struct Storage {
 }
 
 impl Storage {
+    /// Applies the keys that may change while the process runs.
+    pub(super) fn reload(&self, config: &config::Store) {
+        self.store.set_lag_bound(config.lag.bound());
+    }
+
     /// The registry and the balancer always use local files: everything else depends on them, so they must
     /// not depend on a database.
     pub(super) fn for_system(&self, system: System) -> &Files {

@@ -307,9 +307,10 @@ impl Up {
             Ok(config) => {
                 log_warnings(&config);
                 tracing::info!(
-                    "configuration reloaded; certificates, tokens, federation, and the balancer's routes and \
-                     policies apply now, all other keys at the next start"
+                    "configuration reloaded; certificates, tokens, federation, store.lag, and the balancer's \
+                     routes and policies apply now, all other keys at the next start"
                 );
+                shared.storage.reload(&config.store);
                 shared.file_problems.send_replace(Vec::new());
                 live_config.send_replace(Arc::new(config));
             }

@@ -25,6 +25,7 @@
 //! | 429 | `too_many` | per-user rate limit exceeded; see `Retry-After` |
 //! | 429 | `rate_limited` | too many sign-ups from this address; see `Retry-After` |
 //! | 500 | `failed` | internal error; details are in the log |
+//! | 503 | `writes_held` | a region is beyond the lag bound; nothing was written |
 //! | 503 | `read_only` | writes are temporarily disabled; reads still work |
 //! | 503 | `unavailable` | the graph is temporarily unavailable |
 //! | 503 | `overloaded` | the server is overloaded |
@@ -54,6 +55,9 @@ pub(crate) fn problem(error: FeedError) -> Problem {
             Problem::new(StatusCode::TOO_MANY_REQUESTS, "too_many", message).retry_in(retry_after)
         }
         FeedError::ReadOnly { retry_after } => Problem::read_only(message).retry_in(retry_after),
+        FeedError::Held { retry_after } => {
+            Problem::read_only(message).with_code("writes_held").retry_in(retry_after)
+        }
         FeedError::Unavailable { retry_after } => Problem::unavailable(message).retry_in(retry_after),
         FeedError::Overloaded => Problem::overloaded(message),
         FeedError::OutcomeUnknown => Problem::outcome_unknown(message).with_code("unknown_outcome"),

@@ -156,6 +156,10 @@ impl Service {
         if self.deps.degradation.effects().read_only {
             return Err(FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER });
         }
+        // Before the graph is written, so that no post is left without its job.
+        if self.deps.storage.shards.of(crate::storage::hk_user(user)).holds_writes() {
+            return Err(FeedError::Held { retry_after: READ_ONLY_RETRY_AFTER });
+        }
         self.check_rate(&self.write_limiter, user)
     }
 
@@ -267,6 +271,7 @@ fn after_write<T>(result: Result<T, FeedError>) -> Result<T, FeedError> {
         FeedError::Overloaded
         | FeedError::DeadlineExceeded
         | FeedError::ReadOnly { .. }
+        | FeedError::Held { .. }
         | FeedError::Unavailable { .. } => FeedError::OutcomeUnknown,
         other => other,
     })

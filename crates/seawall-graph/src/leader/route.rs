@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::{FillResponse, Leader};
 use crate::call::{GraphError, Idempotency, Key, Placement, Version, Write, WriteRequest};
 use crate::id::Id;
-use crate::message::{Changeset, FillRequest};
+use crate::message::{Changeset, FillRequest, KeyState};
 use crate::metrics::WriteOutcome;
 use crate::peer::{Request, Response};
 use crate::schema::Schema;
@@ -40,6 +40,11 @@ impl Leader {
         // Every change then reaches this cache before the follower's.
         let leads_all = self.leads_all();
         if let Some(owner) = (!leads_all).then(|| self.remote_owner(fill.key)).flatten() {
+            if self.storage.has_nearer_standby(fill.key.id())
+                && let Some(response) = Box::pin(self.fill_in_region(fill, seen, deadline)).await
+            {
+                return Ok(response);
+            }
             let link = self.peers.link(&owner);
             if !link.is_silent() {
                 let calling = link.call(
@@ -68,6 +73,19 @@ impl Leader {
             self.metrics.fills_led.inc();
         }
         self.fill_after(fill, if leads_all { Position(0) } else { seen }, deadline).await
+    }
+
+    /// Fills without the leader, which is in the shard's home. Only that can tell that an object does not exist, because
+    /// a new one may not have been replicated yet.
+    async fn fill_in_region(
+        &self,
+        fill: FillRequest,
+        seen: Position,
+        deadline: Deadline,
+    ) -> Option<FillResponse> {
+        let response = self.fill_after(fill, seen, deadline).await.ok()?;
+        let is_absent = matches!(&response.state, KeyState::Object(state) if state.object.is_none());
+        (!is_absent && !response.is_stale).then_some(response)
     }
 
     /// Needs no term: this cache follows the change stream for all keys, and is bypassed while it is behind `seen`.

@@ -256,6 +256,10 @@ impl Leader {
         let both = || std::iter::once(first).chain(second);
         for shard in both() {
             self.degradation.check_writable(shard, now)?;
+            // Before the breaker, because the store has not failed.
+            if self.storage.set.get(shard).holds_writes() {
+                return Err(GraphError::Held { shard, retry_ms: WRITE_RETRY_MS });
+            }
         }
         for shard in both() {
             permits.push((shard, self.degradation.admit(shard, CallKind::Write, now)?));

@@ -72,6 +72,11 @@ impl Storage {
         self.shard_for(id).freshness_seen()
     }
 
+    /// Whether the primary for `id` is in another region, and a standby in this one keeps up.
+    pub(crate) fn has_nearer_standby(&self, id: Id) -> bool {
+        self.shard_for(id).freshness_local() != Freshness::Primary
+    }
+
     pub async fn object_at(
         &self,
         id: Id,

@@ -87,6 +87,11 @@ fn store_problem(error: StorageError) -> Problem {
             unavailable("store_read_only", "the store is read-only; nothing was written")
                 .retry_after(READ_ONLY_RETRY_SECONDS)
         }
+        StorageError::Held => unavailable(
+            "writes_held",
+            "writes are held until another region has caught up; nothing was written",
+        )
+        .retry_after(BUSY_RETRY_SECONDS),
         StorageError::OutcomeUnknown => Problem::outcome_unknown(
             "the write may or may not have been applied; retry with the same Idempotency-Key",
         ),

@@ -46,7 +46,7 @@ impl Service {
     }
 
     /// Resolves a code through the shared cache and then the store, falling back to a stale entry of any age
-    /// if that fails.
+    /// if that fails, and then to the region's standby.
     ///
     /// # Errors
     /// [`LinkError::Store`] if the store fails and nothing is cached.
@@ -66,7 +66,19 @@ impl Service {
         }
         let source = self.load(shard, name.clone(), cache_trusted);
         let Lookup { value, tier, is_stale } =
-            self.cache.fetch(shard, name.key(), cache_trusted, source).await?;
+            match self.cache.fetch(shard, name.key(), cache_trusted, source).await {
+                Ok(lookup) => lookup,
+                Err(error) => {
+                    let found =
+                        Box::pin(self.storage.find_on_standby(&name, self.cache.invalidated_up_to(shard)))
+                            .await;
+                    Lookup {
+                        value: Resolution::of(&found.ok_or(error)?).into(),
+                        tier: Tier::Source,
+                        is_stale: true,
+                    }
+                }
+            };
         Ok(Resolved { resolution: value.into(), tier: Some(tier), is_stale: is_stale || is_behind })
     }
 

@@ -8,6 +8,7 @@
 
 use seawall_policy::deadline::Deadline;
 use seawall_policy::priority::Priority;
+use seawall_store::limits::STANDBY_TIME_MAX;
 use seawall_store::{Batch, Event, Expect, Freshness, IdempotencyKey, Op, Position, Sql, Value};
 
 use super::row::{self, columns};
@@ -209,6 +210,20 @@ impl Storage {
         }
         let found = query(Freshness::Primary).await?;
         Ok((row::parse_all(&found.rows)?, found.at))
+    }
+
+    /// The links that have a code on this region's standby, if it has reached `min_position`. For when the primary is in
+    /// another region and does not respond, so it bypasses the breaker.
+    pub(crate) async fn find_on_standby(
+        &self,
+        code: &Name,
+        min_position: Position,
+    ) -> Option<Vec<StoredLink>> {
+        let hk = self.hk(code);
+        let shard = Some(self.shards.of(hk)).filter(|shard| !shard.is_home() && shard.has_standbys())?;
+        let read = shard.read(Freshness::Any, &FIND_ALL, vec![hk.into(), code.as_str().into()]);
+        let found = tokio::time::timeout(STANDBY_TIME_MAX, read).await.ok()?.ok()?;
+        row::parse_all(&found.rows).ok().filter(|links| !links.is_empty() && found.at >= min_position)
     }
 
     /// A shard's latest position, taken from a dummy read.

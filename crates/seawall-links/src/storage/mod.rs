@@ -56,6 +56,8 @@ pub enum StorageError {
     Busy,
     /// The store rejects writes: the disk is full, or it is fenced.
     ReadOnly,
+    /// Writes are held because a region is beyond the lag bound.
+    Held,
     /// The write may have committed; only a retry with the same key reveals it.
     OutcomeUnknown,
     /// The caller's deadline passed. A write that had started may still commit.
@@ -218,6 +220,10 @@ impl Storage {
         let started = self.clock.now();
         if deadline.is_past(started) {
             return Err(StorageError::DeadlineExceeded);
+        }
+        // Before the breaker, because the store has not failed.
+        if shard.holds_writes() {
+            return Err(StorageError::Held);
         }
         let guard = &self.guards[shard.index() as usize].writes;
         let classify =

@@ -75,6 +75,7 @@ mod postgres;
 mod python;
 mod real_input;
 mod real_peers;
+mod region_data;
 mod registry_acl;
 mod registry_cli;
 mod registry_gossip;

@@ -11,14 +11,14 @@ use crate::chat_server::ChatServer;
 use crate::feed::FeedFixture;
 use crate::harness::{Site, assert_exit, create_link, eventually, http_get, request, seawall, stdout_of};
 
-struct Pair {
-    primary: Cluster,
-    standby: Cluster,
-    setting: String,
+pub(crate) struct Pair {
+    pub(crate) primary: Cluster,
+    pub(crate) standby: Cluster,
+    pub(crate) setting: String,
 }
 
 impl Pair {
-    fn start() -> Pair {
+    pub(crate) fn start() -> Pair {
         let primary = block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
         let standby = block_on(primary.start_standby("s1", &["fsync=off"])).unwrap().unwrap();
         let setting =
@@ -32,7 +32,7 @@ impl Pair {
         });
     }
 
-    fn catch_up(&self) {
+    pub(crate) fn catch_up(&self) {
         let end = self.primary.psql(b"SELECT pg_current_wal_flush_lsn()").unwrap();
         self.wait_for_standby(&format!("pg_last_wal_replay_lsn() >= '{}'", end.trim()));
     }
@@ -43,7 +43,7 @@ impl Pair {
     }
 }
 
-fn counter(addr: SocketAddr, name: &str) -> u64 {
+pub(crate) fn counter(addr: SocketAddr, name: &str) -> u64 {
     let page = http_get(addr, "/metrics").into_text();
     page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
 }

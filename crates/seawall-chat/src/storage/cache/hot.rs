@@ -2,7 +2,8 @@
 //!
 //! A client may just have written through another process, so notifications come too late to keep a page current.
 //! Every hit therefore asks the primary whether the channel has had an event since: one short read, in place of a
-//! hundred rows and their reactions. If the store does not respond, the page is served as stale.
+//! hundred rows and their reactions. Outside the shard's home it asks the region's standby. If the store does not
+//! respond, the page is served as stale.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -104,8 +105,8 @@ impl Storage {
         let current = async {
             if let Some(page) = cached.as_ref().filter(|page| page.covers(limit)) {
                 let subject = (location.hk(channel), location.guild().unwrap_or(channel));
-                if let Some(at) = self.unchanged_until(subject, page.confirmed().0, concerns(channel)).await?
-                {
+                let (from, freshness) = (page.confirmed().0, self.shards.of(subject.0).freshness_local());
+                if let Some(at) = self.unchanged_until(subject, from, freshness, concerns(channel)).await? {
                     *page.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = (at, now);
                     self.lookups.count("messages", "hit");
                     return Ok(page.view(location, limit, reader));

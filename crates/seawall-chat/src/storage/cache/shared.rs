@@ -5,6 +5,8 @@
 //! | `channel:ID` | its location | always, because a channel never moves |
 //! | `user:ID` | the profile and a digest of the token | valid up to the shard's [`Floor`] |
 //! | `guild:ID` | settings, roles and members | the primary has no later event that changes them |
+//!
+//! With regions, users are not kept here: the owner that changes one can hide the entry only in its own region's Redis.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
@@ -15,7 +17,7 @@ use seawall_net::host::{Fault, Host};
 use seawall_net::tasks::Tasks;
 use seawall_policy::Mono;
 use seawall_store::cache::{Invalidation, Redis, RedisTier};
-use seawall_store::{Batch, Event, Position, Sql};
+use seawall_store::{Batch, Event, Freshness, Position, Sql};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -178,9 +180,13 @@ impl Shared {
 }
 
 impl Storage {
+    fn shared_users(&self) -> Option<&Shared> {
+        self.shared.as_ref().filter(|_| !self.has_regions())
+    }
+
     /// Like [`Storage::user`], through Redis.
     pub async fn shared_user(&self, id: Id) -> Result<Option<User>, StorageError> {
-        let Some(shared) = &self.shared else { return self.user(id).await };
+        let Some(shared) = self.shared_users() else { return self.local_user(id).await };
         Ok(self.find_user(shared, id, None).await?.0)
     }
 
@@ -189,9 +195,9 @@ impl Storage {
         &self,
         token: &str,
     ) -> Result<(Option<(User, [u8; 32])>, Mono), StorageError> {
-        let (Some(shared), Some(id)) = (&self.shared, token_user(token)) else {
+        let (Some(shared), Some(id)) = (self.shared_users(), token_user(token)) else {
             let now = self.clock.now();
-            return Ok((self.user_of_token(token).await?, now));
+            return Ok((self.local_user_of_token(token).await?, now));
         };
         let hash = token_hash(token);
         let (user, as_of) = self.find_user(shared, id, Some(shared.digest(&hash))).await?;
@@ -259,7 +265,8 @@ impl Storage {
         let found =
             shared.get::<GuildEntry>(self.shard_of_guild(id), &format!("guild:{id}"), Position(0)).await;
         if let Some((GuildEntry { guild, roles, members }, from)) = found
-            && let Some(at) = self.unchanged_until((hk_guild(id), id), from, changes_guild).await?
+            && let Some(at) =
+                self.unchanged_until((hk_guild(id), id), from, Freshness::Primary, changes_guild).await?
         {
             self.lookups.count("guilds", "hit");
             let roles = roles.into_iter().map(|role| (role.id, role)).collect();

@@ -22,6 +22,7 @@
 //! | 413 | `body_too_large` | the body exceeds `body_max` bytes |
 //! | 422 | `idempotency_key_reused` | the key was used for a different request in the last day |
 //! | 500 | `store_failed` | internal error; the log has details |
+//! | 503 | `writes_held` | a region is beyond the lag bound; nothing was written |
 //! | 503 | `read_only` | the shard is rejecting writes but serving reads; retry after `Retry-After` |
 //! | 503 | `unavailable` | neither the cache nor the store can serve the read; retry after `Retry-After` |
 //! | 503 | `overloaded` | retry after `Retry-After` |
@@ -56,6 +57,9 @@ pub(super) fn problem(error: GraphError) -> Problem {
         GraphError::ReadOnly { retry_ms, .. } => {
             Problem::read_only(message).retry_in(Duration::from_millis(retry_ms))
         }
+        GraphError::Held { retry_ms, .. } => {
+            Problem::read_only(message).with_code("writes_held").retry_in(Duration::from_millis(retry_ms))
+        }
         GraphError::Unavailable { retry_ms, .. } => {
             Problem::unavailable(message).retry_in(Duration::from_millis(retry_ms))
         }
@@ -72,6 +76,7 @@ pub(super) fn is_retryable(error: &GraphError) -> bool {
     matches!(
         error,
         GraphError::ReadOnly { .. }
+            | GraphError::Held { .. }
             | GraphError::Unavailable { .. }
             | GraphError::Busy
             | GraphError::OutcomeUnknown

@@ -20,13 +20,18 @@ pub(super) fn reply_error(error: &GraphError, reply: &mut Reply<'_>) {
         GraphError::VersionConflict { .. } => "CHANGED",
         GraphError::IdUsed(_) => "USED",
         GraphError::KeyReused => "KEYREUSED",
-        GraphError::ReadOnly { .. } | GraphError::Unavailable { .. } | GraphError::Busy => "TRYAGAIN",
+        GraphError::ReadOnly { .. }
+        | GraphError::Held { .. }
+        | GraphError::Unavailable { .. }
+        | GraphError::Busy => "TRYAGAIN",
         GraphError::DeadlineExceeded => "LATE",
         GraphError::OutcomeUnknown => "UNKNOWN",
         GraphError::Standby => "LOADING",
     };
     match error {
-        GraphError::ReadOnly { retry_ms, .. } | GraphError::Unavailable { retry_ms, .. } => {
+        GraphError::ReadOnly { retry_ms, .. }
+        | GraphError::Held { retry_ms, .. }
+        | GraphError::Unavailable { retry_ms, .. } => {
             reply.error(format!("{prefix} {error}; retry in {retry_ms} ms"));
         }
         GraphError::Busy => reply.error(format!("{prefix} {error}; retry in {RETRY_MS} ms")),
