@@ -34,6 +34,8 @@ pub struct Endpoint {
     token: Option<String>,
     pub(crate) retries: bool,
     selection: Arc<Selection>,
+    /// The only server to use, if something else decides that.
+    followed: Option<Arc<AtomicUsize>>,
 }
 
 #[derive(Clone)]
@@ -64,7 +66,7 @@ impl Endpoint {
     fn with_servers(servers: Vec<Server>) -> Endpoint {
         let preference = Mutex::new((0..servers.len()).map(|server| (server, false)).collect());
         let selection = Arc::new(Selection { turn: AtomicUsize::new(0), preference });
-        Endpoint { servers, host: None, token: None, retries: true, selection }
+        Endpoint { servers, host: None, token: None, retries: true, selection, followed: None }
     }
 
     /// A TLS server whose certificate is valid for `name`, which is also the `Host` of its requests.
@@ -107,6 +109,15 @@ impl Endpoint {
         Endpoint { retries: false, ..self }
     }
 
+    /// Sends each request and new connection to the server whose index `current` has then, and retries on no other.
+    pub(crate) fn following(self, current: Arc<AtomicUsize>) -> Endpoint {
+        Endpoint { followed: Some(current), ..self.without_retry() }
+    }
+
+    fn followed(&self) -> Option<usize> {
+        self.followed.as_ref().map(|current| current.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn host(&self) -> Option<&str> {
         self.host.as_deref()
     }
@@ -125,12 +136,14 @@ impl Endpoint {
 
     /// The next server in turn, whether or not it responds, as with round-robin DNS.
     pub(crate) fn next(&self) -> usize {
-        self.selection.turn.fetch_add(1, Ordering::Relaxed) % self.servers.len()
+        let in_turn = || self.selection.turn.fetch_add(1, Ordering::Relaxed) % self.servers.len();
+        self.followed().unwrap_or_else(in_turn)
     }
 
     /// The server other than `failed` that responded last, or `failed` if it is the only one.
     pub(crate) fn alternative_to(&self, failed: usize) -> usize {
-        self.preference().iter().map(|(server, _)| *server).find(|server| *server != failed).unwrap_or(failed)
+        let other = || self.preference().iter().map(|(server, _)| *server).find(|server| *server != failed);
+        self.followed().or_else(other).unwrap_or(failed)
     }
 
     pub(crate) fn report(&self, server: usize, has_responded: bool) {

@@ -17,7 +17,7 @@
 //! | partition of a region | [`Network::isolate`] | [`Network::heal`] |
 //!
 //! [`Postgres`] and [`Redis`] run on a host as providers offer them, with TLS and a password. [`Patroni`] runs a
-//! member of a replicated PostgreSQL. [`Capture`] records the bridge's packets. All calls block.
+//! member of a replicated PostgreSQL. [`S3`] stores backups. [`Capture`] records the bridge's packets. All calls block.
 //! [`Router`] is a BGP router for anycast.
 //! The rig needs root, iproute2 and util-linux.
 
@@ -35,6 +35,7 @@ mod program;
 mod redis;
 mod region;
 mod relay;
+mod s3;
 mod wan;
 
 use std::time::Duration;
@@ -51,6 +52,7 @@ pub use postgres::Postgres;
 pub use redis::Redis;
 pub use region::Region;
 pub use relay::Relay;
+pub use s3::S3;
 
 use crate::fault::process::POLL_INTERVAL;
 

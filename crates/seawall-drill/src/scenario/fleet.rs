@@ -440,6 +440,7 @@ impl DisableArgs {
                 | Mechanism::Bfd
                 | Mechanism::Withdrawal
                 | Mechanism::Maglev
+                | Mechanism::Hold
                 | Mechanism::Synchronous => {}
             }
         }

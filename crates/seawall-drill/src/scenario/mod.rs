@@ -163,6 +163,8 @@ pub enum Mechanism {
     Reconnect,
     /// PostgreSQL acknowledges commits without waiting for a standby.
     Synchronous,
+    /// The home keeps taking writes while another region is beyond the lag bound.
+    Hold,
     /// The registry evicts every instance whose TTL expires.
     Preservation,
     /// The operator probes instances only every 20 s, or the balancers and GeoDNS probe nothing.
@@ -202,6 +204,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Consistency => "consistency",
             Mechanism::Reconnect => "reconnect",
             Mechanism::Synchronous => "synchronous",
+            Mechanism::Hold => "hold",
             Mechanism::Preservation => "preservation",
             Mechanism::Probe => "probe",
             Mechanism::Isolation => "isolation",
@@ -241,6 +244,7 @@ impl FromStr for Mechanism {
             "consistency" => Ok(Mechanism::Consistency),
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
+            "hold" => Ok(Mechanism::Hold),
             "preservation" => Ok(Mechanism::Preservation),
             "autoscaling" => Ok(Mechanism::Autoscaling),
             "probe" => Ok(Mechanism::Probe),
@@ -248,7 +252,7 @@ impl FromStr for Mechanism {
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     probe, isolation, autoscaling, bfd, withdrawal, maglev, \
+                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
@@ -385,6 +389,9 @@ pub fn list() -> &'static [Scenario] {
             hosts::datacenter_loss::SCENARIO,
             hosts::geodns_failover::SCENARIO,
             hosts::zone_loss::SCENARIO,
+            hosts::regions::loss::SYNCHRONOUS,
+            hosts::regions::loss::ASYNCHRONOUS,
+            hosts::regions::disaster::SCENARIO,
             hosts::database_restart::SCENARIO,
             hosts::database_failover::SCENARIO,
             hosts::rolling_restart::SCENARIO,

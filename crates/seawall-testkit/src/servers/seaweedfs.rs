@@ -2,13 +2,12 @@
 //!
 //! Debian does not have it. `cargo xtask test` installs it from conda-forge and sets `SEAWALL_WEED`.
 
-use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use seawall_drill::fault::process::free_ports;
-use serde_json::json;
+use seawall_drill::rig::{Certificate, S3};
 
 use super::program::Program;
 use super::{Server, temp_dir, wait_until, write};
@@ -17,9 +16,9 @@ use crate::tls::Authority;
 
 const WEED: Program = Program { name: "weed", package: "seaweedfs" };
 /// The bucket that exists.
-pub const BUCKET: &str = "backups";
+pub const BUCKET: &str = S3::BUCKET;
 /// `ACCESS_KEY_ID:SECRET_ACCESS_KEY`.
-pub const CREDENTIALS: &str = "test-access-key:test-secret-key";
+pub const CREDENTIALS: &str = S3::CREDENTIALS;
 
 /// A running SeaweedFS. Dropping it kills it.
 pub struct SeaweedFs {
@@ -46,28 +45,13 @@ impl SeaweedFs {
 
     async fn start_binary(binary: PathBuf) -> Result<SeaweedFs, ServerError> {
         let (dir, authority) = (temp_dir()?, Authority::new());
-        let ports = free_ports(9).map_err(ServerError::io("find free ports"))?;
-        let (identities, credentials_file) = (dir.path().join("s3.json"), dir.path().join("credentials"));
-        let (id, secret) = CREDENTIALS.split_once(':').unwrap_or_default();
-        let identity = json!({"name": "test", "credentials": [{"accessKey": id, "secretKey": secret}], "actions": ["Admin"]});
-        write(&identities, &json!({ "identities": [identity] }).to_string())?;
+        let ports = free_ports(S3::PORTS).map_err(ServerError::io("find free ports"))?;
+        let credentials_file = dir.path().join("credentials");
         write(&credentials_file, CREDENTIALS)?;
-        let certificate = authority.issue(&["localhost", "127.0.0.1"]);
-        let fixed = "server -s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none \
-                     -s3.port.iceberg=0 -master.volumeSizeLimitMB=256 -volume.max=100 -volume.minFreeSpace=0";
-        let mut args: Vec<OsString> = fixed.split(' ').map(Into::into).collect();
-        let listeners = "s3.port s3.port.https s3.port.grpc master.port master.port.grpc volume.port volume.port.grpc \
-                         filer.port filer.port.grpc";
-        args.extend(listeners.split(' ').zip(&ports).map(|(name, port)| format!("-{name}={port}").into()));
-        let paths = [
-            ("dir", dir.path().to_owned()),
-            ("s3.config", identities),
-            ("s3.cert.file", certificate.cert),
-            ("s3.key.file", certificate.key),
-            ("s3.localSocket", dir.path().join("s3.sock")),
-            ("filer.localSocket", dir.path().join("filer.sock")),
-        ];
-        args.extend(paths.iter().map(|(name, path)| format!("-{name}={}", path.display()).into()));
+        let issued = authority.issue(&["localhost", "127.0.0.1"]);
+        let certificate = Certificate { cert_file: issued.cert, key_file: issued.key };
+        let args = S3::server_args(dir.path(), "127.0.0.1", &ports, &certificate);
+        let args = args.map_err(ServerError::io("configure SeaweedFS"))?;
         let [address, tls] = [ports[0], ports[1]].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut server =
             Server::start_listening("weed", (binary, args), dir, address, &[address, tls]).await?;
@@ -111,11 +95,8 @@ impl SeaweedFs {
 }
 
 impl Drop for SeaweedFs {
-    /// It creates these sockets outside its directory, and no flag moves them.
     fn drop(&mut self) {
-        for (service, index) in [("s3", 2), ("master", 4), ("volume", 6), ("filer", 8)] {
-            drop(std::fs::remove_file(format!("/tmp/seaweedfs-{service}-grpc-{}.sock", self.ports[index])));
-        }
+        S3::remove_sockets(&self.ports);
     }
 }
 

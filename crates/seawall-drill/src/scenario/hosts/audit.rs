@@ -7,6 +7,7 @@ use seawall_policy::Rng;
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
+use super::journal::Phase;
 use super::load::{Stopped, Store};
 use super::setup::RESP_PORT;
 use crate::Endpoint;
@@ -71,7 +72,7 @@ pub(super) async fn run(
             parts.extend(stores);
             parts.push(resp);
             // After the ledger's, which waits until chat serves and may add messages.
-            parts.push(limited(ctx, "chat history", chat(load.chat, load.sessions)).await);
+            parts.push(limited(ctx, "chat history", chat(load.chat, load.sessions, &load.lossy)).await);
         }
         Err(error) => {
             let error = first_and_last_line(&chain(&error));
@@ -135,11 +136,21 @@ async fn resp(cluster: &Cluster<'_>, workers: Option<WorkerReport>) -> Findings 
     }
 }
 
-async fn chat((mut member, channel): (MessageSender, u64), sessions: Vec<SessionLog>) -> Findings {
+async fn chat(
+    (mut member, channel): (MessageSender, u64),
+    mut sessions: Vec<SessionLog>,
+    lossy: &[Phase],
+) -> Findings {
     let history = match member.history(channel).await {
         Ok(history) => history,
         Err(problem) => return Findings::unchecked(problem),
     };
+    // A session may have received a message that a failover was then allowed to lose.
+    for SessionLog { messages, arrived_at, .. } in &mut sessions {
+        let mut at_risk =
+            arrived_at.iter().map(|at| lossy.iter().any(|time| (time.start..time.end).contains(at)));
+        messages.retain(|message| at_risk.next() != Some(true) || history.contains(message));
+    }
     let all = tally(&history, &sessions);
     // Order and exactly-once delivery hold only within a session. Missed messages count towards the outage.
     let unbroken: Vec<SessionLog> = sessions.into_iter().filter(|log| log.identified == 1).collect();

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::api::{self, Item};
 use super::cluster::Cluster;
-use super::journal::{DELIVERY, Error, Journal, System};
+use super::journal::{DELIVERY, Error, Journal, Phase, System};
 use super::setup::{CHAT_PORT, RESP_PORT};
 use super::{NODES, POLL_INTERVAL};
 use crate::chat::listener::{Listener, SessionLog};
@@ -24,6 +24,7 @@ use crate::chat::sender::MessageSender;
 use crate::graph::client::GraphClient;
 use crate::graph::worker::{Shared, Worker, WorkerReport};
 use crate::load::{self, Call, CallFuture, Failure, Operation, Schedule, Stopper, Workload};
+use crate::rig::Host;
 use crate::scenario::chat_process_kill::{create_fixture, wait_all_live};
 use crate::scenario::common::{LOAD_MAX, join_load, start_schedule};
 use crate::scenario::feed_process_kill::{self, User};
@@ -58,11 +59,20 @@ pub(super) struct Store {
 }
 
 impl Store {
+    /// The system through the balancer of `node` only.
+    pub(super) fn endpoint_on(&self, cluster: &Cluster<'_>, node: &Host) -> Endpoint {
+        cluster.setup.balanced(node, self.system.name()).with_token(&self.token)
+    }
+
     /// Waits until a write succeeds through each balancer.
     pub(super) async fn wait_serving(&self, cluster: &Cluster<'_>, rng: &mut Rng) -> Result<(), DrillError> {
-        for node in cluster.nodes() {
-            let mut client =
-                Traffic::connect(cluster.setup.balanced(node, self.system.name()).with_token(&self.token));
+        // A key that is written to one region's registry is not in another's.
+        let endpoints: Vec<Endpoint> = match self.system == System::Registry && cluster.sites().is_ok() {
+            true => vec![self.endpoint.clone()],
+            false => cluster.nodes().iter().map(|node| self.endpoint_on(cluster, node)).collect(),
+        };
+        for endpoint in endpoints {
+            let mut client = Traffic::connect(endpoint);
             let mut problem = String::new();
             let writing = async {
                 while let Err(failure) = self.traffic.create(rng, &mut client).await {
@@ -87,6 +97,8 @@ pub(super) struct Load {
     chat: (MessageSender, u64),
     resp_shared: Arc<Shared>,
     resp_workers: JoinSet<WorkerReport>,
+    /// When writes were acknowledged that a failover was allowed to lose.
+    pub(super) lossy: Vec<Phase>,
 }
 
 /// What the audit needs of a finished load.
@@ -98,6 +110,7 @@ pub(super) struct Stopped {
     pub(super) chat: (MessageSender, u64),
     /// `None` if a worker's last write got no reply.
     pub(super) resp: Option<WorkerReport>,
+    pub(super) lossy: Vec<Phase>,
 }
 
 impl Load {
@@ -160,7 +173,7 @@ impl Load {
         start(System::Balancer, balancer, Arc::new(unrouted), OPERATION_RATE)?;
 
         let chat = (MessageSender::new(chat_endpoint, writer.clone()), channel);
-        Ok(Load { journal, schedules, stores, listeners, chat, resp_shared, resp_workers })
+        Ok(Load { journal, schedules, stores, listeners, chat, resp_shared, resp_workers, lossy: Vec::new() })
     }
 
     /// Stops new requests and waits for those in flight, which completes the journal.
@@ -171,6 +184,20 @@ impl Load {
             join_load(&mut running).await?;
         }
         Ok(())
+    }
+
+    /// How often a session lacks a stored message that is newer than the sessions. Call it after [`Load::drain`].
+    pub(super) async fn missed_messages(&mut self) -> Result<usize, String> {
+        let history = self.chat.0.history(self.chat.1).await?;
+        let first = self.listeners.iter().flat_map(Listener::arrivals).map(|(id, _)| id).min().unwrap_or(0);
+        let missed = || -> usize {
+            let due = history.iter().filter(|message| message.id >= first);
+            due.map(|message| self.listeners.iter().filter(|l| !l.has_received(message.id)).count()).sum()
+        };
+        if missed() > 0 {
+            sleep(DELIVERY_TIMEOUT).await;
+        }
+        Ok(missed())
     }
 
     pub(super) async fn stop(mut self) -> Result<Stopped, DrillError> {
@@ -184,7 +211,14 @@ impl Load {
             reports.into_iter().for_each(|report| merge_report(&mut totals, report));
             totals
         });
-        Ok(Stopped { journal: self.journal, stores: self.stores, sessions, chat: self.chat, resp })
+        Ok(Stopped {
+            journal: self.journal,
+            stores: self.stores,
+            sessions,
+            chat: self.chat,
+            resp,
+            lossy: self.lossy,
+        })
     }
 }
 
@@ -216,7 +250,9 @@ async fn start_resp_workers(
         return Err(DrillError::not_serving(problem, SERVING_TIMEOUT));
     };
     let (shared, mut workers) = (Arc::<Shared>::default(), JoinSet::new());
-    for number in 0..RESP_WORKERS {
+    // Their ledger cannot tell a write that was allowed to be lost from another.
+    let is_lossy = cluster.sites().is_ok_and(|sites| sites.layout.is_lossy());
+    for number in 0..if is_lossy { 0 } else { RESP_WORKERS } {
         let (clock, shared) = (ctx.clock.clone(), shared.clone());
         let worker = Worker::new(endpoint.clone(), number, true, object, rng.next_u64(), clock, shared);
         workers.spawn(worker.with_pause(RESP_PAUSE_MS_MAX).run());

@@ -49,7 +49,7 @@ impl Members {
         Some(matches!(status["role"].as_str()?, "master" | "primary") && status["state"] == "running")
     }
 
-    /// Waits until both standbys stream from the primary, one of them synchronously unless `is_async`. Returns the
+    /// Waits until all standbys stream from the primary, one of them synchronously unless `is_async`. Returns the
     /// primary.
     pub(super) async fn wait_settled(&self, is_async: bool) -> Result<usize, DrillError> {
         let polling = async {
@@ -73,8 +73,9 @@ impl Members {
             }
         };
         let settled = timeout(SETTLE_TIMEOUT, polling).await;
-        settled
-            .map_err(|_| DrillError::not_serving("Patroni had no primary with two standbys", SETTLE_TIMEOUT))
+        settled.map_err(|_| {
+            DrillError::not_serving("Patroni had no primary with all its standbys", SETTLE_TIMEOUT)
+        })
     }
 
     /// Changes Patroni's dynamic configuration.

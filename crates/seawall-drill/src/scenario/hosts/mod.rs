@@ -24,6 +24,7 @@ pub(super) mod operator_loss;
 pub(super) mod partition;
 pub(super) mod power_loss;
 mod probes;
+pub(super) mod regions;
 mod registers;
 pub(super) mod rolling_restart;
 pub(super) mod scale;
@@ -104,15 +105,20 @@ impl Run<'_> {
     /// How long a fault lasts, or the drill waits, if the cluster does not recover. Well above every target; a full
     /// run can also measure an outage that ends with a timeout of one minute.
     fn recovery_timeout(&self) -> Duration {
-        self.seconds(15, 90)
+        // The loss of a region takes longer to detect.
+        self.seconds(if self.cluster.sites().is_ok() { 75 } else { 15 }, 90)
     }
 
     /// Waits until every system serves steadily, and at least until `min` after the start of the phase. False on
     /// timeout.
     async fn wait_until_serving(&mut self, min: Duration) -> bool {
+        self.wait_until_serving_within(min, self.recovery_timeout()).await
+    }
+
+    async fn wait_until_serving_within(&mut self, min: Duration, limit: Duration) -> bool {
         let start = self.phases.last().map_or(self.now(), |phase| phase.start);
         sleep((start + min).since(self.now())).await;
-        let deadline = start + self.recovery_timeout().max(min);
+        let deadline = start + limit.max(min);
         while let Some(system) = self.load.journal.unsteady_system(start, self.now()) {
             if self.now() > deadline {
                 self.note(format!("{} is still not serving steadily", system.name()));
@@ -127,7 +133,7 @@ impl Run<'_> {
     async fn start_node(&mut self, node: usize) -> Result<(), DrillError> {
         self.cluster.start(node)?;
         self.cluster.wait_ready(node).await?;
-        self.note(format!("{} is ready", NAMES[node]));
+        self.note(format!("{} is ready", self.cluster.nodes()[node].name()));
         Ok(())
     }
 }
@@ -147,7 +153,9 @@ fn run_on(
     hosts: &[&str],
     script: impl AsyncFnOnce(&mut Run<'_>) -> Result<(), DrillError> + Send,
 ) -> Result<Repeat, DrillError> {
-    on_network(ctx, scenario, hosts, async |network| measure(ctx, scenario, network, script).await)
+    on_network(ctx, scenario, hosts, async |network| {
+        measure(ctx, scenario, Cluster::create(ctx, network)?, script).await
+    })
 }
 
 /// Runs `measure` on the fifth of `hosts`, and keeps the logs of a failed run.
@@ -188,11 +196,11 @@ fn on_network(
 async fn measure(
     ctx: &RunContext,
     scenario: &Scenario,
-    network: &Network,
+    mut cluster: Cluster<'_>,
     script: impl AsyncFnOnce(&mut Run<'_>) -> Result<(), DrillError>,
 ) -> Result<Repeat, DrillError> {
-    let mut cluster = Cluster::create(ctx, network)?;
     cluster.start_all().await?;
+    regions::prepare(ctx, &cluster).await?;
     let load = Load::start(ctx, &cluster).await?;
     let mut run =
         Run { ctx, cluster, load, phases: Vec::new(), events: Vec::new(), repeat: Repeat::new(ctx.seed) };

@@ -14,7 +14,7 @@ use crate::scenario::fleet::CHAT_SET;
 use crate::scenario::{DrillError, RunContext};
 use crate::{Endpoint, Trust};
 
-const DOMAIN: &str = "seawall.test";
+pub(super) const DOMAIN: &str = "seawall.test";
 const HTTPS_PORT: u16 = 8443;
 pub(super) const REGISTRY_PORT: u16 = 8500;
 pub(super) const OPERATOR_PORT: u16 = 7000;
@@ -55,10 +55,15 @@ impl Setup {
     }
 
     pub(super) fn init(ctx: &RunContext, nodes: &[Host], flags: &[&str]) -> Result<Setup, DrillError> {
-        let dir = nodes[0].dir().with_file_name("cluster");
-        let mut init = nodes[0].command(&ctx.options.binary);
+        Setup::init_on(ctx, &nodes[0], &[flags, &nodes.iter().map(Host::name).collect::<Vec<_>>()].concat())
+    }
+
+    /// Runs the command on `host`, with `flags` that name the hosts.
+    pub(super) fn init_on(ctx: &RunContext, host: &Host, flags: &[&str]) -> Result<Setup, DrillError> {
+        let dir = host.dir().with_file_name("cluster");
+        let mut init = host.command(&ctx.options.binary);
         init.args(["cluster", "init", "--domain", DOMAIN]).args(flags).arg("--out").arg(&dir);
-        run(init.args(nodes.iter().map(Host::name)), "seawall cluster init")?;
+        run(&mut init, "seawall cluster init")?;
         let trust = Trust::from_file(&dir.join("ca.pem")).map_err(DrillError::setup("read ca.pem"))?;
         let token =
             fs::read_to_string(dir.join("admin.token")).map_err(DrillError::setup("read admin.token"))?;
