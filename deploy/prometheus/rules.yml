@@ -589,6 +589,48 @@ groups:
           summary: "{{ $labels.instance }}: the cache is {{ $value | humanizeDuration }} behind shard {{ $labels.shard }}"
           action: "Check the shard's database, and the network to it"
 
+      - alert: SeawallRegionUnreachable
+        expr: |
+          seawall_operator_region_up == 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: no host in the region {{ $labels.region }} responds"
+          action: "Run `seawall region status`, and follow docs/disaster-recovery.md"
+
+      - alert: SeawallRegionApproval
+        expr: |
+          seawall_operator_region_awaiting_approval == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a failover of the region {{ $labels.region }} awaits approval"
+          action: "Make sure that its databases are stopped, then run `seawall region failover REGION --approve`"
+
+      - alert: SeawallRegionFailedOver
+        expr: |
+          seawall_operator_region_failed_over == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the region {{ $labels.region }} is failed over and gets no traffic"
+          action: "Once it is repaired, run `seawall region failback REGION`"
+
+      - alert: SeawallRegionOperationFailed
+        expr: |
+          seawall_operator_region_operation_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the last failover or failback of a region failed"
+          action: "Run `seawall region status` for the step and the reason"
+
+      - alert: SeawallRegionFailoverUnavailable
+        expr: |
+          seawall_operator_region_failover_available == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: cannot take part in a failover of a region"
+          action: "Run `seawall region status` against this operator, and repair the global registry"
+
       - alert: SeawallNotificationsFailing
         expr: |
           seawall_operator_alert_receiver_failing == 1

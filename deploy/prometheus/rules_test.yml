@@ -518,6 +518,29 @@ tests:
           - {labels: '{alertname="SeawallChatDisconnects", instance="b"}', value: 1}
           - {labels: '{alertname="SeawallFeedFreshness", instance="b"}', value: 1}
 
+  - name: region failover
+    interval: 1m
+    input_series:
+      - {series: 'seawall_operator_region_up{instance="a", region="us"}', values: '1x20'}
+      - {series: 'seawall_operator_region_up{instance="b", region="us"}', values: '0x20'}
+      - {series: 'seawall_operator_region_awaiting_approval{instance="a", region="us"}', values: '0x20'}
+      - {series: 'seawall_operator_region_awaiting_approval{instance="b", region="us"}', values: '1x20'}
+      - {series: 'seawall_operator_region_failed_over{instance="a", region="us"}', values: '0x20'}
+      - {series: 'seawall_operator_region_failed_over{instance="b", region="us"}', values: '1x20'}
+      - {series: 'seawall_operator_region_operation_failed{instance="a"}', values: '0x20'}
+      - {series: 'seawall_operator_region_operation_failed{instance="b"}', values: '1x20'}
+      - {series: 'seawall_operator_region_failover_available{instance="a"}', values: '1x20'}
+      - {series: 'seawall_operator_region_failover_available{instance="b"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname!="SeawallAbsent"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SeawallRegionUnreachable", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallRegionApproval", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallRegionFailedOver", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallRegionOperationFailed", instance="b"}', value: 1}
+          - {labels: '{alertname="SeawallRegionFailoverUnavailable", instance="b"}', value: 1}
+
   - name: the operator
     interval: 1m
     input_series:

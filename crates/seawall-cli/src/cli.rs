@@ -43,6 +43,9 @@ enum Noun {
     /// Generate the configuration, certificates and tokens for several machines
     #[command(subcommand)]
     Cluster(cmd::cluster::Verb),
+    /// Show the regions, and move service from one to another
+    #[command(subcommand)]
+    Region(cmd::region::Verb),
     /// Create, list and revoke API tokens
     Token(cmd::token::TokenArgs),
     /// Check, show or explain the configuration
@@ -165,6 +168,7 @@ impl Cli {
             Noun::Alerts(args) => cmd::alerts::run(args),
             Noun::Token(args) => cmd::token::run(args),
             Noun::Cluster(verb) => cmd::cluster::run(verb),
+            Noun::Region(verb) => cmd::region::run(verb),
             Noun::Config(ConfigVerb::Check { systems, source, json }) => {
                 cmd::config::check(&systems, &source, json)
             }

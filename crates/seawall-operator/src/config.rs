@@ -102,7 +102,9 @@ impl Config {
 
     /// Returns the files that are unusable on this machine, as `KEY: advice`.
     pub fn check_files(&self) -> Vec<String> {
-        [self.job_problems(Job::check_files), self.alerts.check_files(), self.scaling.check_files()].concat()
+        let regions = crate::regions::load(self).err().unwrap_or_default();
+        [self.job_problems(Job::check_files), self.alerts.check_files(), self.scaling.check_files(), regions]
+            .concat()
     }
 
     fn job_problems(&self, check: fn(&Job) -> Vec<String>) -> Vec<String> {

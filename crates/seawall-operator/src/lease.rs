@@ -35,6 +35,8 @@ struct Inner {
     host: Host,
     peers: Peers,
     name: String,
+    /// The name and help of the gauge that is 1 while it is held.
+    gauge: [&'static str; 2],
     state: Mutex<State>,
 }
 
@@ -54,7 +56,14 @@ struct State {
 impl Lease {
     /// `name` identifies this operator to the others. Nothing is sent before [`Lease::contend`].
     pub fn new(host: &Host, peers: Peers, name: String) -> Lease {
-        Lease(Arc::new(Inner { host: host.clone(), peers, name, state: Mutex::default() }))
+        let gauge = ["lease_held", "1 while this operator holds the lease"];
+        Lease(Arc::new(Inner { host: host.clone(), peers, name, gauge, state: Mutex::default() }))
+    }
+
+    /// The lease in the global registry, which `peers` calls. An operator can hold it beside its own region's.
+    pub(crate) fn global(host: &Host, peers: Peers, name: String) -> Lease {
+        let gauge = ["global_lease_held", "1 while this operator holds the lease in the global registry"];
+        Lease(Arc::new(Inner { host: host.clone(), peers, name, gauge, state: Mutex::default() }))
     }
 
     /// Tries to get and keep the lease until the system stops. A feature calls this at its start if it is configured
@@ -121,7 +130,8 @@ impl Lease {
 
     async fn run(self) {
         let (tasks, mut was_held) = (&self.0.host.tasks, false);
-        let gauge = self.0.host.metrics.gauge("lease_held", "1 while this operator holds the lease");
+        let [gauge, help] = self.0.gauge;
+        let gauge = self.0.host.metrics.gauge(gauge, help);
         loop {
             let error = tokio::select! {
                 biased;

@@ -81,9 +81,11 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
     }
     let scaling = scaling::start(&config.scaling, &context)?;
     let alerts = alerts::start(&config.alerts, &context, deps.files.data_dir())?;
+    let regions = regions::start(config, &context)?;
     let routes = api::routes(&context, collector).merge(alerts.routes()).merge(scaling.routes());
-    let routes =
-        routes.merge(console::routes(&context, (alerts, scaling.clone()), config, deps.files.data_dir())?);
+    let routes = routes.merge(regions.routes());
+    let parts = (alerts, scaling.clone(), regions.clone());
+    let routes = routes.merge(console::routes(&context, parts, config, deps.files.data_dir())?);
 
     // Always ready: it is needed most when other systems are not.
     let (_, state) = watch::channel(State::Ready);
@@ -91,7 +93,7 @@ fn start_system(config: &Config, mut layout: Layout, deps: Deps<Config>) -> Resu
     host.tasks.critical("operator-serve", async move {
         let release = async {
             server_host.tasks.stopping().await;
-            lease.release().await;
+            tokio::join!(lease.release(), regions.release());
         };
         let (drained, ..) = tokio::join!(server.serve(bound, &server_host), release, scaling.stopped());
         server_host.tasks.finish(End::Stopped(drained));

@@ -19,6 +19,7 @@ pub(crate) mod load;
 mod peers;
 pub(crate) mod plan;
 pub(crate) mod policy;
+pub(crate) mod region;
 pub(crate) mod registry;
 pub(crate) mod scale;
 pub(crate) mod status;

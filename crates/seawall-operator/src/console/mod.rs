@@ -18,6 +18,7 @@ mod keys;
 mod login;
 mod overview;
 mod page;
+mod regions;
 mod registry;
 mod resilience;
 mod scaling;
@@ -46,12 +47,14 @@ use seawall_net::random;
 use self::page::Page;
 use crate::alerts::Alerts;
 use crate::drills::Drills;
+use crate::regions::Regions;
 use crate::scaling::Scaling;
 use crate::{Config, Context};
 
 const HOME: &str = "/console";
 const SITE: Site = Site::new("Seawall", HOME);
-const NAVIGATION: [(&str, &str); 8] = [
+/// The last one is shown only in a cluster with regions.
+const NAVIGATION: [(&str, &str); 9] = [
     ("Overview", HOME),
     ("Systems", "/console/systems"),
     ("Balancers", "/console/balancers"),
@@ -60,6 +63,7 @@ const NAVIGATION: [(&str, &str); 8] = [
     ("Alerts", "/console/alerts"),
     ("Scaling", "/console/scaling"),
     ("Resilience", "/console/resilience"),
+    ("Regions", "/console/regions"),
 ];
 
 static ASSETS: LazyLock<Assets> =
@@ -69,6 +73,7 @@ struct Console {
     context: Context,
     alerts: Alerts,
     scaling: Scaling,
+    regions: Regions,
     drills: Arc<Drills>,
     series: series::Series,
     login: Arc<Login>,
@@ -81,7 +86,7 @@ pub(crate) fn serves(path: &str) -> bool {
 
 pub(crate) fn routes(
     context: &Context,
-    (alerts, scaling): (Alerts, Scaling),
+    (alerts, scaling, regions): (Alerts, Scaling, Regions),
     config: &Config,
     data_dir: &Path,
 ) -> Result<Router, Fault> {
@@ -90,6 +95,7 @@ pub(crate) fn routes(
         context: context.clone(),
         alerts,
         scaling,
+        regions,
         drills: Drills::open(data_dir, host),
         series: series::Series::new(context, config.scrape_interval),
         // Never stored: a restart signs everyone out.
@@ -140,6 +146,7 @@ async fn dispatch(page: &Arc<Page>, body: Body) -> Result<Response, Problem> {
         "/storage" => storage::show(page).await,
         "/alerts" => Ok(alerts::show(page)),
         "/scaling" => Ok(scaling::show(page).await),
+        "/regions" => regions::show(page),
         "/resilience" => page.compute(resilience::show).await,
         _ if path == "/systems" || path.starts_with("/systems/") => page.compute(systems::show).await,
         _ => Err(Problem::not_found("there is no such page")),

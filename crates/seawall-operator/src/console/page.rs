@@ -122,7 +122,8 @@ impl Page {
     }
 
     fn layout<'a>(&'a self, title: &'a str) -> Layout<'a> {
-        let navigation = if self.user.is_some() { &NAVIGATION[..] } else { &[] };
+        let pages = NAVIGATION.len() - usize::from(self.console.regions.status().is_none());
+        let navigation = if self.user.is_some() { &NAVIGATION[..pages] } else { &[] };
         let signed_in = self.session.credential().and(self.user.as_ref()).map(|user| user.name.as_str());
         let layout = Layout::new(SITE, title).navigation(navigation, self.head.uri.path());
         layout.session(&self.session, signed_in).assets(&ASSETS)
