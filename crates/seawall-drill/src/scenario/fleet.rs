@@ -436,6 +436,7 @@ impl DisableArgs {
                 Mechanism::Consistency
                 | Mechanism::Reconnect
                 | Mechanism::Probe
+                | Mechanism::Fence
                 | Mechanism::Isolation
                 | Mechanism::Bfd
                 | Mechanism::Withdrawal

@@ -165,6 +165,8 @@ pub enum Mechanism {
     Synchronous,
     /// The home keeps taking writes while another region is beyond the lag bound.
     Hold,
+    /// There is no witness, and a failover is approved while the old home still runs.
+    Fence,
     /// The registry evicts every instance whose TTL expires.
     Preservation,
     /// The operator probes instances only every 20 s, or the balancers and GeoDNS probe nothing.
@@ -205,6 +207,7 @@ impl fmt::Display for Mechanism {
             Mechanism::Reconnect => "reconnect",
             Mechanism::Synchronous => "synchronous",
             Mechanism::Hold => "hold",
+            Mechanism::Fence => "fence",
             Mechanism::Preservation => "preservation",
             Mechanism::Probe => "probe",
             Mechanism::Isolation => "isolation",
@@ -245,6 +248,7 @@ impl FromStr for Mechanism {
             "reconnect" => Ok(Mechanism::Reconnect),
             "synchronous" => Ok(Mechanism::Synchronous),
             "hold" => Ok(Mechanism::Hold),
+            "fence" => Ok(Mechanism::Fence),
             "preservation" => Ok(Mechanism::Preservation),
             "autoscaling" => Ok(Mechanism::Autoscaling),
             "probe" => Ok(Mechanism::Probe),
@@ -252,7 +256,7 @@ impl FromStr for Mechanism {
             _ => Err(DrillError::Usage(format!(
                 "unknown mechanism {name:?}; expected one of: retry, cache, fallback, shed, journal, repair, \
                      fsync, gossip, election, spare, recovery, backup, degradation, grace, bulkhead, balancing, \
-                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, \
+                     probe, isolation, autoscaling, bfd, withdrawal, maglev, hold, fence, \
                      timeout, reload, validation, handover, consistency, reconnect, synchronous, preservation"
             ))),
         }
@@ -391,6 +395,8 @@ pub fn list() -> &'static [Scenario] {
             hosts::zone_loss::SCENARIO,
             hosts::regions::loss::SYNCHRONOUS,
             hosts::regions::loss::ASYNCHRONOUS,
+            hosts::regions::partition::WITH_WITNESS,
+            hosts::regions::partition::WITHOUT_WITNESS,
             hosts::regions::disaster::SCENARIO,
             hosts::database_restart::SCENARIO,
             hosts::database_failover::SCENARIO,

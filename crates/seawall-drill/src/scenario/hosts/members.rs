@@ -37,16 +37,12 @@ impl Members {
         Ok(())
     }
 
-    /// Null without a response.
     async fn get(&self, member: usize, path: &str) -> Json {
-        let response = Traffic::connect(self.endpoints[member].clone()).send(api::get(path), TIMEOUT).await;
-        response.ok().and_then(|response| api::parse(&response).ok()).unwrap_or_default()
+        get(&self.endpoints[member], path).await
     }
 
-    /// Whether the member's server has left recovery; Patroni asks it for each request. `None` without a response.
     pub(super) async fn is_primary(&self, member: usize) -> Option<bool> {
-        let status = self.get(member, "/patroni").await;
-        Some(matches!(status["role"].as_str()?, "master" | "primary") && status["state"] == "running")
+        is_primary(&self.endpoints[member]).await
     }
 
     /// Waits until all standbys stream from the primary, one of them synchronously unless `is_async`. Returns the
@@ -87,4 +83,16 @@ impl Members {
             _ => Err(DrillError::not_serving("Patroni accepted no change", TIMEOUT)),
         }
     }
+}
+
+/// Null without a response.
+async fn get(member: &Endpoint, path: &str) -> Json {
+    let response = Traffic::connect(member.clone()).send(api::get(path), TIMEOUT).await;
+    response.ok().and_then(|response| api::parse(&response).ok()).unwrap_or_default()
+}
+
+/// Whether the member's server has left recovery; Patroni asks it for each request. `None` without a response.
+pub(super) async fn is_primary(member: &Endpoint) -> Option<bool> {
+    let status = get(member, "/patroni").await;
+    Some(matches!(status["role"].as_str()?, "master" | "primary") && status["state"] == "running")
 }

@@ -3,8 +3,11 @@
 use serde_json::{Value, json};
 
 use crate::regions::observation::Observation;
-use crate::regions::patroni::{STANDBY, Write};
+use crate::regions::patroni::{ClusterState, STANDBY, Write};
 use crate::regions::topology::{Cluster, Database, Dcs};
+
+const CLEANUP: &str = "archive_cleanup_command";
+const NO_OP: &str = "true timeline";
 
 /// Makes `cluster` follow `source`. Its primary, if it has one, stops as soon as it reads this.
 pub(super) fn follow(
@@ -30,7 +33,13 @@ pub(super) fn follow(
     hosts.sort_by_key(|host| Some(*host) != leader);
     let mut standby = state.config[STANDBY].as_object().cloned().unwrap_or_default();
     standby.extend([("host".to_owned(), json!(hosts.join(","))), ("port".to_owned(), json!(database.port))]);
-    standby.entry("create_replica_methods").or_insert_with(|| json!(["basebackup"]));
+    standby.entry("create_replica_methods").or_insert_with(|| json!(["clone"]));
+    // A replica checks whether it has diverged only when its recovery settings change. This one has no other effect.
+    let is_free =
+        standby.get(CLEANUP).and_then(Value::as_str).is_none_or(|command| command.starts_with(NO_OP));
+    if let Some((_, primary)) = source_state.and_then(ClusterState::primary).filter(|_| is_free) {
+        standby.insert(CLEANUP.to_owned(), json!(format!("{NO_OP} {}", primary.timeline)));
+    }
     changes[STANDBY] = Value::Object(standby);
     state.configure(cluster, changes, if state.is_standby() { "follow the primary" } else { "fence" })
 }

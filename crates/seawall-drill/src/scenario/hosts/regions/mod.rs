@@ -7,8 +7,10 @@
 mod at_risk;
 mod backups;
 pub(in crate::scenario) mod disaster;
+mod homes;
 mod local_reads;
 pub(in crate::scenario) mod loss;
+pub(in crate::scenario) mod partition;
 mod resolver;
 mod sites;
 
