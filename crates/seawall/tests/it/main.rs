@@ -76,6 +76,7 @@ mod python;
 mod real_input;
 mod real_peers;
 mod region_data;
+mod region_failover;
 mod registry_acl;
 mod registry_cli;
 mod registry_gossip;
