@@ -31,12 +31,16 @@ const SCOPES: [&str; 6] =
 /// Of RFC 5280.
 const COMMON_NAME_LEN_MAX: usize = 64;
 
-/// Creates a token, writes its secret to `file`, and returns its stored form.
-pub(super) fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<Token, Failure> {
+/// Returns the secret and its stored form.
+pub(super) fn new_token(name: &str, scopes: &[&str]) -> Result<(String, Token), Failure> {
     let scopes =
         scopes.iter().map(|scope| scope.parse()).collect::<Result<_, _>>().map_err(Failure::Internal)?;
-    let (secret, token) =
-        Token::generate(name, scopes).map_err(|error| Failure::Failed(error.to_string()))?;
+    Token::generate(name, scopes).map_err(|error| Failure::Failed(error.to_string()))
+}
+
+/// Creates a token, writes its secret to `file`, and returns its stored form.
+pub(super) fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<Token, Failure> {
+    let (secret, token) = new_token(name, scopes)?;
     directory::write(file, secret + "\n").map(|()| token)
 }
 

@@ -139,8 +139,7 @@ impl<'a> Patroni<'a> {
     ) -> Result<Patroni<'a>, Failure> {
         let NewCluster { root, authority, args, .. } = *cluster;
         let scope = format!("registry:write:key:{PATRONI_NAMESPACE}/{scope_prefix}");
-        let scope = scope.parse().map_err(Failure::Internal)?;
-        let (secret, token) = Token::generate("patroni", vec![scope]).map_err(Failure::internal)?;
+        let (secret, token) = host::new_token("patroni", &[&scope])?;
         let api_password = super::random_hex()?;
         directory::write(&root.join(CREDENTIALS), format!("{API_USER}:{api_password}\n"))?;
         // One host's share is left for operators, backups and upgrades.

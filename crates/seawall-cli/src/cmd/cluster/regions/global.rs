@@ -1,6 +1,5 @@
 //! The global registry: one Raft cluster over all sites, in a process of its own on each database host and the witness.
 
-use seawall_net::access::Token;
 use seawall_operator::regions::topology::{
     GLOBAL_DATACENTER, GLOBAL_RAFT_PORT, GLOBAL_REGISTRY_PORT, Topology,
 };
@@ -24,9 +23,9 @@ pub(super) fn write(cluster: &NewCluster<'_>, topology: &Topology) -> Result<(),
     host::set(&mut config, "registry.datacenter", GLOBAL_DATACENTER)?;
     host::set(&mut config, "registry.listen", format!("0.0.0.0:{GLOBAL_REGISTRY_PORT}"))?;
     host::set(&mut config, "registry.cluster.listen", format!("0.0.0.0:{GLOBAL_RAFT_PORT}"))?;
-    // The members read the shared tokens with it. No region accepts it.
-    let scope = "registry:read".parse().map_err(Failure::Internal)?;
-    let (secret, token) = Token::generate("global", vec![scope]).map_err(Failure::internal)?;
+    // The members read the shared tokens with it, and register themselves. No region accepts it.
+    let scopes = ["registry:read", "registry:write:exact-service:registry"];
+    let (secret, token) = host::new_token("global", &scopes)?;
     let secrets = [
         (host::OWN_TOKEN, secret + "\n"),
         (host::TOKENS, cluster.tokens.clone() + &token.to_line()),

@@ -7,7 +7,7 @@ mod steps;
 
 use std::path::Path;
 
-use seawall_net::access::{Network, Token};
+use seawall_net::access::Network;
 use seawall_operator::regions::topology::{
     self, Dcs, GLOBAL_REGISTRY_PORT, OnLag, REGISTRY_PORT, Region, Topology,
 };
@@ -84,8 +84,7 @@ pub(super) fn write(
 ) -> Result<Config, Failure> {
     let domain = &cluster.manifest.domain;
     let patroni_token = patroni::write(cluster, topology, databases)?;
-    let scope = "registry:read".parse().map_err(Failure::Internal)?;
-    let (secret, token) = Token::generate("federation", vec![scope]).map_err(Failure::internal)?;
+    let (secret, token) = host::new_token("federation", &["registry:read"])?;
     cluster.tokens += &(patroni_token.to_line() + &token.to_line());
     databases.files.insert(FEDERATION_TOKEN.into(), (secret + "\n").into());
     write_copies(cluster.root, topology, cluster.manifest)?;
