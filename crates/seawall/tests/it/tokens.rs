@@ -105,3 +105,36 @@ fn registry_shares_tokens_and_revocations_which_outlast_it() {
     let _links = start("links", &other);
     assert_eq!((list_links(&site, &ci).0, list_links(&site, &old).0), (200, 401));
 }
+
+#[test]
+fn all_datacenters_reaches_every_federated_registry() {
+    let sites = [Site::temporary(), Site::temporary()];
+    let [tokens, admin] = ["tokens", "admin"].map(|name| sites[0].dir.join(name).display().to_string());
+    let secret =
+        trimmed_stdout(&seawall(&["token", "create", "admin", "--scope", "all:admin", "--file", &tokens]));
+    fs::write(&admin, secret).unwrap();
+    let _servers = [0, 1].map(|own| {
+        let settings = [
+            format!("registry.datacenter=dc{own}"),
+            format!("registry.federation.datacenters.dc{}=['{}']", 1 - own, sites[1 - own].registry),
+            format!("registry.federation.token_file={admin}"),
+            format!("discovery.token_file={admin}"),
+            format!("exposure.token_file={tokens}"),
+            "exposure.shared_tokens=true".to_owned(),
+        ];
+        let args = settings.iter().flat_map(|setting| ["--set", setting]);
+        sites[own].start(&["registry"].into_iter().chain(args).collect::<Vec<_>>())
+    });
+    let token = |site: usize, args: &str| {
+        sites[site]
+            .run(&["token", "--token-file", &admin].into_iter().chain(args.split(' ')).collect::<Vec<_>>())
+    };
+    let is_revoked = |site| json_lines_of(&token(site, "list --json"))[1]["revoked"].as_bool().unwrap();
+    eventually("the datacenters are federated", || token(0, "--all-datacenters list").status.success());
+
+    assert_exit(&token(0, "--all-datacenters create shop --scope links:write"), 0, &[]);
+    assert_exit(&token(0, "revoke shop"), 0, &[]);
+    assert_eq!([0, 1].map(is_revoked), [true, false]);
+    assert_exit(&token(0, "--all-datacenters revoke shop"), 0, &[]);
+    assert_eq!([0, 1].map(is_revoked), [true, true]);
+}
