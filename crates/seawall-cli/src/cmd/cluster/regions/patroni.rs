@@ -31,7 +31,9 @@ pub(super) fn write(
     databases: &mut Databases,
 ) -> Result<Token, Failure> {
     let hosts = &new.manifest.patroni;
-    let patroni = Patroni::new(new, new.manifest.hosts.len(), "")?;
+    // A quarter more: beside its pool, each process has connections for standby reads and to measure the lag.
+    let clients = new.manifest.hosts.len();
+    let patroni = Patroni::new(new, clients + clients.div_ceil(4), "")?;
     let all = topology.databases();
     patroni.add_to(databases, hosts, &all.iter().map(|database| database.port).collect::<Vec<_>>())?;
     for host in hosts {
