@@ -106,7 +106,7 @@ pub(crate) type PendingReply = (oneshot::Sender<WriteOutcome>, WriteOutcome);
 
 /// The shard has moved, and these jobs must be written at its new location.
 pub(crate) struct Redirect {
-    pub(crate) to: ShardLocation,
+    pub(crate) to: Box<ShardLocation>,
     pub(crate) jobs: Vec<Job>,
 }
 
@@ -144,7 +144,7 @@ impl Engine {
     ) {
         while let Err(Redirect { to, jobs: remaining }) = write(self, jobs) {
             tracing::warn!(shard = core.name, %to, "shard has moved, redirecting writes");
-            *self = match &to {
+            *self = match &*to {
                 ShardLocation::File(path) => Engine::Sqlite(sqlite::WriteConnection::new(core, path)),
                 ShardLocation::Schema(location) => {
                     Engine::Postgres(Box::new(postgres::WriteConnection::new(core, location)))

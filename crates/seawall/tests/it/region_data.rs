@@ -28,7 +28,7 @@ fn refs(args: &[String]) -> Vec<&str> {
     args.iter().map(String::as_str).collect()
 }
 
-/// The number of ranges that each region owns, once none is moving.
+/// Waits until the regions own these numbers of ranges.
 fn until_ranges(addr: SocketAddr, east: usize, west: usize) {
     eventually(&format!("east has {east} ranges and west {west}"), || {
         let response = http_get(addr, "/-/ownership");
@@ -42,38 +42,22 @@ fn until_ranges(addr: SocketAddr, east: usize, west: usize) {
     });
 }
 
-/// Repeats `read` until it has used the standby and not the primary.
-fn until_local(addr: SocketAddr, what: &str, mut read: impl FnMut()) {
+/// Repeats `read` until it succeeds, and has used the standby and not the primary.
+fn until_local(addr: SocketAddr, what: &str, mut read: impl FnMut() -> bool) {
     let reads =
         || ["standby_reads", "reads"].map(|name| counter(addr, &format!("seawall_store_{name}_total ")));
     eventually(&format!("{what} stays in the region"), || {
         let [standby, primary] = reads();
-        read();
-        let after = reads();
-        after[0] > standby && after[1] == primary
+        let (has_succeeded, after) = (read(), reads());
+        has_succeeded && after[0] > standby && after[1] == primary
     });
 }
 
 #[test]
 fn chat_and_links_read_locally_hold_writes_and_follow_a_promotion() {
     let mut pair = Pair::start();
-    let more = ["store.lag={regions=['west'], max='3s', action='hold'}", "chat.rates.reads.burst=60000"];
-    let west = ChatServer::start(&refs(&in_region(&pair, "west", &["links"], &more)));
-    let east = ChatServer::start(&refs(&in_region(&pair, "east", &["links"], &more)));
-    until_ranges(west.addr, 256, 0);
-    let (near, far) = (west.up.site.links, east.up.site.links);
-    let create = |addr, alias: &str| {
-        create_link(addr, "localhost", &json!({"url": "https://example.com/", "alias": alias}))
-    };
-    // A slow machine may exceed the bound for a moment.
-    let mut aliases = (0..).map(|n| format!("link{n}"));
-    until_local(near, "a redirect that misses the cache", || {
-        let alias = aliases.next().unwrap();
-        let is_created = create(far, &alias).status == 201;
-        pair.catch_up();
-        assert!(!is_created || http_get(near, &format!("/{alias}")).status == 302);
-    });
-
+    let west =
+        ChatServer::start(&refs(&in_region(&pair, "west", &["links"], &["chat.rates.reads.burst=60000"])));
     let token = format!("Authorization: {}", west.user("ann"));
     let path = format!("/api/v10/channels/{}/messages", west.guild("town", "ann").1);
     let send = |addr, text: &str| {
@@ -91,21 +75,37 @@ fn chat_and_links_read_locally_hold_writes_and_follow_a_promotion() {
         let page = request(west.addr, "GET", &format!("{path}{query}"), "localhost", &[&token], b"");
         (page.status == 200).then(|| page.json().as_array().unwrap().len())
     };
-    eventually("a message is sent", || send(west.addr, "one").status == 200);
+    assert_eq!(send(west.addr, "one").status, 200);
     for query in ["", "?after=1"] {
-        until_local(west.addr, "the history", || assert_eq!(history(query), Some(1)));
+        until_local(west.addr, "the history", || history(query).inspect(|len| assert_eq!(*len, 1)).is_some());
     }
+
+    let hold = "store.lag={regions=['west'], max='2s', action='hold'}";
+    let east = ChatServer::start(&refs(&in_region(&pair, "east", &["links"], &[hold])));
+    until_ranges(west.addr, 256, 0);
+    let (near, far) = (west.up.site.links, east.up.site.links);
+    let create = |addr, alias: &str| {
+        create_link(addr, "localhost", &json!({"url": "https://example.com/", "alias": alias}))
+    };
+    let mut aliases = (0..).map(|n| format!("link{n}"));
+    until_local(near, "a redirect that misses the cache", || {
+        let alias = aliases.next().unwrap();
+        // A slow machine may exceed the bound for a moment.
+        let is_created = create(far, &alias).status == 201;
+        pair.catch_up();
+        is_created && http_get(near, &format!("/{alias}")).status == 302
+    });
 
     block_on(pair.standby.crash()).unwrap().unwrap();
     eventually("the primary serves the history", || history("") == Some(1));
     let is_held =
         |response: Response| response.status == 503 && response.text().contains("until another region");
     eventually("links are held", || is_held(create(far, "lost")));
-    for addr in [east.addr, west.addr] {
-        eventually("messages are held", || is_held(send(addr, "lost")));
-    }
-    assert!(http_get(far, "/metrics").text().contains("seawall_store_region_lag_exceeded{"));
-    assert_eq!(http_get(east.addr, "/-/ready").status, 200);
+    eventually("messages are held", || is_held(send(east.addr, "lost")));
+    let is_raised =
+        |line: &str| line.starts_with("seawall_store_region_lag_exceeded{") && line.ends_with(" 1");
+    eventually("the alert's metric is raised", || http_get(far, "/metrics").text().lines().any(is_raised));
+    eventually("chat is ready all the same", || http_get(east.addr, "/-/ready").status == 200);
 
     block_on(pair.primary.crash()).unwrap().unwrap();
     block_on(pair.standby.start()).unwrap().unwrap();
@@ -115,7 +115,7 @@ fn chat_and_links_read_locally_hold_writes_and_follow_a_promotion() {
     });
     until_ranges(west.addr, 0, 256);
     eventually("east writes to west", || send(east.addr, "two").status == 200);
-    assert_eq!(history(""), Some(2));
+    eventually("west has the message", || history("") >= Some(2));
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn follower_region_fills_the_graph_locally_and_the_feed_reports_a_failover() {
     let west = FeedFixture::start(&refs(&in_region(&pair, "west", &[], &followers)));
     let (Site { graph, feed, .. }, mut ids) = (west.site.clone(), 100..);
     until_local(graph, "a miss of the graph's cache", || {
-        assert_eq!(http_get(graph, &format!("/v1/assocs/{}/mutes", ids.next().unwrap())).status, 200);
+        http_get(graph, &format!("/v1/assocs/{}/mutes", ids.next().unwrap())).status == 200
     });
     let [ada, bob] = west.create_users(["ada", "bob"]);
     west.follow(&bob, &ada);

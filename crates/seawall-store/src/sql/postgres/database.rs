@@ -88,6 +88,7 @@ impl Database {
             *has_threads = true;
             self.await_lag()?;
         }
+        self.pool.warm_up(core.set);
         Ok(self.monitor.watch(core, schema))
     }
 

@@ -8,7 +8,8 @@
 //! - to send that notification. Writers do not, because NOTIFY serializes commits on one lock;
 //! - at that minimum interval for a while after finding events that were not announced, as happens through a
 //!   pooler or beside an older build;
-//! - otherwise every [`limits::HEARTBEAT_EVERY`], or [`limits::POLL_EVERY`] if notifications do not arrive.
+//! - otherwise every [`limits::HEARTBEAT_EVERY`], or [`limits::POLL_EVERY`] if notifications do not arrive or the
+//!   primary is in another region.
 //!
 //! For shards with selective readers, the same query returns the [headers](crate::headers) of the new events.
 //!
@@ -243,6 +244,10 @@ impl Poller {
         }
         match link {
             _ if now < self.fast_until => limits::WATCH_EVERY,
+            // The round trip between regions takes its share of the time for which a poll is valid.
+            _ if self.pool.server.is_remote() => {
+                limits::POLL_EVERY.saturating_sub(self.pool.clock.now().since(now))
+            }
             Some(link) if link.has_echo => limits::HEARTBEAT_EVERY,
             _ => limits::POLL_EVERY,
         }

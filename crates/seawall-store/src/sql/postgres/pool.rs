@@ -18,7 +18,7 @@ use futures_util::future::{OptionFuture, join, select};
 use seawall_policy::{Clock, Mono};
 use tokio::sync::oneshot;
 
-use super::budget::{Budget, Class};
+use super::budget::{Access, Budget, Class};
 use super::server::{Lag, Server, ServerError};
 use super::session::Session;
 use crate::limits;
@@ -186,14 +186,29 @@ impl Pool {
         Ok(())
     }
 
-    /// Closes the connections that have been idle for too long.
+    /// Opens the connections that are kept while idle, if the primary is in another region. A login takes about ten round
+    /// trips, which may be longer than a caller waits.
+    pub(super) fn warm_up(self: &Arc<Pool>, set: &'static str) {
+        if !self.server.is_remote() {
+            return;
+        }
+        let checkout = || self.checkout((set, Access::Read), self.clock.now()).ok();
+        // The callers that need them report any failure.
+        thread::scope(|scope| {
+            let spawn = |_| thread::Builder::new().spawn_scoped(scope, checkout).ok();
+            let threads = Vec::from_iter((0..limits::IDLE_CONNECTIONS_KEPT).filter_map(spawn));
+            threads.into_iter().filter_map(|thread| thread.join().ok()?).for_each(Lease::release);
+        });
+    }
+
+    /// Closes the connections that have been idle for too long. A few to another region are kept for good.
     pub(super) fn close_idle(&self) {
         let now = self.clock.now();
         let mut state = self.lock();
         let surplus = state.idle.len().saturating_sub(limits::IDLE_CONNECTIONS_KEPT);
         let is_expired = |(at, (_, used_at)): &(usize, &(Session, Mono))| {
             let timeout = if *at < surplus { limits::SURPLUS_IDLE_MAX } else { limits::CONNECTION_IDLE_MAX };
-            now.since(*used_at) >= timeout
+            now.since(*used_at) >= timeout && (*at < surplus || !self.server.is_remote())
         };
         let count = state.idle.iter().enumerate().take_while(is_expired).count();
         let _closed: Vec<_> = state.idle.drain(..count).collect();

@@ -222,9 +222,15 @@ impl Session {
         let work = async {
             if *prepares && last_query.as_ref().is_none_or(|(last, _)| last != text) {
                 // Parsing takes locks, so it needs the transaction's lock timeout.
-                client.batch_execute(begin).await?;
-                *last_query = Some((text.to_owned(), client.prepare(text).await?));
-                client.batch_execute("ROLLBACK").await?;
+                let (begun, statement, ended) = join3(
+                    client.batch_execute(begin),
+                    client.prepare(text),
+                    client.batch_execute("ROLLBACK"),
+                )
+                .await;
+                begun?;
+                *last_query = Some((text.to_owned(), statement?));
+                ended?;
             }
             let query =
                 run_statement(client, text, last_query.as_ref().map(|(_, statement)| statement), args);

@@ -197,7 +197,7 @@ impl WriteConnection {
         let (core, location) = (&self.core, &self.location);
         match &core.file {
             Some(path) if forward::should_return_to_file(core, location, is_inactive) => {
-                Err(Redirect { to: ShardLocation::File(path.clone()), jobs: std::mem::take(group) })
+                Err(Redirect { to: Box::new(ShardLocation::File(path.clone())), jobs: std::mem::take(group) })
             }
             _ => Ok(()),
         }

@@ -128,7 +128,7 @@ impl WriteConnection {
                     Some(connection) if !connection.is_autocommit() => match forward::moved_to(connection) {
                         Ok(None) if is_retired(connection) => return Ok(self.reject_retired(group)),
                         Ok(None) => return Ok(group),
-                        Ok(Some(to)) => return Err(Redirect { to: ShardLocation::Schema(to), jobs: group }),
+                        Ok(Some(to)) => return Err(Redirect { to: Box::new(ShardLocation::Schema(to)), jobs: group }),
                         Err(PrepareError::Engine(error)) => {
                             return Ok(self.reject_all(group, &with_advice(&error)));
                         }
@@ -140,7 +140,7 @@ impl WriteConnection {
                 Err(error) if is_busy(&error) => {
                     // A move may hold the lock for long on a file whose shard has already left.
                     if let Some(Ok(Some(to))) = self.connection.as_ref().map(forward::moved_to) {
-                        return Err(Redirect { to: ShardLocation::Schema(to), jobs: group });
+                        return Err(Redirect { to: Box::new(ShardLocation::Schema(to)), jobs: group });
                     }
                     if self.connection.as_ref().is_some_and(is_retired) {
                         return Ok(self.reject_retired(group));
