@@ -73,15 +73,15 @@ pub(super) fn remove(config: &mut Table, topology: &Topology) {
     }
 }
 
-/// Each name server's name, with its address if the host is known only by that.
-fn servers(topology: &Topology, domain: &str) -> Vec<(String, Option<IpAddr>)> {
+/// Each name server's name and host. One that is known by an address or a short name gets a name in `domain`.
+fn servers<'a>(topology: &'a Topology, domain: &str) -> Vec<(String, &'a str)> {
     let mut servers = Vec::new();
     for region in &topology.regions {
         for (index, host) in region.hosts.iter().filter(|host| is_name_server(topology, host)).enumerate() {
-            let ip = host.parse().ok();
+            let is_full_name = host.contains('.') && host.parse::<IpAddr>().is_err();
             let name =
-                ip.map_or_else(|| host.clone(), |_| format!("ns{}-{}.{domain}", index + 1, region.name));
-            servers.push((name, ip));
+                if is_full_name { host.clone() } else { format!("ns{}-{}.{domain}", index + 1, region.name) };
+            servers.push((name, host.as_str()));
         }
     }
     servers
@@ -94,10 +94,10 @@ pub(super) fn delegation(topology: &Topology, domain: &str) -> String {
     for system in names::PUBLIC {
         text.extend(servers.iter().map(|(name, _)| format!("{system}.{domain}. 3600 IN NS {name}.\n")));
     }
-    for (name, ip) in servers {
-        text.extend(
-            ip.map(|ip| format!("{name}. 3600 IN {} {ip}\n", if ip.is_ipv4() { "A" } else { "AAAA" })),
-        );
-    }
+    text.extend(servers.iter().filter(|(name, host)| name != host).map(|(name, host)| match host.parse() {
+        Ok(IpAddr::V4(ip)) => format!("{name}. 3600 IN A {ip}\n"),
+        Ok(IpAddr::V6(ip)) => format!("{name}. 3600 IN AAAA {ip}\n"),
+        Err(_) => format!("; Also add an A or AAAA record for {name}. with the public address of {host}.\n"),
+    }));
     text
 }

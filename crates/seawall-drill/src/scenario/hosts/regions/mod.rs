@@ -22,9 +22,8 @@ use super::journal::System;
 use super::{Run, measure, on_network};
 use crate::scenario::{DrillError, Repeat, RunContext, Scenario, Value};
 
-/// A layout leaves some of them idle. A name server needs a full name.
-const HOSTS: [&str; 6] =
-    ["east1.drill.test", "west1.drill.test", "south1.drill.test", "witness", "client", "s3"];
+/// A layout leaves some of them idle.
+const HOSTS: [&str; 6] = ["east1", "west1", "south1", "witness", "client", "s3"];
 const REGIONS: [&str; 3] = ["east", "west", "south"];
 /// Indexes of the hosts. Those of a region's host are also the index of its node and of its Patroni.
 const EAST: usize = 0;
