@@ -67,7 +67,7 @@ pub(super) fn run(args: &AddArgs) -> Result<(), Failure> {
     let (model, new) = (dir.join(&peers[0]), staging.directory(name)?);
     copy_shared_files(&model, &new)?;
     host::write_certificates(&new, name, &manifest.domain, &authority)?;
-    let token = host::write_own_token(&new, name)?;
+    let token = host::write_own_token(&new, name, manifest.regions)?;
     let members = topology.iter().flat_map(|topology| topology.global_members());
     let members: Vec<_> =
         members.map(|member| format!("{}/{}", regions::GLOBAL_DIRECTORY, member.host)).collect();

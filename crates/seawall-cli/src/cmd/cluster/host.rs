@@ -28,6 +28,8 @@ pub(super) const TOKENS: &str = "tokens.jsonl";
 /// the token during an upgrade.
 const SCOPES: [&str; 6] =
     ["registry:write", "balancer:write", "chat:admin", "graph:admin", "feed:admin", "all:metrics"];
+/// The operators of different regions ask each other what they can reach.
+const REGION_SCOPE: &str = "operator:read";
 /// Of RFC 5280.
 const COMMON_NAME_LEN_MAX: usize = 64;
 
@@ -44,8 +46,9 @@ pub(super) fn write_token(file: &Path, name: &str, scopes: &[&str]) -> Result<To
     directory::write(file, secret + "\n").map(|()| token)
 }
 
-pub(super) fn write_own_token(dir: &Path, host: &str) -> Result<Token, Failure> {
-    write_token(&dir.join(OWN_TOKEN), &format!("host-{}", plain_name(host)), &SCOPES)
+pub(super) fn write_own_token(dir: &Path, host: &str, has_regions: bool) -> Result<Token, Failure> {
+    let scopes: Vec<_> = SCOPES.into_iter().chain(has_regions.then_some(REGION_SCOPE)).collect();
+    write_token(&dir.join(OWN_TOKEN), &format!("host-{}", plain_name(host)), &scopes)
 }
 
 /// `host` without the colons of an IPv6 address, for the names of tokens and backups.

@@ -41,7 +41,7 @@ impl<'a> NewCluster<'a> {
         tokens += &host::write_token(&root.join(METRICS_TOKEN), "metrics", &["all:metrics"])?.to_line();
         for name in &manifest.hosts {
             directory::create(&root.join(name))?;
-            tokens += &host::write_own_token(&root.join(name), name)?.to_line();
+            tokens += &host::write_own_token(&root.join(name), name, manifest.regions)?.to_line();
         }
         Ok(NewCluster { root, authority, manifest, args, tokens })
     }
