@@ -6,6 +6,7 @@ use serde_json::value::RawValue;
 
 use seawall_store::Position;
 
+use crate::attachments::AttachmentEdit;
 use crate::bots::{BotRequest, CommandsEdit};
 use crate::id::Id;
 use crate::model::Overwrite;
@@ -52,6 +53,12 @@ pub enum Patch<T> {
     Set(T),
 }
 
+impl<T> Patch<T> {
+    fn is_keep(&self) -> bool {
+        matches!(self, Patch::Keep)
+    }
+}
+
 /// A state change. The API has validated the form of the fields (lengths, ranges); the owner process checks
 /// everything that depends on state: permissions, existence, counts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -72,6 +79,9 @@ pub enum Command {
     UpdateUser {
         username: Option<String>,
         global_name: Patch<String>,
+        /// The hash of a stored picture.
+        #[serde(default, skip_serializing_if = "Patch::is_keep")]
+        avatar: Patch<String>,
     },
     /// Deletes an account (its user or the operator), and queues the erasure of its data.
     DeleteUser {
@@ -228,6 +238,8 @@ pub enum Command {
     UpdateMessage {
         channel: Id,
         message: Id,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        attachments: Option<AttachmentEdit>,
         content: Option<String>,
         embeds: Option<Vec<Value>>,
         components: Option<Vec<Value>>,
@@ -390,9 +402,16 @@ pub struct MessageFields {
     pub reply_to: Option<Id>,
     /// Reject a reply to a missing message instead of sending it as a plain message.
     pub fail_if_not_exists: bool,
+    pub attachments: Vec<Value>,
     pub embeds: Vec<Value>,
     pub components: Vec<Value>,
     pub flags: u64,
     /// Discord's `allowed_mentions`; if absent, every mention counts.
     pub allowed_mentions: Option<Value>,
+}
+
+impl MessageFields {
+    pub(crate) fn has_more_than_text(&self) -> bool {
+        [&self.attachments, &self.embeds, &self.components].iter().any(|list| !list.is_empty())
+    }
 }

@@ -66,6 +66,8 @@ pub struct Config {
     pub degradation: degradation::Policy,
     /// Push notifications.
     pub push: crate::push::PushConfig,
+    /// Attachments and avatars.
+    pub files: seawall_media::Config,
     /// Largest request body accepted, in bytes.
     pub body_max: usize,
     /// The registry considers this process down after this long without a heartbeat.
@@ -99,6 +101,7 @@ impl Default for Config {
             redis: Redis { ttl: Duration::from_secs(3600), ..Redis::default() },
             degradation: degradation::Policy::chat_load(),
             push: crate::push::PushConfig::default(),
+            files: seawall_media::Config::default(),
             body_max: 1 << 20,
             heartbeat_ttl: Duration::from_secs(10),
         }
@@ -160,6 +163,7 @@ impl Config {
             "use 1s or more; shorter ones make a busy machine look dead",
         );
         errors.extend(self.push.check());
+        errors.extend(self.files.check(crate::NAME));
         errors.extend(self.rates.check().into_iter().map(|advice| format!("chat.rates.{advice}")));
         errors.extend(
             self.store_breaker.check().into_iter().map(|advice| format!("chat.store_breaker.{advice}")),
@@ -175,6 +179,16 @@ impl Config {
     #[must_use]
     pub fn gateway_url(&self, listen_addr: SocketAddr) -> String {
         if self.gateway_url.is_empty() { format!("ws://{listen_addr}") } else { self.gateway_url.clone() }
+    }
+
+    /// The origin in attachments' URLs. Unlike the gateway's, it cannot come from a request's headers: one user's request
+    /// would then choose where everyone else downloads from.
+    pub(crate) fn files_origin(&self, listen_addr: SocketAddr, node: &seawall_net::node::Node) -> String {
+        if !self.files.public_url.is_empty() {
+            return self.files.public_url.clone();
+        }
+        let gateway = self.gateway_url_on(listen_addr, node).replacen("ws", "http", 1);
+        gateway.split('/').take(3).collect::<Vec<_>>().join("/")
     }
 
     /// Like [`Config::gateway_url`], with `wss` if the process has TLS.

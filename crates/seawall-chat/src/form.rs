@@ -42,6 +42,8 @@ pub(crate) struct Form {
     fields: Map<String, Value>,
     path: String,
     errors: Vec<(String, String, String)>,
+    /// The attachments that came with the request, each with the number of its part. Parsing a message takes them.
+    pub(crate) files: Vec<(Id, Value)>,
 }
 
 impl Form {
@@ -59,7 +61,7 @@ impl Form {
     pub(crate) fn nested(&mut self, path: &str, value: Value) -> Option<Form> {
         let path = self.field_path(path);
         if let Value::Object(fields) = value {
-            return Some(Form { fields, path, errors: Vec::new() });
+            return Some(Form { fields, path, ..Form::default() });
         }
         self.push(path, "DICT_TYPE_CONVERT", "Only dictionaries may be used in a DictType");
         None
@@ -67,6 +69,7 @@ impl Form {
 
     pub(crate) fn merge_errors(&mut self, inner: Form) {
         self.errors.extend(inner.errors);
+        self.files.extend(inner.files);
     }
 
     /// Parses the object in a field.
@@ -108,7 +111,7 @@ impl Form {
                 self.push(path, "MODEL_TYPE_CONVERT", "Only dictionaries may be used in a ModelType");
                 continue;
             };
-            let mut inner = Form { fields, path, errors: Vec::new() };
+            let mut inner = Form { fields, path, ..Form::default() };
             parsed.extend(parse(&mut inner));
             self.merge_errors(inner);
         }
@@ -137,7 +140,10 @@ impl Form {
     }
 
     /// Returns all recorded field errors, if any.
-    pub(crate) fn finish(self) -> Result<(), ApiError> {
+    pub(crate) fn finish(mut self) -> Result<(), ApiError> {
+        if !self.files.is_empty() {
+            self.add_error("attachments", "FILES_NOT_SUPPORTED", "Only a message can have files.");
+        }
         if self.errors.is_empty() { Ok(()) } else { Err(ApiError::Form(self.errors)) }
     }
 
@@ -175,6 +181,10 @@ impl Form {
     /// A field that stays to be taken.
     pub(crate) fn peek(&self, key: &str) -> Option<&Value> {
         self.fields.get(key)
+    }
+
+    pub(crate) fn peek_mut(&mut self, key: &str) -> Option<&mut Value> {
+        self.fields.get_mut(key)
     }
 
     fn is_null(&self, key: &str) -> bool {

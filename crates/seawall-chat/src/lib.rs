@@ -15,10 +15,11 @@
 //!
 //! ## What is absent
 //!
-//! No voice or attachments. There is no leader: every process owns some guilds, serves every request, and forwards
+//! No voice. There is no leader: every process owns some guilds, serves every request, and forwards
 //! commands for the other guilds to their owners.
 
 pub mod api;
+pub mod attachments;
 pub mod bots;
 pub mod command;
 mod config;
@@ -94,15 +95,13 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let router = stack::router(&service, &config, addr, &host).merge(api::accounts::routes(accounts));
     let router = router.layer(from_fn_with_state(owner.clone(), owner::mark_stale));
     let router = router.layer(from_fn(stack::mark_refused_message));
+    let (router, deadline) =
+        seawall_media::with_upload_deadline(router, config.listener.deadline, api::files::is_upload, &host);
     let server = Server {
         exchange: Arc::new(UpgradeHandler::new(service.hub.clone(), addr, &host)),
         general: peers::restrict(router, "/-/owner/", &host),
         admission: admission.clone(),
-        limits: Limits {
-            deadline: config.listener.deadline,
-            connections_max: config.connections_max,
-            ..Limits::default()
-        },
+        limits: Limits { deadline, connections_max: config.connections_max, ..Limits::default() },
         ops: Some(Ops::new(NAME, states.clone(), &host).with_check(move || owner.condition())),
     };
     degradation.start(&admission, &service.owner, &service.search, &host);

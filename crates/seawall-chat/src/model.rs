@@ -41,7 +41,7 @@ pub struct User {
     /// Display name, if set.
     #[serde(default)]
     pub global_name: Option<String>,
-    /// Avatar hash; never set.
+    /// Avatar hash.
     #[serde(default)]
     pub avatar: Option<String>,
     #[serde(default)]
@@ -343,7 +343,6 @@ pub struct Message {
     pub mentions: Vec<User>,
     #[serde(default)]
     pub mention_roles: Vec<Id>,
-    /// Always empty: attachments are not supported.
     #[serde(default)]
     pub attachments: Vec<Value>,
     /// Embeds. Stored but not serialised while [`Message::SUPPRESS_EMBEDS`] is set.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use seawall_media::{Media, Setup};
 use seawall_net::host::{Fault, Host};
 use seawall_store::{Files, Position};
 
@@ -23,6 +24,7 @@ pub(crate) struct Service {
     pub(crate) hub: Arc<Hub>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) search: Search,
+    pub(crate) media: Arc<Media>,
     pub(crate) push: Arc<Push>,
     pub(crate) degradation: Degradation,
 }
@@ -38,8 +40,14 @@ impl Service {
     ) -> Result<Service, Fault> {
         let data_dir = files.data_dir().to_owned();
         let storage = Storage::start(files, config, host).await?;
+        storage.set_files_origin(config.files_origin(listen_addr, host.node()));
         let owner =
             owner::join(storage.clone(), Limits::default(), host, listen_addr, config.follower_only).await?;
+        let ownership = owner.ownership().clone();
+        let members =
+            Box::new(move || ownership.view().members().iter().filter_map(|member| member.addr(0)).collect());
+        let setup = Setup { system: crate::NAME, data_dir: &data_dir, shards: &storage.shards, members };
+        let media = Media::new(&config.files, setup, host)?;
         let mut positions: Vec<Position> = Vec::new();
         for shard in 0..storage.shards() {
             let position = storage.position(shard).await;
@@ -62,7 +70,8 @@ impl Service {
             shed_context: shedding,
         };
         let hub = Hub::start(parts, host)?;
-        let push = Push::start(&config.push, &storage, owner.ownership(), &hub, &degradation, host).await?;
-        Ok(Service { push, storage, owner, replica: hub.replica.clone(), search, degradation, hub })
+        let push =
+            Push::start(&config.push, &storage, owner.ownership(), &hub, &degradation, &media, host).await?;
+        Ok(Service { media, push, storage, owner, replica: hub.replica.clone(), search, degradation, hub })
     }
 }

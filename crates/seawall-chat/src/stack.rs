@@ -36,12 +36,17 @@ pub(crate) fn priority(method: &Method, path: &str) -> Priority {
     match *method {
         _ if path.ends_with("/search") => Priority::P3,
         _ if seawall_accounts::is_page(path) => Priority::P1,
+        _ if is_file(path) => Priority::P1,
         // The gateway and inter-process requests.
         _ if !path.starts_with("/api/") => Priority::P0,
         _ if path.ends_with("/typing") || path.ends_with("/ack") => Priority::P2,
         Method::GET | Method::HEAD => Priority::P1,
         _ => Priority::P0,
     }
+}
+
+fn is_file(path: &str) -> bool {
+    path.starts_with("/attachments/") || path.starts_with("/avatars/")
 }
 
 /// What a route requires of its caller.
@@ -51,6 +56,8 @@ fn requirement(path: &str) -> Requirement {
         _ if path.starts_with("/api/") || is_gateway(path) => Requirement::UserToken,
         _ if path == "/app" || path.starts_with("/app/") => Requirement::Public,
         _ if seawall_accounts::is_page(path) => Requirement::Public,
+        // The URL is the secret.
+        _ if is_file(path) => Requirement::Public,
         _ if path.starts_with("/-/owner/") => Requirement::Internal,
         _ => Requirement::Unlisted,
     }
@@ -145,6 +152,7 @@ pub(crate) fn router(service: &Service, config: &Config, listen_addr: SocketAddr
         degradation: service.degradation.clone(),
         sessions: Some(sessions),
         hub: Some(service.hub.clone()),
+        media: Some(service.media.clone()),
         push: Some(service.push.clone()),
         gateway_url: config.gateway_url_on(listen_addr, host.node()),
         identify_max: config.identify_max,

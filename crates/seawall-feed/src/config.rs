@@ -69,6 +69,8 @@ pub struct Config {
     pub follow_rate: rate::Policy,
     /// Rate limit on writes (posts, comments, reactions) per user.
     pub write_rate: rate::Policy,
+    /// Pictures.
+    pub files: seawall_media::Config,
     /// Maximum request body size.
     #[serde(with = "size")]
     pub body_max: u64,
@@ -108,6 +110,7 @@ impl Default for Config {
             sign_up_rate: limit(10, 50),
             follow_rate: limit(60, 400),
             write_rate: limit(300, 300),
+            files: seawall_media::Config::default(),
             body_max: 64 << 10,
             heartbeat_ttl: Duration::from_secs(10),
         }
@@ -119,6 +122,7 @@ impl Config {
     #[must_use]
     pub fn check(&self) -> Vec<String> {
         let mut errors = self.listener.check("feed");
+        errors.extend(self.files.check(crate::NAME));
         let mut require = |ok: bool, key: &str, advice: &str| {
             if !ok {
                 errors.push(format!("feed.{key}: {advice}"));

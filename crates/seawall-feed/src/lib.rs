@@ -19,7 +19,7 @@
 //!
 //! ## What is absent
 //!
-//! There are no media, groups or advertisements. No feed is durable: each can be rebuilt from the graph.
+//! There are no videos, groups or advertisements. No feed is durable: each can be rebuilt from the graph.
 
 mod accounts;
 pub mod api;
@@ -39,6 +39,7 @@ pub mod model;
 mod notification_batch;
 mod page;
 mod people_index;
+mod pictures;
 pub mod rank;
 mod roles;
 pub mod service;
@@ -107,6 +108,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let ranker_bound = (config.role != Role::Api).then(bind_ranker).transpose()?;
     let addr = host.node().advertised(bound.addr);
     let ranker_addr = ranker_bound.as_ref().map(|bound| host.node().advertised(bound.addr));
+    let data_dir = deps.files.data_dir().to_owned();
     let storage = Storage::open(deps.files, config.shards, &host).await?;
     let discovery = Discovery::start(deps.discovery, &host);
     let metrics = Metrics::new(&host.metrics);
@@ -141,8 +143,11 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     let breaker = config.rank_breaker.clone();
     let ranker = RankerClient::new(ranker_addr, breaker, config.rank_timeout, &discovery, &host);
     let ranker = Arc::new(ranker.with_heavy(models, degradation.clone()));
+    let ownership = Ownership::new(&host)?;
+    let media = pictures::open(&config, &data_dir, &storage, &ownership, &host)?;
     let home_feeds = HomeFeeds::new(
         home::HomeDeps {
+            media: media.clone(),
             graph: graph.clone(),
             cache: cache.clone(),
             ranker: ranker.clone(),
@@ -158,7 +163,6 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
             builds_max: config.pulls_max,
         },
     );
-    let ownership = Ownership::new(&host)?;
     let readers = Readers::new(
         ownership.clone(),
         cache.clone(),
@@ -168,6 +172,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
     );
     let service = Service::new(
         service::ServiceDeps {
+            media,
             storage: storage.clone(),
             graph: graph.clone(),
             ownership: ownership.clone(),
@@ -208,6 +213,7 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         host.tasks.critical("feed-worker", worker.clone().run(shard));
     }
     notification_batch::start(worker, &host);
+    pictures::start_cleanup(&service, &host)?;
     people_index::start(service.clone(), &host);
     erasure::start(service.clone(), config.listener.deadline, &discovery, &host);
     let monitored = (degradation, ranker, cache, storage);
@@ -231,11 +237,14 @@ async fn start_system(config: Config, deps: Deps<Config>) -> Result<Running, Fau
         page_lanes: Lanes::new(cluster::PAGES_PATH, ownership.clone(), host.tasks.clone()),
     });
     let checked = ownership.clone();
+    let router = stack::router(&api, &config, &host);
+    let (general, deadline) =
+        seawall_media::with_upload_deadline(router, config.listener.deadline, pictures::is_upload, &host);
     let server = Server {
         exchange: Arc::new(stack::PortHandler),
-        general: stack::router(&api, &config, &host),
+        general,
         admission,
-        limits: config.listener.limits(),
+        limits: Limits { deadline, ..config.listener.limits() },
         ops: Some(Ops::new(NAME, state.clone(), &host).with_check(move || condition(&checked, &graph))),
     };
     let (api_relay, tasks) = (relay.with_generated_keys(accepts_key), host.tasks.clone());

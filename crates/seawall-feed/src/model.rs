@@ -72,6 +72,9 @@ pub struct Item {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub url: Option<String>,
+    /// Its pictures.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pictures: Vec<Picture>,
     /// When it was posted, or shared if `shared_by` is set, in Unix seconds.
     pub at: u32,
     /// When it was last edited, in Unix seconds.
@@ -92,6 +95,35 @@ pub struct Item {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub your_reaction: Option<Reaction>,
+}
+
+/// A picture of a post.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Picture {
+    /// Picture id.
+    pub id: String,
+    /// Its URL: a path on this server, unless the server has `feed.files.public_url`.
+    pub url: String,
+    /// A copy of at most 800 pixels a side, or `url` if the picture is small or animated.
+    pub thumbnail_url: String,
+    /// In pixels.
+    pub width: u32,
+    /// In pixels.
+    pub height: u32,
+    /// The description for people who cannot see it.
+    pub alt: String,
+}
+
+/// An uploaded picture to put into a post.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewPicture {
+    /// From `POST /api/v1/pictures`.
+    pub id: String,
+    /// The description for people who cannot see it.
+    #[serde(default)]
+    #[schema(max_length = 1500)]
+    pub alt: String,
 }
 
 impl Item {
@@ -127,6 +159,8 @@ impl CachedItem {
         let names = |author: &Author| author.name.len() + author.handle.len();
         let names = names(&item.author) + item.shared_by.as_ref().map_or(0, names);
         let texts = item.text.len() + item.url.as_ref().map_or(0, String::len) + names;
+        let picture = |it: &Picture| size_of_val(it) + it.url.len() + it.thumbnail_url.len() + it.alt.len();
+        let texts = texts + item.pictures.iter().map(picture).sum::<usize>();
         size_of_val(&*self.0) + texts + json.as_ref().map_or(0, |json| json.get().len())
     }
 }
@@ -353,6 +387,7 @@ mod tests {
     fn preserialised_item_matches_plain_json() {
         let author = Author { id: 5_u64.try_into().unwrap(), handle: "ada".into(), name: "A \"L\"".into() };
         let item = Item {
+            pictures: Vec::new(),
             id: 7_u64.try_into().unwrap(),
             author: author.clone(),
             text: "a\n<b>".to_owned(),

@@ -44,7 +44,7 @@ fn requirement(path: &str) -> Requirement {
         _ if path.starts_with(cluster::PEER_PATHS) => Requirement::Internal,
         _ if path == "/v1/rank" => Requirement::Level(Level::Read),
         _ if seawall_accounts::is_page(path) => Requirement::Public,
-        "settings" | "signup" | "assets" | "worker.js" | "openapi.json" => Requirement::Public,
+        "settings" | "signup" | "assets" | "media" | "worker.js" | "openapi.json" => Requirement::Public,
         // The handlers show public posts and profiles to anyone, and ask for a user's token for the rest.
         "" | "api" | "post" | "find" | "me" | "notifications" | "notices" | "events" => {
             Requirement::UserToken
@@ -105,6 +105,7 @@ pub(crate) fn router(api: &Arc<Api>, config: &Config, host: &Host) -> Router {
     let levels = seawall_net::degradation::router(Box::new(deps.degradation.clone()), host)
         .route_layer(from_fn_with_state(api.service.clone(), broadcast::spread_pin));
     let routes = api::router(sign_ups.clone())
+        .merge(deps.media.routes(crate::pictures::PREFIX))
         .merge(page::router(sign_ups))
         .fallback(api::not_found)
         .method_not_allowed_fallback(api::method_not_allowed)

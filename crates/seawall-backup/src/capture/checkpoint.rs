@@ -112,7 +112,7 @@ impl Checkpoints {
         for name in databases.followers.keys().cloned().collect::<Vec<_>>() {
             databases.maintain(&name);
         }
-        let listing = listing::list(&self.data)?;
+        let listing = listing::list(&self.data, &self.listing)?;
         self.follow(&listing, &mut databases)?;
         let followers = &mut databases.followers;
         let plains = self.open_plain_files(&listing, followers, wants_all)?;
@@ -228,7 +228,7 @@ impl Checkpoints {
         listing: &Listing,
         plains: &BTreeMap<String, Plain>,
     ) -> Result<(), CaptureError> {
-        let now = listing::list(&self.data)?;
+        let now = listing::list(&self.data, listing)?;
         let mut changed = listing::first_difference(listing, &now);
         for name in plains.keys() {
             changed = changed.or(self.is_live_database(name)?.then_some(name));

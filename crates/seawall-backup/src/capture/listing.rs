@@ -54,6 +54,11 @@ pub(super) fn is_append_only(path: &str) -> bool {
     name.ends_with(".log") || (name.starts_with("audit.") && name.ends_with(".jsonl"))
 }
 
+/// Whether a file is one that a user uploaded. It never changes, and there can be very many.
+pub(super) fn is_upload(path: &str) -> bool {
+    path.starts_with("files/")
+}
+
 /// Whether a file or directory is left out.
 fn is_excluded(path: &str) -> bool {
     let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -75,11 +80,13 @@ fn is_excluded(path: &str) -> bool {
         // before the registry needs them, and would otherwise accept a revoked token.
         "discovery" => name.starts_with("discovery-"),
         "backup" => name != "installation",
-        _ => false,
+        // An upload in progress.
+        _ => is_upload(path) && name.contains('#'),
     }
 }
 
-pub(super) fn list(data: &Path) -> Result<Listing, CaptureError> {
+/// Takes the stamps of uploads from `known`, which saves a system call for each.
+pub(super) fn list(data: &Path, known: &Listing) -> Result<Listing, CaptureError> {
     let mut listing = Listing::new();
     let mut pending = vec![String::new()];
     while let Some(prefix) = pending.pop() {
@@ -95,6 +102,10 @@ pub(super) fn list(data: &Path) -> Result<Listing, CaptureError> {
                 entry.file_name().into_string().map_err(|_| refuse("its name is not UTF-8; rename it"))?;
             let path = format!("{prefix}{name}");
             if is_excluded(&path) {
+                continue;
+            }
+            if let Some(stamp) = known.get(&path).filter(|_| is_upload(&path)) {
+                listing.insert(path, *stamp);
                 continue;
             }
             let metadata = match fs::metadata(entry.path()) {

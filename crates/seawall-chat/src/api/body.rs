@@ -51,39 +51,51 @@ fn exceeds_depth(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// Parses the multipart form that libraries send when a request may have files. The JSON is in the part
-/// `payload_json`; without it, each part is one field. Files are not stored, so they are rejected rather than
-/// dropped.
+/// Parses the multipart form of a route that takes no files. They are rejected rather than dropped.
 async fn multipart(kind: &str, bytes: Bytes) -> Result<Value, ApiError> {
-    let malformed =
-        || ApiError::field("", "CONTENT_TYPE_INVALID", "The multipart body does not match its boundary");
     let boundary = multer::parse_boundary(kind).ok().filter(|b| (1..=70).contains(&b.len()));
     let stream = futures_util::stream::iter([Ok::<_, std::convert::Infallible>(bytes)]);
     let mut form = multer::Multipart::new(stream, boundary.ok_or_else(malformed)?);
-    let mut payload = None;
-    let mut fields = Map::new();
+    let mut fields = Vec::new();
     while let Some(field) = form.next_field().await.map_err(|_| malformed())? {
         let name = field.name().filter(|_| field.index() < PARTS_MAX).ok_or_else(malformed)?.to_owned();
-        let is_file = field.file_name().is_some() || name.starts_with("file");
-        let content = &field.bytes().await.map_err(|_| malformed())?;
+        if field.file_name().is_some() {
+            return Err(ApiError::field("attachments", "FILES_NOT_SUPPORTED", "This route takes no files."));
+        }
+        fields.push((name, field.bytes().await.map_err(|_| malformed())?));
+    }
+    from_fields(fields)
+}
+
+/// The JSON of a multipart form: the part `payload_json`, or without it one field for each part.
+pub(super) fn from_fields(parts: Vec<(String, Bytes)>) -> Result<Value, ApiError> {
+    let (mut payload, mut fields) = (None, Map::new());
+    for (name, content) in parts {
         match name.as_str() {
-            _ if is_file => {
-                let message = "This server does not store files; send the message without them";
-                return Err(ApiError::field("attachments", "FILES_NOT_SUPPORTED", message));
+            "payload_json" => payload = Some(parse(&content)?),
+            _ if name.starts_with("file") => {
+                return Err(ApiError::field(
+                    "attachments",
+                    "FILES_NOT_SUPPORTED",
+                    "A file's part needs a filename.",
+                ));
             }
-            "payload_json" => payload = Some(parse(content)?),
             "content" | "nonce" => {
-                let text = std::str::from_utf8(content).map_err(|_| malformed())?;
+                let text = std::str::from_utf8(&content).map_err(|_| malformed())?;
                 fields.insert(name, Value::String(text.to_owned()));
             }
             // Left as text if it is not JSON, so that validation names the field.
             _ => {
-                let text = || String::from_utf8_lossy(content).into();
-                fields.insert(name, parse(content).unwrap_or_else(|_| text()));
+                let text = || String::from_utf8_lossy(&content).into();
+                fields.insert(name, parse(&content).unwrap_or_else(|_| text()));
             }
         }
     }
     Ok(payload.unwrap_or(Value::Object(fields)))
+}
+
+pub(super) fn malformed() -> ApiError {
+    ApiError::field("", "CONTENT_TYPE_INVALID", "The multipart body does not match its boundary")
 }
 
 #[cfg(test)]

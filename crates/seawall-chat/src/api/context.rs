@@ -158,7 +158,7 @@ pub(super) struct RequestContext {
     pub(super) headers: HeaderMap,
     params: Vec<(String, String)>,
     query: Vec<(String, String)>,
-    body: UnreadBody,
+    pub(super) body: UnreadBody,
     deadline: Option<Deadline>,
 }
 

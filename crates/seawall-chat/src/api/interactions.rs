@@ -48,7 +48,7 @@ async fn invoke(mut ctx: RequestContext) -> HandlerResult {
     };
     form.merge_errors(data);
     form.finish()?;
-    let attachment_size_limit = ctx.api.body_max as u64;
+    let attachment_size_limit = ctx.api.media()?.config().size_max;
     let has_nonce = nonce.is_some();
     let request =
         BotRequest::Invoke { input: input.ok_or(ApiError::Internal)?, nonce, attachment_size_limit };
@@ -91,13 +91,14 @@ fn component(form: &mut Form, data: &mut Form) -> Option<Input> {
 /// Handles a bot's first response to an interaction.
 pub(super) async fn callback(mut ctx: RequestContext, interaction: &Interaction) -> HandlerResult {
     let with_response = ctx.query_flag("with_response")?;
-    let mut form = token_messages::read_form(&mut ctx, interaction.channel).await?;
+    let mut form = ctx.token_form_with_files(interaction.channel).await?;
     let kind = form.choice("type", &[4, 5, 6, 7, 8, 9]);
     let kind = form.required("type", kind);
     let data = form.value("data").unwrap_or_else(|| Value::Object(Default::default()));
     let (Some(kind), Some(mut data)) = (kind, form.nested("data", data)) else {
         return form.finish().and(Err(ApiError::Internal));
     };
+    data.files = std::mem::take(&mut form.files);
     let callback = match kind {
         4 => Callback::Message(token_messages::parse_fields(&mut data, interaction.channel)),
         5 => {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, mentions, threads};
+use super::{HandlerResult, RouteTable, files, mentions, threads};
 use crate::command::{Command, MessageFields, Patch};
 use crate::degradation::HISTORY_MAX;
 use crate::error::{ApiError, BulkDeleteError};
@@ -130,11 +130,11 @@ pub(super) async fn find(ctx: &RequestContext) -> Result<Message, ApiError> {
 
 async fn create(mut ctx: RequestContext) -> HandlerResult {
     let channel = ctx.id("channel_id")?;
-    let mut form = ctx.form().await?;
+    let mut form = ctx.form_with_files().await?;
     let message = parse_fields(&mut form, channel);
     let enforce_nonce = form.bool("enforce_nonce").unwrap_or(false);
     form.finish()?;
-    if message.content.trim().is_empty() && message.embeds.is_empty() && message.components.is_empty() {
+    if message.content.trim().is_empty() && !message.has_more_than_text() {
         return Err(ApiError::EmptyMessage);
     }
     let nonce = message.nonce.as_ref().filter(|_| enforce_nonce).map(echo);
@@ -152,6 +152,7 @@ async fn create(mut ctx: RequestContext) -> HandlerResult {
 
 pub(super) fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {
     let mut message = MessageFields {
+        attachments: files::parse_new(form),
         content: form.text("content", 0..=CONTENT_MAX, TextKind::Lines).unwrap_or_default(),
         nonce: parse_nonce(form),
         embeds: rich::embeds(form).unwrap_or_default(),
@@ -161,7 +162,6 @@ pub(super) fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {
         ..MessageFields::default()
     };
     parse_reference(form, channel, &mut message);
-    reject_attachments(form);
     form.unsupported(&["tts", "poll", "sticker_ids", "shared_client_theme"]);
     message
 }
@@ -205,28 +205,29 @@ fn parse_reference(form: &mut Form, channel: Id, message: &mut MessageFields) {
     form.merge_errors(inner);
 }
 
-/// Rejects attachment metadata, because files are not stored.
-fn reject_attachments(form: &mut Form) {
-    if form.list("attachments", 10).is_some_and(|list| !list.is_empty()) {
-        let text = "This server does not store files; send the message without them";
-        form.add_error("attachments", "FILES_NOT_SUPPORTED", text);
-    }
-}
-
 async fn edit(mut ctx: RequestContext) -> HandlerResult {
     let (channel, message) = (ctx.id("channel_id")?, ctx.id("message_id")?);
-    let mut form = ctx.form().await?;
-    let MessageChanges { content, embeds, components, flags, allowed_mentions } = parse_changes(&mut form);
+    let mut form = ctx.form_with_files().await?;
+    let MessageChanges { attachments, content, embeds, components, flags, allowed_mentions } =
+        parse_changes(&mut form);
     form.finish()?;
-    let command =
-        Command::UpdateMessage { channel, message, content, embeds, components, flags, allowed_mentions };
+    let command = Command::UpdateMessage {
+        channel,
+        message,
+        attachments,
+        content,
+        embeds,
+        components,
+        flags,
+        allowed_mentions,
+    };
     Ok(Reply::Raw(ctx.submit(command).await?.body))
 }
 
 /// Parses an edit, in which null clears a field.
 pub(super) fn parse_changes(form: &mut Form) -> MessageChanges {
-    reject_attachments(form);
     MessageChanges {
+        attachments: files::parse_edit(form),
         content: clear_to_default(
             form.patch("content", |f| f.text("content", 0..=CONTENT_MAX, TextKind::Lines)),
         ),

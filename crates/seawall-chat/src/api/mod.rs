@@ -13,6 +13,7 @@
 //! | `guilds`, `members`, `roles` | guilds, bans, members, roles |
 //! | `channels`, `invites` | channels, permission overwrites, typing, invites |
 //! | `messages`, `reactions` | messages, pins, reactions |
+//! | `files`, `avatars` | attachments and avatars |
 //! | `threads` | threads and their members |
 //! | `commands`, `interactions`, `webhooks` | application commands, interactions, incoming webhooks |
 //! | `url_token`, `token_messages` | the routes that the token of a webhook or an interaction authorizes |
@@ -26,11 +27,13 @@
 pub(crate) mod accounts;
 pub mod admin;
 mod auth;
+mod avatars;
 mod body;
 mod channels;
 mod commands;
 mod context;
 mod errors;
+pub(crate) mod files;
 mod guilds;
 mod interactions;
 mod invites;
@@ -58,6 +61,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::handler::Handler;
 use axum::response::Response;
+use seawall_media::Media;
 use seawall_net::access::ClientAddr;
 use seawall_net::host::Host;
 use seawall_net::telemetry::Counter;
@@ -96,6 +100,8 @@ pub struct ApiParts {
     pub hub: Option<Arc<Hub>>,
     /// `None` if this process runs no gateway.
     pub push: Option<Arc<crate::push::Push>>,
+    /// `None` if this process serves no files.
+    pub media: Option<Arc<Media>>,
     /// The gateway URL given to clients: `ws://host:port`, without a trailing slash.
     pub gateway_url: String,
     /// Sessions a client may start per 5 s, reported as `max_concurrency`.
@@ -116,6 +122,7 @@ pub(crate) struct Api {
     sessions: Option<admin::SessionsHandle>,
     hub: Option<Arc<Hub>>,
     push: Option<Arc<crate::push::Push>>,
+    media: Option<Arc<Media>>,
     gateway_url: String,
     identify_max: u32,
     body_max: usize,
@@ -142,6 +149,7 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         sessions: parts.sessions,
         hub: parts.hub,
         push: parts.push,
+        media: parts.media,
         gateway_url: parts.gateway_url,
         identify_max: parts.identify_max,
         body_max: parts.body_max,
@@ -152,7 +160,12 @@ pub fn router(parts: ApiParts, host: &Host) -> Router {
         keys: IdempotencyKeys::new(),
     });
     let versioned = route_table().router;
-    let routes = Router::new()
+    let routes = api
+        .media
+        .as_ref()
+        .map(|media| media.routes(crate::attachments::PREFIX))
+        .unwrap_or_default()
+        .route("/avatars/{user_id}/{name}", axum::routing::get(avatars::serve))
         .nest("/api/v10", versioned.clone())
         .nest("/api/v9", versioned.clone())
         .nest("/api", versioned)
@@ -194,6 +207,7 @@ fn route_table() -> RouteTable {
     invites::register(&mut table);
     messages::register(&mut table);
     reactions::register(&mut table);
+    files::register(&mut table);
     threads::register(&mut table);
     commands::register(&mut table);
     interactions::register(&mut table);

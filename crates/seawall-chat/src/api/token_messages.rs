@@ -44,10 +44,6 @@ impl Holder {
     }
 }
 
-pub(super) async fn read_form(ctx: &mut RequestContext, _channel: Id) -> Result<Form, ApiError> {
-    ctx.form().await
-}
-
 pub(super) fn ephemeral_flag(form: &Form) -> u64 {
     form.peek("flags").and_then(parse_int).unwrap_or(0).cast_unsigned() & Message::EPHEMERAL
 }
@@ -68,7 +64,7 @@ pub(super) fn parse_fields(form: &mut Form, channel: Id) -> MessageFields {
 pub(super) async fn send(mut ctx: RequestContext, holder: &Holder) -> HandlerResult {
     let (channel, is_webhook) = (holder.channel(&ctx)?, matches!(holder, Holder::Webhook(_)));
     let wants_message = ctx.query_flag("wait")? || !is_webhook;
-    let mut form = read_form(&mut ctx, holder.home()).await?;
+    let mut form = ctx.token_form_with_files(holder.home()).await?;
     let fields = parse_fields(&mut form, channel);
     if !is_webhook {
         form.unsupported(&["username", "avatar_url"]);
@@ -99,7 +95,7 @@ pub(super) async fn change(mut ctx: RequestContext, holder: &Holder, is_edit: bo
     let (channel, message) = (holder.channel(&ctx)?, holder.message(&ctx)?);
     let mut changes = None;
     if is_edit {
-        let mut form = read_form(&mut ctx, holder.home()).await?;
+        let mut form = ctx.token_form_with_files(holder.home()).await?;
         changes = Some(messages::parse_changes(&mut form));
         form.finish()?;
     }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::context::{Reply, RequestContext};
 use super::rate::Bucket;
-use super::{HandlerResult, RouteTable, channels};
+use super::{HandlerResult, RouteTable, avatars, channels};
 use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::{Form, TextKind};
@@ -35,12 +35,12 @@ async fn get_current(ctx: RequestContext) -> HandlerResult {
 }
 
 async fn modify_current(mut ctx: RequestContext) -> HandlerResult {
-    let mut form = ctx.form().await?;
+    let (mut form, avatar) = Box::pin(avatars::read_profile(&mut ctx)).await?;
     let username = parse_username(&mut form, Some(&ctx.me.username));
     let global_name = form.patch("global_name", |f| f.text("global_name", GLOBAL_NAME, TextKind::Name));
-    form.unsupported(&["avatar", "banner"]);
+    form.unsupported(&["banner"]);
     form.finish()?;
-    ctx.submit(Command::UpdateUser { username, global_name }).await?;
+    ctx.submit(Command::UpdateUser { username, global_name, avatar }).await?;
     ctx.api.tokens.invalidate_all();
     get_current(ctx).await
 }

@@ -255,13 +255,15 @@ impl GuildActor {
             Command::UpdateMessage {
                 channel,
                 message,
+                attachments,
                 content,
                 embeds,
                 components,
                 flags,
                 allowed_mentions,
             } => {
-                let change = MessageChanges { content, embeds, components, flags, allowed_mentions };
+                let change =
+                    MessageChanges { attachments, content, embeds, components, flags, allowed_mentions };
                 let found = self.message(channel, message, requester).await?;
                 let channel_ref = self.channel_ref(channel)?;
                 self.decide(requester, |cx| messages::update(channel_ref, cx, found, change))

@@ -54,9 +54,15 @@ impl Handler<'_> {
                 let (token, at) = self.reset_token(user).await?;
                 Ok(response(&json!({ "token": token }), at, false))
             }
-            Command::UpdateUser { username, global_name } => {
-                self.update_user(request, requester.ok_or(ApiError::Unauthorized)?, username, global_name)
-                    .await
+            Command::UpdateUser { username, global_name, avatar } => {
+                self.update_user(
+                    request,
+                    requester.ok_or(ApiError::Unauthorized)?,
+                    username,
+                    global_name,
+                    avatar,
+                )
+                .await
             }
             Command::DeleteUser { user, transfer_guilds } => {
                 cleanup::delete_user(self.term, requester, user, transfer_guilds, self.deadline).await
@@ -173,9 +179,10 @@ impl Handler<'_> {
         id: Id,
         username: Option<String>,
         global_name: Patch<String>,
+        avatar: Patch<String>,
     ) -> AttemptResult {
         let before = self.user(id).await?;
-        let user = users::update(&before, username, global_name);
+        let user = users::update(&before, username, global_name, avatar);
         let is_renamed = fold_case(&user.username) != fold_case(&before.username);
         if is_renamed {
             let claim = CommandRequest {
@@ -187,8 +194,11 @@ impl Handler<'_> {
         }
         let hk = hk_user(id);
         let fingerprint = serde_json::to_vec(&request.command).unwrap_or_default();
-        let mut batch =
-            writes::plain(hk, vec![ops::user_update(&user), writes::save_response(decide::raw(&user).get())]);
+        let mut batch = writes::plain(hk, vec![ops::user_update(&user)]);
+        if user.avatar != before.avatar {
+            batch.ops.extend(storage::files::keep_avatar(&user));
+        }
+        batch.ops.push(writes::save_response(decide::raw(&user).get()));
         batch.key = Some(idempotency_key(hk, request.key, &fingerprint));
         batch.owned = Some(self.term.fence(hk));
         batch.tell = if user == before {

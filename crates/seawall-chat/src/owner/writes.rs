@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::decide::{LookupRow, Plan, RowChange};
 use crate::event::Event;
 use crate::id::Id;
-use crate::storage::{self, ChannelLocation, Subject, hk_channel, hk_invite, hk_user, ops};
+use crate::storage::{self, ChannelLocation, Subject, files, hk_channel, hk_invite, hk_user, ops};
 
 /// Saves a response with the idempotency key, so that a retry gets the same one.
 const SAVE_RESPONSE: Sql = Sql { name: "save a response", text: "SELECT CAST($1 AS TEXT)" };
@@ -36,6 +36,11 @@ pub(super) fn batch(
     saves_response: bool,
 ) -> Batch {
     let mut ops = plan.rows.iter().flat_map(|row| statements(target, row, now)).collect::<Vec<_>>();
+    let deleted = plan.rows.iter().filter_map(|row| match row {
+        RowChange::MessageDeleted(channel, message) => Some((*channel, *message)),
+        _ => None,
+    });
+    ops.extend(files::release_messages(target.location, &deleted.collect::<Vec<_>>()));
     if saves_response {
         ops.push(save_response(plan.reply.get()));
     }
@@ -105,14 +110,23 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
     vec![match row {
         RowChange::GuildCreated(guild) => ops::guild_insert(guild),
         RowChange::Guild(guild) => ops::guild_update(guild),
-        RowChange::GuildDeleted(guild) => return ops::guild_delete(*guild),
+        RowChange::GuildDeleted(guild) => {
+            return [ops::guild_delete(*guild), vec![files::owner(location, *guild).release()]].concat();
+        }
         RowChange::Role(guild, role) => ops::role_put(*guild, role),
         RowChange::RoleDeleted(guild, role) => ops::role_delete(*guild, *role),
         RowChange::Channel(guild, channel) => ops::channel_put(*guild, channel),
         RowChange::ChannelDeleted(guild, channel) => {
             let contents = ops::channel_contents_delete(*guild, *channel);
-            return [ops::channel_delete(*guild, *channel)].into_iter().chain(contents).collect();
+            return [ops::channel_delete(*guild, *channel)]
+                .into_iter()
+                .chain(files::release_channel(location, *channel))
+                .chain(contents)
+                .collect();
         }
+        RowChange::Thread(row @ storage::ThreadRow::Deleted(thread)) => {
+ return vec![row.op(target.subject_id), files::owner(location, *thread).release_scope(thread.to_sql())];
+ }
         RowChange::Thread(row) => row.op(target.subject_id),
         RowChange::Bot(row) => row.op(target.hk),
         RowChange::Member(guild, member) => ops::member_put(*guild, member),
@@ -123,14 +137,26 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
         RowChange::Invite(invite) => ops::invite_put(invite, now),
         RowChange::InviteUsed(guild, code) => ops::invite_use(*guild, code, now),
         RowChange::InviteDeleted(guild, code) => ops::invite_delete(*guild, code),
-        RowChange::Message(message) => ops::message_insert(location, message),
-        RowChange::MessageEdited(message) => ops::message_update(location, message),
+        RowChange::Message(message) => {
+            return [ops::message_insert(location, message)]
+                .into_iter()
+                .chain(files::keep(location, message, false))
+                .collect();
+        }
+        RowChange::MessageEdited(message) => {
+            return [ops::message_update(location, message)]
+                .into_iter()
+                .chain(files::keep(location, message, true))
+                .collect();
+        }
         RowChange::MessageDeleted(channel, message) => {
             return ops::message_delete(location, *channel, *message).into();
         }
         RowChange::Pin(channel, message, at) => ops::message_pin(location, *channel, *message, *at),
         RowChange::Recipients(channel, users) => ops::direct_put(*channel, users),
-        RowChange::DirectDeleted(channel) => storage::direct_delete(*channel),
+        RowChange::DirectDeleted(channel) => {
+            return vec![storage::direct_delete(*channel), files::owner(location, *channel).release()];
+        }
         RowChange::Retention(guild, days, version) => Subject::Guild(*guild).set(*days, *version, now),
         RowChange::Reaction(channel, message, emoji, user, at) => {
             ops::reaction_add(location, *channel, *message, emoji, *user, *at)

@@ -29,6 +29,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use seawall_cluster::ownership::{Ownership, Range};
+use seawall_media::Media;
 use seawall_net::host::{Fault, Host};
 use seawall_net::telemetry::Counter;
 use seawall_store::outbox::{Admin, Options, Outbox};
@@ -88,9 +89,11 @@ impl Push {
         ownership: &Ownership,
         hub: &Arc<Hub>,
         degradation: &Degradation,
+        media: &Arc<Media>,
         host: &Host,
     ) -> Result<Arc<Push>, Fault> {
-        let destinations = Arc::new(Destinations::new(config, storage.clone(), hub.replica.clone(), host)?);
+        let destinations =
+            Arc::new(Destinations::new(config, storage.clone(), hub.replica.clone(), media.purges(), host)?);
         let mut options = Options::default();
         options.age_max = TTL;
         let outbox = Outbox::start(options, destinations.clone(), host)?;
@@ -116,6 +119,11 @@ impl Push {
             delivery: Once::new(),
             metrics,
         });
+        // Chat has one outbox, which also carries the purges of deleted files.
+        if !media.purges().is_empty() {
+            push.delivery.call_once(|| push.outbox.deliver_from(&storage.shards));
+        }
+        media.start_cleanup(push.outbox.clone(), None);
         for shard in 0..push.storage.shards() {
             if !config.webhooks.is_empty() {
                 // Before the port is served, so that the first message is covered.

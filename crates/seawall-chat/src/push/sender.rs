@@ -11,6 +11,7 @@ use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE};
 use http::request::Builder;
 use http::{Request, Response};
 use quick_cache::sync::Cache;
+use seawall_media::cdn::Purges;
 use seawall_net::host::{Fault, Host, chain};
 use seawall_net::idempotency;
 use seawall_policy::Outcome;
@@ -44,6 +45,7 @@ pub(super) struct Destinations {
     vapid: OnceCell<Vapid>,
     storage: Arc<Storage>,
     replica: Arc<Replica>,
+    purges: Arc<Purges>,
     host: Host,
 }
 
@@ -59,6 +61,7 @@ impl Destinations {
         config: &PushConfig,
         storage: Arc<Storage>,
         replica: Arc<Replica>,
+        purges: Arc<Purges>,
         host: &Host,
     ) -> Result<Destinations, Fault> {
         if let Some(problem) = config.check_files().into_iter().next() {
@@ -70,7 +73,7 @@ impl Destinations {
             webhooks.insert(receiver.destination(), Webhook { endpoint, path, secret_file });
         }
         let (config, services, vapid) = (config.clone(), Cache::new(SERVICES_CACHED), OnceCell::new());
-        Ok(Destinations { config, webhooks, services, vapid, storage, replica, host: host.clone() })
+        Ok(Destinations { config, webhooks, services, vapid, storage, replica, purges, host: host.clone() })
     }
 
     pub(super) fn webhooks(&self) -> Vec<&str> {
@@ -167,11 +170,17 @@ impl Destinations {
 
 impl Sender for Destinations {
     fn knows(&self, destination: &str) -> bool {
-        destination.starts_with(SERVICE_PREFIX) || self.webhooks.contains_key(destination)
+        destination.starts_with(SERVICE_PREFIX)
+            || self.webhooks.contains_key(destination)
+            || self.purges.knows(destination)
     }
 
     fn send<'a>(&'a self, message: &'a Message) -> Attempt<'a> {
-        Box::pin(self.deliver(message))
+        if self.purges.knows(&message.destination) {
+            self.purges.send(message)
+        } else {
+            Box::pin(self.deliver(message))
+        }
     }
 }
 

@@ -144,7 +144,11 @@ impl Parser {
                 ("spacing", Some(form.choice("spacing", &[1, 2]).unwrap_or(1).into())),
             ],
             FILE => {
-                form.add_error("file", "FILES_NOT_SUPPORTED", "This server does not store files.");
+                form.add_error(
+                    "file",
+                    "FILES_NOT_SUPPORTED",
+                    "This server does not support file components; use an attachment.",
+                );
                 return None;
             }
             _ => self.select(form, kind)?,

@@ -90,6 +90,7 @@ impl Deletion {
             expect_any(&BEGIN, vec![hk.into(), id.into(), user.username.as_str().into(), now.0.into()]),
             expect_any(&DELETE_USER, vec![hk.into(), id.into()]),
             ops::tokens_revoke(id),
+            super::files::user(id).release(),
             password,
             token_records,
             super::bots::commands_delete(id),

@@ -18,33 +18,33 @@ pub const PAGE_MAX: u32 = 100;
 /// Maximum pins listed; the owner process allows no more in a channel.
 const PINS_MAX: i64 = 50;
 
-/// Columns per message in the view `chat_said`. After `hk` and `channel_id` it has them twice: for the
+/// Columns per message in the view `chat_history`. After `hk` and `channel_id` it has them twice: for the
 /// message and for the one it replies to.
-const COLUMNS: usize = 13;
+const COLUMNS: usize = 14;
 const FIRST_COLUMN: usize = 2;
-/// Offset of the last of those columns.
+/// Offset of that column among them.
 const PINNED_AT: usize = 12;
 
 const BEFORE: Sql = Sql {
     name: "messages before",
-    text: "SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2 AND id < $3 ORDER BY id DESC LIMIT $4",
+    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id < $3 ORDER BY id DESC LIMIT $4",
 };
 const SINCE: Sql = Sql {
     name: "messages since",
-    text: "SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2 AND id >= $3 ORDER BY id LIMIT $4",
+    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id >= $3 ORDER BY id LIMIT $4",
 };
-/// The columns of `chat_said`, without the referenced message.
+/// The columns of `chat_history`, without the referenced message.
 const WITHOUT_REFERENCES: Sql = Sql {
     name: "messages without references",
     text: "SELECT hk, channel_id, id, author, content, edited_at, kind, flags, reply_to, mention_everyone, mentions,
-               mention_roles, embeds, components, pinned_at
+               mention_roles, embeds, components, pinned_at, attachments
            FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id > $3 ORDER BY id LIMIT $4",
 };
 const MESSAGE: Sql =
-    Sql { name: "a message", text: "SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2 AND id = $3" };
+    Sql { name: "a message", text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id = $3" };
 const PINS: Sql = Sql {
     name: "pinned messages",
-    text: "SELECT * FROM chat_said WHERE hk = $1 AND channel_id = $2 AND pinned_at IS NOT NULL
+    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND pinned_at IS NOT NULL
            ORDER BY pinned_at DESC LIMIT $3",
 };
 const AUTHOR: Sql = Sql {
@@ -125,8 +125,10 @@ impl Storage {
                 rows
             }
         };
-        let mut messages =
-            rows.iter().map(|row| parse_with_reference(row, location)).collect::<Result<Vec<_>, _>>()?;
+        let mut messages = rows
+            .iter()
+            .map(|row| parse_with_reference(row, location, self.files_origin()))
+            .collect::<Result<Vec<_>, _>>()?;
         if let (Some(newest), Some(oldest)) = (messages.first(), messages.last()) {
             let mut reactions = source.reactions(oldest.id, newest.id, reader).await?;
             for message in &mut messages {
@@ -159,7 +161,7 @@ impl Storage {
     ) -> Result<Option<Message>, StorageError> {
         let found = self.read(&MESSAGE, location.hk(channel), vec![channel.into(), id.into()]).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
-        let mut message = parse_with_reference(row, location)?;
+        let mut message = parse_with_reference(row, location, self.files_origin())?;
         message.reactions = self.reactions_of(location, channel, id, reader).await?;
         Ok(Some(message))
     }
@@ -196,7 +198,7 @@ impl Storage {
         let found = self.read(&PINS, location.hk(channel), vec![channel.into(), PINS_MAX.into()]).await?;
         let mut pins = Vec::with_capacity(found.rows.len());
         for row in &found.rows {
-            let mut message = parse_with_reference(row, location)?;
+            let mut message = parse_with_reference(row, location, self.files_origin())?;
             message.reactions = self.reactions_of(location, channel, message.id, reader).await?;
             pins.push((Wall(row.int(FIRST_COLUMN + PINNED_AT)?), message));
         }
@@ -360,16 +362,21 @@ pub(super) fn parse_origin(row: &Row, column: usize) -> Result<Origin, StorageEr
 }
 
 /// Parses a message and its referenced message, if that still exists.
-fn parse_with_reference(row: &Row, location: ChannelLocation) -> Result<Message, StorageError> {
+fn parse_with_reference(
+    row: &Row,
+    location: ChannelLocation,
+    files_origin: &str,
+) -> Result<Message, StorageError> {
     let mut message = parse_message(row, FIRST_COLUMN, location)?;
     let second = FIRST_COLUMN + COLUMNS;
     if !row.is_null(second) {
         message.referenced_message = Some(Box::new(self::parse_message(row, second, location)?));
     }
+    crate::attachments::set_origin(&mut message, files_origin);
     Ok(message)
 }
 
-/// Parses the message whose columns start at `first`, in the order of `chat_said`.
+/// Parses the message whose columns start at `first`, in the order of `chat_history`.
 fn parse_message(row: &Row, first: usize, location: ChannelLocation) -> Result<Message, StorageError> {
     let at = |column: usize| first + column;
     let (id, channel_id) = (id(row, at(0))?, id(row, 1)?);
@@ -390,7 +397,7 @@ fn parse_message(row: &Row, first: usize, location: ChannelLocation) -> Result<M
         mention_everyone: row.bool(at(7))?,
         mentions: list(row, at(8))?,
         mention_roles: list(row, at(9))?,
-        attachments: Vec::new(),
+        attachments: list(row, at(13))?,
         embeds: rich::stored_embeds(list(row, at(10))?),
         components: rich::stored_components(list(row, at(11))?),
         reactions: Vec::new(),

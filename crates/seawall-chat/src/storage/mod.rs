@@ -12,6 +12,7 @@ mod deletions;
 mod directs;
 mod encoded;
 mod error;
+pub(crate) mod files;
 mod guard;
 mod guilds;
 mod invites;
@@ -33,8 +34,8 @@ mod sweep;
 mod threads;
 mod users;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quick_cache::sync::Cache;
@@ -101,6 +102,7 @@ pub struct Storage {
     hot: HotPages,
     shared: Option<Shared>,
     lookups: Lookups,
+    files_origin: OnceLock<String>,
 }
 
 impl Storage {
@@ -146,7 +148,17 @@ impl Storage {
             hot: HotPages::new(),
             shared: None,
             lookups: Lookups::default(),
+            files_origin: OnceLock::new(),
         }
+    }
+
+    /// Sets the origin of the attachments in the messages that are read. Only the first call counts.
+    pub(crate) fn set_files_origin(&self, origin: String) {
+        self.files_origin.get_or_init(|| origin);
+    }
+
+    pub(crate) fn files_origin(&self) -> &str {
+        self.files_origin.get().map_or("", String::as_str)
     }
 
     #[must_use]

@@ -286,6 +286,8 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 10, sql: seawall_accounts::SCHEMA },
     Migration { version: 11, sql: super::bots::SCHEMA },
     Migration { version: 12, sql: super::read_states::SCHEMA },
+    Migration { version: 13, sql: seawall_media::table::SCHEMA },
+    Migration { version: 14, sql: super::files::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -36,7 +36,7 @@ fn commands(process: &Process) -> u64 {
 }
 
 fn rename(name: &str) -> Command {
-    Command::UpdateUser { username: Some(name.to_owned()), global_name: Patch::Keep }
+    Command::UpdateUser { avatar: Patch::Keep, username: Some(name.to_owned()), global_name: Patch::Keep }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -581,7 +581,11 @@ async fn concurrent_username_claims_have_one_winner() {
     let ada = p.user("ada").await;
     for round in 0..40 {
         let name = format!("name{round}");
-        let rename = Command::UpdateUser { username: Some(name.clone()), global_name: Patch::Keep };
+        let rename = Command::UpdateUser {
+            avatar: Patch::Keep,
+            username: Some(name.clone()),
+            global_name: Patch::Keep,
+        };
         let (created, renamed) = tokio::join!(p.as_operator(create_user(&name)), p.as_user(ada, rename));
         let outcome = (created.map(|_| ()), renamed.map(|_| ()));
         assert!(outcome.0.is_ok() != outcome.1.is_ok(), "{name}: {outcome:?}");

@@ -117,6 +117,7 @@ async fn messages_support_edits_reactions_pins_and_deletion() {
     let mut feed = p.subscribe("g");
     let message_id = p.send(bob, channel, "one").await.unwrap();
     let edit = |flags, content: Option<&str>| Command::UpdateMessage {
+        attachments: None,
         channel,
         message: message_id,
         content: content.map(str::to_owned),
@@ -367,8 +368,11 @@ async fn profile_changes_propagate_and_usernames_stay_unique() {
     let (guild, channel) = p.guild(ada, "engines").await;
     let direct = id(&p.ok(ada, Command::OpenDirect { recipient: bob }).await);
     let mut feed = p.subscribe("g");
-    let rename =
-        |name: &str| Command::UpdateUser { username: Some(name.to_owned()), global_name: Patch::Keep };
+    let rename = |name: &str| Command::UpdateUser {
+        avatar: Patch::Keep,
+        username: Some(name.to_owned()),
+        global_name: Patch::Keep,
+    };
     assert_eq!(p.err(ada, rename("BOB")).await.code(), 50035);
     p.ok(ada, rename("countess")).await;
     let (dispatch, d) = event(&mut feed, "USER_UPDATE").await;

@@ -101,7 +101,11 @@ fn table() -> Vec<(&'static str, BuildCommand, [u32; 6])> {
         ("reset token", |f, _| Command::ResetToken { user: f.victim }, ALL_DENIED),
         (
             "update user",
-            |_, _| Command::UpdateUser { username: None, global_name: Patch::Set("n".to_owned()) },
+            |_, _| Command::UpdateUser {
+                avatar: Patch::Keep,
+                username: None,
+                global_name: Patch::Set("n".to_owned()),
+            },
             ALL_ALLOWED,
         ),
         ("open direct", |f, _| Command::OpenDirect { recipient: f.victim }, ALL_ALLOWED),
@@ -277,6 +281,7 @@ fn table() -> Vec<(&'static str, BuildCommand, [u32; 6])> {
         (
             "edit another's message",
             |f, _| Command::UpdateMessage {
+                attachments: None,
                 channel: f.channel,
                 message: f.messages[0],
                 content: name("no"),

@@ -61,6 +61,7 @@ async fn without_gateway() -> (Chat, mpsc::Receiver<SessionRequest>) {
         sessions: Some(sessions),
         hub: None,
         push: None,
+        media: None,
         gateway_url: String::new(),
         identify_max: 1,
         body_max: 1 << 16,

@@ -103,7 +103,7 @@ async fn invalid_fields_are_reported_by_path() {
             "allowed_mentions.parse.0",
             "BASE_TYPE_CHOICES",
         ),
-        (json!({ "content": "x", "attachments": [{ "id": 0 }] }), "attachments", "FILES_NOT_SUPPORTED"),
+        (json!({ "content": "x", "attachments": [{ "id": 0 }] }), "attachments", "ATTACHMENT_NOT_FOUND"),
         (json!([]), "", "MODEL_TYPE_CONVERT"),
     ];
     let new_messages = new_messages.map(|(body, field, code)| ("POST", &messages, body, field, code));
@@ -215,7 +215,7 @@ async fn harmless_extras_from_libraries_are_accepted() {
 }
 
 #[tokio::test]
-async fn multipart_accepts_json_and_rejects_files() {
+async fn multipart_accepts_json_and_files() {
     let (chat, fixture) = setup().await;
     let content_type = "multipart/form-data; boundary=----x";
     let part = |name: &str, content: &str| {
@@ -229,8 +229,8 @@ async fn multipart_accepts_json_and_rejects_files() {
     let file = part("name=\"files[0]\"; filename=\"a.png\"", "\u{1}\u{2}");
     let response =
         post(&chat, &fixture, content_type, format!("{payload}{file}------x--\r\n").as_bytes()).await;
-    assert_eq!(field_errors(&response), [("attachments".to_owned(), "FILES_NOT_SUPPORTED".to_owned())]);
-    let huge = part("name=\"files[0]\"; filename=\"a.png\"", &"x".repeat(2 << 20));
+    assert_eq!(response.ok()["attachments"][0]["size"], 2);
+    let huge = part("name=content", &"x".repeat(2 << 20));
     let response =
         post(&chat, &fixture, content_type, format!("{payload}{huge}------x--\r\n").as_bytes()).await;
     assert_eq!(response.code(), (413, Some(40005)));

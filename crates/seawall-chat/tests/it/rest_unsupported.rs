@@ -34,15 +34,9 @@ async fn unimplemented_fields_accept_only_their_defaults() {
         ),
         (
             "PATCH",
-            format!("/channels/{c}/messages/{message}"),
-            json!({}),
-            json!({ "attachments": [[{ "id": 0 }], []] }),
-        ),
-        (
-            "PATCH",
             "/users/@me".to_owned(),
             json!({}),
-            json!({ "avatar": [IMAGE, null], "banner": [IMAGE, null] }),
+            json!({ "banner": [IMAGE, null] }),
         ),
         (
             "POST",

@@ -61,6 +61,7 @@ impl SearchProcess {
 
     pub(crate) async fn edit(&self, user: Id, channel: Id, message: Id, content: &str) {
         let command = Command::UpdateMessage {
+            attachments: None,
             channel,
             message,
             content: Some(content.to_owned()),

@@ -91,7 +91,7 @@ fn resolved(text: &str, key: &[&str], dir: &Path) -> Option<String> {
         }
         ["balancer", "access_log", "path"] => (text != "-").then(|| join(text)),
         ["registry", "backup", "dir"] => Some(join(text)),
-        ["backup", "url"] => (!text.contains("://")).then(|| join(text)),
+        ["backup", "url"] | ["chat" | "feed", "files", "url"] => (!text.contains("://")).then(|| join(text)),
         _ => names_input_file(key).then(|| join(text)),
     }
 }

@@ -60,9 +60,13 @@ pub(super) fn check(config: &Config, systems: &[System]) -> Vec<String> {
                     &config.links.analytics.password_file,
                 ));
             }
-            System::Chat => problems.extend(config.chat.push.check_files()),
+            System::Chat => {
+                problems.extend(config.chat.push.check_files());
+                problems.extend(config.chat.files.check_files("chat"));
+            }
+            System::Feed => problems.extend(config.feed.files.check_files("feed")),
             System::Operator => problems.extend(config.operator.check_files()),
-            System::Graph | System::Feed => {}
+            System::Graph => {}
         }
     }
     problems

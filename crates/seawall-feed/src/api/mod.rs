@@ -14,6 +14,7 @@ pub(crate) mod events;
 pub(crate) mod home;
 mod operator;
 mod people;
+mod pictures;
 mod posts;
 pub(crate) mod problems;
 mod routes;
@@ -181,8 +182,12 @@ impl ApiCall {
         result.map(|Query(query)| query).map_err(|e| bad_request("bad_query", e.body_text()))
     }
 
+    pub(crate) fn take_body(&mut self) -> Body {
+        self.body.get_mut().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
+    }
+
     pub(crate) async fn bytes(&mut self) -> Result<Vec<u8>, Problem> {
-        let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default();
+        let body = self.take_body();
         Ok(body::read(&self.parts.headers, body, self.api.body_max).await?.to_vec())
     }
 

@@ -8,20 +8,25 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{ApiCall, PageParams, created, json_with_etag, limit, ok, parse_segment};
-use crate::model::Reaction;
+use crate::model::{NewPicture, Reaction};
 use crate::service;
 
 /// Request to create or edit a post.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewPost {
-    /// At most 5,000 characters.
-    #[schema(min_length = 1, max_length = 5000)]
+    /// At most 5,000 characters. May be empty in a post with pictures.
+    #[serde(default)]
+    #[schema(max_length = 5000)]
     pub text: String,
     /// Link to attach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 2048, pattern = "^https?://")]
     pub url: Option<String>,
+    /// Uploaded pictures to show.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 4)]
+    pub pictures: Option<Vec<NewPicture>>,
 }
 
 /// Request to create a comment.
@@ -50,7 +55,7 @@ pub(super) async fn post(mut call: ApiCall) -> Result<Response, Problem> {
 
 impl NewPost {
     fn as_ref(&self) -> service::NewPost<'_> {
-        service::NewPost { text: &self.text, url: self.url.as_deref() }
+        service::NewPost { text: &self.text, url: self.url.as_deref(), pictures: self.pictures.as_deref() }
     }
 }
 

@@ -21,6 +21,7 @@
 //! | 409 | `handle_taken` | another user has this handle |
 //! | 413 | `body_too_large` | more than `body_max` bytes |
 //! | 422 | `idempotency_key_reused` | the key was used for a different request within a day |
+//! | 422 | `bad_picture` | the upload is not a picture, or has too many pixels |
 //! | 422 | `model_refused` | the model was not shown to beat chronological order |
 //! | 429 | `too_many` | per-user rate limit exceeded; see `Retry-After` |
 //! | 429 | `rate_limited` | too many sign-ups from this address; see `Retry-After` |

@@ -101,12 +101,30 @@ fn add_posts(routes: &mut Routes<Arc<Api>>) {
     routes
         .add(op.idempotent().returns::<Item>(201, "The post, stored and queued for delivery."), posts::post);
 
+    let picture =
+        ObjectBuilder::new().schema_type(Type::String).content_media_type("application/octet-stream");
+    let op = Operation::new(
+        "post",
+        crate::pictures::UPLOAD_PATH,
+        "addPicture",
+        "Upload a picture for a post",
+    )
+    .description(
+        "A JPEG, PNG, GIF or WebP file, as the body or in a form. Unless a post uses it, it lasts an hour.",
+    )
+    .body_as("application/octet-stream", picture.into());
+    routes.add(
+        op.returns::<crate::model::Picture>(201, "The picture, upright and without metadata."),
+        super::pictures::upload,
+    );
+
     let path = "/api/v1/posts/{id}";
     let op = Operation::new("get", path, "getPost", "Read a post").security(PUBLIC);
     routes.add(with_etag(op.returns::<Item>(200, "The post, as the caller sees it.")), posts::show);
 
-    let op = Operation::new("patch", path, "editPost", "Edit the caller's post")
-        .description("Replaces the whole content: omitting `url` removes the link.");
+    let op = Operation::new("patch", path, "editPost", "Edit the caller's post").description(
+        "Replaces the whole content: omitting `url` removes the link. Omitting `pictures` keeps them.",
+    );
     routes.add(op.body::<NewPost>().returns::<Item>(200, "The edited post."), posts::edit);
     routes.add(action("delete", path, "deletePost", "Delete the caller's post"), posts::delete);
 

@@ -49,6 +49,10 @@ fn request_range(request: &Request) -> Option<Range> {
     if request.method() == Method::POST && matches!(path, "/api/v1/users" | "/signup" | "/join") {
         return Some(request.extensions().get::<ClientAddr>().map_or(Range::FIRST, |c| address_range(c.ip)));
     }
+    // A browser sends its cookie along, and every process can serve a picture.
+    if path.starts_with(crate::pictures::PREFIX) {
+        return None;
+    }
     // Only the token that the handler will use counts, or a second one could choose another process's rate limit.
     let token =
         if path.starts_with("/api/") { seawall_net::auth::bearer(headers) } else { page::token(headers) };

@@ -162,6 +162,7 @@ impl Eraser {
             if let Some(deletion) = service.deps().storage.deletion(user).await? {
                 service.remove_account(&deletion, lists.deadline()).await?;
             }
+            service.write_pictures(user, vec![crate::pictures::owner(user).release()]).await?;
             for list in USER_LISTS {
                 while let count @ 1.. = lists.erase_page(user, list).await? {
                     *pass.users.entry(user).or_default() += count as u64;

@@ -22,6 +22,7 @@ pub struct Post {
     pub author: Id,
     pub text: String,
     pub url: Option<String>,
+    pub has_pictures: bool,
     /// When it was last edited, in Unix seconds.
     pub edited: Option<u32>,
 }
@@ -66,7 +67,7 @@ fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
         Value::Array(values) => values / 2,
         _ => return Err(unexpected_reply()),
     };
-    let mut kind = "";
+    let (mut kind, mut has_pictures) = ("", false);
     let (mut text, mut handle, mut name) = (None, None, None);
     let (mut about, mut url, mut author, mut edited) = (None, None, None, None);
     for _ in 0..pairs {
@@ -78,6 +79,7 @@ fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
             b"handle" => handle = value.text(),
             b"name" => name = value.text(),
             b"about" => about = value.text(),
+            b"kind" => has_pictures = value.text() == Some(crate::pictures::KIND),
             b"url" => url = value.text(),
             b"author" => author = value.number().and_then(|id| Id::try_from(id).ok()),
             b"edited" => edited = value.number().and_then(|at| u32::try_from(at).ok()),
@@ -92,7 +94,9 @@ fn object(replies: &mut Replies<'_>) -> Result<Option<Object>, FeedError> {
             name: to_owned(name).unwrap_or_default(),
             about: to_owned(about),
         }),
-        ("post", Some(author)) => Object::Post(Post { author, text: content, url: to_owned(url), edited }),
+        ("post", Some(author)) => {
+            Object::Post(Post { author, text: content, url: to_owned(url), has_pictures, edited })
+        }
         ("comment", Some(author)) => Object::Comment(Comment { author, text: content }),
         _ => Object::Other,
     }))
@@ -193,7 +197,8 @@ mod tests {
             *4\r\n$4\r\ntype\r\n$5\r\nplace\r\n$7\r\nversion\r\n$1\r\n1\r\n";
         let all = objects(&mut Replies::new(bytes)).unwrap();
         let ada = Profile { name: "Ada".to_owned(), ..Profile::default() };
-        let post = Post { author: id(7), text: "hi".to_owned(), url: None, edited: None };
+        let post =
+            Post { author: id(7), text: "hi".to_owned(), url: None, has_pictures: false, edited: None };
         assert_eq!(all, [Some(Object::User(ada)), None, Some(Object::Post(post)), Some(Object::Other)]);
     }
 

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
+use seawall_media::Media;
 use seawall_net::resp::client::Pipeline;
 use seawall_net::resp::{Replies, Value};
 use seawall_policy::deadline::Deadline;
@@ -30,7 +32,8 @@ use crate::graph::{
     edges_with_fields, objects, query,
 };
 use crate::id::Id;
-use crate::model::{Author, CachedItem, Item, Reaction};
+use crate::model::{Author, CachedItem, Item, Picture, Reaction};
+use crate::pictures;
 use crate::time::Timestamp;
 
 /// Maximum newer posts read per celebrity, and as many shares. Equals the number of pushed posts a feed
@@ -85,6 +88,7 @@ impl HydratedPage {
 
 /// Hydrates pages and caches what it reads.
 pub struct Hydrator {
+    media: Arc<Media>,
     graph: Graph,
     clock: Arc<dyn Clock>,
     changes: ChangeTracker,
@@ -153,8 +157,9 @@ impl Weighter<Id, CachedRead<Arc<ReaderState>>> for SizeWeighter {
 
 impl Hydrator {
     #[must_use]
-    pub fn new(graph: Graph, clock: Arc<dyn Clock>) -> Hydrator {
+    pub fn new(graph: Graph, media: Arc<Media>, clock: Arc<dyn Clock>) -> Hydrator {
         Hydrator {
+            media,
             graph,
             clock,
             changes: ChangeTracker::default(),
@@ -370,6 +375,7 @@ impl Hydrator {
             }
             page.reader_state = LoadState::Loaded(reader_state);
         }
+        let mut pictures = self.pictures(&to_fetch, &found).await;
         let items = build_items(&to_fetch, &user_ids, found);
         for ((nth, index), hydrated) in missing.into_iter().enumerate().zip(items) {
             if withdrawn[nth] != Ok(false) {
@@ -380,13 +386,18 @@ impl Hydrator {
                 page.posts[index] = LoadState::Loaded(None);
                 continue;
             }
+            let Ok(pictures) = pictures.remove(&nth).unwrap_or(Ok(Vec::new())) else {
+                page.unavailable.push(to_fetch[nth].post);
+                (page.posts[index], page.expires_at) = (LoadState::Loaded(None), None);
+                continue;
+            };
             // An unavailable count must not hide the post.
             let count = |list_index: usize| {
                 counts[list_index].as_ref().and_then(|all| all.get(nth)).copied().unwrap_or_default()
             };
             let (reactions, comments, shares) = (count(0), count(1), count(2));
-            let hydrated =
-                hydrated.map(|item| CachedItem::with_json(Item { reactions, comments, shares, ..item }));
+            let hydrated = hydrated
+                .map(|item| CachedItem::with_json(Item { pictures, reactions, comments, shares, ..item }));
             let Entry { post, shared_by, at, .. } = to_fetch[nth];
             if let Some(version) = version.filter(|_| is_complete) {
                 let cached = CachedRead { value: hydrated.clone(), at, version, expires_at };
@@ -395,6 +406,21 @@ impl Hydrator {
             page.posts[index] = LoadState::Loaded(hydrated);
         }
         Ok(newer)
+    }
+
+    /// Reads the pictures of the posts that have some, by their index.
+    async fn pictures(
+        &self,
+        entries: &[Entry],
+        found: &[Option<Object>],
+    ) -> HashMap<usize, Result<Vec<Picture>, FeedError>> {
+        let mut reads = Vec::new();
+        for (index, (entry, object)) in entries.iter().zip(found).enumerate() {
+            if let Some(Object::Post(Post { author, has_pictures: true, .. })) = object {
+                reads.push(async move { (index, pictures::of_post(&self.media, *author, entry.post).await) });
+            }
+        }
+        join_all(reads).await.into_iter().collect()
     }
 
     /// Fetches objects one at a time, because a multi-get fails entirely if one shard is down. Also returns
@@ -549,7 +575,9 @@ fn build_items(posts: &[Entry], user_ids: &[Id], found: Vec<Option<Object>>) -> 
         Some(Author { id, handle: profile.handle.clone(), name: profile.name.clone() })
     };
     let item = |(entry, object): (&Entry, Option<Object>)| {
-        let Some(Object::Post(Post { author: author_id, text, url, edited })) = object else { return None };
+        let Some(Object::Post(Post { author: author_id, text, url, edited, .. })) = object else {
+            return None;
+        };
         let shared_by = match entry.shared_by {
             Some(shared_by) => Some(author(shared_by)?),
             None => None,
@@ -559,6 +587,7 @@ fn build_items(posts: &[Entry], user_ids: &[Id], found: Vec<Option<Object>>) -> 
             author: author(author_id)?,
             text,
             url,
+            pictures: Vec::new(),
             at: entry.at.seconds(),
             edited,
             shared_by,

@@ -80,6 +80,7 @@ pub struct Options {
 pub struct HomeDeps {
     /// The source of truth.
     pub graph: Graph,
+    pub media: Arc<seawall_media::Media>,
     pub cache: Arc<FeedCache>,
     pub ranker: Arc<RankerClient>,
     pub degradation: Degradation,
@@ -118,7 +119,7 @@ impl HomeFeeds {
     #[must_use]
     pub fn new(deps: HomeDeps, options: Options) -> Arc<HomeFeeds> {
         Arc::new(HomeFeeds {
-            hydrator: Hydrator::new(deps.graph.clone(), deps.clock.clone()),
+            hydrator: Hydrator::new(deps.graph.clone(), deps.media.clone(), deps.clock.clone()),
             deps,
             options,
             builds: Mutex::default(),

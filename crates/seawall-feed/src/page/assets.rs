@@ -24,6 +24,7 @@ pub(super) const ASSETS: &[(&str, &str, &str)] = &[
     ("forms.js", JS, include_str!("forms.js")),
     ("offline.js", JS, include_str!("offline.js")),
     ("parts.js", JS, include_str!("parts.js")),
+    ("pictures.js", JS, include_str!("pictures.js")),
 ];
 
 /// A hash of the assets. It is a segment of their paths, so that a module's imports have it too: browsers cache assets for

@@ -1,6 +1,7 @@
 // The forms for posts and comments: the character count, the draft, and Ctrl+Enter.
 
 import { all } from "./parts.js";
+import { enhancePictures, removePreview } from "./pictures.js";
 
 /** @param {HTMLFormElement} form */
 function draftKey(form) {
@@ -43,6 +44,7 @@ export function update(form) {
 export function clearDraft(form) {
   if (!form.matches(".compose")) return;
   form.reset();
+  form.querySelectorAll(".previews > *").forEach(removePreview);
   update(form);
 }
 
@@ -63,6 +65,7 @@ function prepareComposers() {
 
 export function enhanceComposers() {
   prepareComposers();
+  enhancePictures();
   document.addEventListener("changed", prepareComposers);
   document.addEventListener("input", (event) => {
     const form = composerOf(event);

@@ -23,15 +23,17 @@ use seawall_net::problem::Problem;
 use seawall_policy::deadline::Deadline;
 use url::form_urlencoded;
 
-use super::session;
+use super::{session, upload};
 use crate::api::problems::problem;
 use crate::api::{self, Api, ApiCall};
 use crate::error::FeedError;
 use crate::id::Id;
+use crate::model::NewPicture;
+use crate::pictures;
 use crate::service::ListCursor;
 
 const HTML: &str = "text/html; charset=utf-8";
-const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// The longest wait for something that a page can do without.
@@ -210,9 +212,12 @@ impl FromRequest<Arc<Api>> for Form {
             let message = "the form was submitted from a site that is not ours; nothing was changed";
             return Err(Problem::new(StatusCode::FORBIDDEN, "foreign_page", message).into());
         }
+        let is_upload = pictures::is_upload(&request);
         let mut ctx = PageContext::from_request(request, api).await?;
-        let body = ctx.call.bytes().await?;
-        let fields: Vec<(String, String)> = form_urlencoded::parse(&body).into_owned().collect();
+        let fields: Vec<(String, String)> = match is_upload {
+            true => Box::pin(upload::read_form(&mut ctx)).await?,
+            false => form_urlencoded::parse(&ctx.call.bytes().await?).into_owned().collect(),
+        };
         let idempotency_key = match fields.iter().find(|(name, _)| name == "once") {
             Some((_, idempotency_key)) if !idempotency_key.is_empty() => idempotency_key.clone(),
             // A process that forwards the form adds the header.
@@ -232,6 +237,17 @@ impl Form {
             text if text.contains('\r') => text.replace("\r\n", "\n").replace('\r', "\n").into(),
             text => text.into(),
         }
+    }
+
+    /// The uploaded pictures, each with the description at its position.
+    pub(super) fn pictures(&self) -> Vec<NewPicture> {
+        let all = |name| {
+            self.fields.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.trim().to_owned())
+        };
+        let mut descriptions = all("alt");
+        all(upload::PICTURE)
+            .map(|id| NewPicture { id, alt: descriptions.next().unwrap_or_default() })
+            .collect()
     }
 
     fn raw(&self, name: &str) -> Option<&str> {

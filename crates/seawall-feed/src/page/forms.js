@@ -8,6 +8,7 @@
 
 import { clearDraft } from "./compose.js";
 import { all, announceChange, element, load, refresh, report, toast } from "./parts.js";
+import { chosenPictures } from "./pictures.js";
 
 const dialog = /** @type {HTMLDialogElement} */ (document.querySelector("dialog"));
 
@@ -41,11 +42,13 @@ async function hide(action, { hide: selector = "", undo = "", done = "" }) {
 async function submit(form, button) {
   const action = button?.getAttribute("formaction") ?? form.action;
   if (button?.dataset.hide) return hide(action, button.dataset);
-  const body = new URLSearchParams();
+  const pictures = chosenPictures(form);
+  const body = pictures.length ? new FormData() : new URLSearchParams();
   new FormData(form, button).forEach((value, name) => typeof value === "string" && body.append(name, value));
   const { source, remove, refresh: parts = "", once } = form.dataset;
   if (source) body.set("back", source);
   if (once) body.set("once", once);
+  if (body instanceof FormData) pictures.forEach((picture) => body.append("files", picture));
   const page = await load(action, { method: "POST", body });
   clearDraft(form);
   if (dialog.contains(form)) dialog.close();

@@ -31,6 +31,7 @@ struct HomePage<'a> {
     /// The post that the reader just hid.
     hidden: Option<Id>,
     text_max: usize,
+    picture_bytes_max: u64,
 }
 
 impl HomePage<'_> {
@@ -71,13 +72,19 @@ pub(super) async fn home(ctx: PageContext) -> Result<Response, PageError> {
         latest,
         hidden: ctx.query_param("hidden").and_then(|post| post.parse().ok()),
         text_max: TEXT_MAX,
+        picture_bytes_max: service.deps().media.config().size_max,
     })
 }
 
 pub(super) async fn create_post(form: Form) -> Result<Response, PageError> {
     let (user, call) = (form.ctx.require_user()?, &form.ctx.call);
     let (text, url) = (form.field("text"), form.field("url"));
-    let new_post = NewPost { text: &text, url: Some(url.trim()).filter(|url| !url.is_empty()) };
+    let pictures = form.pictures();
+    let new_post = NewPost {
+        text: &text,
+        url: Some(url.trim()).filter(|url| !url.is_empty()),
+        pictures: Some(&pictures),
+    };
     let result = call.service().post(user, new_post, form.idempotency_key(), call.deadline).await;
     Ok(form.respond(result.map(|_| form.return_url(None))))
 }

@@ -22,6 +22,7 @@ mod notifications;
 mod post;
 mod profile;
 mod session;
+mod upload;
 mod view;
 
 use std::sync::Arc;

@@ -122,8 +122,11 @@ pub(super) async fn apply_action(
         "unhide" => service.unhide(user, post, deadline).await.map(|()| format!("/post/{post}")),
         "edit" => {
             let (text, url) = (form.field("text"), form.field("url"));
-            let content =
-                crate::service::NewPost { text: &text, url: Some(url.trim()).filter(|url| !url.is_empty()) };
+            let content = crate::service::NewPost {
+                text: &text,
+                url: Some(url.trim()).filter(|url| !url.is_empty()),
+                pictures: None,
+            };
             service.edit(user, post, content, deadline).await.map(|_| format!("/post/{post}"))
         }
         "delete" => service.delete(user, post, deadline).await.map(|()| "/".to_owned()),

@@ -120,6 +120,11 @@ pub(super) async fn cards<'a>(ctx: &PageContext, items: &'a [CachedItem]) -> Vec
     items.iter().map(|item| Card::new(item, ctx.viewer, ctx.now(), &shares)).collect()
 }
 
+/// A picture's URL on the page's own origin, which is the only one that its policy allows.
+pub(super) fn picture_path(url: &str) -> &str {
+    url.rfind("/media/").map_or(url, |start| &url[start..])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,6 +132,7 @@ mod tests {
     fn item(text: &str, url: Option<&str>) -> Item {
         let author = Author { id: 5_u64.try_into().unwrap(), handle: "ada".into(), name: "Ada".into() };
         Item {
+            pictures: Vec::new(),
             id: 7_u64.try_into().unwrap(),
             author,
             text: text.to_owned(),

@@ -59,6 +59,7 @@ pub struct ServiceDeps {
     /// Accounts, jobs, notifications and models.
     pub storage: Storage,
     pub graph: Graph,
+    pub media: Arc<seawall_media::Media>,
     pub ownership: Ownership,
     /// The feeds of this process's users. `readers` reaches those of all users.
     pub cache: Arc<FeedCache>,
@@ -152,7 +153,7 @@ impl Service {
     }
 
     /// Checks that writes are enabled and that the user is within the write rate limit.
-    fn check_write(&self, user: Id) -> Result<(), FeedError> {
+    pub(crate) fn check_write(&self, user: Id) -> Result<(), FeedError> {
         if self.deps.degradation.effects().read_only {
             return Err(FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER });
         }

@@ -10,7 +10,8 @@ use crate::error::FeedError;
 use crate::graph::{Object, Post, edge_time, edges, query};
 use crate::home::hydrate::Celebrities;
 use crate::id::Id;
-use crate::model::{CachedItem, Reaction, Timeline};
+use crate::model::{CachedItem, NewPicture, Reaction, Timeline};
+use crate::pictures::{self, ALT_MAX, PICTURES_MAX};
 use crate::storage::{Job, NotificationKind, Priority};
 use crate::time::Timestamp;
 
@@ -24,11 +25,26 @@ pub const URL_MAX: usize = 2_048;
 pub struct NewPost<'a> {
     pub text: &'a str,
     pub url: Option<&'a str>,
+    /// In an edit, `None` keeps the pictures.
+    pub pictures: Option<&'a [NewPicture]>,
 }
 
 impl NewPost<'_> {
-    fn check(&self) -> Result<(), FeedError> {
-        check_text("text", self.text, TEXT_MAX)?;
+    fn has_pictures(&self, had_pictures: bool) -> bool {
+        self.pictures.map_or(had_pictures, |pictures| !pictures.is_empty())
+    }
+
+    fn check(&self, had_pictures: bool) -> Result<(), FeedError> {
+        if !(self.text.is_empty() && self.has_pictures(had_pictures)) {
+            check_text("text", self.text, TEXT_MAX)?;
+        }
+        let pictures = self.pictures.unwrap_or_default();
+        if pictures.len() > PICTURES_MAX {
+            return Err(FeedError::Invalid(format!("pictures: use at most {PICTURES_MAX}")));
+        }
+        for picture in pictures.iter().filter(|picture| !picture.alt.is_empty()) {
+            check_text("alt", &picture.alt, ALT_MAX)?;
+        }
         let Some(url) = self.url else { return Ok(()) };
         // Other schemes, such as `javascript:`, could run in the reader's browser.
         let is_http = url.starts_with("https://") || url.starts_with("http://");
@@ -52,12 +68,19 @@ impl Service {
         key: Option<&[u8]>,
         deadline: Deadline,
     ) -> Result<CachedItem, FeedError> {
-        content.check()?;
+        content.check(false)?;
         self.check_write(author)?;
+        let pictures = content.pictures.unwrap_or_default();
+        self.check_pictures(author, pictures).await?;
+        let kind = content.has_pictures(false).then_some(pictures::KIND);
         let key = self.idempotency_key(Some(author), "post", key);
         let (graph, id) = (&self.deps.graph, author.to_string());
-        let fields = [("text", Some(content.text)), ("url", content.url), ("author", Some(&*id))];
+        let fields =
+            [("text", Some(content.text)), ("url", content.url), ("author", Some(&*id)), ("kind", kind)];
         let post = graph.add("post", Some(author), &fields, key, deadline).await?;
+        if kind.is_some() {
+            self.set_pictures(author, post, pictures).await?;
+        }
         // This edge makes the post visible. A retry keeps the time of the first attempt.
         after_write(graph.link(author, "authored", post, &[], key, deadline).await)?;
         let at = after_write(self.added_at(author, "authored", post, deadline).await)?
@@ -135,11 +158,19 @@ impl Service {
         content: NewPost<'_>,
         deadline: Deadline,
     ) -> Result<CachedItem, FeedError> {
-        content.check()?;
+        // Before the read, so that invalid content costs none. Whether the text may be empty is known only after it.
+        content.check(true)?;
         self.check_write(user)?;
-        self.check_author(user, post, deadline).await?;
+        let had_pictures = self.own_post(user, post, deadline).await?.has_pictures;
+        content.check(had_pictures)?;
+        if let Some(pictures) = content.pictures {
+            self.check_pictures(user, pictures).await?;
+            self.set_pictures(user, post, pictures).await?;
+        }
+        let kind = content.has_pictures(had_pictures).then_some(pictures::KIND);
         let now = self.now().to_string();
-        let fields = [("text", Some(content.text)), ("url", content.url), ("edited", Some(&*now))];
+        let fields =
+            [("text", Some(content.text)), ("url", content.url), ("edited", Some(&*now)), ("kind", kind)];
         if !self.deps.graph.update(post, &fields, deadline).await? {
             return Err(FeedError::PostNotFound(post));
         }
@@ -150,8 +181,14 @@ impl Service {
     /// Deletes one of the user's own posts. It leaves every feed at once, because feeds store only ids.
     pub async fn delete(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
         self.check_write(user)?;
-        match self.check_author(user, post, deadline).await {
-            Ok(()) => drop(self.deps.graph.delete(post, deadline).await?),
+        let subject = pictures::subject(user, post);
+        match self.own_post(user, post, deadline).await {
+            Ok(Post { has_pictures: true, .. }) => {
+                self.write_pictures(user, vec![subject.check_at(self.check_time())]).await?;
+                self.deps.graph.delete(post, deadline).await?;
+                after_write(self.write_pictures(user, vec![subject.release()]).await)?;
+            }
+            Ok(_) => drop(self.deps.graph.delete(post, deadline).await?),
             // An earlier attempt may have deleted the object already.
             Err(FeedError::PostNotFound(_)) => {}
             Err(error) => return Err(error),
@@ -161,9 +198,26 @@ impl Service {
         Ok(())
     }
 
-    async fn check_author(&self, user: Id, post: Id, deadline: Deadline) -> Result<(), FeedError> {
-        let author = self.author_of(post, deadline).await?;
-        if author == user { Ok(()) } else { Err(FeedError::NotAuthor) }
+    async fn own_post(&self, user: Id, post: Id, deadline: Deadline) -> Result<Post, FeedError> {
+        match self.objects(&[post], deadline).await?.pop().flatten() {
+            Some(Object::Post(found)) if found.author == user => Ok(found),
+            Some(Object::Post(_)) => Err(FeedError::NotAuthor),
+            _ => Err(FeedError::PostNotFound(post)),
+        }
+    }
+
+    /// Whether a post's creation has completed and its deletion has not begun.
+    pub(crate) async fn is_published(
+        &self,
+        author: Id,
+        post: Id,
+        deadline: Deadline,
+    ) -> Result<bool, FeedError> {
+        match self.own_post(author, post, deadline).await {
+            Err(FeedError::PostNotFound(_)) => Ok(false),
+            Err(error) => Err(error),
+            Ok(_) => self.is_linked(author, "authored", post, deadline).await,
+        }
     }
 
     pub(super) async fn author_of(&self, post: Id, deadline: Deadline) -> Result<Id, FeedError> {
@@ -301,7 +355,7 @@ mod tests {
 
     #[test]
     fn post_links_must_be_http_urls() {
-        let check = |url| NewPost { text: "x", url: Some(url) }.check();
+        let check = |url| NewPost { text: "x", url: Some(url), pictures: None }.check(false);
         assert_eq!(check("https://example.org/a?b=c"), Ok(()));
         let long = format!("https://{}", "a".repeat(URL_MAX));
         for invalid in

@@ -126,6 +126,8 @@ pub const SCHEMA: &[Migration] = &[Migration {
             notification_id BIGINT NOT NULL,
             PRIMARY KEY (hk, user_id)
         );" },
+    Migration { version: 8, sql: seawall_media::table::SCHEMA },
+    Migration { version: 9, sql: seawall_store::outbox::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
+use seawall_media::cdn::{PurgeKind, Secret};
 use seawall_store::outbox::{Receiver, http_url};
 use serde::{Deserialize, Serialize};
-use url::Position;
 
 use super::EventType;
 use crate::config::Config;
@@ -39,17 +39,6 @@ pub struct PurgeConfig {
     pub kind: PurgeKind,
     /// The domains that this cache serves. Empty for all.
     pub domains: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PurgeKind {
-    /// The `PURGE` method.
-    #[default]
-    Http,
-    Cloudflare,
-    Fastly,
-    Webhook,
 }
 
 impl Default for WebhookConfig {
@@ -96,7 +85,9 @@ impl<'a> Entry<'a> {
 
     /// Checks what is specific to its section. No message quotes the URL, whose path may be a secret.
     fn check(&self, domains: &Domains, require: &mut dyn FnMut(bool, &str, &str)) {
-        let Some(url) = http_url(self.receiver.url) else { return };
+        if http_url(self.receiver.url).is_none() {
+            return;
+        }
         let purge = match self.section {
             Section::Purge(purge) => purge,
             Section::Webhook(webhook) => {
@@ -107,22 +98,6 @@ impl<'a> Entry<'a> {
                 );
             }
         };
-        let path = &url[Position::BeforePath..];
-        let (is_valid, example) = match purge.kind {
-            PurgeKind::Http => {
-                (path == "/", "the cache's address without a path, such as http://10.0.0.5:6081")
-            }
-            PurgeKind::Fastly => (path == "/", "https://api.fastly.com"),
-            PurgeKind::Cloudflare => (
-                path.ends_with("/purge_cache"),
-                "https://api.cloudflare.com/client/v4/zones/ZONE_ID/purge_cache",
-            ),
-            PurgeKind::Webhook => (true, ""),
-        };
-        require(is_valid, "url", &format!("for this kind, use {example}"));
-        let needs_token = matches!(purge.kind, PurgeKind::Cloudflare | PurgeKind::Fastly);
-        let has_secret = !purge.secret_file.as_os_str().is_empty();
-        require(has_secret || !needs_token, "secret_file", "name a file with an API token that may purge");
         for domain in &purge.domains {
             let message = format!("{domain:?} is neither the host of links.public_url nor in links.domains");
             require(domains.configured(domain).is_ok(), "domains", &message);
@@ -139,12 +114,24 @@ pub(crate) fn check(config: &Config) -> Vec<String> {
     }
     for entry in Entry::all(config) {
         errors.extend(entry.receiver.check(&mut destinations));
+        if let Section::Purge(purge) = entry.section {
+            errors.extend(purge.kind.check(&entry.receiver));
+        }
         let mut require = |ok: bool, key: &str, message: &str| {
             errors.extend((!ok).then(|| format!("{}.{key}: {message}", entry.receiver.key)));
         };
         entry.check(&domains, &mut require);
     }
     errors
+}
+
+/// The problems of the files that webhooks and purges name, each with its key.
+#[must_use]
+pub fn check_files(config: &Config) -> Vec<String> {
+    let check = |Entry { receiver, .. }| {
+        receiver.check_files(Secret::read(receiver.secret_file, receiver.is_signed).err())
+    };
+    Entry::all(config).flat_map(check).collect()
 }
 
 /// Leaves out the URL.

@@ -8,7 +8,6 @@ mod config;
 mod destinations;
 mod events;
 mod purge;
-mod secret;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +26,10 @@ use crate::link::StoredLink;
 use crate::name::Name;
 
 pub(crate) use config::check;
-pub use config::{PurgeConfig, PurgeKind, WebhookConfig};
+pub use config::{PurgeConfig, WebhookConfig, check_files};
 pub use events::EventType;
+pub use seawall_media::cdn::PurgeKind;
 pub use seawall_store::outbox::SCHEMA;
-pub use secret::check_files;
 
 /// After the first purge, the CDN may fetch the old redirect again from a process that has not received the
 /// invalidation, or from a cache tier of its own. A write takes 5 s at most, and a process notices within 4 s that it

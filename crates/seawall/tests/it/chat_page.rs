@@ -81,6 +81,12 @@ fn two_people_go_from_a_fresh_server_to_talking() {
     bob.click("dialog .primary");
     eventually("the reply is gone", || alice.texts(".context").is_empty());
 
+    // Bob shares a picture.
+    bob.type_text("#files", crate::files::PHOTO_PATH);
+    send_message(&bob, "look");
+    let picture = "return document.querySelector('#timeline img[src*=attachments]')?.naturalHeight";
+    eventually("Alice sees the thumbnail", || alice.script(picture) == 800);
+
     // A typed name is a mention. The server counts it while Alice is in another channel.
     alice.click(".guild-menu");
     alice.click("dialog .menu button");

@@ -48,6 +48,7 @@ mod feed_page;
 mod feed_people;
 mod feed_train;
 mod feed_warming;
+mod files;
 mod generated_files;
 mod graph_cli;
 mod graph_clients;

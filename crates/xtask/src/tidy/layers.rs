@@ -36,6 +36,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-operator", Layer::Product(3)),
     ("seawall-accounts", Layer::Product(2)),
     ("seawall-backup", Layer::Product(2)),
+    ("seawall-media", Layer::Product(2)),
     ("seawall-cluster", Layer::Product(2)),
     ("seawall-consensus", Layer::Product(2)),
     ("seawall-drill", Layer::Product(2)),

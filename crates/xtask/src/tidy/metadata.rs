@@ -19,6 +19,8 @@ const LICENCES: &[&str] = &[
     "BSL-1.0",
     "CC0-1.0",
     "CDLA-Permissive-2.0",
+    // Permissive. It asks for a line in the documentation, which docs/files.md has.
+    "IJG",
     "ISC",
     "MIT",
     "Unicode-3.0",

@@ -10,6 +10,7 @@ use super::mentions::{AllowedMentions, parse_mentions};
 use super::{
     Caller, Context, Plan, PlanResult, RowChange, channel_permissions, event, extended, raw, timeouts,
 };
+use crate::attachments::{self, AttachmentEdit};
 use crate::bots::Origin;
 use crate::command::MessageFields;
 use crate::error::{ApiError, BulkDeleteError};
@@ -179,6 +180,9 @@ pub fn create(
     if !fields.embeds.is_empty() && !permissions.has(Permissions::EMBED_LINKS) {
         return Err(ApiError::MissingPermissions);
     }
+    if !fields.attachments.is_empty() && !permissions.has(Permissions::ATTACH_FILES) {
+        return Err(ApiError::MissingPermissions);
+    }
     if fields.reply_to.is_some() && !permissions.has(Permissions::READ_HISTORY) {
         return Err(ApiError::MissingPermissions);
     }
@@ -202,7 +206,7 @@ pub(super) fn create_as(
 ) -> PlanResult {
     let Author { user, permissions, kind, origin } = author;
     let channel = channel_ref.channel();
-    let is_empty = fields.content.is_empty() && fields.embeds.is_empty() && fields.components.is_empty();
+    let is_empty = fields.content.is_empty() && !fields.has_more_than_text();
     if is_empty && fields.flags & Message::LOADING == 0 {
         return Err(ApiError::EmptyMessage);
     }
@@ -226,7 +230,7 @@ pub(super) fn create_as(
         mention_everyone: false,
         mentions: Vec::new(),
         mention_roles: Vec::new(),
-        attachments: Vec::new(),
+        attachments: fields.attachments,
         embeds: fields.embeds,
         components: fields.components,
         reactions: Vec::new(),
@@ -311,6 +315,7 @@ fn message_event(channel_ref: ChannelRef<'_>, t: EventKind, message: &Message) -
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MessageChanges {
+    pub attachments: Option<AttachmentEdit>,
     pub content: Option<String>,
     pub embeds: Option<Vec<Value>>,
     pub components: Option<Vec<Value>>,
@@ -323,6 +328,7 @@ pub struct MessageChanges {
 impl From<MessageFields> for MessageChanges {
     fn from(fields: MessageFields) -> MessageChanges {
         MessageChanges {
+            attachments: Some(AttachmentEdit { kept: None, added: fields.attachments }),
             content: Some(fields.content),
             embeds: Some(fields.embeds),
             components: Some(fields.components),
@@ -357,7 +363,10 @@ pub(super) fn update_as(
 ) -> PlanResult {
     let before = found.ok_or(ApiError::UnknownMessage)?;
     let is_own = cx.requester.is_none_or(|requester| requester == before.author.id);
-    let is_only_flags = changes.content.is_none() && changes.embeds.is_none() && changes.components.is_none();
+    let is_only_flags = changes.content.is_none()
+        && changes.embeds.is_none()
+        && changes.components.is_none()
+        && changes.attachments.is_none();
     let may_flag = is_only_flags && permissions.has(Permissions::MANAGE_MESSAGES);
     if !is_own && !may_flag {
         return Err(ApiError::NotAuthor);
@@ -379,7 +388,11 @@ pub(super) fn update_as(
     message.content = changes.content.unwrap_or(message.content);
     message.embeds = changes.embeds.unwrap_or(message.embeds);
     message.components = changes.components.unwrap_or(message.components);
-    if message.content.is_empty() && message.embeds.is_empty() && message.components.is_empty() {
+    message.attachments = changes.attachments.unwrap_or_default().apply(message.attachments)?;
+    message.embeds.iter_mut().for_each(|embed| attachments::resolve_references(embed, &message.attachments));
+    if message.content.is_empty()
+        && [&message.attachments, &message.embeds, &message.components].iter().all(|list| list.is_empty())
+    {
         return Err(ApiError::EmptyMessage);
     }
     rich::check_layout(&message)?;

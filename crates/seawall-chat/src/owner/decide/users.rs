@@ -39,10 +39,16 @@ pub fn username_taken() -> ApiError {
 
 /// Applies profile changes to a user.
 #[must_use]
-pub fn update(before: &User, username: Option<String>, global_name: Patch<String>) -> User {
+pub fn update(
+    before: &User,
+    username: Option<String>,
+    global_name: Patch<String>,
+    avatar: Patch<String>,
+) -> User {
     let mut user = before.clone();
     user.username = username.unwrap_or(user.username);
     patch(&mut user.global_name, global_name);
+    patch(&mut user.avatar, avatar);
     user
 }
 

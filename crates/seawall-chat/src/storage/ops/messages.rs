@@ -13,13 +13,14 @@ use crate::storage::rows::{expect_any, expect_one, to_json, to_list};
 const INSERT: Sql = Sql {
     name: "insert a message",
     text: "INSERT INTO chat_messages (hk, channel_id, id, author_id, author, content, edited_at, kind, flags,
-               nonce, reply_to, mention_everyone, mentions, mention_roles, embeds, components, pinned_at)
-           VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, NULL) RETURNING id",
+               nonce, reply_to, mention_everyone, mentions, mention_roles, embeds, components,
+               attachments)
+           VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17) RETURNING id",
 };
 const UPDATE: Sql = Sql {
     name: "update a message",
     text: "UPDATE chat_messages SET content = $4, edited_at = $5, flags = $6, mention_everyone = $7,
-               mentions = $8, mention_roles = $9, embeds = $10, components = $11, author = $12
+               mentions = $8, mention_roles = $9, embeds = $10, components = $11, author = $12, attachments = $13
            WHERE hk = $1 AND channel_id = $2 AND id = $3",
 };
 const DELETE: Sql = Sql {
@@ -69,6 +70,7 @@ pub fn message_insert(location: ChannelLocation, message: &Message) -> Op {
         to_list(&message.mention_roles),
         to_list(&message.embeds),
         to_list(&message.components),
+        to_list(&message.attachments),
     ]);
     expect_one(&INSERT, args)
 }
@@ -87,6 +89,7 @@ pub fn message_update(location: ChannelLocation, message: &Message) -> Op {
         to_list(&message.embeds),
         to_list(&message.components),
         author_json(message),
+        to_list(&message.attachments),
     ]);
     expect_one(&UPDATE, args)
 }

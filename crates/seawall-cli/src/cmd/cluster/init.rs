@@ -37,6 +37,9 @@ pub(crate) struct InitArgs {
     /// Where backups go: s3://BUCKET/PREFIX, or a directory that all hosts share
     #[arg(long, value_name = "URL")]
     pub(super) backup_url: Option<String>,
+    /// Where attachments and pictures go: s3://BUCKET/PREFIX, or a directory that all hosts share
+    #[arg(long, value_name = "URL")]
+    pub(super) files_url: Option<String>,
     /// A Redis server, as a shared cache for links
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
@@ -63,7 +66,11 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
         None => patroni::check_hosts(&args.patroni)?,
     }
     if let Some(url) = &args.backup_url {
-        databases.keys.push(("backup.url", backup_url(url)?.into()));
+        databases.keys.push(("backup.url", shared_url("--backup-url", url)?));
+    }
+    if let Some(url) = &args.files_url {
+        let url = shared_url("--files-url", url)?;
+        databases.keys.extend([("chat.files.url", url.clone()), ("feed.files.url", url)]);
     }
     if let Some(url) = &args.redis {
         databases.add_redis(url, args.redis_ca_file.as_deref()).map_err(invalid("--redis"))?;
@@ -125,7 +132,7 @@ fn write(args: &InitArgs, topology: Option<&Topology>, databases: &mut Databases
 }
 
 /// Every host gets the same text, so a path must not depend on a working directory.
-fn backup_url(text: &str) -> Result<String, Failure> {
+fn shared_url(flag: &str, text: &str) -> Result<String, Failure> {
     let is_valid = match text.strip_prefix("s3://") {
         Some(location) => {
             !location.is_empty() && !location.starts_with('/') && !location.contains(['@', '?'])
@@ -133,11 +140,11 @@ fn backup_url(text: &str) -> Result<String, Failure> {
         None => text.starts_with('/'),
     };
     // The value is not repeated, because it may hold credentials.
-    let advice = "--backup-url: use s3://BUCKET/PREFIX without credentials, or an absolute path";
-    is_valid.then(|| text.to_owned()).ok_or_else(|| Failure::Usage(advice.to_owned()))
+    let advice = format!("{flag}: use s3://BUCKET/PREFIX without credentials, or an absolute path");
+    is_valid.then(|| text.to_owned()).ok_or_else(|| Failure::Usage(advice))
 }
 
-fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &InitArgs) {
+fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, files_url, .. }: &InitArgs) {
     super::warn_if_even(hosts.len());
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).join(", ");
     println!("Wrote {} for {}.\n", out.display(), hosts.join(", "));
@@ -154,6 +161,12 @@ fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &I
             );
         }
         println!();
+    }
+    if files_url.is_none() && hosts.len() > 1 {
+        println!(
+            "Uploads are refused until chat.files.url and feed.files.url name a bucket or a directory that all hosts share.\n\
+             --files-url sets both.\n"
+        );
     }
     print_start_steps(out, "HOST", &hosts[0]);
     println!("4. Point these names at the hosts, which serve them on port 8443:\n     {public}\n");

@@ -112,7 +112,7 @@ impl FeedWorkload {
             let for_user = |user: &SimulatedUser| request(feed, target, user, method.clone(), path, body);
             users.iter().map(for_user).collect::<Result<Vec<_>, _>>()
         };
-        let new_post = json(&NewPost { text: "Somebody is playing.".to_owned(), url: None })?;
+        let new_post = json(&NewPost { text: "Somebody is playing.".to_owned(), url: None, pictures: None })?;
         let home = for_all_users(&Method::GET, "/home", &Value::Null)?;
         let posts = for_all_users(&Method::POST, "/posts", &new_post)?;
         let like = json(&ReactRequest { reaction: Reaction::Like })?;
@@ -146,7 +146,7 @@ async fn sign_up(feed: &FeedClient, handle: String) -> Result<SimulatedUser, Fai
     let signed_up = feed.send(None, Method::POST, "/users", Some(&new_user)).await?;
     let signed_up: SignUpResponse = decode(&signed_up)?;
     let token = bearer(&signed_up.token, "the response")?;
-    let hello = NewPost { text: "Hello, everybody.".to_owned(), url: None };
+    let hello = NewPost { text: "Hello, everybody.".to_owned(), url: None, pictures: None };
     let post = feed.send(Some(token.clone()), Method::POST, "/posts", Some(&hello)).await?;
     let post: Item = decode(&post)?;
     Ok(SimulatedUser { id: signed_up.user.id.to_string(), token, post: post.id.to_string() })

@@ -90,7 +90,7 @@ fn format_profile(user: &User) -> String {
 }
 
 pub(super) async fn post(feed: &FeedClient, text: String, url: Option<String>) -> Result<(), Failure> {
-    let request = NewPost { text, url };
+    let request = NewPost { text, url, pictures: None };
     let created: Item = feed.call(Auth::User, Method::POST, "/posts", Some(&request)).await?;
     feed.api.print(&created, || created.id.to_string())
 }

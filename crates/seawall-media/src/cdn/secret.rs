@@ -4,11 +4,8 @@ use std::path::Path;
 
 use seawall_store::outbox::{SigningKeys, read_secret};
 
-use super::config::Entry;
-use crate::config::Config;
-
 /// The contents of a `secret_file`.
-pub(super) enum Secret {
+pub enum Secret {
     None,
     Keys(SigningKeys),
     Token(String),
@@ -16,7 +13,7 @@ pub(super) enum Secret {
 
 impl Secret {
     /// The error names the file and never quotes it.
-    pub(super) fn read(file: &Path, is_signed: bool) -> Result<Secret, String> {
+    pub fn read(file: &Path, is_signed: bool) -> Result<Secret, String> {
         if file.as_os_str().is_empty() {
             return Ok(Secret::None);
         }
@@ -29,15 +26,6 @@ impl Secret {
             false => Err(format!("{} must hold one token and nothing else", file.display())),
         }
     }
-}
-
-/// The problems of the files that webhooks and purges name, each with its key.
-#[must_use]
-pub fn check_files(config: &Config) -> Vec<String> {
-    let check = |Entry { receiver, .. }| {
-        receiver.check_files(Secret::read(receiver.secret_file, receiver.is_signed).err())
-    };
-    Entry::all(config).flat_map(check).collect()
 }
 
 #[cfg(test)]

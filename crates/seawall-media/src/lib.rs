@@ -1,0 +1,135 @@
+//! Files that users upload, on object storage, for chat and the feed.
+//!
+//! ```text
+//! upload:    receive ─► picture (check, thumbnail) ─► pending row ─► objects
+//! use:       the system commits `table::claim` with its message or post, and `table::release` with its deletion
+//! download:  serve: row ─► object
+//! clean-up:  released or unclaimed row ─► CDN purge (outbox) ─► delete objects ─► delete row
+//! ```
+//!
+//! A file's row is written before its objects and deleted after them, so a crash leaves no object that the clean-up
+//! cannot find. The row also decides whether a file is served, so its URL ends with the commit that releases it.
+//!
+//! A URL holds 128 random bits and is the permission to read, as on Discord and Mastodon. That is what lets a CDN, an
+//! `<img>` and a client library fetch it without a token.
+
+pub mod cdn;
+mod cleanup;
+mod config;
+mod deadline;
+mod error;
+mod file;
+mod location;
+mod picture;
+mod receive;
+mod serve;
+mod store;
+pub mod table;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use seawall_net::host::{Fault, Host};
+use seawall_net::telemetry::Counter;
+use seawall_store::ShardSet;
+use tokio::sync::Semaphore;
+
+use self::cdn::Purges;
+use self::location::SharedLocation;
+use self::table::Table;
+
+pub use cleanup::SubjectExists;
+pub use config::Config;
+pub use deadline::with_upload_deadline;
+pub use error::Error;
+pub use file::{File, Key, Object, Owner, Purpose, clean_name};
+pub use receive::{Expected, Received, Reservation, discard, is_multipart};
+
+/// The bodies in memory may add up to this many files of the largest size.
+const BUFFERED_FILES_MAX: usize = 16;
+const BUFFERED_BYTES_MIN: usize = 64 << 20;
+
+/// One system's files.
+pub struct Media {
+    config: Config,
+    table: Table,
+    location: SharedLocation,
+    purges: Arc<Purges>,
+    /// Bytes of request bodies in memory.
+    buffered: Arc<Semaphore>,
+    metrics: Metrics,
+    host: Host,
+}
+
+/// Where a system keeps its files.
+pub struct Setup<'a> {
+    /// Its section in the configuration, and its directory in the object storage.
+    pub system: &'static str,
+    pub data_dir: &'a Path,
+    /// Their schema includes [`table::SCHEMA`].
+    pub shards: &'a ShardSet,
+    pub members: Members,
+}
+
+/// Lists the addresses of the processes that use the same shards.
+pub type Members = Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>;
+
+struct Metrics {
+    stored: Counter,
+    stored_bytes: Counter,
+    deleted: Counter,
+    errors: Counter,
+}
+
+impl Media {
+    /// Makes no request and creates no directory.
+    ///
+    /// # Errors
+    /// The URL is invalid, or a file that the configuration names cannot be used.
+    pub fn new(config: &Config, setup: Setup<'_>, host: &Host) -> Result<Arc<Media>, Fault> {
+        if let Some(problem) = config.check_files(setup.system).into_iter().next() {
+            return Err(Fault::new(problem));
+        }
+        let counter = |name, help| host.metrics.counter(name, help);
+        let buffered = (config.size_max() * BUFFERED_FILES_MAX).max(BUFFERED_BYTES_MIN);
+        Ok(Arc::new(Media {
+            config: config.clone(),
+            table: Table::new(setup.shards.clone(), host.clock.clone()),
+            purges: Arc::new(Purges::new(config, setup.system, host)?),
+            location: SharedLocation::new(config, setup, host)?,
+            buffered: Arc::new(Semaphore::new(buffered)),
+            metrics: Metrics {
+                stored: counter("files_stored", "Uploaded files that this process stored"),
+                stored_bytes: counter("files_stored_bytes", "Bytes of those files and their thumbnails"),
+                deleted: counter("files_deleted", "Files that this process deleted from the object storage"),
+                errors: counter("files_storage_errors", "Failed operations on the storage of files"),
+            },
+            host: host.clone(),
+        }))
+    }
+
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    #[must_use]
+    pub fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// The sender that the system's outbox must include.
+    #[must_use]
+    pub fn purges(&self) -> Arc<Purges> {
+        self.purges.clone()
+    }
+
+    /// Counts and logs an error that the operator must know of.
+    fn report(&self, operation: &'static str, error: &Error) {
+        if let Error::Storage(cause) | Error::Misconfigured(cause) = error {
+            self.metrics.errors.inc();
+            tracing::warn!(operation, cause, "cannot use the storage of files");
+        }
+    }
+}

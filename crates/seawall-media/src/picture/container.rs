@@ -1,0 +1,133 @@
+//! Walks the chunks of PNG, GIF and WebP files, to read their size and to drop their metadata. Each function returns
+//! `None` for a damaged file.
+
+use super::Format;
+
+/// Pixels, transparency, colour and animation. A list of what to drop would miss what programs add.
+const PNG_KEPT: [&[u8]; 15] = [
+    b"IHDR", b"PLTE", b"IDAT", b"IEND", b"tRNS", b"gAMA", b"cHRM", b"sRGB", b"iCCP", b"cICP", b"sBIT",
+    b"pHYs", b"acTL", b"fcTL", b"fdAT",
+];
+const WEBP_KEPT: [&[u8]; 7] = [b"VP8X", b"VP8 ", b"VP8L", b"ALPH", b"ANIM", b"ANMF", b"ICCP"];
+/// In the first byte of the chunk VP8X.
+const WEBP_EXIF_AND_XMP_FLAGS: u8 = 0b1100;
+
+pub(super) fn without_metadata(bytes: &[u8], format: Format) -> Option<Vec<u8>> {
+    let mut kept = Vec::with_capacity(bytes.len());
+    match format {
+        Format::Jpeg => return None,
+        Format::Gif => drop(gif(bytes, &mut |block| kept.extend_from_slice(block))?),
+        Format::Png => {
+            let (signature, mut rest) = bytes.split_at_checked(8)?;
+            kept.extend_from_slice(signature);
+            loop {
+                let chunk;
+                (chunk, rest) = rest.split_at_checked((big_endian(rest, 0)? as usize).checked_add(12)?)?;
+                if PNG_KEPT.contains(&&chunk[4..8]) {
+                    kept.extend_from_slice(chunk);
+                }
+                if &chunk[4..8] == b"IEND" {
+                    break;
+                }
+            }
+        }
+        Format::WebP => {
+            kept.extend_from_slice(bytes.get(..12)?);
+            riff_chunks(webp_chunks(bytes)?, &mut |name, chunk| {
+                kept.extend_from_slice(if WEBP_KEPT.contains(&name) { chunk } else { &[] });
+                Some(())
+            })?;
+            if kept.get(12..16)? == b"VP8X" {
+                *kept.get_mut(20)? &= !WEBP_EXIF_AND_XMP_FLAGS;
+            }
+            let length = u32::try_from(kept.len() - 8).ok()?;
+            kept[4..8].copy_from_slice(&length.to_le_bytes());
+        }
+    }
+    Some(kept)
+}
+
+pub(super) fn png_size(bytes: &[u8]) -> Option<(u32, u32)> {
+    (bytes.get(12..16)? == b"IHDR").then_some((big_endian(bytes, 16)?, big_endian(bytes, 20)?))
+}
+
+/// Passes every block but the metadata to `keep`, and returns the size that holds the screen and all frames.
+pub(super) fn gif(bytes: &[u8], keep: &mut dyn FnMut(&[u8])) -> Option<(u32, u32)> {
+    let palette_bytes = |flags: u8| if flags & 0x80 == 0 { 0 } else { 3_usize << ((flags & 7) + 1) };
+    let mut size = (little_endian(bytes, 6, 2)?, little_endian(bytes, 8, 2)?);
+    let (screen, mut rest) = bytes.split_at_checked(13 + palette_bytes(*bytes.get(10)?))?;
+    keep(screen);
+    // Browsers accept a file without its trailer.
+    while let Some(kind @ (b',' | b'!')) = rest.first().copied() {
+        let is_frame = kind == b',';
+        let mut end = if is_frame { 11 + palette_bytes(*rest.get(9)?) } else { 2 };
+        while *rest.get(end)? != 0 {
+            end += 1 + usize::from(rest[end]);
+        }
+        let block;
+        (block, rest) = rest.split_at(end + 1);
+        if is_frame {
+            size = (size.0.max(little_endian(block, 5, 2)?), size.1.max(little_endian(block, 7, 2)?));
+        }
+        // A frame's delay, and the number of loops.
+        if is_frame || block[1] == 0xF9 || block.starts_with(b"!\xFF\x0BNETSCAPE2.0") {
+            keep(block);
+        }
+    }
+    keep(b";");
+    Some(size)
+}
+
+/// The size that holds the canvas and all frames. The decoder allocates a frame before it compares the two.
+pub(super) fn webp_size(bytes: &[u8]) -> Option<(u32, u32)> {
+    let mut size = (0, 0);
+    let mut measure = |name: &[u8], chunk: &[u8]| {
+        let number = |at: usize, length| little_endian(chunk, 8 + at, length);
+        let (width, height) = match name {
+            b"VP8X" => (number(4, 3)? + 1, number(7, 3)? + 1),
+            b"VP8 " => (number(6, 2)? & 0x3FFF, number(8, 2)? & 0x3FFF),
+            b"VP8L" => ((number(1, 4)? & 0x3FFF) + 1, (number(1, 4)? >> 14 & 0x3FFF) + 1),
+            _ => (0, 0),
+        };
+        size = (width.max(size.0), height.max(size.1));
+        Some(())
+    };
+    riff_chunks(webp_chunks(bytes)?, &mut |name, chunk| {
+        if name != b"ANMF" {
+            return measure(name, chunk);
+        }
+        // The decoder takes whatever follows a frame's alpha for a lossy frame.
+        let mut follows_alpha = false;
+        riff_chunks(chunk.get(24..)?, &mut |name, chunk| {
+            let is_lossy = std::mem::replace(&mut follows_alpha, name == b"ALPH");
+            measure(if is_lossy { b"VP8 " } else { name }, chunk)
+        })
+    })?;
+    Some(size)
+}
+
+/// The chunks of a WebP file, without what follows them.
+pub(super) fn webp_chunks(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.get(12..(little_endian(bytes, 4, 4)? as usize).checked_add(8)?)
+}
+
+/// Gets a chunk's name and the whole chunk.
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Option<()>;
+
+fn riff_chunks(mut rest: &[u8], visit: Visit<'_>) -> Option<()> {
+    while !rest.is_empty() {
+        let (chunk, length);
+        length = little_endian(rest, 4, 4)? as usize;
+        (chunk, rest) = rest.split_at_checked(length.checked_add(8 + length % 2)?)?;
+        visit(&chunk[..4], chunk)?;
+    }
+    Some(())
+}
+
+fn big_endian(bytes: &[u8], at: usize) -> Option<u32> {
+    Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+fn little_endian(bytes: &[u8], at: usize, length: usize) -> Option<u32> {
+    Some(bytes.get(at..at + length)?.iter().rev().fold(0, |sum, byte| sum << 8 | u32::from(*byte)))
+}
