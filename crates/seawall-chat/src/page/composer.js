@@ -1,4 +1,4 @@
-// Writing and sending: drafts, replies and edits. A message is shown at once as pending. Its nonce makes a
+// Writing and sending: drafts, replies, edits and files. A message is shown at once as pending. Its nonce makes a
 // second attempt harmless, so one that got no response can be sent again.
 
 import { Completion } from "./completion.js";
@@ -6,7 +6,7 @@ import { $, el } from "./dom.js";
 import { button, toast } from "./widgets.js";
 
 /** @import { App, Json } from "./widgets.js" */
-/** @typedef {{text: string, reply?: Json, edit?: Json}} Draft */
+/** @typedef {{text: string, files: File[], reply?: Json, edit?: Json}} Draft */
 
 const CONTENT_MAX = 2_000;
 /** Others show the indicator for 10 s. */
@@ -23,7 +23,7 @@ export class Composer {
   /** @type {Map<string, Draft>} */
   #drafts = new Map();
   /** @type {Draft} */
-  #draft = { text: "" };
+  #draft = { text: "", files: [] };
   #typedAt = 0;
 
   /** @param {App} app @param {() => void} changed called when the pending messages change */
@@ -31,17 +31,26 @@ export class Composer {
     this.#app = app;
     this.#changed = changed;
     this.#completion = new Completion(app, this.#text);
+    const picker = /** @type {HTMLInputElement} */ ($("files"));
+    $("attach").onclick = () => picker.click();
+    picker.onchange = () => {
+      this.#attach(picker.files);
+      picker.value = "";
+    };
     $("composer").onsubmit = (event) => {
       event.preventDefault();
       this.#submit().catch(toast);
     };
     this.#text.onkeydown = (event) => { if (this.#key(event)) event.preventDefault(); };
     this.#text.oninput = () => this.#typed();
+    this.#text.onpaste = (event) => { if (this.#attach(event.clipboardData?.files)) event.preventDefault(); };
+    document.ondragover = (event) => { if (event.dataTransfer?.types.includes("Files")) event.preventDefault(); };
+    document.ondrop = (event) => { if (this.#attach(event.dataTransfer?.files)) event.preventDefault(); };
   }
 
   /** @param {string} channel @param {string} name */
   open(channel, name) {
-    this.#draft = this.#drafts.get(channel) ?? { text: "" };
+    this.#draft = this.#drafts.get(channel) ?? { text: "", files: [] };
     this.#drafts.set(channel, this.#draft);
     this.#text.placeholder = `Message ${name}`;
     this.#typedAt = 0;
@@ -55,7 +64,7 @@ export class Composer {
   target(mode, message) {
     const saved = this.#drafts.get(this.#app.state.open) ?? this.#draft;
     if (mode === "reply") saved.reply = message;
-    this.#draft = mode === "edit" && message ? { text: this.#completion.decode(message.content), edit: message } : saved;
+    this.#draft = mode === "edit" && message ? { text: this.#completion.decode(message.content), files: [], edit: message } : saved;
     this.#show();
     this.#text.focus();
   }
@@ -65,8 +74,8 @@ export class Composer {
     sending.state = "pending";
     const deliver = async () => {
       try {
-        const { content, nonce, message_reference } = sending;
-        const message = await this.#app.api.say(timeline.channel, { content, nonce, message_reference });
+        const { content, nonce, message_reference, files } = sending;
+        const message = await this.#app.api.say(timeline.channel, { content, nonce, message_reference }, files);
         timeline.add([{ ...timeline.find(message.id) ?? message, nonce }]);
       } catch (error) {
         Object.assign(sending, { state: "failed", why: /** @type {Error} */ (error).message });
@@ -96,22 +105,31 @@ export class Composer {
     return true;
   }
 
+  /** @param {FileList | null | undefined} files */
+  #attach(files) {
+    if (!files?.length || this.#draft.edit) return false;
+    this.#draft.files.push(...Array.from(files));
+    this.#show();
+    this.#text.focus();
+    return true;
+  }
+
   #content = () => this.#completion.encode(this.#text.value.trim());
 
   async #submit() {
     const { state, api } = this.#app;
-    const { reply, edit } = this.#draft;
+    const { files, reply, edit } = this.#draft;
     const content = this.#content();
     if ([...content].length > CONTENT_MAX) return;
     if (edit) {
       await api.call("PATCH", `/channels/${edit.channel_id}/messages/${edit.id}`, { content });
       return this.target("edit");
     }
-    if (!content) return;
+    if (!content && files.length === 0) return;
     const nonce = crypto.getRandomValues(new BigUint64Array(1))[0].toString();
     const message_reference = reply && { message_id: reply.id, fail_if_not_exists: false };
-    const sending = { nonce, content, message_reference, why: "", text: this.#text.value };
-    Object.assign(this.#draft, { text: "", reply: undefined });
+    const sending = { nonce, content, message_reference, files, why: "", text: [this.#text.value, ...files.map((f) => f.name)].join(" ") };
+    Object.assign(this.#draft, { text: "", files: [], reply: undefined });
     this.#typedAt = 0;
     this.#show();
     const timeline = state.timeline(state.open);
@@ -129,15 +147,21 @@ export class Composer {
   }
 
   #show() {
-    const { text, reply, edit } = this.#draft;
+    const { text, files, reply, edit } = this.#draft;
     if (this.#text.value !== text) this.#text.value = text;
     const chip = (/** @type {string} */ label, /** @type {() => void} */ remove) => el("span", { className: "chip" },
       el("span", {}, label), button("×", () => { remove(); this.#show(); }, "quiet", `Cancel: ${label}`));
-    const chips = [];
-    if (reply) chips.push(chip(`Replying to ${this.#app.state.nameIn(reply.channel_id, reply.author)}`, () => this.target("reply")));
-    if (edit) chips.push(chip("Editing a message", () => this.target("edit")));
+    const chips = files.map((file, at) => chip(file.name, () => files.splice(at, 1)));
+    if (reply) chips.unshift(chip(`Replying to ${this.#app.state.nameIn(reply.channel_id, reply.author)}`, () => this.target("reply")));
+    if (edit) chips.unshift(chip("Editing a message", () => this.target("edit")));
     const excess = [...this.#content()].length - CONTENT_MAX;
-    if (excess > 0) chips.push(el("span", { className: "error", role: "alert" }, `${excess} characters too long.`));
+    if (excess > 0) {
+      chips.push(el("span", { className: "error", role: "alert" }, `${excess} characters too long.`, edit ? null : button("Attach as a file", () => {
+        files.push(new File([text], "message.txt"));
+        this.#draft.text = "";
+        this.#show();
+      })));
+    }
     $("draft").replaceChildren(...chips);
     this.#text.style.height = "auto";
     this.#text.style.height = `${Math.min(this.#text.scrollHeight + 2, HEIGHT_MAX)}px`;

@@ -78,8 +78,17 @@ export function channelMenu({ state, api }) {
 /** @param {App} app */
 export function editProfile({ state, api }) {
   const fields = [field("Display name", "shown", { maxLength: 32, value: state.me.global_name ?? "" }),
-    el("p", {}, button("Password and logins…", openSettings))];
-  dialog("Your profile", fields, "Save", async ({ shown }) => {
-    await api.call("PATCH", "/users/@me", { global_name: shown || null });
+    field("Picture", "picture", { type: "file", accept: "image/*" }), el("p", {}, button("Password and logins…", openSettings))];
+  dialog("Your profile", fields, "Save", async ({ shown, picture }) => {
+    await api.call("PATCH", "/users/@me", { global_name: shown || null, avatar: picture.size ? await avatarOf(picture) : undefined });
   });
+}
+
+/** The middle of a picture as a small square, so that a phone's photo fits the request. @param {Blob} file */
+async function avatarOf(file) {
+  const image = await createImageBitmap(file);
+  const side = Math.min(image.width, image.height);
+  const canvas = el("canvas", { width: 128, height: 128 });
+  canvas.getContext("2d").drawImage(image, (image.width - side) / 2, (image.height - side) / 2, side, side, 0, 0, 128, 128);
+  return canvas.toDataURL();
 }
