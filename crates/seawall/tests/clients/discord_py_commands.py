@@ -6,6 +6,7 @@ Prints "ready" once it is connected. /slow responds after FILE exists.
 """
 
 import asyncio
+import io
 import logging
 import os
 import sys
@@ -21,6 +22,10 @@ discord.http.Route.BASE = f"https://{HOST}/api/v10"
 discord.gateway.DiscordWebSocket.DEFAULT_GATEWAY = yarl.URL(f"wss://{HOST}/")
 client = discord.Client(intents=discord.Intents.default(), guild_ready_timeout=0.1)
 tree = app_commands.CommandTree(client)
+
+
+def note():
+    return discord.File(io.BytesIO(b"a note"), "note.txt")
 
 
 class Name(ui.Modal, title="Name"):
@@ -56,14 +61,14 @@ async def slow(interaction):
     await interaction.response.defer()
     while not await asyncio.to_thread(os.path.exists, FILE):
         await asyncio.sleep(0.1)
-    await interaction.edit_original_response(content="finished")
+    await interaction.edit_original_response(content="finished", attachments=[note()])
 
 
 @tree.command(description="Starts a thread")
 async def discuss(interaction, topic: str):
-    await interaction.response.send_message("see the thread")
+    await interaction.response.send_message("see the thread", file=note())
     thread = await (await interaction.original_response()).create_thread(name=topic)
-    await thread.send("by the bot")
+    await thread.send("by the bot", file=note())
     webhook = await interaction.channel.create_webhook(name="hook")
     await webhook.send("by its webhook", thread=thread, wait=True)
 

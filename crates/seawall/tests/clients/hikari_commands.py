@@ -15,6 +15,7 @@ from hikari import CommandOption, OptionType, ResponseType
 HOST, TOKEN, FILE = sys.argv[1:]
 bot = hikari.GatewayBot(TOKEN, rest_url=f"https://{HOST}/api/v10", banner=None, logs="WARNING")
 rest = bot.rest
+NOTE = hikari.Bytes(b"a note", "note.txt")
 
 
 def option(kind, name, **extra):
@@ -52,12 +53,12 @@ async def on_command(event):
         await interaction.create_initial_response(ResponseType.DEFERRED_MESSAGE_CREATE)
         while not await asyncio.to_thread(os.path.exists, FILE):
             await asyncio.sleep(0.1)
-        await interaction.edit_initial_response("finished")
+        await interaction.edit_initial_response("finished", attachment=NOTE)
     else:
-        await interaction.create_initial_response(ResponseType.MESSAGE_CREATE, "see the thread")
+        await interaction.create_initial_response(ResponseType.MESSAGE_CREATE, "see the thread", attachment=NOTE)
         message = await interaction.fetch_initial_response()
         thread = await rest.create_message_thread(message.channel_id, message, values[0])
-        await thread.send("by the bot")
+        await thread.send("by the bot", attachment=NOTE)
         webhook = await rest.create_webhook(message.channel_id, "hook")
         await rest.execute_webhook(webhook, webhook.token, "by its webhook", thread=thread)
 

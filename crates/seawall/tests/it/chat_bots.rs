@@ -36,6 +36,11 @@ impl Curl<'_> {
             .unwrap_or_default()
     }
 
+    /// Downloads a message's file.
+    fn assert_note(&self, message: &Value) {
+        assert_eq!(self.run(&string(&message["attachments"][0]["url"]), &[]), b"a note", "{message}");
+    }
+
     /// Waits for a message, and returns it.
     fn message(&self, channel: &Value, content: &str) -> Value {
         let mut found = None;
@@ -114,8 +119,9 @@ impl Session<'_> {
         self.interact(3, roll, json!({ "custom_id": "again" }));
         assert_eq!(self.message("rolled again")["id"], roll["id"]);
         assert_eq!(self.message("see the thread")["thread"]["name"], "tides");
-        self.message("finished");
-        self.curl.message(thread, "by the bot");
+        self.curl.assert_note(&self.message("finished"));
+        self.curl.assert_note(&self.message("see the thread"));
+        self.curl.assert_note(&self.curl.message(thread, "by the bot"));
     }
 }
 
@@ -214,6 +220,7 @@ fn discord_py_and_hikari_serve_commands_across_hosts_and_a_kill() {
     let _restarted = start_all();
     fs::write(file("restarted"), "").unwrap();
     bots.iter().zip(&states).for_each(|((_, session), state)| session.after_the_kill(state));
-    curl.run(&string(&webhook["url"]), &["-F", "content=by curl"]);
+    curl.run(&string(&webhook["url"]), &["-F", "content=by curl", "-F", "files[0]=a note;filename=note.txt"]);
+    curl.assert_note(&curl.message(channel, "by curl"));
     assert_eq!(curl.message(channel, "by curl")["author"]["username"], "CI");
 }
