@@ -2,7 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use seawall_testkit::http::{Receiver, Response};
+use seawall_testkit::http::Response;
+use seawall_testkit::http::receiver::Receiver;
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use serde_json::{Value, json};
 
@@ -95,7 +96,7 @@ fn files_are_checked_served_safely_and_survive_a_crash_and_a_restore() {
     assert_eq!(stored(&directory).len(), 15);
 
     drop(chat);
-    let_an_hour_pass(&site.dir.join("data/chat/chat-0.db"));
+    let_an_hour_pass(&site.dir.join("data/chat-0.db"));
     let restarted = site.start(&CHAT_NO_SHEDDING);
     eventually("only the message's files are left", || stored(&directory).len() == 5);
     assert_eq!(download(site.chat, &photo["url"]).body, PHOTO);

@@ -49,7 +49,7 @@ fn pictures_are_upright_anonymous_and_end_with_their_post_or_account() {
     assert_eq!(send(&ada, "POST", "/posts", pictures).status, 400);
 
     drop(up);
-    let_an_hour_pass(&site.dir.join("data/feed/feed-0.db"));
+    let_an_hour_pass(&site.dir.join("data/feed-0.db"));
     let (_up, directory) = (start(&site), site.dir.join("data/files/feed"));
     eventually("the unused picture is deleted", || stored(&directory).len() == 4);
     let status = |picture: &Value| download(site.feed, &picture["thumbnail_url"]).status;
