@@ -32,7 +32,6 @@ impl Permissions {
     pub const MANAGE_MESSAGES: Permissions = Permissions(1 << 13);
     pub const EMBED_LINKS: Permissions = Permissions(1 << 14);
     pub const ATTACH_FILES: Permissions = Permissions(1 << 15);
-    pub const ATTACH_FILES: Permissions = Permissions(1 << 15);
     pub const READ_HISTORY: Permissions = Permissions(1 << 16);
     pub const MENTION_EVERYONE: Permissions = Permissions(1 << 17);
     /// Change one's own nickname.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! upload:    receive ─► picture (check, thumbnail) ─► pending row ─► objects
-//! use:       the system commits `table::claim` with its message or post, and `table::release` with its deletion
+//! use:       the system commits `Subject::claim` with its message or post, and `release` with its deletion
 //! download:  serve: row ─► object
 //! clean-up:  released or unclaimed row ─► CDN purge (outbox) ─► delete objects ─► delete row
 //! ```
@@ -44,7 +44,7 @@ pub use config::Config;
 pub use deadline::with_upload_deadline;
 pub use error::Error;
 pub use file::{File, Key, Object, Owner, Purpose, clean_name};
-pub use receive::{Expected, Received, Reservation, discard, is_multipart};
+pub use receive::{Expected, Received, Reservation, is_multipart};
 
 /// The bodies in memory may add up to this many files of the largest size.
 const BUFFERED_FILES_MAX: usize = 16;

@@ -4,10 +4,11 @@
 //! client holds only what it has sent.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, HttpBody};
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, EXPECT};
 use percent_encoding::percent_decode_str;
@@ -21,6 +22,8 @@ const PART_SLACK: usize = 1 << 20;
 /// Bytes of a refused body that are read and dropped. Closing a connection with unread bytes resets it, and many
 /// clients then report the reset instead of the response.
 const DISCARDED_MAX: usize = 128 << 20;
+/// As nginx's `lingering_time`.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a form may hold.
 #[derive(Debug, Clone, Copy)]
@@ -77,27 +80,31 @@ fn content_type(headers: &HeaderMap) -> &str {
     headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// Drops the unread body of a refused request, so that its client receives the response.
-pub async fn discard(headers: &HeaderMap, body: Body) {
-    // A client that waits for 100 Continue sends nothing.
-    if !headers.contains_key(EXPECT) && body.size_hint().lower() <= DISCARDED_MAX as u64 {
-        discard_rest(body.into_data_stream()).await;
-    }
-}
-
-async fn discard_rest(mut chunks: BodyDataStream) {
-    let mut total = 0;
-    while total <= DISCARDED_MAX {
-        let Some(Ok(chunk)) = chunks.next().await else { return };
-        total += chunk.len();
-    }
-}
-
 fn lock(reservation: &Mutex<Reservation>) -> MutexGuard<'_, Reservation> {
     reservation.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Media {
+    /// Drops the unread body of a refused request, so that its client receives the response.
+    pub fn discard(&self, headers: &HeaderMap, body: Body) {
+        // A client that waits for 100 Continue sends nothing.
+        if !headers.contains_key(EXPECT) {
+            self.discard_rest(body.into_data_stream());
+        }
+    }
+
+    /// In a task, so that the response does not wait for it.
+    fn discard_rest(&self, mut chunks: BodyDataStream) {
+        let read = async move {
+            let mut total = 0;
+            while total <= DISCARDED_MAX {
+                let Some(Ok(chunk)) = chunks.next().await else { return };
+                total += chunk.len();
+            }
+        };
+        self.host.tasks.connection("files-discard", tokio::time::timeout(DISCARD_TIMEOUT, read).map(drop));
+    }
+
     /// Reads a body of up to `max` bytes that is or contains one file. Keep the reservation for as long as the bytes.
     pub async fn read_body(
         &self,
@@ -105,13 +112,12 @@ impl Media {
         body: Body,
         max: usize,
     ) -> Result<(Bytes, Reservation), Error> {
-        let mut chunks = self.check_length(headers, body, max).await?;
+        let mut chunks = self.check_length(headers, body, max)?;
         let (mut bytes, mut reservation) = (BytesMut::new(), self.reservation());
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|_| Error::Malformed)?;
             if let Err(error) = self.reserve(&mut reservation, chunk.len(), max) {
-                drop((bytes, reservation));
-                discard_rest(chunks).await;
+                self.discard_rest(chunks);
                 return Err(error);
             }
             bytes.extend_from_slice(&chunk);
@@ -127,10 +133,10 @@ impl Media {
         expected: Expected,
     ) -> Result<Received, Error> {
         let max = expected.files_max * self.config.size_max() + expected.text_bytes_max + PART_SLACK;
-        let mut chunks = self.check_length(headers, body, max).await?;
+        let mut chunks = self.check_length(headers, body, max)?;
         let received = Box::pin(self.read_parts(headers, &mut chunks, expected)).await;
         if received.is_err() {
-            discard_rest(chunks).await;
+            self.discard_rest(chunks);
         }
         received
     }
@@ -180,16 +186,11 @@ impl Media {
         Ok(received)
     }
 
-    async fn check_length(
-        &self,
-        headers: &HeaderMap,
-        body: Body,
-        max: usize,
-    ) -> Result<BodyDataStream, Error> {
+    fn check_length(&self, headers: &HeaderMap, body: Body, max: usize) -> Result<BodyDataStream, Error> {
         if body.size_hint().lower() <= max as u64 {
             return Ok(body.into_data_stream());
         }
-        discard(headers, body).await;
+        self.discard(headers, body);
         Err(Error::TooLarge(self.config.size_max()))
     }
 

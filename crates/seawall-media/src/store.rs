@@ -61,7 +61,10 @@ impl Media {
         let permits = if header.pixels() > LARGE_PIXELS { DECODERS_MAX } else { 1 };
         let permit = DECODERS.acquire_many(permits).await.map_err(|_| Error::Busy)?;
         // The thread keeps the permit, because it goes on when the request is dropped.
-        let prepare = move || (picture::prepare(bytes, header, purpose), drop(permit)).0;
+        let prepare = move || {
+            let _permit = permit;
+            picture::prepare(bytes, header, purpose)
+        };
         // A decoder that panics has met a damaged file.
         self.host.tasks.blocking(prepare).await.unwrap_or(Err(Error::NotAPicture))
     }

@@ -11,8 +11,7 @@ use crate::command::Command;
 use crate::error::ApiError;
 use crate::form::Form;
 use crate::id::Id;
-use crate::model::User;
-use crate::owner::decide::extended;
+use crate::model::{User, extended};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 

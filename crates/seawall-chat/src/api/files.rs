@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use http::Method;
-use seawall_media::{Error, Expected, Media, Purpose, clean_name, discard, is_multipart};
+use seawall_media::{Error, Expected, Media, Purpose, clean_name, is_multipart};
 use serde_json::{Value, json};
 
 use super::context::{ChannelAccess, Reply, RequestContext};
@@ -68,8 +68,11 @@ impl RequestContext {
             return self.form().await;
         }
         let target = self.channel().await.and_then(|access| {
-            let is_forbidden = matches!(&access, ChannelAccess::Guild { permissions, .. } if !permissions.has(Permissions::ATTACH_FILES));
-            Ok((access.location(), self.id("channel_id")?, if is_forbidden { 0 } else { ATTACHMENTS_MAX }))
+            let files_max = match &access {
+                ChannelAccess::Guild { permissions, .. } if !permissions.has(Permissions::ATTACH_FILES) => 0,
+                _ => ATTACHMENTS_MAX,
+            };
+            Ok((access.location(), self.id("channel_id")?, files_max))
         });
         Box::pin(self.read_files(target)).await
     }
@@ -92,7 +95,7 @@ impl RequestContext {
         let (location, channel, files_max) = match target {
             Ok(target) => target,
             Err(error) => {
-                discard(&self.headers, unread).await;
+                self.api.media()?.discard(&self.headers, unread);
                 return Err(error);
             }
         };
@@ -129,7 +132,8 @@ pub(super) fn parse_edit(form: &mut Form) -> Option<AttachmentEdit> {
     let mut parse_entry = |entry: &mut Form| {
         entry.unsupported(&["duration_secs", "waveform", "uploaded_filename"]);
         let id = entry.id("id");
-        let (id, mut existing) = (entry.required("id", id)?, json!({ "id": id }));
+        let id = entry.required("id", id)?;
+        let mut existing = json!({ "id": id });
         let new = files.iter_mut().find(|(number, _)| *number == id).map(|(_, attachment)| attachment);
         let is_new = new.is_some();
         describe(entry, new.unwrap_or(&mut existing));

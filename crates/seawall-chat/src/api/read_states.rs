@@ -44,7 +44,7 @@ async fn of_guild(ctx: RequestContext) -> HandlerResult {
             channel.kind != Channel::CATEGORY
                 && g.permissions_in(me, channel.id, now).has(Permissions::READ_HISTORY)
         };
-        let all = g.channels.values().chain(g.threads.values().map(|thread| &thread.channel));
+        let all = g.channels.values().chain(g.active_threads(me).map(|thread| &thread.channel));
         let channels = all.filter(is_listed).map(|c| (c.id, c.last_message_id));
         (g.members.get(&me).cloned(), channels.collect())
     });
@@ -63,7 +63,8 @@ async fn respond(
     roles: &[Id],
 ) -> HandlerResult {
     let (storage, me) = (&ctx.api.storage, ctx.me.id);
-    let positions = storage.read_positions(me, location).await?;
+    let (positions, floor) = storage.read_positions(me, location).await?;
+    let start = start.max(floor);
     let mut states = Vec::with_capacity(channels.len());
     for (channel, newest) in channels {
         let read = positions.get(&channel).copied().unwrap_or(start);

@@ -50,7 +50,9 @@ async fn start(mut ctx: RequestContext) -> HandlerResult {
     let mut form = ctx.form().await?;
     // Discord's default is a private thread, and a public one in its place would expose what was meant for a few.
     if message.is_none() && form.int("type", 0..=i64::MAX) != Some(Channel::THREAD.into()) {
-        form.add_error("type", UNSUPPORTED, "This server has only public threads: use type 11.");
+        let text = "This server has only public threads: pass type 11 (in discord.py, \
+                    type=discord.ChannelType.public_thread), or start the thread from a message.";
+        form.add_error("type", UNSUPPORTED, text);
     }
     form.unsupported(&["message", "applied_tags"]);
     let name = form.text("name", NAME, TextKind::TrimmedLine);

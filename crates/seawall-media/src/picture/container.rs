@@ -1,7 +1,7 @@
-//! Walks the chunks of PNG, GIF and WebP files, to read their size and to drop their metadata. Each function returns
-//! `None` for a damaged file.
+//! Walks the chunks of picture files, to read their size and to drop their metadata. A function returns `None` for a
+//! damaged file.
 
-use super::Format;
+use super::{Format, exif};
 
 /// Pixels, transparency, colour and animation. A list of what to drop would miss what programs add.
 const PNG_KEPT: [&[u8]; 15] = [
@@ -16,7 +16,7 @@ pub(super) fn without_metadata(bytes: &[u8], format: Format) -> Option<Vec<u8>> 
     let mut kept = Vec::with_capacity(bytes.len());
     match format {
         Format::Jpeg => return None,
-        Format::Gif => drop(gif(bytes, &mut |block| kept.extend_from_slice(block))?),
+        Format::Gif => _ = gif(bytes, &mut |block| kept.extend_from_slice(block))?,
         Format::Png => {
             let (signature, mut rest) = bytes.split_at_checked(8)?;
             kept.extend_from_slice(signature);
@@ -45,6 +45,33 @@ pub(super) fn without_metadata(bytes: &[u8], format: Format) -> Option<Vec<u8>> 
         }
     }
     Some(kept)
+}
+
+/// A JPEG with the same compressed pixels, and of its metadata only the colour profile and `orientation`.
+pub(super) fn jpeg_without_metadata(bytes: &[u8], orientation: u8) -> Vec<u8> {
+    const END: [u8; 2] = [0xFF, 0xD9];
+    // Not a stuffed byte, a restart, the start of the file or padding.
+    let is_marker = |pair: &[u8]| pair[0] == 0xFF && !matches!(pair[1], 0 | 1 | 0xD0..=0xD8 | 0xFF);
+    let (mut kept, mut rest) = (Vec::with_capacity(bytes.len()), bytes);
+    loop {
+        let (scan, segment);
+        (scan, rest) = rest.split_at(rest.windows(2).position(is_marker).unwrap_or(rest.len()));
+        kept.extend_from_slice(scan);
+        // Phones put further pictures and videos after the end, each with metadata of its own.
+        let Some(&[_, marker, high, low]) = rest.first_chunk().filter(|_| !rest.starts_with(&END)) else {
+            kept.extend(END);
+            return kept;
+        };
+        (segment, rest) = rest.split_at((2 + usize::from(u16::from_be_bytes([high, low]))).min(rest.len()));
+        let is = |name: &[u8]| segment.get(4..).is_some_and(|body| body.starts_with(name));
+        match marker {
+            0xE1 if is(b"Exif") && orientation != 1 => kept.extend(exif::jpeg_segment(orientation)),
+            // Applications' segments and comments. Adobe's says how the colours are coded.
+            0xE0..=0xEF | 0xFE
+                if !(is(b"JFIF") || is(b"ICC_PROFILE") || (marker == 0xEE && is(b"Adobe"))) => {}
+            _ => kept.extend_from_slice(segment),
+        }
+    }
 }
 
 pub(super) fn png_size(bytes: &[u8]) -> Option<(u32, u32)> {
@@ -116,8 +143,8 @@ type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Option<()>;
 
 fn riff_chunks(mut rest: &[u8], visit: Visit<'_>) -> Option<()> {
     while !rest.is_empty() {
-        let (chunk, length);
-        length = little_endian(rest, 4, 4)? as usize;
+        let length = little_endian(rest, 4, 4)? as usize;
+        let chunk;
         (chunk, rest) = rest.split_at_checked(length.checked_add(8 + length % 2)?)?;
         visit(&chunk[..4], chunk)?;
     }

@@ -1,4 +1,4 @@
-//! Reads the orientation from Exif data.
+//! Reads and writes the orientation in Exif data.
 
 const ORIENTATION: u32 = 0x0112;
 const ENTRY_BYTES: usize = 12;
@@ -7,6 +7,12 @@ const ENTRY_BYTES: usize = 12;
 pub(super) fn orientation(exif: Option<&[u8]>) -> u8 {
     let found = exif.and_then(|exif| find(exif.strip_prefix(b"Exif\0\0").unwrap_or(exif)));
     found.and_then(|value| u8::try_from(value).ok()).filter(|value| (1..=8).contains(value)).unwrap_or(1)
+}
+
+/// A JPEG segment whose Exif data is one directory with one entry.
+pub(super) fn jpeg_segment(orientation: u8) -> Vec<u8> {
+    let head = b"\xFF\xE1\0\x22Exif\0\0MM\0*\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0";
+    [&head[..], &[orientation], &[0; 6]].concat()
 }
 
 fn find(tiff: &[u8]) -> Option<u32> {

@@ -113,8 +113,11 @@ fn try_prepare(bytes: Bytes, header: Header, purpose: Purpose) -> Option<Prepare
             thumbnail,
         });
     }
-    let content =
-        if purpose == Purpose::Picture { container::without_metadata(&bytes, format)?.into() } else { bytes };
+    let content = match (purpose, format) {
+        (_, Format::Jpeg) => container::jpeg_without_metadata(&bytes, decoded.orientation).into(),
+        (Purpose::Picture, _) => container::without_metadata(&bytes, format)?.into(),
+        _ => bytes,
+    };
     let dimensions = if is_turned && decoded.orientation >= 5 { (height, width) } else { (width, height) };
     Some(Prepared { content: (format, content), thumbnail, dimensions })
 }

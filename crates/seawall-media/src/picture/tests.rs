@@ -90,7 +90,9 @@ fn photos_are_turned_upright_and_lose_their_metadata() {
                 "{orientation}"
             );
             let attachment = prepared(&original, Purpose::Attachment).unwrap();
-            assert_eq!((attachment.dimensions, &attachment.content.1[..]), (expected, &original[..]));
+            let ((format, stored), before) = (attachment.content, decoded(&original));
+            assert_eq!((attachment.dimensions, has_secret(&stored)), (expected, format != Format::Jpeg));
+            assert_eq!((decoded(&stored).data, decoded(&stored).orientation), (before.data, orientation));
         }
     }
 }
