@@ -95,6 +95,12 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
         Some(topology) => regions::print_next_steps(topology, &args.out, args.backup_url.is_some()),
         None => print_next_steps(args),
     }
+    if args.files_url.is_none() && (topology.is_some() || args.hosts.len() > 1) {
+        println!(
+            "Uploads are refused until chat.files.url and feed.files.url name a bucket or a directory that all hosts share.\n\
+             --files-url sets both.\n"
+        );
+    }
     println!(
         "The console is at https://operator.{domain}:8443/.\n\
          Clients trust {ca}, and {token} has every scope.\n\
@@ -132,7 +138,7 @@ fn write(args: &InitArgs, topology: Option<&Topology>, databases: &mut Databases
 }
 
 /// Every host gets the same text, so a path must not depend on a working directory.
-fn shared_url(flag: &str, text: &str) -> Result<String, Failure> {
+fn shared_url(flag: &str, text: &str) -> Result<toml::Value, Failure> {
     let is_valid = match text.strip_prefix("s3://") {
         Some(location) => {
             !location.is_empty() && !location.starts_with('/') && !location.contains(['@', '?'])
@@ -141,10 +147,10 @@ fn shared_url(flag: &str, text: &str) -> Result<String, Failure> {
     };
     // The value is not repeated, because it may hold credentials.
     let advice = format!("{flag}: use s3://BUCKET/PREFIX without credentials, or an absolute path");
-    is_valid.then(|| text.to_owned()).ok_or_else(|| Failure::Usage(advice))
+    is_valid.then(|| text.into()).ok_or(Failure::Usage(advice))
 }
 
-fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, files_url, .. }: &InitArgs) {
+fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, .. }: &InitArgs) {
     super::warn_if_even(hosts.len());
     let public = names::PUBLIC.map(|system| format!("{system}.{domain}")).join(", ");
     println!("Wrote {} for {}.\n", out.display(), hosts.join(", "));
@@ -161,12 +167,6 @@ fn print_next_steps(InitArgs { hosts, out, domain, patroni, backup_url, files_ur
             );
         }
         println!();
-    }
-    if files_url.is_none() && hosts.len() > 1 {
-        println!(
-            "Uploads are refused until chat.files.url and feed.files.url name a bucket or a directory that all hosts share.\n\
-             --files-url sets both.\n"
-        );
     }
     print_start_steps(out, "HOST", &hosts[0]);
     println!("4. Point these names at the hosts, which serve them on port 8443:\n     {public}\n");
