@@ -25,12 +25,15 @@ export class Composer {
   /** @type {Draft} */
   #draft = { text: "", files: [] };
   #typedAt = 0;
+  /** Until they are known, only the server checks them. */
+  #limits = { size_max: Infinity, files_max: Infinity };
 
   /** @param {App} app @param {() => void} changed called when the pending messages change */
   constructor(app, changed) {
     this.#app = app;
     this.#changed = changed;
     this.#completion = new Completion(app, this.#text);
+    app.api.call("GET", "/files/limits").then((/** @type {Json} */ limits) => { this.#limits = limits; }, () => {});
     const picker = /** @type {HTMLInputElement} */ ($("files"));
     $("attach").onclick = () => picker.click();
     picker.onchange = () => {
@@ -43,7 +46,10 @@ export class Composer {
     };
     this.#text.onkeydown = (event) => { if (this.#key(event)) event.preventDefault(); };
     this.#text.oninput = () => this.#typed();
-    this.#text.onpaste = (event) => { if (this.#attach(event.clipboardData?.files)) event.preventDefault(); };
+    this.#text.onpaste = (event) => {
+      // Office programs put a picture of the text beside it.
+      if (!event.clipboardData?.types.includes("text/plain") && this.#attach(event.clipboardData?.files)) event.preventDefault();
+    };
     document.ondragover = (event) => { if (event.dataTransfer?.types.includes("Files")) event.preventDefault(); };
     document.ondrop = (event) => { if (this.#attach(event.dataTransfer?.files)) event.preventDefault(); };
   }
@@ -108,7 +114,12 @@ export class Composer {
   /** @param {FileList | null | undefined} files */
   #attach(files) {
     if (!files?.length || this.#draft.edit) return false;
-    this.#draft.files.push(...Array.from(files));
+    const { size_max, files_max } = this.#limits;
+    for (const file of Array.from(files)) {
+      if (file.size > size_max) toast(`${file.name} is too large. A file can have up to ${Math.round(size_max / 2 ** 20 * 10) / 10} MiB.`);
+      else if (this.#draft.files.length >= files_max) toast(`A message can have up to ${files_max} files.`);
+      else this.#draft.files.push(file);
+    }
     this.#show();
     this.#text.focus();
     return true;

@@ -8,6 +8,7 @@ import { button, dialog, field, menu } from "./widgets.js";
 
 const EPHEMERAL = 64;
 const LOADING = 128;
+const IS_SPOILER = 8;
 const EMOJI = "👍 👎 ❤️ 😂 🎉 👀 ✅ ❌ 🙏 🔥 😀 😊 😍 🤔 😮 😢 😡 😅 👏 🙌 💪 👋 🚀 💯 ⭐ 💡 ⚠️ ❓ ☕ 🐛".split(" ");
 
 /** @param {App} app @param {Json} message @param {string} text */
@@ -22,7 +23,11 @@ export function rich({ state, open }, message, text) {
 }
 
 /** @param {App} app @param {Json} message @returns {string} */
-const plain = (app, message) => el("span", {}, ...rich(app, message, message.content.replaceAll("\n", " "))).textContent;
+function plain(app, message) {
+  const box = el("span", {}, ...rich(app, message, message.content));
+  for (const block of box.querySelectorAll("li, pre, blockquote, small, h4, h5, h6")) block.append(" ");
+  return box.textContent.replace(/\s+/g, " ").trim();
+}
 
 /** The line above a reply, or above the response to a command. @param {App} app @param {Json} message */
 export function context(app, message) {
@@ -43,8 +48,9 @@ export function body(app, message) {
   if (message.edited_timestamp) content.append(el("span", { className: "edited" }, " (edited)"));
   const reactions = (message.reactions ?? []).map((/** @type {Json} */ { emoji, count, me }) => Object.assign(
     button(`${emoji.name} ${count}`, () => react(app, message, emoji.name, !me), "reaction"), { ariaPressed: String(me) }));
+  const embedded = (message.embeds ?? []).map((/** @type {Json} */ one) => (one.image ?? one.thumbnail)?.url);
   const extras = el("div", { className: "extras" },
-    ...(message.attachments ?? []).map(attachment),
+    ...(message.attachments ?? []).filter((/** @type {Json} */ file) => !embedded.includes(file.url)).map(attachment),
     ...(message.embeds ?? []).map((/** @type {Json} */ one) => embed(app, message, one)),
     ...(message.components ?? []).map((/** @type {Json} */ one) => component(app, message, one)),
     reactions.length > 0 ? el("div", { className: "row" }, ...reactions) : null,
@@ -62,7 +68,7 @@ export function body(app, message) {
 const local = (url) => location.origin + new URL(url, location.origin).pathname;
 
 /** @param {Json} file */
-function attachment({ url, thumbnail_url: thumbnail, filename, description, size, width, height, content_type: type = "" }) {
+function attachment({ url, thumbnail_url: thumbnail, filename, description, size, width, height, flags, content_type: type = "" }) {
   const anchor = el("a", { href: local(url), target: "_blank", rel: "noopener" });
   if (type.startsWith("image/") && width) {
     // The size is set before the picture has loaded, so that the timeline does not jump.
@@ -74,13 +80,14 @@ function attachment({ url, thumbnail_url: thumbnail, filename, description, size
     anchor.className = "file";
     anchor.append(filename, el("span", { className: "hint" }, ` ${Math.ceil(size / 1024).toLocaleString()} KiB`));
   }
-  return filename.startsWith("SPOILER_") ? spoiler([anchor]) : anchor;
+  return filename.startsWith("SPOILER_") || flags & IS_SPOILER ? spoiler([anchor]) : anchor;
 }
 
-/** Pictures on other sites are links: loading them would tell those sites who reads. @param {string} [url] */
-function picture(url) {
-  if (!url?.startsWith(`${location.origin}/attachments/`)) return url ? el("p", {}, link(url, "Open picture")) : null;
-  return el("img", { src: url, alt: "" });
+/** Pictures on other sites are links: loading them would tell those sites who reads. @param {Json} message @param {string} [url] */
+function picture(message, url) {
+  const file = message.attachments?.find((/** @type {Json} */ one) => one.url === url);
+  if (file) return attachment(file);
+  return url ? el("p", {}, link(url, "Open picture")) : null;
 }
 
 /** @param {App} app @param {Json} message @param {Json} embed */
@@ -92,7 +99,7 @@ function embed(app, message, { author, title, url, description, fields = [], ima
     description ? text(description) : null,
     el("div", { className: "fields" }, ...fields.map((/** @type {Json} */ { name, value, inline }) =>
       el("div", { className: inline ? "inline" : "" }, el("strong", {}, name), text(value)))),
-    picture((image ?? thumbnail)?.url),
+    picture(message, (image ?? thumbnail)?.url),
     el("small", {}, footer?.text, footer && timestamp ? " · " : "", timestamp && time(Date.parse(timestamp) / 1000, "f")));
   if (color) box.style.borderLeftColor = `#${color.toString(16).padStart(6, "0")}`;
   return box;
