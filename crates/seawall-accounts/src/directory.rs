@@ -50,7 +50,7 @@ pub enum Revoked {
 }
 
 /// A valid invite to a group.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct GroupInvite {
     pub group: String,
     pub inviter: String,

@@ -3,11 +3,13 @@
 //! The user and the invite are on different shards. The user is created first, so that a taken name does not use up
 //! the invite, and is deleted again if someone else used it meanwhile.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_net::problem::Problem;
 use seawall_store::{Sql, hk};
+use tokio::sync::oneshot;
 
 use crate::attempts::Limit;
 use crate::logins::{Caller, Purpose, credentials_changed};
@@ -35,7 +37,7 @@ const USE: Sql = Sql {
 };
 
 /// Why a visitor may sign up.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Invite {
     /// This is the first account.
     SetUp,
@@ -109,7 +111,7 @@ impl Accounts {
 
     /// Creates an account, and returns its login and the path at which it starts. `None` if the invite is used up.
     pub(crate) async fn sign_up(
-        &self,
+        self: &Arc<Self>,
         new: &NewUser<'_>,
         password: &str,
         (invite, code): (&Invite, Option<&str>),
@@ -118,7 +120,24 @@ impl Accounts {
         self.count_attempt(&self.address_counter(Limit::SignUps, client).await?).await?;
         let hash = self.hash_new(password, new.name).await?;
         let (user, token) = self.directory.create(new).await?;
-        let caller = Caller { user, token };
+        let (accounts, invite, code) = (Arc::clone(self), invite.clone(), code.map(str::to_owned));
+        let (sender, admitted) = oneshot::channel();
+        // The task outlives a cancelled request, which could otherwise keep the account and leave the invite unused.
+        self.host.tasks.connection("sign-up", async move {
+            drop(sender.send(accounts.admit(Caller { user, token }, hash, &invite, code.as_deref()).await));
+        });
+        admitted.await.map_err(internal)?
+    }
+
+    /// Sets a new user's password and uses the invite. Deletes the user if that is used up.
+    async fn admit(
+        &self,
+        caller: Caller,
+        hash: String,
+        invite: &Invite,
+        code: Option<&str>,
+    ) -> Result<Option<(Caller, String)>, Problem> {
+        let user = caller.user;
         let record = self.record_token(user, &caller.token, Purpose::Login);
         let ops = vec![self.require_token(&caller), self.first_password(user, hash), record];
         if !self.store.write(self.directory.hk(user), ops).await? {

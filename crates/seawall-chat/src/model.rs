@@ -12,6 +12,16 @@ use crate::bots::Origin;
 use crate::id::Id;
 use crate::permissions::Permissions;
 
+/// Serializes `value` and adds the fields of `extra`.
+#[must_use]
+pub fn extended(value: &impl Serialize, extra: Value) -> Value {
+    let mut object = serde_json::to_value(value).unwrap_or_default();
+    if let (Value::Object(object), Value::Object(extra)) = (&mut object, extra) {
+        object.extend(extra);
+    }
+    object
+}
+
 /// Formats a timestamp as Discord does: `2024-01-01T00:00:00.000000+00:00`.
 #[must_use]
 pub fn iso(wall: Wall) -> String {

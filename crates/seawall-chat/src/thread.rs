@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 
 use crate::event::EventKind;
 use crate::id::Id;
-use crate::model::{Channel, parse_timestamp};
-use crate::owner::decide::extended;
+use crate::model::{Channel, extended, parse_timestamp};
 use crate::state::GuildState;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

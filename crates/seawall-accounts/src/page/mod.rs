@@ -61,7 +61,7 @@ impl Accounts {
         })
     }
 
-    async fn route(&self, head: &Parts, body: Body) -> Result<Response, Problem> {
+    async fn route(self: &Arc<Self>, head: &Parts, body: Body) -> Result<Response, Problem> {
         let path = head.uri.path();
         match path {
             "/logout" => return login::log_out(self, head).await,

@@ -1,6 +1,7 @@
 //! One request for a page: who sent it, its form, and its response.
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -22,7 +23,7 @@ pub(super) const BODY_MAX: usize = 8 << 10;
 const CODE_LEN_MAX: usize = 64;
 
 pub(super) struct Visit<'a> {
-    pub(super) accounts: &'a Accounts,
+    pub(super) accounts: &'a Arc<Accounts>,
     pub(super) system: &'static System,
     pub(super) head: &'a Parts,
     pub(super) session: Session,
@@ -33,7 +34,7 @@ pub(super) struct Visit<'a> {
 }
 
 impl<'a> Visit<'a> {
-    pub(super) async fn new(accounts: &'a Accounts, head: &'a Parts) -> Result<Visit<'a>, Problem> {
+    pub(super) async fn new(accounts: &'a Arc<Accounts>, head: &'a Parts) -> Result<Visit<'a>, Problem> {
         let login = &accounts.keys().await?.login;
         Ok(Visit {
             accounts,

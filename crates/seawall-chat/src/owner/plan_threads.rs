@@ -7,12 +7,21 @@ use super::guild_actor::{ActorState, GuildActor};
 use crate::command::{Command, CommandRequest};
 use crate::error::ApiError;
 use crate::id::Id;
+use crate::permissions::Permissions;
 use crate::storage;
 use crate::thread::{Thread, ThreadRequest};
 
 impl GuildActor {
     fn thread(&self, id: Id) -> Option<&Thread> {
         self.channel_ref(id).ok()?.thread()
+    }
+
+    /// A locked thread that the user can view but not manage.
+    fn locked_for(&self, user: Option<Id>, id: Id) -> Option<&Thread> {
+        let channel_ref = self.channel_ref(id).ok()?;
+        let thread = channel_ref.thread().filter(|thread| thread.metadata.locked)?;
+        let (_, permissions) = self.decide(user, |cx| channel_ref.permissions(cx.caller())).ok()?;
+        (!permissions.has(Permissions::MANAGE_THREADS)).then_some(thread)
     }
 
     /// The error for a channel that does not support a request, unless the channel is hidden from the user.
@@ -76,6 +85,13 @@ impl GuildActor {
             | Command::CreateInvite { channel, .. } => {
                 self.thread(*channel)?;
                 Err(self.wrong_channel_type(user, *channel))
+            }
+            Command::UpdateMessage { channel, .. } if self.locked_for(user, *channel).is_some() => {
+                Err(ApiError::ThreadLocked)
+            }
+            Command::DeleteMessage { channel, .. } => {
+                self.locked_for(user, *channel).filter(|thread| thread.metadata.archived)?;
+                Err(ApiError::ThreadLocked)
             }
             Command::UpdateMessage { channel, .. }
             | Command::Pin { channel, .. }

@@ -125,8 +125,11 @@ fn statements(target: &WriteTarget, row: &RowChange, now: Wall) -> Vec<Op> {
                 .collect();
         }
         RowChange::Thread(row @ storage::ThreadRow::Deleted(thread)) => {
- return vec![row.op(target.subject_id), files::owner(location, *thread).release_scope(thread.to_sql())];
- }
+            return vec![
+                row.op(target.subject_id),
+                files::owner(location, *thread).release_scope(thread.to_sql()),
+            ];
+        }
         RowChange::Thread(row) => row.op(target.subject_id),
         RowChange::Bot(row) => row.op(target.hk),
         RowChange::Member(guild, member) => ops::member_put(*guild, member),

@@ -40,8 +40,10 @@ const WITHOUT_REFERENCES: Sql = Sql {
                mention_roles, embeds, components, pinned_at, attachments
            FROM chat_messages WHERE hk = $1 AND channel_id = $2 AND id > $3 ORDER BY id LIMIT $4",
 };
-const MESSAGE: Sql =
-    Sql { name: "a message", text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id = $3" };
+const MESSAGE: Sql = Sql {
+    name: "a message",
+    text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND id = $3",
+};
 const PINS: Sql = Sql {
     name: "pinned messages",
     text: "SELECT * FROM chat_history WHERE hk = $1 AND channel_id = $2 AND pinned_at IS NOT NULL

@@ -97,14 +97,20 @@ impl Storage {
     }
 
     /// The newest message that a user has read, for each channel of a guild, or each DM, where it has read any.
+    ///
+    /// Also returns a bound on the positions that were left out. Older messages must count as read, or those of a quiet
+    /// channel would become unread again once the user has read enough threads.
     pub(crate) async fn read_positions(
         &self,
         user: Id,
         location: ChannelLocation,
-    ) -> Result<HashMap<Id, Id>, StorageError> {
+    ) -> Result<(HashMap<Id, Id>, Id), StorageError> {
         let args = vec![user.into(), location.guild().unwrap_or_default().into(), POSITIONS_MAX.into()];
         let found = self.read(&POSITIONS, hk_user(user), args).await?;
-        found.rows.iter().map(|row| Ok((id(row, 0)?, id(row, 1)?))).collect()
+        let positions: Result<HashMap<Id, Id>, StorageError> =
+            found.rows.iter().map(|row| Ok((id(row, 0)?, id(row, 1)?))).collect();
+        let last = found.rows.last().filter(|_| i64::try_from(found.rows.len()) == Ok(POSITIONS_MAX));
+        Ok((positions?, last.map_or(Ok(Id(0)), |row| id(row, 1))?))
     }
 
     /// The messages after `after` that mention a user, one of its roles or everyone, newest first. In a DM, every

@@ -66,6 +66,7 @@ async fn a_thread_has_the_audience_of_its_channel_and_ends_with_it() {
     let private =
         chat.post(&format!("/channels/{}/threads", f.general), &f.owner.token, json!({ "name": "x" })).await;
     assert_invalid(&private, "/type");
+    assert!(private.text().contains("type=discord.ChannelType.public_thread"), "{}", private.text());
 }
 
 #[tokio::test]
@@ -85,6 +86,9 @@ async fn threads_are_archived_when_idle_and_reopened_by_a_message_unless_locked(
         Vec::from_iter(archived["threads"].as_array().unwrap().iter().map(|t| text(&t["id"]))),
         [&*idle]
     );
+    let states = chat.get(&format!("/users/@me/guilds/{}/read-states", f.guild), &g.person.token).await.ok();
+    let has_state = |id: &str| states.as_array().unwrap().iter().any(|state| state["id"] == id);
+    assert_eq!([has_state(&busy), has_state(&idle)], [true, false]);
     let (path, edit) = (format!("/channels/{idle}"), json!({ "content": "x" }));
     let edited = chat.patch(&format!("{path}/messages/{message}"), &g.person.token, edit.clone()).await;
     assert_eq!(edited.code(), (400, Some(50083)));
@@ -117,9 +121,25 @@ async fn threads_are_archived_when_idle_and_reopened_by_a_message_unless_locked(
     let command = g.register(json!({ "name": "say", "description": "text" })).await;
     let invocation = json!({ "type": 2, "channel_id": idle, "data": { "id": command } });
     assert_eq!(g.interact(&g.person, invocation).await.code(), (403, Some(160_005)));
+    let own = format!("{path}/messages/{message}");
+    assert_eq!(chat.delete(&own, &g.person.token).await.code(), (403, Some(160_005)));
+    chat.patch(&path, &f.owner.token, json!({ "archived": false })).await.ok();
+    let edited = chat.patch(&own, &g.person.token, json!({ "content": "x" })).await;
+    assert_eq!(edited.code(), (403, Some(160_005)));
+    chat.delete(&own, &g.person.token).await.ok();
     assert_eq!(chat.delete(&path, &g.person.token).await.code(), (403, Some(50013)));
     chat.delete(&path, &f.owner.token).await.ok();
     assert_eq!(next(&mut bot, "THREAD_DELETE").await["id"], idle);
+
+    // The person started a thread 80 minutes ago.
+    let general = format!("/channels/{}", f.general);
+    chat.patch(&general, &f.owner.token, json!({ "rate_limit_per_user": 3600 })).await.ok();
+    for user in [&g.person, &f.owner, &f.owner] {
+        start(&g, &f.general, user).await;
+    }
+    let second = json!({ "name": "second", "type": 11 });
+    let slowed = chat.post(&format!("{general}/threads"), &g.person.token, second).await;
+    assert_eq!(slowed.code(), (429, Some(20016)));
 }
 
 #[tokio::test]

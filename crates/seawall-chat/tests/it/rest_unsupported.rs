@@ -32,12 +32,7 @@ async fn unimplemented_fields_accept_only_their_defaults() {
                 "shared_client_theme": [{ "base_mix": 1 }, null], "flags": [1 << 13, 0],
             }),
         ),
-        (
-            "PATCH",
-            "/users/@me".to_owned(),
-            json!({}),
-            json!({ "banner": [IMAGE, null] }),
-        ),
+        ("PATCH", "/users/@me".to_owned(), json!({}), json!({ "banner": [IMAGE, null] })),
         (
             "POST",
             "/guilds".to_owned(),

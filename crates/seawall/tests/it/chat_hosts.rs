@@ -40,13 +40,17 @@ fn discord_py_resumes_on_another_host_after_a_freeze_and_a_power_loss() {
         [up(edge, &["registry", "balancer"]), up(a, &CHAT_NO_SHEDDING), up(b, &CHAT_NO_SHEDDING)];
 
     let admin = format!("Bearer {}", fs::read_to_string(file("admin.token")).unwrap().trim());
-    let call = |authorization: &str, url: &str, body: Option<Value>| -> Option<Value> {
+    let curl = |args: &[&str], url: &str| {
         let mut curl = edge.command("curl");
         curl.args(["-s", "--fail", "--noproxy", "*", "--max-time", "15", "--cacert", &file("ca.pem")]);
-        curl.args(["-H", &format!("authorization: {authorization}"), "-H", "content-type: application/json"]);
-        let output =
-            curl.args(body.map(|body| format!("-d{body}"))).arg(format!("https://{url}")).output().unwrap();
-        serde_json::from_slice(&output.stdout).ok()
+        curl.args(args).arg(format!("https://{url}")).output().unwrap().stdout
+    };
+    let call = |authorization: &str, url: &str, body: Option<Value>| -> Option<Value> {
+        let (header, body) =
+            (format!("authorization: {authorization}"), body.map(|body| format!("-d{body}")));
+        let mut args = vec!["-H", header.as_str(), "-H", "content-type: application/json"];
+        args.extend(body.as_deref());
+        serde_json::from_slice(&curl(&args, url)).ok()
     };
     let wait_until_both_own_ranges = || {
         eventually("both hosts own ranges", || {
@@ -62,8 +66,18 @@ fn discord_py_resumes_on_another_host_after_a_freeze_and_a_power_loss() {
     let bot =
         call(&admin, "a:7020/api/admin/users", Some(json!({"username": "listener", "bot": true}))).unwrap();
     let guild = json!({"name": "guild", "owner_id": bot["user"]["id"]});
-    let channel = string(&call(&admin, "a:7020/api/admin/guilds", Some(guild)).unwrap()["system_channel_id"]);
+    let guild = call(&admin, "a:7020/api/admin/guilds", Some(guild)).unwrap();
+    let (channel, guild) = (string(&guild["system_channel_id"]), string(&guild["id"]));
     let token = string(&bot["token"]);
+    let ada = call(&admin, "a:7020/api/admin/users", Some(json!({"username": "ada"}))).unwrap();
+    let member = format!("a:7020/api/admin/guilds/{guild}/members/{}", string(&ada["user"]["id"]));
+    curl(&["-XPUT", "-H", &format!("authorization: {admin}")], &member);
+    let cookies = file("cookies");
+    let login = || {
+        let session = curl(&["-b", &cookies], &format!("{PUBLIC}/account/session"));
+        serde_json::from_slice::<Value>(&session).ok().map(|session| string(&session["token"]))
+    };
+    let as_ada = |path: &str, body| call(&login()?, &format!("{PUBLIC}/api/v10/{path}"), body);
 
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/discord_py_listener.py");
     let path = format!("PYTHONPATH={}", python::install(discord_clients::PACKAGE).display());
@@ -95,12 +109,28 @@ fn discord_py_resumes_on_another_host_after_a_freeze_and_a_power_loss() {
     let (first, second) = if has_session(a) { (a, b) } else { (b, a) };
     first.pause().unwrap();
     send_three();
+    // Ada logs in and reads the channel on the host that later loses power.
+    eventually("Ada is logged in", || {
+        curl(&["-c", &cookies, &format!("-dtoken={}", string(&ada["token"]))], &format!("{PUBLIC}/login"));
+        login().is_some()
+    });
+    let mut read = Value::Null;
+    eventually("the ack is stored", || {
+        let messages = format!("channels/{channel}/messages");
+        read = as_ada(&messages, None).unwrap_or_default()[0]["id"].clone();
+        read.as_str().and_then(|id| as_ada(&format!("{messages}/{id}/ack"), Some(json!({})))).is_some()
+    });
     first.resume().unwrap();
     wait_until_both_own_ranges();
     send_three();
     assert!(has_session(second));
     second.power_off().unwrap();
     send_three();
+    eventually("the other host has her login, her read position and all messages in its index", || {
+        let get = |path: String| as_ada(&path, None).unwrap_or_default();
+        get(format!("users/@me/guilds/{guild}/read-states"))[0]["last_message_id"] == read
+            && get(format!("guilds/{guild}/messages/search?content=message"))["total_results"] == sent.len()
+    });
 
     let printed = printed();
     assert_eq!(Vec::from_iter(printed.lines().skip(1).filter(|line| *line != "resumed")), sent, "{printed}");

@@ -87,13 +87,15 @@ fn two_people_go_from_a_fresh_server_to_talking() {
     let picture = "return document.querySelector('#timeline img[src*=attachments]')?.naturalHeight";
     eventually("Alice sees the thumbnail", || alice.script(picture) == 800);
 
-    // A typed name is a mention. The server counts it while Alice is in another channel.
+    // A completed name is a mention. The server counts it while Alice is in another channel.
     alice.click(".guild-menu");
     alice.click("dialog .menu button");
     alice.type_text("dialog [name=name]", &format!("night-watch{ENTER}"));
     alice.wait_for_text("#channel-name", "night-watch");
     send_message(&bob, "come back");
-    send_message(&bob, "@alice now");
+    bob.type_text("#text", "@al");
+    bob.click("#suggestions li");
+    send_message(&bob, "now");
     alice.wait_for_text(".place.unread .mark", "1");
     alice.reload();
     alice.wait_for_text(".place.unread .mark", "1");
@@ -158,6 +160,8 @@ fn user_content_is_rendered_as_text_not_html() {
     for text in [attack, link, markdown] {
         chat.run_ok(Some(&mallory_token), &["send", &channel, text]);
     }
+    let svg = chat.up.site.dir.join("<img src=x onerror=owned=true>.svg");
+    std::fs::write(&svg, crate::files::SVG).unwrap();
     let driver = Driver::start(&chat.up.site.dir);
     let alice = driver.open(1280, 800);
     log_in(&alice, &chat, &alice_token);
@@ -166,8 +170,12 @@ fn user_content_is_rendered_as_text_not_html() {
     assert_eq!(alice.texts(".content strong, .content pre"), ["<b>x</b>", "<script>owned=true</script>"]);
     assert_eq!(alice.texts(MESSAGES), [attack, link, shown]);
     alice.wait_for_text("#place-list h2", "<b>Harbour</b>");
+    alice.type_text("#files", svg.to_str().unwrap());
+    send_message(&alice, "");
+    alice.wait_for_text(".file", "<img src=x onerror=owned=true>.svg");
     assert_eq!(alice.script("return document.querySelectorAll('#app img, #app script, #app b').length"), 0);
-    let hrefs = alice.script("return [...document.querySelectorAll('#timeline a')].map(a => a.href)");
+    let hrefs =
+        alice.script("return [...document.querySelectorAll('#timeline .content a')].map(a => a.href)");
     assert_eq!(hrefs, serde_json::json!(["https://example.org/?a=", "https://example.org/a"]));
     assert_eq!(alice.script("return window.owned === undefined"), true);
 
@@ -214,6 +222,29 @@ fn page_runs_commands_and_starts_threads() {
     alice.wait_for_text(".embed", "<b>Hull<img src=x>");
     alice.click(".component");
     alice.wait_for_text(".message:last-child", "Only you can see this.");
+
+    // A reply's preview separates the items of a list, and search finds them.
+    alice.set_value("#text", "- ebb\n- flood");
+    send_message(&alice, "");
+    act_on_newest(&alice, "reply");
+    send_message(&alice, "both");
+    alice.wait_for_text(".context", "alice: ebb flood");
+    let search = || {
+        let path = format!("/api/v10/guilds/{guild}/messages/search?content=flood");
+        request(chat.addr, "GET", &path, "localhost", &[&format!("Authorization: {token}")], b"").json()
+    };
+    eventually("the message is indexed", || search()["total_results"] == 1);
+    alice.click("#search");
+    alice.type_text("dialog input", "flood");
+    alice.wait_for_text("#results li", "flood");
+    alice.click("#results button");
+
+    alice.click("#my-name");
+    alice.type_text("dialog [name=picture]", crate::files::PHOTO_PATH);
+    alice.type_text("dialog [name=shown]", &format!("Alice{ENTER}"));
+    let avatar = "return document.querySelector('#timeline .avatar img')?.naturalWidth";
+    eventually("the avatar is shown", || alice.script(avatar) == 128);
+    eventually("the dialog is closed", || alice.texts("dialog").is_empty());
 
     send_message(&alice, "a topic");
     act_on_newest(&alice, "start-thread");

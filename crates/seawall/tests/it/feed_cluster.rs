@@ -150,6 +150,13 @@ fn no_post_is_missing_or_doubled_after_a_process_freezes_or_dies() {
         [&author, &other_author].into_iter().for_each(|author| first.follow(reader, author));
         assert!(first.home(reader).is_empty());
     }
+    // Whichever process builds the feed of `far` must leave this user out.
+    let muted = user_of(&second);
+    let mute = format!("/users/{}/mute", muted.id);
+    first.follow(&far, &muted);
+    first.put(&far, &mute);
+    first.post(&muted, "muted");
+    second.request_ok(&muted, "PATCH", "/users/me", &json!({ "name": "Newsreader" }));
     let mut posts = Vec::new();
     let mut post = |feed: &FeedFixture, author: &User| {
         posts.push(format!("post {}", posts.len()));
@@ -176,6 +183,12 @@ fn no_post_is_missing_or_doubled_after_a_process_freezes_or_dies() {
     post(&second, &other_author);
     second.up.process.kill().unwrap();
     wait_for_posts(&first, &[&near, &far], &post(&first, &author));
+    first.delete(&far, &mute);
+    eventually("unmuting shows the post", || all_posts(&first, &far).iter().any(|text| text == "muted"));
+    first.create_user("newcomer");
+    eventually("search finds users from before and after the kill", || {
+        first.get(&near, "/people?q=new")["items"].as_array().unwrap().len() == 2
+    });
     eventually("the queue is empty", || {
         backends.database.psql(b"SELECT count(*) FROM feed_0.feed_jobs").unwrap() == "0\n"
     });

@@ -70,15 +70,24 @@ fn two_people_find_and_follow_each_other() {
     ada.wait_for_text(".person .follow", "Unfollow");
     ada.click(".to-home");
 
-    // A mention is completed, linked and counted as unread, also after a reload.
+    // A mention is completed, linked and counted as unread, also after a reload. Its post has a picture.
     bob.click(".to-home");
     bob.type_text(".compose textarea", "Thanks @love");
     bob.wait_for_text(".matches", "Ada Lovelace");
     bob.type_text(".compose textarea", ENTER);
+    bob.type_text(".compose [type=file]", crate::files::PHOTO_PATH);
+    bob.type_text(".previews [name=alt]", "<b>a harbour");
     bob.click(".compose .button");
     bob.wait_for_text(".text .mention", "@ada");
+    let has_picture = "document.querySelector('.pictures img[alt=\"<b>a harbour\"]')?.naturalHeight === 800";
+    wait_until(&bob, has_picture);
+    assert_eq!(bob.texts(".previews > *"), [""; 0]);
     assert_fits(&bob);
-    ada.reload();
+    eventually("Ada has the post", || {
+        ada.reload();
+        !ada.texts(".pictures").is_empty()
+    });
+    wait_until(&ada, has_picture);
     ada.wait_for_text("#notices .badge", "2");
     ada.click("#notices");
     ada.wait_for_text(".unread", "mentioned you Thanks @ada");

@@ -59,7 +59,7 @@ impl FormClient {
     }
 }
 
-pub(crate) fn sign_up(window: &Window<'_>, feed: SocketAddr, handle: &str, name: &str) {
+fn sign_up(window: &Window<'_>, feed: SocketAddr, handle: &str, name: &str) {
     window.navigate(&format!("http://{feed}/join"));
     window.type_text("#signup [name=name]", handle);
     window.type_text("#signup [name=display_name]", name);

@@ -186,14 +186,19 @@ pub fn create(
     if fields.reply_to.is_some() && !permissions.has(Permissions::READ_HISTORY) {
         return Err(ApiError::MissingPermissions);
     }
-    let bypass =
-        Permissions::BYPASS_SLOWMODE.with(Permissions::MANAGE_MESSAGES).with(Permissions::MANAGE_CHANNELS);
     let user = channel_ref.find_user(author).cloned().ok_or(ApiError::UnknownChannel)?;
-    if let Some(retry_after) = wait.filter(|_| !user.bot && !permissions.has_any(bypass)) {
+    if let Some(retry_after) = wait.filter(|_| is_slowed(&user, permissions)) {
         return Err(ApiError::SlowMode { retry_after });
     }
     let author = Author { user, permissions, kind: Message::DEFAULT, origin: Origin::default() };
     create_as(channel_ref, cx, author, fields, reply_target)
+}
+
+/// Whether slow mode applies to a user.
+pub(super) fn is_slowed(user: &User, permissions: Permissions) -> bool {
+    let bypass =
+        Permissions::BYPASS_SLOWMODE.with(Permissions::MANAGE_MESSAGES).with(Permissions::MANAGE_CHANNELS);
+    !user.bot && !permissions.has_any(bypass)
 }
 
 /// Creates a message whose author may post it.

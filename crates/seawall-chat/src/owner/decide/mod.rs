@@ -28,7 +28,6 @@ pub mod users;
 pub mod webhooks;
 
 use serde::Serialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use seawall_policy::Wall;
@@ -36,6 +35,7 @@ use seawall_policy::Wall;
 use crate::error::ApiError;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
+pub use crate::model::extended;
 use crate::model::{Ban, Channel, Guild, Invite, Member, Message, Role, User};
 use crate::owner::limits::Limits;
 use crate::permissions::Permissions;
@@ -234,16 +234,6 @@ pub fn event(t: EventKind, to: Audience, author: Option<Id>, d: &impl Serialize)
 pub fn raw(value: &impl Serialize) -> Box<RawValue> {
     // Cannot fail: our types hold only strings, numbers and maps with string keys.
     serde_json::value::to_raw_value(value).unwrap_or_else(|_| RawValue::NULL.to_owned())
-}
-
-/// Serializes `value` and adds the fields of `extra`.
-#[must_use]
-pub fn extended(value: &impl Serialize, extra: Value) -> Value {
-    let mut object = serde_json::to_value(value).unwrap_or_default();
-    if let (Value::Object(object), Value::Object(extra)) = (&mut object, extra) {
-        object.extend(extra);
-    }
-    object
 }
 
 #[must_use]

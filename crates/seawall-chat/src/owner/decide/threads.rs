@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use seawall_policy::Wall;
 use serde_json::{Value, json};
 
-use super::messages::{ChannelRef, plan_edit};
+use super::messages::{ChannelRef, is_slowed, plan_edit};
 use super::{Context, LookupRow, Plan, PlanResult, RowChange, event, raw, too_many};
 use crate::command::{ChannelFields, Patch};
 use crate::error::ApiError;
 use crate::event::{Audience, Event, EventKind};
 use crate::id::Id;
-use crate::model::{Channel, Message, iso};
+use crate::model::{Channel, Message, iso, parse_timestamp};
 use crate::permissions::Permissions;
 use crate::state::GuildState;
 use crate::storage::ThreadRow;
@@ -36,11 +37,12 @@ pub struct NewThread {
 /// Starts a thread, with the caller as its first member.
 ///
 /// # Errors
-/// A hidden channel, a missing permission, an unknown message or one that has a thread, or too many threads.
+/// A hidden channel, a missing permission, an unknown message or one that has a thread, slow mode, or too many threads.
 pub fn start(state: &GuildState, cx: &mut Context<'_>, parent: Id, new: NewThread) -> PlanResult {
     let (channel_ref, owner_id, guild) = (ChannelRef::Guild(state, parent), cx.user()?, state.guild.id);
     let history = if new.message.is_some() { Permissions::READ_HISTORY } else { Permissions::NONE };
-    let (channel, _) = channel_ref.require(cx.caller(), Permissions::CREATE_PUBLIC_THREADS.with(history))?;
+    let (channel, permissions) =
+        channel_ref.require(cx.caller(), Permissions::CREATE_PUBLIC_THREADS.with(history))?;
     if channel.kind != Channel::TEXT {
         return Err(ApiError::WrongChannelType);
     }
@@ -48,6 +50,9 @@ pub fn start(state: &GuildState, cx: &mut Context<'_>, parent: Id, new: NewThrea
     // The flag outlives the thread. Its id is not used again, because its messages may not all be swept yet.
     if message.as_ref().is_some_and(|message| message.flags & Message::HAS_THREAD != 0) {
         return Err(ApiError::ThreadExists);
+    }
+    if channel_ref.find_user(owner_id).is_some_and(|user| is_slowed(user, permissions)) {
+        check_slow_mode(state, channel, owner_id, cx.now)?;
     }
     check_active(state)?;
     if state.threads.len() >= IN_GUILD_MAX {
@@ -224,6 +229,19 @@ pub fn archive_if_idle(cx: &Context<'_>, thread: &Thread) -> Plan {
     let mut thread = thread.clone();
     (thread.metadata.archived, thread.metadata.archive_timestamp) = (true, iso(cx.now));
     put_update(cx, &thread)
+}
+
+/// As in Discord, a user may start one thread per interval of the channel's slow mode.
+fn check_slow_mode(state: &GuildState, channel: &Channel, user: Id, now: Wall) -> Result<(), ApiError> {
+    let interval = i64::from(channel.rate_limit_per_user) * 1000;
+    let own = state.threads_in(channel.id).filter(|thread| thread.owner_id == user);
+    let last = own.map(|thread| thread.metadata.create_timestamp.as_str()).max().and_then(parse_timestamp);
+    // The clock of an earlier owner may have been ahead.
+    let left = last.map_or(0, |last| interval - now.0.saturating_sub(last.0).max(0));
+    match u32::try_from(left) {
+        Ok(millis @ 1..) => Err(ApiError::SlowMode { retry_after: f64::from(millis) / 1000.0 }),
+        _ => Ok(()),
+    }
 }
 
 fn check_active(state: &GuildState) -> Result<(), ApiError> {

@@ -5,8 +5,7 @@ use seawall_policy::Wall;
 use seawall_store::{Op, Sql, Value};
 
 use crate::id::Id;
-use crate::model::Message;
-use crate::owner::decide::extended;
+use crate::model::{Message, extended};
 use crate::storage::ChannelLocation;
 use crate::storage::rows::{expect_any, expect_one, to_json, to_list};
 

@@ -128,7 +128,9 @@ impl WriteConnection {
                     Some(connection) if !connection.is_autocommit() => match forward::moved_to(connection) {
                         Ok(None) if is_retired(connection) => return Ok(self.reject_retired(group)),
                         Ok(None) => return Ok(group),
-                        Ok(Some(to)) => return Err(Redirect { to: Box::new(ShardLocation::Schema(to)), jobs: group }),
+                        Ok(Some(to)) => {
+                            return Err(Redirect { to: Box::new(ShardLocation::Schema(to)), jobs: group });
+                        }
                         Err(PrepareError::Engine(error)) => {
                             return Ok(self.reject_all(group, &with_advice(&error)));
                         }

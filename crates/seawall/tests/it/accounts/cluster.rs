@@ -71,6 +71,7 @@ fn passwords_logouts_and_limits_hold_across_processes() {
         reset_password(pair);
     }
     logouts_close_gateway_sessions(&chat);
+    logins_are_limited(&chat, &database);
     guesses_are_limited(&chat);
     for pair in [&chat, &feed] {
         let path = link(&first, &[pair.system, "user", "reset-password", "ada"]);
@@ -165,6 +166,23 @@ fn logouts_close_gateway_sessions(chat: &Pair<'_>) {
     assert_eq!(read_until(&mut second, "GUILD_CREATE"), Ok(()));
     phone.submit("/account", &[("do", "logout-everywhere")]);
     assert_eq!(read_until(&mut second, "GUILD_CREATE"), Err(4004));
+}
+
+fn logins_are_limited(chat: &Pair<'_>, database: &Cluster) {
+    let from = |ip, process: usize| Visitor::new(chat.addrs[process], Some(ip));
+    let mut first = from("203.0.113.8", 0);
+    assert_eq!(first.log_in("ada", PASSWORD).status, 303);
+    let token = first.token().unwrap();
+    // Stands in for 498 more logins. No other address has been counted, and 5 is the number of the limit.
+    for shard in 0..2 {
+        let add =
+            format!("UPDATE chat_{shard}.account_attempts SET attempts = attempts + 498 WHERE id >> 24 = 5");
+        database.psql(add.as_bytes()).unwrap();
+    }
+    let by_token = |ip, process| from(ip, process).send("POST", "/login", &[], &[("token", &token)]).status;
+    assert_eq!([by_token("203.0.113.8", 1), by_token("203.0.113.8", 0)], [303, 429]);
+    assert_eq!(from("203.0.113.8", 1).log_in("ada", PASSWORD).status, 429);
+    assert_eq!(by_token("203.0.113.9", 0), 303);
 }
 
 /// The limits are the same code in both systems, and each guess costs a hash.

@@ -182,7 +182,12 @@ fn a_bad_file_is_refused_and_leaves_nothing() {
 
 #[test]
 fn name_servers_with_short_names_get_full_ones() {
-    let files = Operator::with_regions(&TWO.replace(r#"["192.0.2.1"]"#, r#"["us1", "us2.example.net"]"#)).files();
-    let records = ["NS ns1-us.example.test.", "NS us2.example.net.", "ns1-us.example.test. with the public address of us1"];
+    let files =
+        Operator::with_regions(&TWO.replace(r#"["192.0.2.1"]"#, r#"["us1", "us2.example.net"]"#)).files();
+    let records = [
+        "NS ns1-us.example.test.",
+        "NS us2.example.net.",
+        "ns1-us.example.test. with the public address of us1",
+    ];
     assert_contains(&files["out/delegation.zone"], &records);
 }

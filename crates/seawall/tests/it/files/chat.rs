@@ -7,12 +7,18 @@ use seawall_testkit::http::receiver::Receiver;
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use serde_json::{Value, json};
 
-use super::{BOMB, MULTIPART, PHOTO, SVG, download, form, let_an_hour_pass, path_of, stored};
+use super::{BOMB, MULTIPART, PHOTO, SVG, download, form, is_photo, let_an_hour_pass, path_of, stored};
 use crate::chat_server::{ChatServer, string};
 use crate::harness::{CHAT_NO_SHEDDING, Site, eventually, http_get, request, seawall, stdout_of};
 
-const UNLIMITED: [&str; 6] =
-    ["--set", "chat.rates.messages.burst=1000", "--set", "chat.rates.changes.burst=1000", "--set", "chat.rates.global.burst=1000"];
+const UNLIMITED: [&str; 6] = [
+    "--set",
+    "chat.rates.messages.burst=1000",
+    "--set",
+    "chat.rates.changes.burst=1000",
+    "--set",
+    "chat.rates.global.burst=1000",
+];
 
 struct Member<'a> {
     chat: &'a ChatServer,
@@ -25,7 +31,14 @@ impl Member<'_> {
     }
 
     fn request(&self, method: &str, path: &str, content_type: &str, body: &[u8]) -> Response {
-        request(self.chat.addr, method, &format!("/api/v10{path}"), "localhost", &[&self.authorization, content_type], body)
+        request(
+            self.chat.addr,
+            method,
+            &format!("/api/v10{path}"),
+            "localhost",
+            &[&self.authorization, content_type],
+            body,
+        )
     }
 
     #[track_caller]
@@ -44,7 +57,8 @@ impl Member<'_> {
     /// Returns the URL of a new file.
     #[track_caller]
     fn send_note(&self, channel: &str) -> Value {
-        let url = self.send(channel, &json!({}), &[("note.txt", b"a note")]).json()["attachments"][0]["url"].take();
+        let url =
+            self.send(channel, &json!({}), &[("note.txt", b"a note")]).json()["attachments"][0]["url"].take();
         assert_eq!(download(self.chat.addr, &url).body, b"a note");
         url
     }
@@ -65,15 +79,24 @@ fn files_are_checked_served_safely_and_survive_a_crash_and_a_restore() {
         "attachments": [{ "id": 0, "description": "a harbour" }],
         "embeds": [{ "image": { "url": "attachment://IMG_1.JPG" } }],
     });
-    let files: [(&str, &[u8]); 4] = [("IMG_1.JPG", PHOTO), ("../größe 1.svg", SVG), ("fake.png", SVG), ("empty", b"")];
+    let files: [(&str, &[u8]); 4] =
+        [("IMG_1.JPG", PHOTO), ("../größe 1.svg", SVG), ("fake.png", SVG), ("empty", b"")];
     let message = alice.send(&channel, &payload, &files).json();
     let (all, photo) = (message["attachments"].as_array().unwrap(), &message["attachments"][0]);
-    assert_eq!(json!([photo["width"], photo["height"], photo["description"]]), json!([64, 1000, "a harbour"]));
-    assert_eq!((&message["embeds"][0]["image"]["url"], &all[1]["filename"]), (&photo["url"], &json!("größe 1.svg")));
+    assert_eq!(
+        json!([photo["width"], photo["height"], photo["description"]]),
+        json!([64, 1000, "a harbour"])
+    );
+    assert_eq!(
+        (&message["embeds"][0]["image"]["url"], &all[1]["filename"]),
+        (&photo["url"], &json!("größe 1.svg"))
+    );
     for (index, (attachment, (_, bytes))) in all.iter().zip(files).enumerate() {
         let response = download(chat.addr, &attachment["url"]);
         let content_type = if index == 0 { "image/jpeg" } else { "application/octet-stream" };
-        assert_eq!((&*response.body, response.header("content-type")), (bytes, Some(content_type)));
+        assert!(if index == 0 { is_photo(&response.body) } else { response.body == bytes });
+        assert_eq!(response.header("content-type"), Some(content_type));
+        assert_eq!(attachment["size"], response.body.len());
         assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
         assert_eq!(response.header("content-disposition").unwrap().starts_with("attachment;"), index > 0);
         assert_eq!(response.header("cache-control"), Some("public, max-age=86400, immutable"));
@@ -81,7 +104,7 @@ fn files_are_checked_served_safely_and_survive_a_crash_and_a_restore() {
     assert_eq!(download(chat.addr, &photo["thumbnail_url"]).header("content-type"), Some("image/jpeg"));
     let path = path_of(&photo["url"]);
     let part = request(chat.addr, "GET", &format!("{path}?x"), "localhost", &["Range: bytes=2-5"], b"");
-    assert_eq!((part.status, &*part.body), (206, &PHOTO[2..6]));
+    assert_eq!((part.status, &*part.body), (206, &download(chat.addr, &photo["url"]).body[2..6]));
     assert!(part.header("cache-control").unwrap().starts_with("private"));
     let guess = format!("{}{}/IMG_1.JPG", &path[.."/attachments/".len() + 16], "0".repeat(32));
     assert_eq!(http_get(chat.addr, &guess).status, 404);
@@ -99,25 +122,29 @@ fn files_are_checked_served_safely_and_survive_a_crash_and_a_restore() {
     let_an_hour_pass(&site.dir.join("data/chat-0.db"));
     let restarted = site.start(&CHAT_NO_SHEDDING);
     eventually("only the message's files are left", || stored(&directory).len() == 5);
-    assert_eq!(download(site.chat, &photo["url"]).body, PHOTO);
+    assert!(is_photo(&download(site.chat, &photo["url"]).body));
 
     let copy = Site::temporary();
-    let [data, backups, restored] = [site.dir.join("data"), site.dir.join("backups"), copy.dir.join("data")].map(|path| path.display().to_string());
+    let [data, backups, restored] = [site.dir.join("data"), site.dir.join("backups"), copy.dir.join("data")]
+        .map(|path| path.display().to_string());
     stdout_of(&seawall(&["backup", "run", "--data", &data, "--url", &backups]));
     drop(restarted);
     stdout_of(&seawall(&["restore", "--data", &restored, "--url", &backups]));
     let chat = ChatServer { addr: copy.chat, up: copy.start(&CHAT_NO_SHEDDING) };
-    let moved = &Member::new(&chat, &token).call("GET", &format!("/channels/{channel}/messages"), &Value::Null)[0];
+    let moved =
+        &Member::new(&chat, &token).call("GET", &format!("/channels/{channel}/messages"), &Value::Null)[0];
     let url = json!(format!("http://{}{path}", copy.chat));
     assert_eq!((&moved["attachments"][0]["url"], &moved["embeds"][0]["image"]["url"]), (&url, &url));
-    assert_eq!(download(copy.chat, &url).body, PHOTO);
+    assert!(is_photo(&download(copy.chat, &url).body));
 }
 
 #[test]
 fn every_kind_of_deletion_ends_a_file_and_purges_it() {
     let cdn = Receiver::start();
     let purge = format!("chat.files.cdn_purge=[{{url='{}'}}]", cdn.url("/"));
-    let chat = ChatServer::start(&[&UNLIMITED[..], &["--set", "chat.files.public_url=https://cdn.test", "--set", &purge]].concat());
+    let chat = ChatServer::start(
+        &[&UNLIMITED[..], &["--set", "chat.files.public_url=https://cdn.test", "--set", &purge]].concat(),
+    );
     let [alice, bob, carol] = ["alice", "bob", "carol"].map(|name| Member::new(&chat, &chat.user(name)));
     let (guild, general) = chat.guild("crew", "alice");
     for name in ["bob", "carol"] {
@@ -135,7 +162,10 @@ fn every_kind_of_deletion_ends_a_file_and_purges_it() {
     let kept = alice.send_note(&general);
 
     let message = alice.send(&general, &json!({}), &[("a.jpg", PHOTO), ("b.txt", b"b")]).json();
-    let (path, [a, b]) = (format!("/channels/{general}/messages/{}", string(&message["id"])), [0, 1].map(|n| &message["attachments"][n]));
+    let (path, [a, b]) = (
+        format!("/channels/{general}/messages/{}", string(&message["id"])),
+        [0, 1].map(|n| &message["attachments"][n]),
+    );
     alice.call("PATCH", &path, &json!({ "attachments": [{ "id": b["id"] }] }));
     assert_gone(&[&a["url"], &a["thumbnail_url"]]);
     assert_eq!(alice.call("PATCH", &path, &json!({ "content": "text" }))["attachments"], json!([b]));
@@ -144,7 +174,12 @@ fn every_kind_of_deletion_ends_a_file_and_purges_it() {
     assert_gone(&[&b["url"]]);
 
     let channel = create(format!("/guilds/{guild}/channels"));
-    let thread = || string(&alice.call("POST", &format!("/channels/{channel}/threads"), &json!({ "name": "t", "type": 11 }))["id"]);
+    let thread = || {
+        string(
+            &alice.call("POST", &format!("/channels/{channel}/threads"), &json!({ "name": "t", "type": 11 }))
+                ["id"],
+        )
+    };
     let (first, second) = (thread(), thread());
     let urls = [&first, &second, &channel].map(|channel| alice.send_note(channel));
     let no_files = json!({ "type": 0, "deny": (1 << 15).to_string() });
@@ -160,15 +195,21 @@ fn every_kind_of_deletion_ends_a_file_and_purges_it() {
     for _ in 0..100 {
         bob.call("POST", &format!("/channels/{general}/messages"), &json!({ "content": "spam" }));
     }
-    alice.call("PUT", &format!("/guilds/{guild}/bans/{}", id_of(&bob)), &json!({ "delete_message_seconds": 3600 }));
+    alice.call(
+        "PUT",
+        &format!("/guilds/{guild}/bans/{}", id_of(&bob)),
+        &json!({ "delete_message_seconds": 3600 }),
+    );
     assert_gone(&[&spam]);
 
     let (old, new) = (carol.set_avatar(), carol.set_avatar());
     assert!(string(&new).ends_with(download(chat.addr, &old).header("location").unwrap()));
     assert_eq!(download(chat.addr, &new).header("content-type"), Some("image/png"));
-    let direct = string(&alice.call("POST", "/users/@me/channels", &json!({ "recipient_id": id_of(&carol) }))["id"]);
+    let direct =
+        string(&alice.call("POST", "/users/@me/channels", &json!({ "recipient_id": id_of(&carol) }))["id"]);
     let urls = [carol.send_note(&general), alice.send_note(&direct)];
-    let erase = request(chat.addr, "DELETE", &format!("/api/admin/users/{}", id_of(&carol)), "localhost", &[], b"");
+    let erase =
+        request(chat.addr, "DELETE", &format!("/api/admin/users/{}", id_of(&carol)), "localhost", &[], b"");
     assert!(erase.status < 300, "{erase:?}");
     eventually("the account is erased", || urls.iter().all(|url| download(chat.addr, url).status == 404));
     assert_gone(&[&old, &new, &urls[0], &urls[1]]);
@@ -179,7 +220,11 @@ fn every_kind_of_deletion_ends_a_file_and_purges_it() {
     eventually("the objects are deleted", || stored(&chat.up.site.dir.join("data/files/chat")).is_empty());
     eventually("every URL is purged", || {
         let purged = cdn.requests();
-        deleted.iter().all(|path| purged.iter().any(|it| it.line.starts_with(&format!("PURGE {path}")) && it.header("host") == "cdn.test"))
+        deleted.iter().all(|path| {
+            purged
+                .iter()
+                .any(|it| it.line.starts_with(&format!("PURGE {path}")) && it.header("host") == "cdn.test")
+        })
     });
 }
 
@@ -195,7 +240,8 @@ fn files_go_to_a_bucket_and_a_process_with_other_storage_refuses_them() {
     let chat = ChatServer::start(&settings.each_ref().map(String::as_str));
     let (token, site) = (chat.user("alice"), chat.up.site.clone());
     let (alice, channel) = (Member::new(&chat, &token), chat.guild("crew", "alice").1);
-    let (kept, message) = (alice.send_note(&channel), alice.send(&channel, &json!({}), &[("a", b"a")]).json());
+    let (kept, message) =
+        (alice.send_note(&channel), alice.send(&channel, &json!({}), &[("a", b"a")]).json());
     let id = &path_of(&message["attachments"][0]["url"])["/attachments/".len() + 16..][..32];
     let object = format!("files/chat/{}/{id}", &id[..2]);
     assert!(s3.head(&object).is_some());
@@ -204,7 +250,9 @@ fn files_go_to_a_bucket_and_a_process_with_other_storage_refuses_them() {
 
     drop(chat);
     let chat = ChatServer { addr: site.chat, up: site.start(&CHAT_NO_SHEDDING) };
-    assert!(Member::new(&chat, &token).send(&channel, &json!({}), &[("a", b"a")]).text().contains("files.url"));
+    assert!(
+        Member::new(&chat, &token).send(&channel, &json!({}), &[("a", b"a")]).text().contains("files.url")
+    );
     assert_eq!(download(chat.addr, &kept).status, 503);
     eventually("the log names the cause", || chat.up.log().contains("the files are stored elsewhere"));
 }

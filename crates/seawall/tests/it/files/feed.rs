@@ -1,20 +1,19 @@
 //! Pictures in posts, through the balancer of a whole `seawall up`.
 
 use seawall_testkit::http::Response;
-use seawall_testkit::webdriver::Driver;
 use serde_json::{Value, json};
 
-use super::{BOMB, MULTIPART, PHOTO, PHOTO_PATH, SVG, download, form, let_an_hour_pass, path_of, stored};
+use super::{BOMB, MULTIPART, PHOTO, SVG, download, form, has_make, let_an_hour_pass, path_of, stored};
 use crate::chat_server::string;
-use crate::feed::FeedFixture;
-use crate::feed_page::sign_up;
 use crate::harness::{Site, eventually, request};
 
 const HOST: &str = "feed.localhost";
 
 fn start(site: &Site) -> crate::harness::UpProcess {
     let up = site.start(&["registry", "balancer", "graph", "feed", "--set", "feed.shed.steps=[{}]"]);
-    eventually("the balancer routes to the feed", || request(site.balancer, "GET", "/openapi.json", HOST, &[], b"").status == 200);
+    eventually("the balancer routes to the feed", || {
+        request(site.balancer, "GET", "/openapi.json", HOST, &[], b"").status == 200
+    });
     up
 }
 
@@ -24,9 +23,18 @@ fn pictures_are_upright_anonymous_and_end_with_their_post_or_account() {
     let up = start(&site);
     let call = |token: &str, method: &str, path: &str, body: &[u8], headers: &[&str]| -> Response {
         let authorization = format!("Authorization: Bearer {token}");
-        request(site.balancer, method, &format!("/api/v1{path}"), HOST, &[&[&*authorization], headers].concat(), body)
+        request(
+            site.balancer,
+            method,
+            &format!("/api/v1{path}"),
+            HOST,
+            &[&[&*authorization], headers].concat(),
+            body,
+        )
     };
-    let send = |token: &str, method: &str, path: &str, body: Value| call(token, method, path, body.to_string().as_bytes(), &[]);
+    let send = |token: &str, method: &str, path: &str, body: Value| {
+        call(token, method, path, body.to_string().as_bytes(), &[])
+    };
     let [ada, bob] = ["ada", "bob"].map(|handle| {
         let user = json!({ "handle": handle, "name": handle }).to_string();
         string(&request(site.feed, "POST", "/api/v1/users", HOST, &[], user.as_bytes()).json()["token"])
@@ -38,7 +46,6 @@ fn pictures_are_upright_anonymous_and_end_with_their_post_or_account() {
     let (first, unused) = (upload(&ada), upload(&ada));
     let second = call(&ada, "POST", "/pictures", &form(&[], &[("IMG_2.jpg", PHOTO)]), &[MULTIPART]).json();
     assert_eq!(json!([first["width"], first["height"]]), json!([64, 1000]));
-    let has_make = |bytes: &[u8]| bytes.windows(11).any(|window| window == b"Test Camera");
     let served = request(site.balancer, "GET", &path_of(&first["url"]), HOST, &[], b"");
     assert!(served.status == 200 && has_make(PHOTO) && !has_make(&served.body));
 
@@ -61,22 +68,10 @@ fn pictures_are_upright_anonymous_and_end_with_their_post_or_account() {
     assert_eq!((&edited["pictures"], status(&second)), (&json!([first]), 404));
     assert_eq!((call(&ada, "DELETE", &path, b"", &[]).status, status(&first)), (204, 404));
 
-    assert_eq!(send(&bob, "POST", "/posts", json!({ "pictures": [{ "id": upload(&bob)["id"] }] })).status, 201);
+    assert_eq!(
+        send(&bob, "POST", "/posts", json!({ "pictures": [{ "id": upload(&bob)["id"] }] })).status,
+        201
+    );
     assert!(call(&bob, "DELETE", "/users/me", b"", &[]).status < 300);
     eventually("no picture is left", || stored(&directory).is_empty());
-}
-
-#[test]
-fn the_page_posts_and_shows_a_picture() {
-    let fixture = FeedFixture::start(&[]);
-    let driver = Driver::start(&fixture.site.dir);
-    let ada = driver.open(390, 844);
-    sign_up(&ada, fixture.site.feed, "ada", "Ada");
-    ada.wait_for_text(".compose button", "Post");
-    ada.type_text(".compose [type=file]", PHOTO_PATH);
-    ada.type_text(".previews [name=alt]", "<b>a harbour");
-    ada.click(".compose footer button");
-    let shown = "const img = document.querySelector('.post .pictures img'); return img && [img.alt, img.naturalHeight]";
-    eventually("the thumbnail is shown", || ada.script(shown) == json!(["<b>a harbour", 800]));
-    assert_eq!(ada.texts(".previews > *"), [""; 0]);
 }

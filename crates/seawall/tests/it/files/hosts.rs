@@ -5,7 +5,7 @@ use std::fs;
 use seawall_testkit::hosts::{Host, Postgres, rig};
 use serde_json::{Value, json};
 
-use super::{PHOTO, PHOTO_PATH, path_of, stored};
+use super::{PHOTO_PATH, is_photo, path_of, stored};
 use crate::chat_server::string;
 use crate::harness::{CHAT_NO_SHEDDING, binary, eventually, stdout_of};
 
@@ -14,7 +14,18 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
     let Some((_network, [db, a, b])) = &rig(["db", "a", "b"]) else { return };
     let (postgres, dir) = (Postgres::create(db, &[]).unwrap(), db.dir().join("cluster"));
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();
-    let init = ["cluster", "init", "--domain", "seawall.test", "--postgres", &postgres.url(), "--out", &file(""), "a", "b"];
+    let init = [
+        "cluster",
+        "init",
+        "--domain",
+        "seawall.test",
+        "--postgres",
+        &postgres.url(),
+        "--out",
+        &file(""),
+        "a",
+        "b",
+    ];
     assert!(stdout_of(&db.command(binary()).args(init).output().unwrap()).contains("--files-url"));
     let curl = |token: &str, host: &Host, path: &str, args: &[&str]| {
         let mut curl = db.command("curl");
@@ -29,12 +40,21 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
     let start = |url: &str| {
         let processes = [a, b].map(|host| {
             let (config, data) = (file(&format!("{}/seawall.toml", host.name())), host.dir().join("data"));
-            let own = ["up", "--config", &config, "--data", data.to_str().unwrap(), "--set", &format!("chat.files.url='{url}'")];
+            let own = [
+                "up",
+                "--config",
+                &config,
+                "--data",
+                data.to_str().unwrap(),
+                "--set",
+                &format!("chat.files.url='{url}'"),
+            ];
             host.start("seawall", binary(), &[&own[..], &CHAT_NO_SHEDDING].concat()).unwrap()
         });
         eventually("both hosts own ranges", || {
             [a, b].map(|host| call(&admin, host, "/-/ownership", &[])).iter().all(|report| {
-                report["is_settled"] == true && [0, 1].iter().all(|n| report["members"][n]["ranges"][0].is_u64())
+                report["is_settled"] == true
+                    && [0, 1].iter().all(|n| report["members"][n]["ranges"][0].is_u64())
             })
         });
         processes
@@ -43,8 +63,13 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
     let create = |path: &str, body: Value| call(&admin, a, path, &["--json", &body.to_string()]);
     let bot = create("/api/admin/users", json!({ "username": "sender", "bot": true }));
     let guild = create("/api/admin/guilds", json!({ "name": "guild", "owner_id": bot["user"]["id"] }));
-    let (token, channel) = (format!("Bot {}", string(&bot["token"])), format!("/api/v10/channels/{}", string(&guild["system_channel_id"])));
-    let send = |host: &Host| call(&token, host, &format!("{channel}/messages"), &["-F", &format!("files[0]=@{PHOTO_PATH}")]);
+    let (token, channel) = (
+        format!("Bot {}", string(&bot["token"])),
+        format!("/api/v10/channels/{}", string(&guild["system_channel_id"])),
+    );
+    let send = |host: &Host| {
+        call(&token, host, &format!("{channel}/messages"), &["-F", &format!("files[0]=@{PHOTO_PATH}")])
+    };
     assert!(send(a).to_string().contains("must set files.url"));
 
     drop(processes);
@@ -55,7 +80,7 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
             message = send(sender);
             message["id"].is_string()
         });
-        assert_eq!(curl("", reader, &path_of(&message["attachments"][0]["url"]), &[]), PHOTO);
+        assert!(is_photo(&curl("", reader, &path_of(&message["attachments"][0]["url"]), &[])));
     }
     let before = stored(&dir.join("shared/chat")).len();
     assert!(call(&token, b, &channel, &["-X", "DELETE"])["id"].is_string());

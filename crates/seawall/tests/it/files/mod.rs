@@ -20,19 +20,30 @@ const PHOTO: &[u8] = include_bytes!("photo.jpg");
 pub(crate) const PHOTO_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/files/photo.jpg");
 /// The start of a PNG of 30000 x 30000 pixels.
 const BOMB: &[u8] = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR\0\0\x75\x30\0\0\x75\x30\x08\x02\0\0\0";
-const SVG: &[u8] = b"<svg xmlns='http://www.w3.org/2000/svg'><script>alert(1)</script></svg>";
+pub(crate) const SVG: &[u8] = b"<svg xmlns='http://www.w3.org/2000/svg'><script>alert(1)</script></svg>";
 const MULTIPART: &str = "Content-Type: multipart/form-data; boundary=b0undary";
 
 /// A form with text fields, and files by their names.
 fn form(fields: &[(&str, &str)], files: &[(&str, &[u8])]) -> Vec<u8> {
     let texts = fields.iter().map(|(name, text)| (format!("name=\"{name}\""), text.as_bytes()));
-    let files = (0..).zip(files).map(|(n, (name, bytes))| (format!("name=\"files[{n}]\"; filename=\"{name}\""), *bytes));
+    let files = (0..)
+        .zip(files)
+        .map(|(n, (name, bytes))| (format!("name=\"files[{n}]\"; filename=\"{name}\""), *bytes));
     let mut body = Vec::new();
     for (disposition, bytes) in texts.chain(files) {
         body.extend(format!("--b0undary\r\nContent-Disposition: form-data; {disposition}\r\n\r\n").bytes());
         body.extend([bytes, b"\r\n"].concat());
     }
     [&body[..], b"--b0undary--\r\n"].concat()
+}
+
+fn has_make(picture: &[u8]) -> bool {
+    picture.windows(11).any(|window| window == b"Test Camera")
+}
+
+/// Whether a download is [`PHOTO`] without its metadata: the end of a JPEG is its compressed pixels.
+fn is_photo(bytes: &[u8]) -> bool {
+    bytes.ends_with(&PHOTO[PHOTO.len() - 200..]) && has_make(PHOTO) && !has_make(bytes)
 }
 
 fn path_of(url: &Value) -> String {
