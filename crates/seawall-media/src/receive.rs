@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, HttpBody};
 use bytes::{Bytes, BytesMut};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, stream};
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, EXPECT};
 use percent_encoding::percent_decode_str;
@@ -151,7 +151,8 @@ impl Media {
             multer::parse_boundary(content_type(headers)).ok().filter(|it| (1..=70).contains(&it.len()));
         let reservation = Mutex::new(self.reservation());
         let part_max = self.config.size_max().max(expected.text_bytes_max) + PART_SLACK;
-        let metered = chunks.then(|chunk| async {
+        // The parser reports an incomplete form if one of its polls yields both the first boundary and the end.
+        let metered = chunks.chain(stream::iter([Ok(Bytes::new())])).then(|chunk| async {
             // The parser would otherwise read ahead for as long as chunks are ready.
             tokio::task::yield_now().await;
             let chunk = chunk.map_err(|_| Error::Malformed)?;
