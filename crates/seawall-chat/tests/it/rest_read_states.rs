@@ -18,12 +18,13 @@ async fn position(process: &Process, path: &str, user: &TestUser, mentions: &[&V
     state["last_message_id"].clone()
 }
 
-async fn read_states_are_shared_and_durable(url: Option<&str>) {
+async fn read_states_are_shared_and_durable(postgres: Option<&Cluster>) {
+    let url = postgres.map(Cluster::url);
     let data = tempfile::tempdir().unwrap();
     let start = async || {
         let mut config = config();
         config.listener.deadline = HANG;
-        Process::start_on(data.path(), config, url).await
+        Process::start_on(data.path(), config, url.as_deref()).await
     };
     let a = start().await;
     let (ann, ben) = (a.create_user("ann").await, a.create_user("ben").await);
@@ -74,6 +75,17 @@ async fn read_states_are_shared_and_durable(url: Option<&str>) {
 
     a.kill();
     assert_eq!(position(&b, &states, &ben, &[&by_role]).await, by_name);
+
+    // Newer positions in 2,000 other channels displace this one, whose older messages must not become unread.
+    let Some(postgres) = postgres else { return };
+    let newer = text(&by_role);
+    for shard in 0..config().shards {
+        let table = format!("chat_{shard}.chat_read_states");
+        let rows =
+            format!("SELECT hk, user_id, guild_id, n, {newer} FROM {table}, generate_series(1, 2000) AS n");
+        postgres.psql(format!("INSERT INTO {table} {rows}").as_bytes()).unwrap();
+    }
+    assert_eq!(position(&b, &states, &ben, &[]).await, by_role);
 }
 
 #[tokio::test]
@@ -84,5 +96,5 @@ async fn read_states_on_sqlite() {
 #[tokio::test]
 async fn read_states_on_postgresql() {
     let postgres = Cluster::start_new(&["fsync=off"]).await.unwrap();
-    read_states_are_shared_and_durable(Some(&postgres.url())).await;
+    read_states_are_shared_and_durable(Some(&postgres)).await;
 }
