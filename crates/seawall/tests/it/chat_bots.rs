@@ -132,7 +132,9 @@ fn discord_py_and_hikari_serve_commands_across_hosts_and_a_kill() {
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();
     let cluster =
         |args: &[&str]| stdout_of(&edge.command(binary()).arg("cluster").args(args).output().unwrap());
-    cluster(&["init", "--domain", "seawall.test", "--postgres", &postgres.url(), "--out", &file(""), "edge"]);
+    let files_url = format!("--files-url={}", edge.dir().join("files").display());
+    let init = ["init", "--domain", "seawall.test", "--postgres", &postgres.url(), &files_url];
+    cluster(&[&init[..], &["--out", &file(""), "edge"]].concat());
     let hosts = [a, b, c];
     hosts.iter().for_each(|host| drop(cluster(&["add", "--offline", "--dir", &file(""), host.name()])));
     let authorization = format!("Bearer {}", fs::read_to_string(file("admin.token")).unwrap().trim());

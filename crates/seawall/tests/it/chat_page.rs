@@ -246,6 +246,18 @@ fn page_runs_commands_and_starts_threads() {
     eventually("the avatar is shown", || alice.script(avatar) == 128);
     eventually("the dialog is closed", || alice.texts("dialog").is_empty());
 
+    // Creating a webhook, and renaming the guild.
+    alice.click("#channel-menu");
+    alice.click("dialog .menu button:nth-child(2)");
+    alice.type_text("dialog [name=name]", &format!("CI{ENTER}"));
+    assert!(alice.value("dialog [name=link]").contains("/api/webhooks/"));
+    alice.click("dialog:has([name=link]) .actions button");
+    alice.click(".guild-menu");
+    alice.click("dialog .menu button:nth-child(3)");
+    alice.type_text("dialog [name=name]", &format!("2{ENTER}"));
+    alice.wait_for_text("#place-list h2", "2");
+    eventually("the dialog is closed", || alice.texts("dialog").is_empty());
+
     send_message(&alice, "a topic");
     act_on_newest(&alice, "start-thread");
     alice.click("dialog .primary");

@@ -1,5 +1,9 @@
 //! Attachments and avatars.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use seawall_testkit::http::Response;
@@ -113,6 +117,13 @@ fn files_are_checked_served_safely_and_survive_a_crash_and_a_restore() {
         assert_eq!(alice.send(&channel, &json!({}), &[("large", &vec![0; size])]).json()["code"], 40005);
     }
     assert!(alice.send(&channel, &json!({}), &[("bomb.png", BOMB)]).text().contains("picture is too large"));
+    // The refusal does not wait for the body.
+    let mut stream = TcpStream::connect(chat.addr).unwrap();
+    let head =
+        format!("Host: localhost\r\n{}\r\n{MULTIPART}\r\nContent-Length: 50000000", alice.authorization);
+    write!(stream, "POST /api/v10/channels/{channel}/messages HTTP/1.1\r\n{head}\r\n\r\n--").unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(25))).unwrap();
+    assert!(BufReader::new(stream).lines().next().unwrap().unwrap().contains(" 413 "));
     // These files are stored, and no message claims them.
     assert_eq!(alice.send(&channel, &json!({}), &[("a", &b"a"[..]); 11]).status, 400);
     let directory = site.dir.join("data/files/chat");
