@@ -139,8 +139,9 @@ impl Record {
     pub(super) fn begin(&mut self, mut operation: Operation) -> Operation {
         operation.id = self.recency().0 + 1;
         if let Some(last) = self.operations.first_mut().filter(|last| last.state == Progress::Running) {
-            (last.state, last.waiting) =
-                (Progress::Failed, format!("replaced by operation {}", operation.id));
+            let has_moved = last.next_step().is_none_or(|step| step >= StepName::Verify);
+            let how = if has_moved { "complete but not verified, because of" } else { "replaced by" };
+            (last.state, last.waiting) = (Progress::Failed, format!("{how} operation {}", operation.id));
         }
         self.operations.insert(0, operation.clone());
         self.operations.truncate(OPERATIONS_MAX);

@@ -32,8 +32,10 @@ pub(super) fn round(seen: &Observation, record: &mut Record) -> Vec<Write> {
                 Verdict::FailOver(operation) => Some(operation),
                 _ => None,
             });
-            // Databases without a primary come first.
-            if let Some(operation) = failovers.min_by_key(|operation| operation.moves.is_empty()) {
+            // Databases without a primary come first, and only they interrupt another operation's last checks.
+            let next = failovers.min_by_key(|operation| operation.moves.is_empty());
+            if let Some(operation) = next.filter(|next| record.running().is_none() || !next.moves.is_empty())
+            {
                 record.begin(operation);
             }
         }

@@ -184,6 +184,21 @@ fn drained_region_returns_to_service_when_it_takes_over() {
     }
 }
 
+#[test]
+fn loss_of_a_region_without_a_primary_waits_for_the_running_failover() {
+    let mut world = World::new(AUTOMATIC, &["a", "b", "c", "d"]);
+    world.unready = vec!["chat".to_owned()];
+    for lost in ["a", "d"] {
+        world.set(lost, Link::Down);
+        world.run(40);
+    }
+    assert_eq!((world.record.operations.len(), world.last().1), (1, Progress::Running));
+    world.unready.clear();
+    world.run(10);
+    let ends = Vec::from_iter(world.record.operations.iter().map(|done| (done.region.as_str(), done.state)));
+    assert_eq!(ends, [("d", Progress::Done), ("a", Progress::Done)]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 

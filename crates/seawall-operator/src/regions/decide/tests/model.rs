@@ -51,6 +51,8 @@ pub(super) struct World {
     pub(super) commits: Vec<u64>,
     /// The operator dies after storing the record, and before its writes.
     pub(super) drops_writes: bool,
+    /// The systems that serve in no region.
+    pub(super) unready: Vec<String>,
 }
 
 impl World {
@@ -73,6 +75,7 @@ impl World {
             record: Record::default(),
             commits: Vec::new(),
             drops_writes: false,
+            unready: Vec::new(),
             database: database.clone(),
         };
         for (cluster, Cluster { members, .. }) in database.clusters.iter().enumerate() {
@@ -236,7 +239,7 @@ impl World {
                 .iter()
                 .map(|all| (all.scope.clone(), responds(all)))
                 .collect(),
-            unready: Vec::new(),
+            unready: self.unready.clone(),
         }
     }
 
