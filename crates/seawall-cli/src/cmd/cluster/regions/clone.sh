@@ -6,11 +6,19 @@ for argument; do
     --datadir=*) data=${argument#*=} ;;
   esac
 done
-attempts=300
-until error=$({bin_dir}/psql --no-psqlrc --no-password --dbname="$source replication=true" --command=IDENTIFY_SYSTEM 2>&1); do
-  attempts=$((attempts - 1))
-  [ $((attempts % 10)) != 9 ] || echo "waiting for the server to copy: $error" >&2
-  [ $attempts != 0 ] || exit 1
+wait_for_source() {
+  attempts=300
+  until error=$({bin_dir}/psql --no-psqlrc --no-password --dbname="$source replication=true" --command=IDENTIFY_SYSTEM 2>&1); do
+    attempts=$((attempts - 1))
+    [ $((attempts % 10)) != 9 ] || echo "waiting for the server to copy: $error" >&2
+    [ $attempts != 0 ] || exit 1
+    sleep 2
+  done
+}
+# A copy fails if its source is promoted or restarted meanwhile. pg_basebackup then empties the directory.
+for _ in 1 2 3 4 5; do
+  wait_for_source
+  {bin_dir}/pg_basebackup --no-password --dbname="$source" --pgdata="$data" --wal-method=stream --checkpoint=fast && exit 0
   sleep 2
 done
-exec {bin_dir}/pg_basebackup --no-password --dbname="$source" --pgdata="$data" --wal-method=stream --checkpoint=fast
+exit 1
