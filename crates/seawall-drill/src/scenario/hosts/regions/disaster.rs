@@ -10,15 +10,13 @@ use super::super::cluster::succeed;
 use super::super::{FAILED_REQUESTS, Run, audit};
 use super::at_risk::{AtRisk, REUSED};
 use super::backups::{self, ARCHIVE_TIMEOUT};
-use super::{EAST, Layout, SOUTH, ThirdSite, WEST, longest_outage};
+use super::{EAST, Layout, SOUTH, ThirdSite, WEST, approve_until, longest_outage};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const RTO: Duration = Duration::from_secs(180);
 const LAG_MAX: Duration = Duration::from_secs(5);
 /// The archive's timeout, and the upload of one segment.
 const ARCHIVE_RPO: Duration = ARCHIVE_TIMEOUT.saturating_add(Duration::from_secs(5));
-/// Between two attempts to approve the failover, which needs an operator that holds the lease.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The measures of one disaster.
 struct Measures {
@@ -90,7 +88,7 @@ async fn script(run: &mut Run<'_>) -> Result<(), DrillError> {
     sleep(ARCHIVE_RPO + LAG_MAX).await;
     reused += survive(run, &[SOUTH], &BACKUP, restore_all).await?;
     run.repeat.record(REUSED.name, Value::Measured(reused as f64));
-    backups::set_up(run.ctx, &run.cluster).await
+    super::prepare(run.ctx, &run.cluster).await
 }
 
 /// Destroys `regions`, runs `runbook` and records the measures. Returns the number of reused ids.
@@ -129,14 +127,7 @@ async fn promote_south(run: &mut Run<'_>) -> Result<(), DrillError> {
         run.note("the global registry is recovered from south's member".to_owned());
     }
     for lost in [&["east", "--to", "south"][..], &["west"]] {
-        let approve = [&["region", "failover", "--approve"], lost].concat();
-        while let Err(error) = run.cluster.call_operator(SOUTH, &approve).await {
-            if run.now() > deadline {
-                return Err(error);
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
-        run.note(format!("the approved failover of {} is complete", lost[0]));
+        approve_until(run, SOUTH, lost, deadline).await?;
     }
     Ok(())
 }

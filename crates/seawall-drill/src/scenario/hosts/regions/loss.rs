@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::super::{FAILED_REQUESTS, POLL_INTERVAL, Run, audit};
 use super::at_risk::{AtRisk, REUSED};
-use super::{EAST, Layout, ThirdSite, WEST, local_reads, longest_outage};
+use super::{EAST, Layout, ThirdSite, WEST, approve_until, local_reads, longest_outage};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const RTO: Target = Target::at_most(
@@ -103,6 +103,10 @@ async fn script(run: &mut Run<'_>, cut: Duration) -> Result<(), DrillError> {
     east.power_off()?;
     run.cluster.network.heal()?;
     let at_risk = AtRisk::take(run, cut_at, LAG_MAX).await;
+    if run.ctx.options.without.contains(&Mechanism::Hold) {
+        // Beyond the bound, nothing is promoted without approval.
+        approve_until(run, WEST, &["east"], run.now() + run.recovery_timeout()).await?;
+    }
     let is_serving = run.wait_until_serving(run.seconds(5, 60)).await;
     run.repeat.record(RTO.name, if is_serving { longest_outage(run, loss) } else { Value::Never });
     if !is_serving {

@@ -16,6 +16,8 @@ mod sites;
 
 use std::time::Duration;
 
+use seawall_policy::Mono;
+
 pub(super) use self::sites::Sites;
 use super::cluster::Cluster;
 use super::journal::System;
@@ -35,6 +37,9 @@ const STORAGE: usize = 5;
 
 /// One way, so a round trip takes 80 ms.
 const DELAY: Duration = Duration::from_millis(40);
+
+/// Between two attempts to approve a failover, which needs an operator that holds the lease.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What `regions.toml` says.
 #[derive(Clone, Copy)]
@@ -83,6 +88,24 @@ pub(super) async fn prepare(ctx: &RunContext, cluster: &Cluster<'_>) -> Result<(
     if sites.layout.third_site == Some(ThirdSite::RegionAndS3) {
         backups::set_up(ctx, cluster).await?;
     }
+    Ok(())
+}
+
+/// Repeats `seawall region failover --approve ARGS` against the operator of `region` until it succeeds.
+async fn approve_until(
+    run: &mut Run<'_>,
+    region: usize,
+    args: &[&str],
+    deadline: Mono,
+) -> Result<(), DrillError> {
+    let command = [&["region", "failover", "--approve"], args].concat();
+    while let Err(error) = run.cluster.call_operator(region, &command).await {
+        if run.now() > deadline {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    run.note(format!("the approved failover of {} is complete", args[0]));
     Ok(())
 }
 
