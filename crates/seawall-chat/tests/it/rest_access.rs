@@ -86,6 +86,7 @@ const fn manage_channel(method: &'static str, path: &'static str, payload: Paylo
 }
 
 const ROUTES: &[Row] = &[
+    open("GET", "/files/limits", Empty, OK),
     open("GET", "/push/key", Empty, OK),
     open("GET", "/users/@me/push-subscriptions", Empty, OK),
     open("POST", "/users/@me/push-subscriptions", Name, (400, 50035)),

@@ -12,7 +12,6 @@ const IMAGE: &str = "data:image/png;base64,AAAA";
 async fn unimplemented_fields_accept_only_their_defaults() {
     let (chat, fixture) = setup().await;
     let (token, g, c) = (&fixture.owner.token, &fixture.guild, &fixture.general);
-    let message = chat.send(c, token, "x").await;
     let role = fixture.grant(&chat, &fixture.member, 0).await;
     // For each field: an unsupported value, then the default.
     let channel = json!({

@@ -5,7 +5,7 @@ use std::fs;
 use seawall_testkit::hosts::{Host, Postgres, rig};
 use serde_json::{Value, json};
 
-use super::{PHOTO_PATH, is_photo, path_of, stored};
+use super::{PHOTO, PHOTO_PATH, is_photo, path_of, stored};
 use crate::chat_server::string;
 use crate::harness::{CHAT_NO_SHEDDING, binary, eventually, stdout_of};
 
@@ -30,7 +30,12 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
     let curl = |token: &str, host: &Host, path: &str, args: &[&str]| {
         let mut curl = db.command("curl");
         curl.args(["-s", "--noproxy", "*", "--max-time", "30", "--cacert", &file("ca.pem")]).args(args);
-        curl.args(["-H", &format!("authorization: {token}"), &format!("https://{}:7020{path}", host.name())]);
+        let port = if path.starts_with("/api/v1/") || path.starts_with("/media/") { 7040 } else { 7020 };
+        curl.args([
+            "-H",
+            &format!("authorization: {token}"),
+            &format!("https://{}:{port}{path}", host.name()),
+        ]);
         curl.output().unwrap().stdout
     };
     let call = |token: &str, host: &Host, path: &str, args: &[&str]| -> Value {
@@ -48,6 +53,8 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
                 data.to_str().unwrap(),
                 "--set",
                 &format!("chat.files.url='{url}'"),
+                &format!("--set=feed.files.url='{url}'"),
+                "--set=feed.shed.steps=[{}]",
             ];
             host.start("seawall", binary(), &[&own[..], &CHAT_NO_SHEDDING].concat()).unwrap()
         });
@@ -85,4 +92,23 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
     let before = stored(&dir.join("shared/chat")).len();
     assert!(call(&token, b, &channel, &["-X", "DELETE"])["id"].is_string());
     eventually("the files are deleted", || stored(&dir.join("shared/chat")).len() == before - 4);
+
+    // One host forwards the user's requests to the other, and must stream a body of this size.
+    fs::write(file("large.jpg"), [PHOTO, &vec![0; 2 << 20]].concat()).unwrap();
+    let until = |field: &str, request: &dyn Fn() -> Value| {
+        let mut response = Value::Null;
+        eventually(&format!("the response has {field}"), || {
+            response = request();
+            response[field].is_string()
+        });
+        response[field].take()
+    };
+    let ada = ["--json", r#"{"handle": "ada", "name": "Ada"}"#, "-H", "Idempotency-Key: ada"];
+    let token =
+        format!("Bearer {}", string(&until("token", &|| call(&admin, a, "/api/v1/operator/users", &ada))));
+    for (sender, reader) in [(a, b), (b, a)] {
+        let large = ["--data-binary", &format!("@{}", file("large.jpg"))];
+        let url = until("url", &|| call(&token, sender, "/api/v1/pictures", &large));
+        assert!(curl("", reader, &path_of(&url), &[]).starts_with(b"\xFF\xD8"));
+    }
 }

@@ -61,6 +61,10 @@ fn paths_in_source(port: &str) -> BTreeSet<String> {
                 constant.unwrap_or(argument).strip_prefix("\"/").and_then(|rest| rest.split('"').next());
             paths.extend(literal.map(|path| format!("{prefix}/{path}")));
         }
+        if code.contains("media.routes(") {
+            let prefix = if port == "chat" { "/attachments" } else { "/media" };
+            paths.insert(format!("{prefix}/{{key}}/{{*name}}"));
+        }
         if code.contains("degradation::router(") {
             paths.insert(seawall_net::degradation::PATH.to_owned());
         }
