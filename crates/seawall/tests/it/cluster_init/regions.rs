@@ -166,6 +166,21 @@ fn a_host_joins_one_region_and_the_witness_is_renewed() {
 }
 
 #[test]
+fn synchronous_on_the_only_home_gets_a_warning() {
+    for (region, has_warning) in [("us", true), ("eu", false)] {
+        let name = format!("name = \"{region}\",");
+        let file = TWO.replace(&name, &format!("{name} replication = 'synchronous',"));
+        let output = Operator::new().init_regions(&format!("{file}witness.host = '203.0.113.1'"));
+        stdout_of(&output);
+        assert_eq!(
+            String::from_utf8_lossy(&output.stderr).contains("has no effect"),
+            has_warning,
+            "{region}"
+        );
+    }
+}
+
+#[test]
 fn a_bad_file_is_refused_and_leaves_nothing() {
     let operator = Operator::new();
     for (file, part) in [

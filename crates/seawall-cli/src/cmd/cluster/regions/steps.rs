@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use seawall_net::resolve::with_port;
-use seawall_operator::regions::topology::{self, BALANCER_PORT, Topology};
+use seawall_operator::regions::topology::{self, BALANCER_PORT, Replication, Topology};
 
 use super::{GLOBAL_DIRECTORY, geodns};
 use crate::cmd::cluster::{host, init, patroni};
@@ -37,7 +37,8 @@ pub(in crate::cmd::cluster) fn print_next_steps(topology: &Topology, out: &Path,
     println!();
     init::print_start_steps(out, "HOST", &topology.regions[0].hosts[0]);
     println!(
-        "4. Add the records in {} to your DNS. They delegate the public names to GeoDNS, on port 53.\n",
+        "4. Add the records in {} to your DNS. They delegate the public names to GeoDNS, on port 53.\n\
+         5. Run `seawall region status` until every standby is running.\n",
         out.join(geodns::DELEGATION).display()
     );
 }
@@ -64,10 +65,16 @@ fn warnings(topology: &Topology) -> Vec<String> {
         {
             warn("redis is not encrypted; use rediss://");
         }
+        let receives_nothing = topology.databases().iter().all(|database| database.name == region.name);
+        if region.replication == Replication::Synchronous && receives_nothing {
+            warn(
+                "\"synchronous\" has no effect on the only home; set it on the region that receives the copy",
+            );
+        }
     }
     for database in topology.databases().iter().filter(|database| !database.clusters[0].is_strict()) {
         warnings.push(format!(
-            "the database {} has too few servers to keep two copies of each commit after a failure",
+            "the database {} has too few servers to keep two copies of each commit after a failure; two must remain",
             database.name
         ));
     }
