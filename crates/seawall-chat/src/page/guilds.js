@@ -55,6 +55,7 @@ export function guildMenu({ state, api, open }, id) {
     can(state.me.id, guild, null, "channels") && ["Create a channel", () => dialog("Create a channel", [name(), field("Topic", "topic")], "Create", create)],
     ["Mark as read", () => [...guild.channels.values()].filter((one) => state.isUnread(one)).forEach((one) => state.markRead(one.id))],
     can(state.me.id, guild, null, "guild") && ["Rename", () => dialog("Rename", [name(guild.name)], "Save", (values) => api.call("PATCH", `/guilds/${id}`, values))],
+    ["Show the guild's id", () => showLink(guild.name, "For bots and commands", id)],
     [`${verb} guild`, () => dialog(`${verb} ${guild.name}?`, [isOwner ? "All its messages are deleted for everyone." : null], verb, leave)],
   ]);
 }

@@ -35,7 +35,7 @@ const INLINE = [
   [/~~([^]+?)~~/y, (m, inner) => el("s", {}, ...inner(m[1]))],
   [/\|\|([^]+?)\|\|/y, (m, inner) => spoiler(inner(m[1]))],
 ];
-const BLOCK = /```(?:[\w+#.-]*\n)?([^]+?)\n?```\n?|^>>> ([^]+)|((?:^> .*\n?)+)|^(#{1,3}|-#) (.+)\n?|((?:^ *(?:[-*]|\d{1,9}\.) .+\n?)+)/gm;
+const BLOCK = /```(?:[\w+#.-]*\n)?([^]+?)\n?```\n?|^>>> ([^]+)|((?:^> .*\n?)+)|^(#{1,3}|-#) (.+)\n?|((?:^(?: *[-*]| +\d{1,9}\.) .+\n?)+|(?:^(?: *\d{1,9}\.| +[-*]) .+\n?)+)/gm;
 
 /** @param {string} text @param {Mention} mention @returns {Nodes} */
 export function markdown(text, mention, depth = 0) {

@@ -99,7 +99,7 @@ function embed(app, message, { author, title, url, description, fields = [], ima
     description ? text(description) : null,
     el("div", { className: "fields" }, ...fields.map((/** @type {Json} */ { name, value, inline }) =>
       el("div", { className: inline ? "inline" : "" }, el("strong", {}, name), text(value)))),
-    picture(message, (image ?? thumbnail)?.url),
+    el("div", { className: image ? "" : "thumbnail" }, picture(message, (image ?? thumbnail)?.url)),
     el("small", {}, footer?.text, footer && timestamp ? " · " : "", timestamp && time(Date.parse(timestamp) / 1000, "f")));
   if (color) box.style.borderLeftColor = `#${color.toString(16).padStart(6, "0")}`;
   return box;
