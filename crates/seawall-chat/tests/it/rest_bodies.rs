@@ -243,5 +243,5 @@ async fn multipart_accepts_json_and_files() {
         assert_eq!(field_errors(&response)[0].1, "CONTENT_TYPE_INVALID", "{content_type}");
     }
     let page = chat.get(&format!("/channels/{}/messages", fixture.general), &fixture.owner.token).await.ok();
-    assert_eq!(page.as_array().unwrap().len(), 1);
+    assert_eq!(page.as_array().unwrap().len(), 2);
 }

@@ -34,17 +34,14 @@ function add(form, input, added) {
     else if (file.size > bytesMax) toast(`A picture can have up to ${Math.round(bytesMax / 2 ** 20 * 10) / 10} MiB.`);
     else if (chosenPictures(form).length === PICTURES_MAX) toast(`A post can have up to ${PICTURES_MAX} pictures.`);
     else {
+      const preview = document.createElement("div");
       const onclick = () => {
         removePreview(preview);
         changed();
       };
-      const preview = element(
-        "div",
-        {},
-        element("img", { src: URL.createObjectURL(file), alt: "" }),
-        element("input", { name: "alt", maxLength: 1500, placeholder: "Describe the picture", ariaLabel: "Description" }),
-        element("button", { type: "button", className: "plain", onclick }, "Remove"),
-      );
+      preview.append(element("img", { src: URL.createObjectURL(file), alt: "" }));
+      preview.append(element("input", { name: "alt", maxLength: 1500, placeholder: "Describe the picture", ariaLabel: "Description" }));
+      preview.append(element("button", { type: "button", className: "plain", onclick }, "Remove"));
       files.set(preview, file);
       form.querySelector(".previews")?.append(preview);
     }

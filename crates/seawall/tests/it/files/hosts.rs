@@ -55,6 +55,10 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
                 &format!("chat.files.url='{url}'"),
                 &format!("--set=feed.files.url='{url}'"),
                 "--set=feed.shed.steps=[{}]",
+                "--set=graph.shed.steps=[{}]",
+                "registry",
+                "graph",
+                "feed",
             ];
             host.start("seawall", binary(), &[&own[..], &CHAT_NO_SHEDDING].concat()).unwrap()
         });
@@ -103,7 +107,7 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
         });
         response[field].take()
     };
-    let ada = ["--json", r#"{"handle": "ada", "name": "Ada"}"#, "-H", "Idempotency-Key: ada"];
+    let ada = ["--json", r#"{"handle": "ada", "name": "Ada"}"#, "-H", "Idempotency-Key: 5f0c9e2ab7d14c6893e1a0b4"];
     let token =
         format!("Bearer {}", string(&until("token", &|| call(&admin, a, "/api/v1/operator/users", &ada))));
     for (sender, reader) in [(a, b), (b, a)] {
