@@ -107,7 +107,8 @@ fn hosts_refuse_a_local_directory_and_share_a_configured_one() {
         });
         response[field].take()
     };
-    let ada = ["--json", r#"{"handle": "ada", "name": "Ada"}"#, "-H", "Idempotency-Key: 5f0c9e2ab7d14c6893e1a0b4"];
+    let ada =
+        ["--json", r#"{"handle": "ada", "name": "Ada"}"#, "-H", "Idempotency-Key: 5f0c9e2ab7d14c6893e1a0b4"];
     let token =
         format!("Bearer {}", string(&until("token", &|| call(&admin, a, "/api/v1/operator/users", &ada))));
     for (sender, reader) in [(a, b), (b, a)] {
