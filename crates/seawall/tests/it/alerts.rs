@@ -73,9 +73,10 @@ fn idle_cluster_has_no_alerts_and_exports_every_metric_of_the_rules_and_dashboar
     }
     assert!(wanted.len() > 100, "{wanted:?}");
     // The tests of agents, gossip mode, federation, regions and chat's Redis cache check their metrics.
-    let elsewhere =
-        Regex::new("^seawall_(agent|registry_gossip|registry_datacenter|store_region|chat_cache_redis)_")
-            .unwrap();
+    let elsewhere = Regex::new(
+        "^seawall_(agent|registry_gossip|registry_datacenter|(store|operator)_region|chat_cache_redis)_",
+    )
+    .unwrap();
     wanted.retain(|name| !elsewhere.is_match(name));
     assert_exported(&site, wanted);
 }

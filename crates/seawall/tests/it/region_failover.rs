@@ -82,6 +82,21 @@ fn planned_failover_and_failback_keep_every_row_and_steer_dns() {
     wait_for_drains(true);
     assert_contains(&stdout_of(&region("status")), &["drained", "seawall region failback us"]);
     assert_eq!(json_of(&region("failover us --json"))["id"], operation["id"]);
+    let token = std::fs::read_to_string(dir.join("out/metrics.token")).unwrap();
+    let scrape = ["-s", "--noproxy", "*", "--cacert", "out/ca.pem", "--oauth2-bearer", token.trim()];
+    eventually_blocking("the metrics of the alerts are exported", || {
+        let page = run("curl", &[&scrape[..], &["https://eu1.test:7000/metrics"]].concat()).stdout;
+        let page = String::from_utf8_lossy(&page);
+        [
+            r#"failed_over{region="us"} 1"#,
+            r#"up{region="us"} 1"#,
+            r#"awaiting_approval{region="us"} 0"#,
+            "operation_failed 0",
+            "failover_available 1",
+        ]
+        .iter()
+        .all(|sample| page.contains(&format!("seawall_operator_region_{sample}")))
+    });
 
     assert_contains(
         &stdout_of(&region("failback us")),
