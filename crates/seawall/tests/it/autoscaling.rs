@@ -86,7 +86,9 @@ fn wait_for_decisions(site: &Site, expected: &[&str]) {
     eventually(&format!("the decisions are {expected:?}"), || {
         let response = http_get(site.operator, "/v1/scaling/decisions").json();
         let actual: Vec<_> = response["decisions"].as_array().into_iter().flatten().rev().map(text).collect();
-        assert!(actual.len() <= expected.len(), "{response:#}");
+        let is_unexpected_failure =
+            |decision: &String| decision.ends_with("failed") && !expected.contains(&decision.as_str());
+        assert!(actual.len() <= expected.len() && !actual.iter().any(is_unexpected_failure), "{response:#}");
         actual == expected
     });
 }
