@@ -26,6 +26,7 @@ pub struct Config {
     pub size_max: u64,
     pub pixels_max: u64,
     pub s3: S3,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cdn_purge: Vec<Cache>,
 }
 

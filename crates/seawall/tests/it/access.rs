@@ -131,6 +131,9 @@ fn config_keys_in_messages_and_docs_exist() {
     for section in ["webhooks", "cdn_purge"] {
         config["links"][section] = Value::Array(Vec::new());
     }
+    for system in ["chat", "feed"] {
+        config[system]["files"]["cdn_purge"] = Value::Array(Vec::new());
+    }
     config["chat"]["push"]["webhooks"] = Value::Array(Vec::new());
     config["operator"]["scrape"] = Value::Array(Vec::new());
     for section in ["rules", "alertmanagers", "webhooks"] {
