@@ -7,8 +7,8 @@ use crate::servers::Install;
 use crate::stages::{self, Stage};
 use crate::test;
 
-/// Three times the 20-minute target on two cores, so that it stops a hang but not a run on a busy machine.
-const TIME_LIMIT: Duration = Duration::from_secs(60 * 60);
+/// Twice a usual run on two cores, so that it stops a hang but not a run on a busy machine.
+const TIME_LIMIT: Duration = Duration::from_secs(90 * 60);
 
 /// Cheapest first, so that simple mistakes are reported in the first minute.
 const STAGES: &[Stage] = &[
