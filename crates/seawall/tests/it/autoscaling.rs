@@ -109,7 +109,8 @@ fn stop(mut up: UpProcess) {
 fn added_process_stays_while_degraded_or_unmeasured_and_stops_with_its_host() {
     let fixture = Fixture::new(&format!("[operator.scaling.group.chat]\ndriver = 'local'\n{FOLLOW_LOAD}"));
     let site = &fixture.site;
-    let up = fixture.start(site, &["registry", "chat", "operator"]);
+    // A system has one interval to register. After that, the operator starts an instance in its place.
+    let up = fixture.start(site, &["registry", "chat", "operator", "--set=operator.scaling.interval=5s"]);
     eventually("chat registers", || fixture.passing("chat") == [site.chat]);
     fixture.set_load(2);
     wait_for_decisions(site, &["1>2 done"]);
@@ -138,7 +139,7 @@ fn added_process_stays_while_degraded_or_unmeasured_and_stops_with_its_host() {
         !http_get(site.operator, "/v1/cluster").text().contains("\"pinned\":1")
     });
     let scrapes = fixture.exporter.requests().len();
-    eventually("several evaluations pass", || fixture.exporter.requests().len() > scrapes + 2);
+    eventually("an evaluation passes", || fixture.exporter.requests().len() > scrapes + 14);
     wait_for_decisions(site, &["1>2 done"]);
 
     fixture.set_load(1);
