@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use memchr::memmem;
 use seawall_drill::fault::process::Process;
 use seawall_testkit::hosts::{Capture, Host, Postgres, Redis, rig};
 
@@ -74,9 +75,8 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
     // The upgrade loop ends early without failing. Adding a host and renewing restart nothing.
     assert_eq!(logs.map(|log| log.matches("service started").count()), [2, 2, 2, 1], "{printed}");
 
-    let packets = capture.file().to_owned();
-    capture.finish().unwrap();
-    let is_captured = |text: &str| contains(&packets, text);
+    let packets = capture.finish().unwrap();
+    let is_captured = |text: &str| memmem::find(&packets, text.as_bytes()).is_some();
     assert!(is_captured(IN_CLEAR), "the capture misses what is sent in clear");
     assert!(
         !is_captured(CONTENT) && !is_captured("rust-lang.org"),
@@ -91,13 +91,6 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
         assert!(!is_captured(secret), "{file:?} crossed the network in clear");
         assert!(!printed.contains(secret), "{file:?} is in a log or in a command's output");
     }
-}
-
-/// Uses grep, because unoptimised code takes seconds for each search of a capture.
-fn contains(file: &Path, text: &str) -> bool {
-    let status = Command::new("grep").env("LC_ALL", "C").args(["-qaFe", text]).arg(file).status().unwrap();
-    assert!(matches!(status.code(), Some(0 | 1)), "grep: {status}");
-    status.success()
 }
 
 fn secret_files(work: &Path, hosts: &[Host]) -> Vec<PathBuf> {
