@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tempfile::tempdir;
 
 use crate::client::{call, create_code, get, shorten};
-use crate::support::{config, files, host, open_service, start_fresh, try_start};
+use crate::support::{config, files, host, start_fresh, try_start};
 
 pub(crate) const FIREFOX: &str =
     "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:127.0) Gecko/20100101 Firefox/127.0\r\n";
@@ -160,18 +160,23 @@ async fn two_processes_count_one_visitor_and_store_nothing_that_identifies_it() 
 
 #[tokio::test]
 async fn history_is_summed_by_period_and_time_zone() {
-    let data = tempdir().unwrap();
-    let service = open_service(&config(), data.path()).await;
+    // 2025-01-01 at 23:30 UTC.
+    const FIRST_MS: i64 = 1_735_774_200_000;
+    let (data, clock) = (tempdir().unwrap(), TestClock::new());
+    // A past day's salt may be deleted at any time, and a visitor with two salts counts twice.
+    clock.rewind_wall(Duration::from_millis((clock.wall().0 - FIRST_MS) as u64));
+    let host = Host { clock: clock.clone(), ..host() };
+    let service = seawall_links::open(&config(), &host, files(data.path(), &host.clock, 1)).await.unwrap();
     let headers = HeaderMap::from_iter([(http::header::USER_AGENT, HeaderValue::from_static("Mozilla/5.0"))]);
     let record = |visitor: u32, day: i64| {
         let address = Ipv4Addr::from(visitor).into();
         let visit = Visit { code: "old", host: "", query: None, headers: &headers, address };
-        // At 23:30 UTC, counting from 2025-01-01.
-        service.analytics.record_at(&visit, None, Wall(1_735_774_200_000 + day * DAY_MS));
+        service.analytics.record_at(&visit, None, Wall(FIRST_MS + day * DAY_MS));
     };
     (0..1500).for_each(|n| record(n % 500, 0));
     (1..100).for_each(|day| record(0, day));
     service.analytics.settle().await.unwrap();
+    clock.advance_wall(365 * DAY);
 
     let id = LinkId::parse("old").unwrap();
     let stats = async |to: &str, zone: &str, caller: Caller| {
