@@ -12,14 +12,56 @@ use crate::error::OpenError;
 use crate::files::{ShardLocation, retry_while_locked};
 use crate::moving::forward;
 use crate::outdated::Outdated;
-use crate::shard::Core;
+use crate::reader::ReadError;
+use crate::shard::{Core, Shard};
 use crate::sql::postgres::history::Witness;
 use crate::sql::postgres::replica::Replica;
 use crate::sql::postgres::{self, Databases, SchemaLocation, Server};
 use crate::sql::sqlite;
+use crate::types::{Freshness, Position, Sql};
 
 /// Metadata key: the history, as the decimal text of a positive `i64`.
 pub(crate) const KEY: &str = "history";
+/// Metadata key: the history that the entry was written for, the one before it, and their last common position.
+pub(crate) const FORK_KEY: &str = "history_fork";
+
+/// Where a shard's history left the previous one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fork {
+    /// The previous history.
+    pub previous: u64,
+    /// The last of its positions that survived. Later ones were used again.
+    pub position: Position,
+}
+
+impl Fork {
+    pub(crate) fn entry(self, history: u64) -> String {
+        format!("{history} {} {}", self.previous, self.position.0)
+    }
+
+    /// `None` if the entry is not that of `history`, as after a restore from a backup.
+    fn parse(entry: &str, history: u64) -> Option<Fork> {
+        let numbers: Vec<u64> = entry.split(' ').map_while(|number| number.parse().ok()).collect();
+        let [own, previous, position] = numbers[..] else { return None };
+        (own == history).then_some(Fork { previous, position: Position(position) })
+    }
+}
+
+impl Shard {
+    /// Where the shard's [history](Shard::history) began, if that was on a promoted or restored PostgreSQL server.
+    ///
+    /// # Errors
+    /// If the read fails.
+    pub async fn fork(&self) -> Result<Option<Fork>, ReadError> {
+        const ENTRY: Sql =
+            Sql { name: "read the history's fork", text: "SELECT value FROM sw_meta WHERE name = $1" };
+        if self.history() == 0 {
+            return Ok(None);
+        }
+        let response = self.read(Freshness::Primary, &ENTRY, vec![FORK_KEY.into()]).await?;
+        Ok(response.rows.first().and_then(|row| Fork::parse(row.text(0).ok()?, self.history())))
+    }
+}
 
 /// The history that a stored entry stands for. A shard without one has never lost commits.
 pub(crate) fn parse(entry: Option<&str>) -> u64 {

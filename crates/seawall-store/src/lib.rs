@@ -61,7 +61,7 @@ mod writer;
 pub use changes::ChangesError;
 pub use error::OpenError;
 pub use files::{Failpoints, Files, Migration, Options, ShardSet};
-pub use history::adopt;
+pub use history::{Fork, adopt};
 pub use metrics::Metrics;
 pub use outdated::{Outdated, Parent};
 pub use reader::ReadError;

@@ -7,6 +7,7 @@
 use seawall_policy::placement::hash;
 
 use crate::files::ShardSet;
+use crate::history::Fork;
 use crate::types::Position;
 
 /// The hash range and the [history](crate::Shard::history) of each shard of a set that is spread by ranges.
@@ -68,8 +69,7 @@ impl Topology {
     /// If there is no such shard as `shard`.
     #[must_use]
     pub fn continues(&self, shard: u32, saved: &[u64]) -> bool {
-        let earlier = self.origin(shard as usize, saved.len()).map_or(0, |origin| saved[origin]);
-        self.histories[shard as usize] == earlier
+        self.histories[shard as usize] == self.saved_history(shard as usize, saved)
     }
 
     /// Translates `positions`, one for each shard when [`Topology::histories`] was `saved`, to today's shards.
@@ -77,14 +77,34 @@ impl Topology {
     /// shard has started a new history, so that state derived from the earlier events must be discarded.
     #[must_use]
     pub fn carry_over(&self, positions: &[Position], saved: &[u64]) -> Option<Vec<Position>> {
+        self.carry_over_forks(positions, saved, &[])
+    }
+
+    /// Like [`Topology::carry_over`], but a shard whose [fork](crate::Shard::fork) left the saved history gets the last
+    /// position that survived, if that is earlier. `forks` has an entry for each shard.
+    #[must_use]
+    pub fn carry_over_forks(
+        &self,
+        positions: &[Position],
+        saved: &[u64],
+        forks: &[Option<Fork>],
+    ) -> Option<Vec<Position>> {
         if positions.len() > self.starts.len() {
             return None;
         }
         let carry = |shard: usize| {
             let origin = self.origin(shard, positions.len())?;
-            self.continues(shard as u32, saved).then(|| positions[origin])
+            if self.continues(shard as u32, saved) {
+                return Some(positions[origin]);
+            }
+            let fork = (*forks.get(shard)?)?;
+            (fork.previous == self.saved_history(shard, saved)).then(|| positions[origin].min(fork.position))
         };
         (0..self.starts.len()).map(carry).collect()
+    }
+
+    fn saved_history(&self, shard: usize, saved: &[u64]) -> u64 {
+        self.origin(shard, saved.len()).map_or(0, |origin| saved[origin])
     }
 
     /// The shard that held the keys of `shard` when there were `count` shards.
@@ -124,6 +144,18 @@ mod tests {
         let topology = split_three_times([0; 5]);
         let order: Vec<_> = std::iter::successors(Some(0), |shard| topology.next_by_hash(*shard)).collect();
         assert_eq!(order, [0, 2, 4, 1, 3]);
+    }
+
+    #[test]
+    fn position_goes_back_to_the_fork_of_its_own_history_only() {
+        let topology = Topology { starts: vec![i64::MIN, 0], histories: vec![7, 9] };
+        let carry = |position, previous| {
+            let forks = [None, Some(Fork { previous, position: Position(20) })];
+            topology.carry_over_forks(&[Position(30), Position(position)], &[7, 8], &forks)
+        };
+        assert_eq!(carry(15, 8), Some(vec![Position(30), Position(15)]));
+        assert_eq!(carry(25, 8), Some(vec![Position(30), Position(20)]));
+        assert_eq!(carry(15, 5), None, "another history lies in between");
     }
 
     #[test]

@@ -16,13 +16,14 @@
 //! 4. Send the missed dispatches.
 //!
 //! If a shard was split since, the gap of both halves starts at its D. If one has started a new history, the client
-//! may have received events that no longer exist, so it must identify again.
+//! may have received events that no longer exist, so it must identify again, and then [`catch_up`].
 
 use std::sync::Arc;
 
 use seawall_store::Position;
 
 use super::backlog::Missed;
+use super::catch_up;
 use super::connection::Connection;
 use super::cursor::SessionCursor;
 use super::entry::{Checkpoint, SessionId};
@@ -45,6 +46,20 @@ const LARGE_THRESHOLD: usize = 50;
 /// The later position in each shard.
 fn later_of(a: &[Position], b: &[Position]) -> Arc<[Position]> {
     a.iter().zip(b).map(|(a, b)| *a.max(b)).collect()
+}
+
+/// The positions up to which a session has all events at the end of its journal, translated by `carry_over`.
+pub(super) fn received<'a>(
+    journal: &'a Contents,
+    checkpoint: &'a Checkpoint,
+    carry_over: impl Fn(&'a [Position]) -> Result<Vec<Position>, ResumeError>,
+) -> Result<Arc<[Position]>, ResumeError> {
+    let journaled = carry_over(&journal.positions)?;
+    // A session that the other gateway had itself adopted may be ahead of that gateway.
+    Ok(match &checkpoint.cursor.skip {
+        Some(skip) => later_of(&journaled, &carry_over(skip)?),
+        None => journaled.into(),
+    })
 }
 
 /// Takes sessions over from other gateways.
@@ -71,8 +86,16 @@ impl Adopter {
             let fenced = self.env.storage.journal_fence(&record.gateway, &record.id, record.generation).await;
             fenced.map_err(storage_unavailable)?;
         }
-        let replay = |contents: &Contents| self.replay_journal(contents, (id, seq), record, &journal);
-        let (mut replay, received) = journal.read(&self.env, (id, seq), replay).await?;
+        let mut interrupted = None;
+        let replay = |contents: &Contents| {
+            interrupted = catch_up::interrupted(&self.env, contents, (id, seq), record);
+            self.replay_journal(contents, (id, seq), record, &journal)
+        };
+        let replayed = journal.read(&self.env, (id, seq), replay).await;
+        if let Some(session) = interrupted {
+            self.env.storage.interrupted_put(&session).await.map_err(storage_unavailable)?;
+        }
+        let (mut replay, received) = replayed?;
         let watch = self.views.watch(replay.cursor.user);
         self.replay_gap(&mut replay, &received, &journal).await?;
         let presence = self.env.storage.session_presence(&record.id).await.map_err(storage_unavailable)?;
@@ -130,7 +153,6 @@ impl Adopter {
         let topology = self.env.storage.topology();
         let carry_over =
             |positions| topology.carry_over(positions, &contents.histories).ok_or_else(uncertain);
-        let journaled = carry_over(&contents.positions)?;
         let (replay, checkpoint) = Replay::of_journal(contents, id, seq)?;
         // A gateway that resumes its own session journals the new generation after it has claimed the record. Only a
         // fence makes it safe to go on without that checkpoint.
@@ -139,16 +161,11 @@ impl Adopter {
         if !is_current || checkpoint.token_hash != record.token_hash {
             return Err(uncertain());
         }
-        // A session that the other gateway had itself adopted may be ahead of that gateway.
-        let received = match &checkpoint.cursor.skip {
-            Some(skip) => later_of(&journaled, &carry_over(skip)?),
-            None => journaled.into(),
-        };
-        Ok((replay, received))
+        Ok((replay, received(contents, checkpoint, carry_over)?))
     }
 
     /// Replays the change stream from `received` up to our position, and moves the cursor into our log.
-    async fn replay_gap(
+    pub(super) async fn replay_gap(
         &self,
         replay: &mut Replay,
         received: &[Position],

@@ -117,10 +117,9 @@ impl Hub {
         let flusher = Arc::new(part!(Flusher: env, log, degradation));
         let sessions = Arc::new(part!(Sessions: env, log, reporter));
         let views = Arc::new(part!(ViewLoader: env, log, replica));
-        let adopter = part!(Adopter: env, log, sessions, views, reporter, journal_cache);
-        let resume = part!(ResumeHandler: env, log, sessions; adopter);
-        let identify =
-            part!(IdentifyHandler: env, log, sessions, views, replica, presences, reporter, limiter; url);
+        let adopter = Arc::new(part!(Adopter: env, log, sessions, views, reporter, journal_cache));
+        let resume = part!(ResumeHandler: env, log, sessions, adopter);
+        let identify = part!(IdentifyHandler: env, log, sessions, views, replica, presences, reporter, limiter, adopter; url);
         let members = part!(MembersHandler: env, log, replica, presences);
         let pacer = Pacer::new(env.clone(), log.clone());
         let handler = Arc::new(

@@ -15,6 +15,9 @@ use std::time::Duration;
 use seawall_net::host::chain;
 use seawall_policy::Mono;
 
+use super::adopt::Adopter;
+use super::backlog::Missed;
+use super::catch_up::CatchUp;
 use super::connection::{Connection, Phase};
 use super::cursor::SessionCursor;
 use super::entry::{Checkpoint, EntryBody, SessionId};
@@ -87,6 +90,7 @@ pub(super) struct IdentifyHandler {
     pub(super) presences: Arc<Presences>,
     pub(super) reporter: Arc<PresenceReporter>,
     pub(super) limiter: Arc<IdentifyLimiter>,
+    pub(super) adopter: Arc<Adopter>,
     /// The `resume_gateway_url` of clients that connect directly.
     pub(super) url: String,
 }
@@ -118,7 +122,11 @@ impl IdentifyHandler {
         if request.client_shard.is_first() && !user.bot {
             directs = self.env.storage.directs_of(user.id).await.map_err(storage_unavailable)?;
         }
-        let session = self.create_session(conn, &request, user.id, token_hash, &guilds)?;
+        // Boxed, so that this rare path does not enlarge the task of every connection.
+        let mut catch_up = Box::pin(CatchUp::load(&self.adopter, token_hash, &request)).await?.map(Box::new);
+        let (session, missed) =
+            self.create_session(conn, &request, user.id, token_hash, &guilds, catch_up.as_deref_mut())?;
+        let ready_seq = session.lock().cursor.seq - missed.len() as u64;
         drop(watch);
         let record = SessionRecord {
             id: session.id.to_string(),
@@ -145,11 +153,20 @@ impl IdentifyHandler {
         self.log.committed().await.inspect_err(|_| self.sessions.end(&session))?;
         self.sessions.recheck_token(&session, &request.token).await?;
         self.send_ready(conn, &session, &user, &directs, resume_url.unwrap_or(&self.url)).await;
+        self.sessions.send_missed(conn, &session, ready_seq, missed).await;
+        // A client that did not get READY identifies again, and needs the record then.
+        if let Some(catch_up) = catch_up
+            && !conn.is_peer_closed().await
+            && let Err(error) = Box::pin(self.env.storage.interrupted_delete(&catch_up.session)).await
+        {
+            tracing::debug!(%error, "cannot delete the record of an interrupted session");
+        }
         self.env.metrics.identifies.inc();
         self.reporter.queue_report(&session);
         Ok(HandshakeOutcome::Established(session))
     }
 
+    /// Also returns the dispatches to send after the guilds.
     fn create_session(
         &self,
         conn: &Arc<Connection>,
@@ -157,7 +174,8 @@ impl IdentifyHandler {
         user: Id,
         token_hash: [u8; 32],
         guilds: &[PinnedGuild],
-    ) -> Result<Arc<Session>, CloseReason> {
+        catch_up: Option<&mut CatchUp>,
+    ) -> Result<(Arc<Session>, Vec<Missed>), CloseReason> {
         let id = SessionId(seawall_net::random::bytes().map_err(|error| {
             tracing::error!(error = %chain(&error), "cannot generate a session id");
             CloseReason::Reconnect("The service is not available; try again.")
@@ -177,22 +195,28 @@ impl IdentifyHandler {
             skip: None,
         };
         let checkpoint = Checkpoint { token_hash, generation: 0, cursor };
-        let entry = EntryBody::Checkpoint(Box::new(checkpoint.clone()));
+        let journal_full = |_| CloseReason::Reconnect("The journal is full; try again.");
+        let missed = catch_up.map(|catch_up| catch_up.finish(&self.log.ring, &log_state)).unwrap_or_default();
+        let ((checkpoint, cursor), entries) = if missed.is_empty() {
+            let entry = EntryBody::Checkpoint(Box::new(checkpoint.clone()));
+            ((checkpoint.clone(), checkpoint.cursor), vec![entry])
+        } else {
+            (self.log.append_missed(&mut log_state, checkpoint, &missed).map_err(journal_full)?, Vec::new())
+        };
         let session =
             Session::new(checkpoint, request.large_threshold, request.presence.clone(), self.env.clock.now());
         {
             let mut state = session.lock();
             session.connect(&mut state, conn, self.env.clock.now());
+            (state.floor, state.cursor) = (cursor.seq, cursor);
             state.is_dirty = true;
             state.is_corked = true;
         }
-        self.log
-            .register(&mut log_state, &session, vec![entry])
-            .map_err(|_| CloseReason::Reconnect("The journal is full; try again."))?;
-        Ok(session)
+        self.log.register(&mut log_state, &session, entries).map_err(journal_full)?;
+        Ok((session, missed))
     }
 
-    /// Sends READY and each GUILD_CREATE, then uncorks the session.
+    /// Sends READY and each GUILD_CREATE.
     async fn send_ready(
         &self,
         conn: &Arc<Connection>,
@@ -233,7 +257,5 @@ impl IdentifyHandler {
             }
         }
         conn.drained().await;
-        session.lock().is_corked = false;
-        self.log.dirty.push([session.clone()]);
     }
 }

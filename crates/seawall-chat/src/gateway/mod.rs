@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `hub` | builds the parts and starts their tasks |
 //! | `handler`, `sequencer`, `housekeeping`, `drain`, `cut_off` | a connection, the event feed, timeouts, shutdown, partitions |
-//! | `identify`, `resume` (with `adopt`), `members` | a client's requests |
+//! | `identify` (with `catch_up`), `resume` (with `adopt`), `members` | a client's requests |
 //! | `sessions`, `view_loader`, `flush` | attach and end sessions, load their guilds, send their dispatches |
 //! | `log`, `reporter` | order and journal the entries; report presences to their owners |
 //! | `index`, `dirty`, `presence`, `replica`, `shedder`, `env` | state without tasks |
@@ -26,6 +26,7 @@ pub mod acks;
 mod adopt;
 mod audience;
 mod backlog;
+mod catch_up;
 mod committer;
 mod compress;
 mod connected;

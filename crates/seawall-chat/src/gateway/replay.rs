@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use seawall_store::Position;
+
 use super::backlog::Missed;
 use super::cursor::SessionCursor;
-use super::entry::{Checkpoint, SessionId};
+use super::entry::{Checkpoint, EntryBody, SessionId};
 use super::frame::Slot;
 use super::journal::{self, Contents};
 use super::log::{AppendError, LogState};
@@ -64,6 +66,18 @@ impl Replay {
         let entries = journal.after(checkpoint.cursor.lsn).ok_or_else(uncertain)?;
         entries.iter().try_for_each(|slot| replay.step(slot))?;
         Ok((replay, checkpoint))
+    }
+
+    /// After lost commits: drops the dispatches of events beyond the positions that `survived`, and stops skipping
+    /// sequence numbers, whose entries are lost.
+    pub(super) fn forget_lost(&mut self, survived: &[Position]) {
+        self.seq = self.seq.min(self.cursor.seq);
+        self.missed.retain(|missed| match missed.slot.entry().body {
+            EntryBody::Dispatch { origin: Some((shard, at)), .. } => {
+                survived.get(shard as usize) >= Some(&at)
+            }
+            _ => true,
+        });
     }
 
     pub(super) fn step(&mut self, slot: &Arc<Slot>) -> Result<(), ResumeError> {

@@ -35,7 +35,7 @@ pub(super) struct ResumeHandler {
     pub(super) env: Arc<Env>,
     pub(super) log: Arc<Log>,
     pub(super) sessions: Arc<Sessions>,
-    pub(super) adopter: Adopter,
+    pub(super) adopter: Arc<Adopter>,
 }
 
 impl ResumeHandler {

@@ -288,6 +288,7 @@ pub const SCHEMA: &[Migration] = &[
     Migration { version: 12, sql: super::read_states::SCHEMA },
     Migration { version: 13, sql: seawall_media::table::SCHEMA },
     Migration { version: 14, sql: super::files::SCHEMA },
+    Migration { version: 15, sql: super::interrupted::SCHEMA },
 ];
 
 /// Where the processes record who owns each range.

@@ -186,8 +186,9 @@ impl Storage {
     pub async fn sessions_sweep(&self, before: Wall) -> Result<usize, StorageError> {
         let mut swept = 0;
         for shard in self.shards.iter() {
-            let sweep = expect_any(&SWEEP, vec![before.0.into(), SWEEP_ROWS.into()]);
-            let committed = self.write_resolved(batch(shard.hk_min(), None, vec![sweep])).await?;
+            let sweep = |sql| expect_any(sql, vec![before.0.into(), SWEEP_ROWS.into()]);
+            let sweeps = vec![sweep(&SWEEP), sweep(&super::interrupted::SWEEP)];
+            let committed = self.write_resolved(batch(shard.hk_min(), None, sweeps)).await?;
             swept += committed.rows.iter().map(Vec::len).sum::<usize>();
         }
         Ok(swept)

@@ -23,20 +23,20 @@ use crate::rest_support::text;
 const INTENTS: u64 = ALL_INTENTS & !(1 << 8);
 const MESSAGE_CONTENT: u64 = 1 << 15;
 
-struct Site {
-    postgres: Cluster,
+pub(crate) struct Site {
+    pub(crate) postgres: Cluster,
     data: TempDir,
     machines: Cell<u32>,
 }
 
 impl Site {
-    async fn new() -> Site {
+    pub(crate) async fn new() -> Site {
         let postgres = Cluster::start_new(&["fsync=off"]).await.unwrap();
         Site { postgres, data: tempdir().unwrap(), machines: Cell::new(0) }
     }
 
     /// Starts a process with a data directory of its own.
-    async fn start(&self) -> Process {
+    pub(crate) async fn start(&self) -> Process {
         let data = self.data.path().join(self.machines.replace(self.machines.get() + 1).to_string());
         std::fs::create_dir(&data).unwrap();
         Process::start_on(&data, config(), Some(&self.postgres.url())).await
@@ -52,7 +52,7 @@ impl Site {
     }
 
     /// Makes every append to a journal fail, or succeed again. Other writes continue.
-    fn refuse_appends(&self, is_refused: bool) {
+    pub(crate) fn refuse_appends(&self, is_refused: bool) {
         let change =
             if is_refused { "ADD CONSTRAINT no CHECK (false) NOT VALID" } else { "DROP CONSTRAINT no" };
         self.postgres.psql(format!("ALTER TABLE chat_0.chat_journals {change};").as_bytes()).unwrap();
@@ -75,14 +75,14 @@ async fn freeze(process: &Process) -> Vec<mpsc::Sender<()>> {
 }
 
 /// Sends a message whose nonce makes retries safe, and returns its id.
-async fn send(process: &Process, guild: &TestGuild, user: &TestUser, n: usize) -> String {
+pub(crate) async fn send(process: &Process, guild: &TestGuild, user: &TestUser, n: usize) -> String {
     let body = json!({"content": n.to_string(), "nonce": n.to_string(), "enforce_nonce": true});
     let path = format!("v10/channels/{}/messages", guild.channel);
     text(&process.call_ok("POST", &path, &user.token, body).await["id"])
 }
 
 /// Resumes as a library does, which tries again after close code 4000. Returns the first dispatch too.
-async fn resume(mut client: Client, to: &Process, user: &TestUser) -> (Client, Value) {
+pub(crate) async fn resume(mut client: Client, to: &Process, user: &TestUser) -> (Client, Value) {
     let started = std::time::Instant::now();
     loop {
         client = client.resume(to.addr, user).await;
@@ -94,14 +94,14 @@ async fn resume(mut client: Client, to: &Process, user: &TestUser) -> (Client, V
 }
 
 /// A client that records the messages that it receives. `Client` checks the sequence numbers.
-struct Listener {
-    client: Client,
+pub(crate) struct Listener {
+    pub(crate) client: Client,
     has_content: bool,
     ids: Vec<String>,
 }
 
 impl Listener {
-    async fn new(process: &Process, user: &TestUser, has_content: bool) -> Listener {
+    pub(crate) async fn new(process: &Process, user: &TestUser, has_content: bool) -> Listener {
         let intents = if has_content { INTENTS } else { INTENTS & !MESSAGE_CONTENT };
         Listener { client: process.session(user, intents).await, has_content, ids: Vec::new() }
     }
@@ -115,14 +115,14 @@ impl Listener {
     }
 
     /// Resumes, and reads only one dispatch.
-    async fn move_to(mut self, process: &Process, user: &TestUser) -> Listener {
+    pub(crate) async fn move_to(mut self, process: &Process, user: &TestUser) -> Listener {
         let first;
         (self.client, first) = resume(self.client, process, user).await;
         self.record(&first);
         self
     }
 
-    async fn expect(&mut self, ids: &[String]) {
+    pub(crate) async fn expect(&mut self, ids: &[String]) {
         while self.ids.last() != ids.last() {
             let payload = self.client.next().await;
             self.record(&payload);

@@ -13,6 +13,7 @@ mod cache_redis;
 mod cache_support;
 mod degradation;
 mod gateway_balancing;
+mod gateway_catch_up;
 mod gateway_closes;
 mod gateway_cluster;
 mod gateway_delivery;

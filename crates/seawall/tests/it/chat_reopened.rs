@@ -127,7 +127,7 @@ impl User {
         found.unwrap()
     }
 
-    /// Sends messages until the listener gets one. A session that had to identify again misses the earlier ones.
+    /// Sends messages until the listener gets one. After a restore, it may miss the earlier ones.
     async fn send_until_received(&self, guild: Guild, listener: &Listener, word: &str) -> Vec<ChatMessage> {
         let mut sent = Vec::new();
         eventually("a new message arrives", async || {
@@ -279,6 +279,7 @@ async fn running_process_forgets_what_a_promotion_has_lost() {
 
     databases.promote_standby().await;
     let new = ann.send_until_received(guild, &listener, "new").await;
+    assert!(new.iter().all(|message| listener.has_received(message.id)), "a message was missed");
     assert!(new[0].id > lost.last().unwrap().id, "an id was issued again");
     assert_eq!((ann.search(guild, "lost").await, ann.search(guild, "kept").await), (0, 1));
     assert_eq!(ann.history(guild).await[1..], new);

@@ -11,8 +11,8 @@ use crate::sql::postgres::session::{Call, CommitOutcome, Session, call, call_no_
 use crate::sql::postgres::transaction::{Abort, BEGIN, ROLLBACK};
 use crate::sql::schema::ShardMeta;
 use crate::sql::statements::{READ_META, SET_META};
-use crate::types::Sql;
-use crate::{history, limits};
+use crate::types::{Position, Sql};
+use crate::{Fork, history, limits};
 
 /// Serializes admissions without the writers' lock, which a commit holds for as long as its standby is away.
 const LOCK: Sql = Sql {
@@ -150,12 +150,14 @@ fn transact(
             calls.push(set(FORKS, record.next_forks()));
         }
         Verdict::NewHistory(reason) => {
+            let fork = Fork { previous: record.history, position: Position(record.mark.position as u64) };
             // Unlike a counter, the time cannot repeat a history that was lost too.
             record.history = primary.now as u64;
             tracing::warn!(shard, reason, %lineage, history = record.history, "starting a new history");
             calls.extend([
                 call(&FENCE, vec![(primary.now / 1000).into()]),
                 set(history::KEY, record.history.to_string()),
+                set(history::FORK_KEY, fork.entry(record.history)),
                 set(FORKS, String::new()),
                 call_no_args(&FORGET_PROCESSES),
             ]);
