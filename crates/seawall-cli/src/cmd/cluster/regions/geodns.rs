@@ -27,7 +27,7 @@ pub(super) fn add(config: &mut Table, topology: &Topology, domain: &str) -> Resu
         let pool = pool_name(region);
         let backends: Vec<_> = region.hosts.iter().map(|host| with_port(host, BALANCER_PORT)).collect();
         let links = format!("links.{domain}");
-        // The probe passes through the balancer to links, which stays ready without a primary. It carries no data, and
+        // The probe passes through the balancer to links, which is ready while it reaches any primary. It carries no data, and
         // must still pass when a public certificate replaces the cluster's. A lost region does not degrade this balancer.
         let checks = table([
             ("backends", backends.into()),
