@@ -116,6 +116,22 @@ fn default_lag_max() -> Duration {
     Duration::from_secs(30)
 }
 
+/// An example of the key whose value begins, or continues, at the end of `text`.
+fn example_for(text: &str) -> Option<&'static str> {
+    const EXAMPLES: [&str; 6] = [
+        r#"lag_max = "30s""#,
+        "share = 2",
+        r#"hosts = ["eu1.example.org"]"#,
+        r#"databases = ["eu1.example.org"]"#,
+        r#"networks = ["198.51.100.0/24"]"#,
+        r#"addresses = ["203.0.113.7"]"#,
+    ];
+    let (before, value) = text.rsplit_once('=')?;
+    let key = before.trim_end().rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '_').next()?;
+    let is_in_value = value.trim().is_empty() || value.trim().starts_with('[') && !value.contains(']');
+    EXAMPLES.into_iter().find(|example| is_in_value && example.split(' ').next() == Some(key))
+}
+
 impl Topology {
     /// Parses and validates the file's text. Host names come back in their canonical spelling.
     ///
@@ -125,7 +141,9 @@ impl Topology {
         // The error's own display quotes the line, which may hold a password.
         let mut topology: Topology = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-            vec![format!("line {}: {}", before.matches('\n').count() + 1, error.message())]
+            let line = before.matches('\n').count() + 1;
+            let advice = example_for(before).map(|example| format!("; write it like {example}"));
+            vec![format!("line {line}: {}{}", error.message(), advice.unwrap_or_default())]
         })?;
         topology.validate().map(|()| topology)
     }

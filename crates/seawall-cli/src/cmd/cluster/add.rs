@@ -53,7 +53,7 @@ pub(super) fn run(args: &AddArgs) -> Result<(), Failure> {
     let (old_hosts, old_topology) = (manifest.hosts.clone(), manifest.topology(dir)?);
     manifest.hosts.push(name.clone());
     let (topology, peers) = match (&old_topology, &args.region) {
-        (Some(old), region) => regions::with_host(old, region.as_deref(), name)
+        (Some(old), region) => regions::with_host(old, region.as_deref(), name, &manifest.domain)
             .map(|(topology, peers)| (Some(topology), peers))?,
         (None, None) => (None, manifest.hosts.clone()),
         (None, Some(_)) => return Err(Failure::Usage("this cluster was created without --regions".into())),

@@ -54,7 +54,7 @@ pub(crate) struct InitArgs {
 }
 
 pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
-    let topology = args.regions.as_deref().map(regions::read).transpose()?;
+    let topology = args.regions.as_deref().map(|file| regions::read(file, &args.domain)).transpose()?;
     let mut databases = Databases::default();
     let invalid = |flag| move |error| Failure::Usage(format!("{flag}: {error}"));
     names::check(&args.hosts)?;

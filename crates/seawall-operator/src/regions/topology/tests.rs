@@ -92,6 +92,12 @@ fn invalid_files_are_refused_with_the_key() {
         (format!("{TWO}witness.host = \"eu2\""), "witness.host: it is in the region"),
         (TWO.replace("\"eu\",", "\"eu\", follower_only = true,") + "on_lag = 'hold'", "on_lag"),
         (format!("{TWO}lag_max = \"0s\""), "lag_max"),
+        (format!("{TWO}lag_max = 30"), "; write it like lag_max = \"30s\""),
+        (TWO.replace("\"us\",", "\"us\", share = 0.5,"), "; write it like share = 2"),
+        (
+            TWO.replace("\"us\",", "\"us\", addresses = ['10.0.0.1', 'us1'],"),
+            "; write it like addresses = [\"",
+        ),
         (THREE.replace("redis =", "cache ="), "line 12: unknown field `cache`"),
     ] {
         let problems = Topology::parse(&text).unwrap_err().join("\n");

@@ -189,6 +189,7 @@ fn a_bad_file_is_refused_and_leaves_nothing() {
         (THREE.replace("redis://:s3cret", "redis://s3cret"), "region \"us\": redis"),
         (THREE.replace("10.2.0.0/16", "paris"), "region \"eu\": networks"),
         (TWO.replace("\"192.0.2.1\"", "\"global\""), "full name"),
+        (TWO.replace("192.0.2.1", "us1.links.example.test"), "GeoDNS answers for links.example.test"),
     ] {
         assert!(!assert_exit(&operator.init_regions(&file), 78, &[part]).contains("s3cret"));
         assert!(!operator.path("out").exists(), "{part}");

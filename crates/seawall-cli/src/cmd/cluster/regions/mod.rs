@@ -5,6 +5,7 @@ mod global;
 mod patroni;
 mod steps;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use seawall_net::access::Network;
@@ -17,8 +18,8 @@ pub(super) use self::global::DIRECTORY as GLOBAL_DIRECTORY;
 pub(super) use self::steps::{print_next_steps, print_steps_for_added_host};
 use super::database::Databases;
 use super::directory::{self, Manifest, Staging};
-use super::host;
 use super::new_cluster::NewCluster;
+use super::{host, names};
 use crate::config::Config;
 use crate::exit::Failure;
 
@@ -26,23 +27,32 @@ const FEDERATION_TOKEN: &str = "federation.token";
 /// Each system starts with as many shards as the shares need, and every shard costs each process memory and polling.
 const SHARDS_MAX: u32 = 64;
 
-pub(super) fn read(file: &Path) -> Result<Topology, Failure> {
+pub(super) fn read(file: &Path, domain: &str) -> Result<Topology, Failure> {
     let text = directory::read(file)?;
     let located = |problems: Vec<String>| {
         Failure::Config(problems.iter().map(|text| format!("{}: {text}", file.display())).collect())
     };
     let topology = Topology::parse(&text).map_err(located)?;
-    let problems = problems(&topology);
+    let problems = problems(&topology, domain);
     if problems.is_empty() { Ok(topology) } else { Err(located(problems)) }
 }
 
 /// What this command requires beyond a valid topology.
-fn problems(topology: &Topology) -> Vec<String> {
+fn problems(topology: &Topology, domain: &str) -> Vec<String> {
     let mut problems = Vec::new();
     let shards: u32 = shares(topology).iter().sum();
     if shards > SHARDS_MAX {
         problems
             .push(format!("share: these ratios need {shards} shards; round them to at most {SHARDS_MAX}"));
+    }
+    let (hosts, databases) = all_hosts(topology);
+    let witness = topology.witness.iter().map(|witness| &witness.host);
+    for host in BTreeSet::from_iter(hosts.iter().chain(&databases).chain(witness)) {
+        let mut public = names::PUBLIC.iter().map(|system| format!("{system}.{domain}"));
+        if let Some(zone) = public.find(|zone| format!(".{host}").ends_with(&format!(".{zone}"))) {
+            problems
+                .push(format!("{host}: GeoDNS answers for {zone} and all names below it; rename the host"));
+        }
     }
     for region in &topology.regions {
         let mut refuse = |text: String| problems.push(format!("region {:?}: {text}", region.name));
@@ -184,6 +194,7 @@ pub(super) fn with_host(
     topology: &Topology,
     region: Option<&str>,
     host: &str,
+    domain: &str,
 ) -> Result<(Topology, Vec<String>), Failure> {
     let mut new = topology.clone();
     let Some(region) = new.regions.iter_mut().find(|own| Some(own.name.as_str()) == region) else {
@@ -192,7 +203,7 @@ pub(super) fn with_host(
     };
     region.hosts.push(host.to_owned());
     let hosts = region.hosts.clone();
-    let problems = new.validate().err().unwrap_or_else(|| problems(&new));
+    let problems = new.validate().err().unwrap_or_else(|| problems(&new, domain));
     if problems.is_empty() { Ok((new, hosts)) } else { Err(Failure::Usage(problems.join("; "))) }
 }
 
