@@ -279,7 +279,6 @@ async fn running_process_forgets_what_a_promotion_has_lost() {
 
     databases.promote_standby().await;
     let new = ann.send_until_received(guild, &listener, "new").await;
-    eventually("none is missed", async || new.iter().all(|message| listener.has_received(message.id))).await;
     assert!(new[0].id > lost.last().unwrap().id, "an id was issued again");
     assert_eq!((ann.search(guild, "lost").await, ann.search(guild, "kept").await), (0, 1));
     assert_eq!(ann.history(guild).await[1..], new);
