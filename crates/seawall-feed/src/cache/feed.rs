@@ -101,7 +101,8 @@ impl CachedFeed {
             (all, more)
         } else {
             let mut all = all.copied();
-            let entries: Vec<Entry> = all.by_ref().take(max).collect();
+            let mut entries = Vec::with_capacity(max.min(self.fresh.len() + built.entries.len()));
+            entries.extend(all.by_ref().take(max));
             let more = all.next().is_some();
             (entries, more)
         };
@@ -122,7 +123,8 @@ impl CachedFeed {
 
     pub(super) fn record_shown(&mut self, page: &CachePage, query: &PageQuery) {
         for entry in page.entries.iter().take(query.shown as usize) {
-            if !self.shown.contains(&entry.post) {
+            // From the end, where the posts of the previous page are.
+            if !self.shown.iter().rev().any(|post| *post == entry.post) {
                 self.shown.push(entry.post);
             }
         }

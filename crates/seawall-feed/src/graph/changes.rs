@@ -25,12 +25,16 @@ pub const READER_LISTS: [&str; 3] = ["apart", "hides", "likes"];
 /// The list that says whether a share in a feed still exists.
 pub const SHARES: &str = "shares";
 
-/// The part of an object that a change affects.
+/// The part of an object that a change affects. Lists that are always read together count as one, and those that no
+/// cached read depends on are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ChangeTarget {
+    /// Its fields, or one of [`COUNTED_LISTS`].
     Object,
-    /// One of [`COUNTED_LISTS`], [`READER_LISTS`] or [`SHARES`]. Changes to other lists are ignored.
-    List(&'static str),
+    /// One of [`READER_LISTS`].
+    ReaderLists,
+    /// The list [`SHARES`].
+    Shares,
 }
 
 /// The position in the graph's change stream at which a value was read.
@@ -51,7 +55,7 @@ pub struct ChangeLog {
     /// All changes after this sequence number are known.
     known_since: i64,
     latest: i64,
-    /// Sequence number of the latest change to each target. A page looks up over a hundred, so SipHash is too slow.
+    /// Sequence number of the latest change to each target. A page looks up about fifty, so SipHash is too slow.
     changes: HashMap<(Id, ChangeTarget), i64, DefaultHashBuilder>,
 }
 
@@ -149,9 +153,12 @@ fn parse_reply(replies: &mut Replies<'_>) -> Result<ChangesReply, FeedError> {
         let id = Id::try_from(number(replies)?).ok();
         let target = match next_reply(replies)? {
             Value::Null => Some(ChangeTarget::Object),
-            list => (COUNTED_LISTS.iter().chain(&READER_LISTS).chain(&[SHARES]))
-                .find(|name| Some(**name) == list.text())
-                .map(|name| ChangeTarget::List(name)),
+            list => match list.text().unwrap_or_default() {
+                name if COUNTED_LISTS.contains(&name) => Some(ChangeTarget::Object),
+                name if READER_LISTS.contains(&name) => Some(ChangeTarget::ReaderLists),
+                SHARES => Some(ChangeTarget::Shares),
+                _ => None,
+            },
         };
         Ok(id.zip(target))
     };
@@ -174,18 +181,20 @@ mod tests {
     #[test]
     fn read_stays_valid_until_its_target_changes() {
         let tracker = ChangeTracker::default();
-        let (post, liked) = ((id(7), ChangeTarget::Object), (id(7), ChangeTarget::List("liked_by")));
+        let (post, liked) = ((id(7), ChangeTarget::Object), (id(7), ChangeTarget::ReaderLists));
         let first = apply(&tracker, "*3 :5 :10 $-1 ");
         assert!(is_unchanged(&tracker, first, post));
         // Two lists of the object change, but not the object itself.
-        let second = apply(&tracker, "*3 :5 :12 *4 :7 $8 liked_by :7 $5 likes ");
+        let second = apply(&tracker, "*3 :5 :12 *4 :7 $6 shares :7 $5 likes ");
         assert!(is_unchanged(&tracker, first, post));
         assert!(!is_unchanged(&tracker, first, liked) && is_unchanged(&tracker, second, liked));
         let third = apply(&tracker, "*3 :5 :14 *4 :7 $-1 :9 $8 authored ");
         assert!(!is_unchanged(&tracker, second, post) && is_unchanged(&tracker, third, post));
         // An earlier reply arrives late.
-        apply(&tracker, "*3 :5 :11 *2 :7 $8 liked_by ");
+        apply(&tracker, "*3 :5 :11 *2 :7 $5 likes ");
         assert!(!is_unchanged(&tracker, second, post) && is_unchanged(&tracker, third, liked));
+        apply(&tracker, "*3 :5 :15 *2 :7 $8 liked_by ");
+        assert!(!is_unchanged(&tracker, third, post), "a count is part of the post");
     }
 
     #[test]

@@ -48,9 +48,12 @@ impl Cursor {
 
     #[must_use]
     pub fn encode(&self) -> String {
-        let mut bytes = vec![FORMAT];
+        let mut bytes = Vec::with_capacity(FINGERPRINT_LEN * (1 + self.shown.len()));
+        bytes.push(FORMAT);
         bytes.extend(self.since.to_be_bytes());
-        bytes.extend(self.shown.iter().flat_map(|post| post.to_be_bytes()[8 - FINGERPRINT_LEN..].to_vec()));
+        for post in &self.shown {
+            bytes.extend_from_slice(&post.to_be_bytes()[8 - FINGERPRINT_LEN..]);
+        }
         URL_SAFE_NO_PAD.encode(bytes)
     }
 

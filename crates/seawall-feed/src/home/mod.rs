@@ -313,7 +313,8 @@ impl HomeFeeds {
             }
             return Ok(page);
         }
-        let built = self.get_or_build(query.reader, deadline).await?;
+        // Boxed, so that the future of a cached page stays small.
+        let built = Box::pin(self.get_or_build(query.reader, deadline)).await?;
         if record_metrics {
             self.deps.metrics.record_home_request(FeedSource::Built);
         }
@@ -331,7 +332,7 @@ impl HomeFeeds {
         if invalid.is_empty() {
             return Ok(false);
         }
-        let fallbacks = shares::fallbacks(&self.deps.graph, reader, invalid, deadline).await?;
+        let fallbacks = Box::pin(shares::fallbacks(&self.deps.graph, reader, invalid, deadline)).await?;
         let cache = &self.deps.cache;
         for (share, fallback) in invalid.iter().zip(&fallbacks) {
             cache.replace_share(reader, share, *fallback);

@@ -246,6 +246,8 @@ pub(super) fn order_candidates(
             return RankedEntries { entries, order: Order::Latest, model: 0 };
         }
     };
+    let mut shown = shown.to_vec();
+    shown.sort_unstable();
     let scored: Vec<ScoredPost> = candidates
         .iter()
         .zip(&scores)
@@ -254,7 +256,7 @@ pub(super) fn order_candidates(
             author: candidate.entry.author.get(),
             shared_by: candidate.entry.shared_by.map(Id::get),
             score: *score,
-            shown: shown.contains(&candidate.entry.post),
+            shown: shown.binary_search(&candidate.entry.post).is_ok(),
             hidden: candidate.hidden,
         })
         .collect();

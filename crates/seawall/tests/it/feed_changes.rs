@@ -81,6 +81,34 @@ fn lists_keep_creation_order_within_a_second() {
 }
 
 #[test]
+fn reactions_and_hides_stay_exact_while_the_page_changes() {
+    let fixture = FeedFixture::start(&[]);
+    let [ada, bob] = fixture.create_users(["ada", "bob"]);
+    fixture.follow(&bob, &ada);
+    let page = |limit: usize| {
+        let page = fixture.get(&bob, &format!("/home?order=latest&limit={limit}"));
+        let item = |item: &Value| json!([item["text"], item["your_reaction"]]);
+        Vec::from_iter(page["items"].as_array().unwrap().iter().map(item))
+    };
+    let posts = Vec::from_iter((0..10).map(|n| fixture.post(&ada, &n.to_string())));
+    let reaction = |n: usize| format!("/posts/{}/reaction", posts[n]);
+    fixture.request_ok(&bob, "PUT", &reaction(0), &json!({"reaction": "sad"}));
+    fixture.request_ok(&bob, "PUT", &reaction(9), &json!({"reaction": "wow"}));
+    fixture.put(&bob, &format!("/posts/{}/hide", posts[1]));
+    eventually("the last post is delivered", || page(1) == [json!(["9", "wow"])]);
+
+    // The longer page has posts that the cached state of the short one does not cover.
+    let all = page(20);
+    assert_eq!(all[0], json!(["9", "wow"]));
+    assert_eq!(all[7..], [json!(["2", null]), json!(["0", "sad"])]);
+
+    // The page gains a post, and the cached state is outdated too.
+    fixture.post(&bob, "own");
+    fixture.delete(&bob, &reaction(9));
+    assert!(page(20).contains(&json!(["9", null])));
+}
+
+#[test]
 fn withdrawn_share_leaves_cached_feeds_at_once() {
     // With the lower threshold both sharers are celebrities, whose shares are pulled instead of pushed.
     for threshold in ["feed.celebrity_followers=100", "feed.celebrity_followers=1"] {

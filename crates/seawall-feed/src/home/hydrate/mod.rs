@@ -7,6 +7,8 @@
 //! The viewer-independent form of each post is cached with its JSON, and so is each reader's state for their
 //! page. The [`ChangeTracker`] validates both, so only changed or uncached data is read again.
 
+mod reader;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,23 +18,21 @@ use futures_util::future::join_all;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use seawall_media::Media;
+use seawall_net::resp::Replies;
 use seawall_net::resp::client::Pipeline;
-use seawall_net::resp::{Replies, Value};
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono};
 
+use self::reader::{ReaderQuery, ReaderState};
 use super::candidates::command_with_ids;
 use crate::cache::message::Entry;
 use crate::error::FeedError;
-use crate::graph::changes::{
-    COUNTED_LISTS, ChangeLog, ChangeTarget, ChangeTracker, READER_LISTS, ReadVersion, SHARES,
-};
+use crate::graph::changes::{COUNTED_LISTS, ChangeLog, ChangeTarget, ChangeTracker, ReadVersion, SHARES};
 use crate::graph::{
-    Edge, EdgeWithFields, Graph, Object, Post, Profile, RETRY_AFTER, Rounds, counts, edge_time, edges,
-    edges_with_fields, objects, query,
+    Edge, Graph, Object, Post, Profile, RETRY_AFTER, Rounds, counts, edge_time, edges, objects, query,
 };
 use crate::id::Id;
-use crate::model::{Author, CachedItem, Item, Picture, Reaction};
+use crate::model::{Author, CachedItem, Item, Picture};
 use crate::pictures;
 use crate::time::Timestamp;
 
@@ -112,15 +112,6 @@ struct CachedRead<T> {
     expires_at: Mono,
 }
 
-/// A reader's blocks, hides and reactions for one page.
-#[derive(Default)]
-struct ReaderState {
-    page: Vec<Entry>,
-    blocked: HashSet<Id>,
-    hidden: HashSet<Id>,
-    reactions: HashMap<Id, Reaction>,
-}
-
 /// The load state of one part of a page.
 enum LoadState<T> {
     Missing,
@@ -150,8 +141,7 @@ impl Weighter<(Id, Option<Id>), CachedRead<Option<CachedItem>>> for SizeWeighter
 
 impl Weighter<Id, CachedRead<Arc<ReaderState>>> for SizeWeighter {
     fn weight(&self, _: &Id, cached: &CachedRead<Arc<ReaderState>>) -> u64 {
-        let ReaderState { page, blocked, hidden, reactions } = &*cached.value;
-        (256 + size_of_val(&page[..]) + 32 * (blocked.len() + hidden.len() + reactions.len())) as u64
+        (256 + cached.value.size()) as u64
     }
 }
 
@@ -266,7 +256,7 @@ impl Hydrator {
         let reader_state = match reader {
             Some(reader) if !entries.is_empty() => {
                 let cached = self.readers.get(&reader);
-                let cached = cached.filter(|read| now < read.expires_at && read.value.page == entries);
+                let cached = cached.filter(|read| now < read.expires_at);
                 LoadState::from_cache(cached, &log, reader_targets(reader))
             }
             // No reader, or an empty page.
@@ -300,8 +290,12 @@ impl Hydrator {
         let missing: Vec<usize> =
             (0..page.posts.len()).filter(|index| page.posts[*index].is_missing()).collect();
         let to_fetch: Vec<Entry> = missing.iter().map(|index| page.entries[*index]).collect();
-        let reader = page.reader.filter(|_| page.reader_state.is_missing());
-        if to_fetch.is_empty() && reader.is_none() && celebrities.users.is_empty() {
+        let reader_query = match &page.reader_state {
+            LoadState::Missing => ReaderQuery::new(&ReaderState::default(), page.entries),
+            LoadState::Cached(known) => ReaderQuery::new(&known.value, page.entries),
+            LoadState::Loaded(_) => None,
+        };
+        if to_fetch.is_empty() && reader_query.is_none() && celebrities.users.is_empty() {
             self.poll_changes(deadline).await?;
             page.drop_changed(&self.changes.log());
             return Ok(Vec::new());
@@ -309,12 +303,11 @@ impl Hydrator {
         let mut pipeline = Pipeline::new();
         // Must come first, so that the later replies are at least as new as its version.
         self.changes.request_changes(&mut pipeline);
-        if let Some(reader) = reader {
-            let posts: Vec<Id> = page.entries.iter().map(|entry| entry.post).collect();
-            for (list, to) in READER_LISTS.into_iter().zip([&users_on_page(page.entries), &posts, &posts]) {
-                query::get(&mut pipeline, reader, list, to);
-            }
+        if let Some((reader, query)) = page.reader.zip(reader_query.as_ref()) {
+            query.request(reader, &mut pipeline);
         }
+        // The replies from the reader's own shard are required. The rest may fail individually.
+        let required = pipeline.len();
         let user_ids = users_on_page(&to_fetch);
         if !to_fetch.is_empty() {
             let posts: Vec<Id> = to_fetch.iter().map(|entry| entry.post).collect();
@@ -334,15 +327,25 @@ impl Hydrator {
                 query::time_range(&mut pipeline, *celebrity, list, Timestamp::MAX, since, NEWER_MAX);
             }
         }
-        // The replies from the reader's own shard are required. The rest may fail individually.
-        let required = 1 + reader.map_or(0, |_| READER_LISTS.len());
         let response = self.graph.read_requiring(required, &pipeline, deadline).await?;
         let replies = &mut response.values();
         let version = self.changes.apply_reply(replies);
-        page.drop_changed(&self.changes.log());
         let expires_at = self.clock.coarse() + CACHE_TTL;
-        let reader_state =
-            reader.map(|_| decode_reader_state(page.entries, replies)).transpose()?.map(Arc::new);
+        if let Some((reader, query)) = page.reader.zip(reader_query) {
+            let value = Arc::new(query.decode(replies)?);
+            if let LoadState::Cached(known) = &mut page.reader_state {
+                // It is as old as its oldest part, and is validated with the other cached parts.
+                known.value = value;
+                self.readers.insert(reader, known.clone());
+            } else {
+                if let Some(version) = version {
+                    let (value, at) = (value.clone(), Timestamp::default());
+                    self.readers.insert(reader, CachedRead { value, at, version, expires_at });
+                }
+                page.reader_state = LoadState::Loaded(value);
+            }
+        }
+        page.drop_changed(&self.changes.log());
         let (counts, found) = if to_fetch.is_empty() {
             ([const { None }; 3], Ok(Vec::new()))
         } else {
@@ -368,12 +371,8 @@ impl Hydrator {
             found => found?,
         };
 
-        if let Some((reader, reader_state)) = reader.zip(reader_state) {
-            if let Some(version) = version {
-                let (value, at) = (reader_state.clone(), Timestamp::default());
-                self.readers.insert(reader, CachedRead { value, at, version, expires_at });
-            }
-            page.reader_state = LoadState::Loaded(reader_state);
+        if to_fetch.is_empty() {
+            return Ok(newer);
         }
         let mut pictures = self.pictures(&to_fetch, &found).await;
         let items = build_items(&to_fetch, &user_ids, found);
@@ -458,7 +457,10 @@ impl<T> LoadState<T> {
         targets: impl IntoIterator<Item = (Id, ChangeTarget)>,
     ) -> Self {
         let cached = cached.filter(|cached| log.is_unchanged(cached.version, targets));
-        cached.map_or(LoadState::Missing, LoadState::Cached)
+        // With the newer version, the next check costs nothing unless more changes arrive.
+        cached.map_or(LoadState::Missing, |cached| {
+            LoadState::Cached(CachedRead { version: log.version(), ..cached })
+        })
     }
 
     fn expires_at(&self) -> Option<Mono> {
@@ -495,11 +497,9 @@ impl PendingPage<'_> {
 
     fn invalid_shares(&mut self) -> Vec<Entry> {
         let mut invalid = std::mem::take(&mut self.withdrawn);
-        if let LoadState::Loaded(reader_state) = &self.reader_state
-            && !reader_state.blocked.is_empty()
-        {
+        if let LoadState::Loaded(reader_state) = &self.reader_state {
             let is_blocked =
-                |entry: &&Entry| entry.shared_by.is_some_and(|sharer| reader_state.blocked.contains(&sharer));
+                |entry: &&Entry| entry.shared_by.is_some_and(|sharer| reader_state.is_blocked(sharer));
             invalid.retain(|entry| !is_blocked(&entry));
             invalid.extend(self.entries.iter().filter(is_blocked));
         }
@@ -509,19 +509,19 @@ impl PendingPage<'_> {
     /// Returns the items that the reader may see.
     fn items(self) -> Vec<(usize, CachedItem)> {
         let LoadState::Loaded(reader_state) = self.reader_state else { return Vec::new() };
-        let is_blocked = |user: &Id| reader_state.blocked.contains(user);
+        let is_blocked = |user: &Id| reader_state.is_blocked(*user);
         let mut items = Vec::with_capacity(self.posts.len());
         for (index, (entry, state)) in self.entries.iter().zip(self.posts).enumerate() {
             let LoadState::Loaded(Some(hydrated)) = state else { continue };
             if is_blocked(&hydrated.author.id)
                 || entry.shared_by.as_ref().is_some_and(is_blocked)
-                || reader_state.hidden.contains(&entry.post)
+                || reader_state.is_hidden(entry.post)
             {
                 continue;
             }
-            items.push(match reader_state.reactions.get(&entry.post) {
+            items.push(match reader_state.reaction(entry.post) {
                 None => (index, hydrated),
-                reaction => (index, Item { your_reaction: reaction.copied(), ..(*hydrated).clone() }.into()),
+                your_reaction => (index, Item { your_reaction, ..(*hydrated).clone() }.into()),
             });
         }
         items
@@ -529,35 +529,14 @@ impl PendingPage<'_> {
 }
 
 fn post_targets(entry: &Entry) -> impl Iterator<Item = (Id, ChangeTarget)> + use<> {
-    let objects = [Some(entry.post), Some(entry.author), entry.shared_by].into_iter().flatten();
-    let post = entry.post;
-    let shares = entry.shared_by.map(|sharer| (sharer, ChangeTarget::List(SHARES)));
-    objects
-        .map(|id| (id, ChangeTarget::Object))
-        .chain(COUNTED_LISTS.map(|list| (post, ChangeTarget::List(list))))
-        .chain(shares)
+    let of_sharer = |sharer| [(sharer, ChangeTarget::Object), (sharer, ChangeTarget::Shares)];
+    let objects = [entry.post, entry.author].map(|id| (id, ChangeTarget::Object));
+    objects.into_iter().chain(entry.shared_by.into_iter().flat_map(of_sharer))
 }
 
 /// The change targets that a reader's state depends on.
-fn reader_targets(reader: Id) -> [(Id, ChangeTarget); 3] {
-    READER_LISTS.map(|list| (reader, ChangeTarget::List(list)))
-}
-
-fn decode_reader_state(page: &[Entry], replies: &mut Replies<'_>) -> Result<ReaderState, FeedError> {
-    let reaction = |reaction: &mut Reaction, name: &[u8], value: Value<'_>| {
-        if name == b"reaction" {
-            *reaction = value.text().and_then(Reaction::from_name).unwrap_or_default();
-        }
-    };
-    Ok(ReaderState {
-        page: page.to_vec(),
-        blocked: decode_targets(replies)?,
-        hidden: decode_targets(replies)?,
-        reactions: edges_with_fields(replies, reaction)?
-            .into_iter()
-            .map(|EdgeWithFields { edge, fields }| (edge.to, fields))
-            .collect(),
-    })
+fn reader_targets(reader: Id) -> [(Id, ChangeTarget); 1] {
+    [(reader, ChangeTarget::ReaderLists)]
 }
 
 /// Joins post objects with their authors and sharers. Counts are left at zero.
@@ -616,14 +595,9 @@ fn decode_celebrity_posts(replies: &mut Replies<'_>, users: &[Id]) -> Vec<Entry>
 
 /// Returns the distinct authors and sharers of the entries.
 fn users_on_page(entries: &[Entry]) -> Vec<Id> {
-    let mut users: Vec<Id> =
-        entries.iter().flat_map(|entry| [Some(entry.author), entry.shared_by]).flatten().collect();
+    let mut users = Vec::from_iter(entries.iter().map(|entry| entry.author));
+    users.extend(entries.iter().filter_map(|entry| entry.shared_by));
     users.sort_unstable();
     users.dedup();
     users
-}
-
-fn decode_targets(replies: &mut Replies<'_>) -> Result<HashSet<Id>, FeedError> {
-    let ignore_field = |(): &mut (), _: &[u8], _: Value<'_>| {};
-    Ok(edges_with_fields(replies, ignore_field)?.into_iter().map(|item| item.edge.to).collect())
 }
