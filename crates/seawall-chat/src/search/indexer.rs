@@ -29,6 +29,7 @@ use super::limits::{
     BACKOFF_MAX, BACKOFF_MIN, BATCH_DELAY, COMMIT_CHANGES, COMMIT_INTERVAL, CURSOR_INTERVAL, DROP_DELAY,
     GUILDS_MAX, PAGE_MAX, POLL_INTERVAL,
 };
+use super::refresh::Refresh;
 use super::slot::{self, Slot};
 use crate::id::Id;
 use crate::owner::any_changed;
@@ -68,6 +69,7 @@ pub(super) struct Indexer {
     pub(super) host: Host,
     pub(super) dir: PathBuf,
     pub(super) ready: watch::Sender<Option<Arc<Index>>>,
+    pub(super) refresh: Arc<Refresh>,
     /// Notified when a search fails, to reopen and verify the index.
     pub(super) search_failed: Arc<Notify>,
     pub(super) metrics: Metrics,
@@ -90,9 +92,8 @@ struct OpenIndex {
     /// Since when it has had ranges that belong to other processes.
     surplus_since: Option<Mono>,
     committed_at: Mono,
-    /// Number of uncommitted changes; `pending_since` is the time of the oldest.
+    /// Number of uncommitted changes.
     pending: usize,
-    pending_since: Mono,
     cursor_saved_at: Option<Mono>,
 }
 
@@ -105,6 +106,7 @@ impl Indexer {
         loop {
             let Err(stop) = self.maintain(&mut slot, mode).await;
             let was_ready = self.ready.send_replace(None).is_some();
+            self.refresh.clear();
             if was_ready {
                 backoff = BACKOFF_MIN;
             }
@@ -162,7 +164,6 @@ impl Indexer {
             surplus_since: None,
             committed_at: now,
             pending: 0,
-            pending_since: now,
             cursor_saved_at: None,
         };
         let stop = self.follow(&mut state).await;
@@ -209,7 +210,7 @@ impl Indexer {
                 self.build(state).await?;
                 continue;
             }
-            let wait = state.next_wait(self.host.clock.now());
+            let wait = state.next_wait(&self.refresh, self.host.clock.now());
             if wait.is_zero() {
                 self.commit(state).await?;
                 continue;
@@ -220,6 +221,7 @@ impl Indexer {
                 // message.
                 () = any_changed(&mut changed) => sleep(BATCH_DELAY.min(wait)).await,
                 () = sleep(wait) => {}
+                () = self.refresh.is_awaited.notified() => {}
                 Ok(()) = view.changed() => {}
                 () = self.search_failed.notified() => return Err(StopReason::SearchFailed),
             }
@@ -283,7 +285,7 @@ impl Indexer {
                 self.apply(state, changes).await?;
             }
             state.progress.positions[shard as usize] = reached;
-            if state.next_wait(self.host.clock.now()).is_zero() {
+            if state.next_wait(&self.refresh, self.host.clock.now()).is_zero() {
                 self.commit(state).await?;
             }
         }
@@ -367,9 +369,7 @@ impl Indexer {
     }
 
     async fn apply(&self, state: &mut OpenIndex, changes: Vec<IndexChange>) -> Result<(), StopReason> {
-        if state.pending == 0 {
-            state.pending_since = self.host.clock.now();
-        }
+        self.refresh.record_change(self.host.clock.now());
         state.pending += changes.len();
         self.with_writer(state, move |writer| writer.apply(&changes)).await
     }
@@ -385,6 +385,7 @@ impl Indexer {
         if state.is_ready {
             self.ready.send_replace(Some(Arc::new(index)));
         }
+        self.refresh.clear();
         if state.cursor_saved_at.is_none_or(|at| now.since(at) >= CURSOR_INTERVAL) {
             state.cursor_saved_at = Some(now);
             for (shard, at) in (0..).zip(&state.committed.positions) {
@@ -421,12 +422,12 @@ impl Indexer {
 
 impl OpenIndex {
     /// Time until the next commit or poll. Zero if a commit is due.
-    fn next_wait(&self, now: Mono) -> Duration {
+    fn next_wait(&self, refresh: &Refresh, now: Mono) -> Duration {
         if self.pending >= COMMIT_CHANGES {
             return Duration::ZERO;
         }
-        if self.pending > 0 {
-            return COMMIT_INTERVAL.saturating_sub(now.since(self.pending_since));
+        if let Some(due_at) = refresh.due_at(now) {
+            return due_at.since(now);
         }
         // Only the positions advanced. Commit them occasionally, or a restart would reread those changes.
         if self.progress != self.committed {

@@ -9,8 +9,14 @@ pub const WRITER_BYTES_MAX: usize = 32 << 20;
 pub const MERGE_THREADS: usize = 1;
 /// A segment is rewritten once this share of its messages is deleted. Until then their words stay in its files.
 pub const DELETED_RATIO_MAX: f32 = 0.1;
-/// Maximum delay before an applied change is committed and becomes searchable.
+/// Maximum delay before an applied change becomes searchable.
 pub const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// An index is idle once it has not been searched for this long.
+pub const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// How long an idle index keeps changes uncommitted. After a crash they are read from the change stream again.
+pub const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a search waits for an overdue commit, before it uses the previous one. Less than [`SEARCH_TIMEOUT`].
+pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Number of pending changes that forces an earlier commit.
 pub const COMMIT_CHANGES: usize = 5000;
 /// How often the index saves its cursor, so that the store can trim older changes.

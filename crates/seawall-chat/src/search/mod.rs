@@ -13,6 +13,7 @@ mod index;
 mod indexer;
 pub mod limits;
 mod query;
+mod refresh;
 pub mod remote;
 mod slot;
 mod tokenizer;
@@ -25,12 +26,14 @@ use seawall_cluster::ownership::Ownership;
 use seawall_net::host::Host;
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry::Counter;
+use seawall_policy::Clock;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
 
 use self::index::{Index, range_of};
 use self::indexer::{Indexer, Metrics};
 use self::limits::{SEARCH_TIMEOUT, SEARCHES_MAX};
+use self::refresh::Refresh;
 use crate::error::ApiError;
 use crate::owner::Client;
 use crate::storage::Storage;
@@ -69,6 +72,8 @@ struct Shared {
     tasks: Tasks,
     /// The index, while this process has one that is caught up.
     ready: watch::Receiver<Option<Arc<Index>>>,
+    refresh: Arc<Refresh>,
+    clock: Arc<dyn Clock>,
     search_failed: Arc<Notify>,
     mode: AtomicU8,
     permits: Arc<Semaphore>,
@@ -82,12 +87,14 @@ impl Search {
     pub fn start(storage: Arc<Storage>, owner: Client, data_dir: &Path, host: &Host) -> Search {
         let (ready_tx, ready_rx) = watch::channel(None);
         let search_failed = Arc::new(Notify::new());
+        let refresh = Arc::new(Refresh::new(host.clock.now()));
         let indexer = Indexer {
             storage,
             ownership: owner.ownership().clone(),
             host: host.clone(),
             dir: data_dir.join("chat").join("search"),
             ready: ready_tx,
+            refresh: refresh.clone(),
             search_failed: search_failed.clone(),
             metrics: Metrics {
                 builds: host
@@ -101,6 +108,8 @@ impl Search {
             ownership: owner.ownership().clone(),
             tasks: host.tasks.clone(),
             ready: ready_rx,
+            refresh,
+            clock: host.clock.clone(),
             search_failed,
             mode: AtomicU8::new(Mode::default() as u8),
             permits: Arc::new(Semaphore::new(SEARCHES_MAX)),
@@ -159,6 +168,7 @@ impl Search {
     }
 
     async fn search(&self, query: Query) -> Result<Hits, ApiError> {
+        self.0.refresh.before_search(self.0.clock.now()).await;
         let index = self
             .0
             .ready
