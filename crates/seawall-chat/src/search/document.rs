@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Value, from_str};
 use tantivy::schema::{FAST, Field, INDEXED, IndexRecordOption, Schema, TextFieldIndexing, TextOptions};
-use tantivy::{TantivyDocument, Term};
+use tantivy::{Document, TantivyDocument, Term};
 
 use super::query::{AuthorType, Has};
 use crate::event::{Audience, Event, EventKind};
@@ -51,7 +51,7 @@ impl Fields {
         (fields, schema.build())
     }
 
-    pub(super) fn document(&self, guild: Id, message: &Message) -> TantivyDocument {
+    pub(super) fn document(&self, guild: Id, message: &Message) -> BoxedDocument {
         let mut document = TantivyDocument::new();
         document.add_u64(self.id, message.id.0);
         document.add_u64(self.guild, guild.0);
@@ -73,7 +73,7 @@ impl Fields {
             document.add_u64(self.has, has as u64);
         }
         document.add_bool(self.pinned, message.pinned);
-        document
+        BoxedDocument(Box::new(document))
     }
 
     pub(super) fn id_term(field: Field, id: Id) -> Term {
@@ -97,6 +97,22 @@ fn has_filters(message: &Message) -> Vec<Has> {
         (Has::Sound, has_file("audio/")),
     ];
     filters.into_iter().filter_map(|(filter, matches)| matches.then_some(filter)).collect()
+}
+
+/// At every commit, tantivy allocates a queue with room for 40,000 documents. Boxing them cuts it from 2.4 MB to 0.8 MB.
+pub(super) struct BoxedDocument(Box<TantivyDocument>);
+
+impl Document for BoxedDocument {
+    type Value<'a> = <TantivyDocument as Document>::Value<'a>;
+    type FieldsValuesIter<'a> = <TantivyDocument as Document>::FieldsValuesIter<'a>;
+
+    fn iter_fields_and_values(&self) -> Self::FieldsValuesIter<'_> {
+        self.0.iter_fields_and_values()
+    }
+
+    fn into_tantivy_document(self) -> TantivyDocument {
+        *self.0
+    }
 }
 
 #[derive(Debug)]

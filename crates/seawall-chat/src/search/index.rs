@@ -22,7 +22,7 @@ use tantivy::query::{BooleanQuery, ConstScoreQuery, Occur, RangeQuery, TermQuery
 use tantivy::schema::IndexRecordOption;
 use tantivy::{DocAddress, IndexReader, IndexWriter, Order, ReloadPolicy, Searcher, TantivyError, Term};
 
-use super::document::{CHANNEL, Fields, ID, IndexChange, TOKENIZER};
+use super::document::{BoxedDocument, CHANNEL, Fields, ID, IndexChange, TOKENIZER};
 use super::limits::{DELETED_RATIO_MAX, LIMIT_MAX, MERGE_THREADS, OFFSET_MAX, WRITER_BYTES_MAX};
 use super::query::{Hit, Hits, Query, Sort};
 use super::slot::Slot;
@@ -99,7 +99,7 @@ pub(super) struct Index {
 /// The write side. A file lock makes it exclusive across processes.
 pub(super) struct Writer {
     // Dropped before the lock.
-    writer: IndexWriter,
+    writer: IndexWriter<BoxedDocument>,
     reader: IndexReader,
     fields: Fields,
     histories: Vec<u64>,
