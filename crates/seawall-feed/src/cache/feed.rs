@@ -18,6 +18,10 @@ use crate::id::Id;
 
 /// Pushed posts that trigger a rebuild: about one screen.
 const REBUILD_THRESHOLD: usize = 20;
+/// Minimum age for such a rebuild. Without it, a burst of posts would rebuild every polled feed many times a second.
+const REBUILD_AGE_MIN: Duration = Duration::from_secs(5);
+/// Pushed posts that trigger a rebuild at any age. It leaves room for those that arrive during the build.
+const URGENT_REBUILD_THRESHOLD: usize = FRESH_MAX - REBUILD_THRESHOLD;
 /// Maximum pushed posts in an unread feed. The oldest are dropped; the next read triggers a rebuild.
 const FRESH_MAX: usize = 100;
 /// Maximum posts remembered as shown.
@@ -84,7 +88,8 @@ impl CachedFeed {
         let is_partial = self.built.as_ref().is_some_and(|built| built.is_partial);
         let fresh_for = if is_partial { ttls.fresh_for.min(PARTIAL_TTL) } else { ttls.fresh_for };
         let built = self.built.as_ref().filter(|_| age < ttls.stale_max)?;
-        let needs_rebuild = (age >= fresh_for || self.fresh.len() >= REBUILD_THRESHOLD)
+        let threshold = if age < REBUILD_AGE_MIN { URGENT_REBUILD_THRESHOLD } else { REBUILD_THRESHOLD };
+        let needs_rebuild = (age >= fresh_for || self.fresh.len() >= threshold)
             && self.building.as_ref().is_none_or(|(_, since, _)| now.since(*since) >= BUILD_TIMEOUT);
 
         let is_included = |entry: &&Entry| {
@@ -290,9 +295,13 @@ mod tests {
         assert_eq!(needs_rebuild(&mut old, at(26 * 3600)), None);
         let mut busy = feed_with([1], at(0));
         (2..21).for_each(|post| assert!(busy.push(entry(post, 101))));
-        assert_eq!(needs_rebuild(&mut busy, at(1)), Some(false));
+        assert_eq!(needs_rebuild(&mut busy, at(5)), Some(false));
         busy.push(entry(21, 101));
-        assert_eq!(needs_rebuild(&mut busy, at(1)), Some(true));
+        assert_eq!(needs_rebuild(&mut busy, at(5)), Some(true));
+        (22..81).for_each(|post| assert!(busy.push(entry(post, 101))));
+        assert_eq!(needs_rebuild(&mut busy, at(4)), Some(false), "it was just built");
+        busy.push(entry(81, 101));
+        assert_eq!(needs_rebuild(&mut busy, at(0)), Some(true), "pushed posts would soon be dropped");
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Tests list order, and cached feeds and notifications after an action is undone.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+
 use serde_json::{Value, json};
 
 use crate::feed::{FeedFixture, User, texts};
@@ -106,6 +109,36 @@ fn reactions_and_hides_stay_exact_while_the_page_changes() {
     fixture.post(&bob, "own");
     fixture.delete(&bob, &reaction(9));
     assert!(page(20).contains(&json!(["9", null])));
+}
+
+#[test]
+fn concurrent_readers_see_every_acknowledged_edit() {
+    const EDITS: u32 = 100;
+    let fixture = FeedFixture::start(&["--set", "feed.write_rate.burst=1000"]);
+    let ada = fixture.create_user("ada");
+    let post = format!("/posts/{}", fixture.post(&ada, "0"));
+    let readers = Vec::from_iter((0..8).map(|n| fixture.create_user(&format!("reader{n}"))));
+    readers.iter().for_each(|reader| fixture.follow(reader, &ada));
+    let acknowledged = AtomicU32::new(0);
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for edit in 1..=EDITS {
+                fixture.request_ok(&ada, "PATCH", &post, &json!({"text": edit.to_string()}));
+                acknowledged.store(edit, Ordering::SeqCst);
+            }
+        });
+        let read = |reader: &User| {
+            while !writer.is_finished() {
+                let (at_least, page) = (acknowledged.load(Ordering::SeqCst), fixture.home(reader));
+                assert!(
+                    page.len() == 1 && page[0].parse::<u32>().unwrap() >= at_least,
+                    "{page:?} after {at_least}"
+                );
+            }
+            assert_eq!(fixture.home(reader), [EDITS.to_string()]);
+        };
+        thread::scope(|scope| readers.iter().for_each(|reader| drop(scope.spawn(move || read(reader)))));
+    });
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //! The viewer-independent form of each post is cached with its JSON, and so is each reader's state for their
 //! page. The [`ChangeTracker`] validates both, so only changed or uncached data is read again.
 
+mod fetches;
 mod reader;
 
 use std::collections::{HashMap, HashSet};
@@ -23,6 +24,7 @@ use seawall_net::resp::client::Pipeline;
 use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono};
 
+use self::fetches::{Fetches, PostKey, key_of};
 use self::reader::{ReaderQuery, ReaderState};
 use super::candidates::command_with_ids;
 use crate::cache::message::Entry;
@@ -94,8 +96,8 @@ pub struct Hydrator {
     changes: ChangeTracker,
     /// Requests for the changes alone.
     polls: Rounds,
-    /// Keyed by post and sharer.
-    posts: Cache<(Id, Option<Id>), CachedRead<Option<CachedItem>>, SizeWeighter>,
+    posts: Cache<PostKey, CachedRead<Option<CachedItem>>, SizeWeighter>,
+    fetches: Fetches,
     readers: Cache<Id, CachedRead<Arc<ReaderState>>, SizeWeighter>,
     /// Authors of posts shared by celebrities; `None` for deleted posts. Every first page needs them, and
     /// they never change.
@@ -133,8 +135,8 @@ struct PendingPage<'a> {
 #[derive(Clone)]
 struct SizeWeighter;
 
-impl Weighter<(Id, Option<Id>), CachedRead<Option<CachedItem>>> for SizeWeighter {
-    fn weight(&self, _: &(Id, Option<Id>), cached: &CachedRead<Option<CachedItem>>) -> u64 {
+impl Weighter<PostKey, CachedRead<Option<CachedItem>>> for SizeWeighter {
+    fn weight(&self, _: &PostKey, cached: &CachedRead<Option<CachedItem>>) -> u64 {
         (128 + cached.value.as_ref().map_or(0, CachedItem::size)) as u64
     }
 }
@@ -155,6 +157,7 @@ impl Hydrator {
             changes: ChangeTracker::default(),
             polls: Rounds::default(),
             posts: Cache::with_weighter(4_096, POSTS_BYTES, SizeWeighter),
+            fetches: Fetches::default(),
             readers: Cache::with_weighter(4_096, READERS_BYTES, SizeWeighter),
             authors: Cache::new(AUTHORS_MAX),
         }
@@ -177,7 +180,12 @@ impl Hydrator {
             return Ok(HydratedPage::default());
         }
         let mut page = self.page_from_cache(reader, entries);
+        self.join_fetches(&mut page).await;
         let mut newer = self.load(&mut page, celebrities, deadline).await?;
+        if self.join_fetches(&mut page).await {
+            // The first load has brought the log up to date.
+            page.drop_changed(&self.changes.log());
+        }
         if !page.is_loaded() {
             // Some cached parts were invalid. No unvalidated parts remain, so one more load is enough.
             self.load(&mut page, Celebrities::default(), deadline).await?;
@@ -202,8 +210,34 @@ impl Hydrator {
         version: ReadVersion,
         deadline: Deadline,
     ) -> bool {
-        let targets = entries.iter().flat_map(post_targets).chain(reader_targets(reader));
-        self.poll_changes(deadline).await.is_ok() && self.changes.log().is_unchanged(version, targets)
+        let advance = |version| {
+            let (log, posts) = (self.changes.log(), entries.iter().flat_map(post_targets));
+            log.is_unchanged(version, posts.chain(reader_targets(reader))).then(|| log.version())
+        };
+        // A change that is already known needs no request.
+        let Some(version) = advance(version) else { return false };
+        self.poll_changes(deadline).await.is_ok() && advance(version).is_some()
+    }
+
+    /// Waits for the missing posts that other requests are reading, and takes them from the cache. Returns whether
+    /// there were any.
+    async fn join_fetches(&self, page: &mut PendingPage<'_>) -> bool {
+        let missing = page.entries.iter().zip(&page.posts).filter(|(_, state)| state.is_missing());
+        let Some(running) = self.fetches.running(missing.map(|(entry, _)| entry)) else { return false };
+        running.await;
+        let (now, log) = (self.clock.coarse(), self.changes.log());
+        for (entry, state) in page.entries.iter().zip(&mut page.posts).filter(|(_, state)| state.is_missing())
+        {
+            *state = self.cached_post(entry, now, &log);
+            page.expires_at = page.expires_at.map(|at| state.expires_at().map_or(at, |other| at.min(other)));
+        }
+        true
+    }
+
+    fn cached_post(&self, entry: &Entry, now: Mono, log: &ChangeLog) -> LoadState<Option<CachedItem>> {
+        let cached = self.posts.get(&key_of(entry));
+        let cached = cached.filter(|cached| now < cached.expires_at && cached.at == entry.at);
+        LoadState::from_cache(cached, log, post_targets(entry))
     }
 
     /// Brings the change log up to date, with one request for all concurrent callers.
@@ -262,12 +296,7 @@ impl Hydrator {
             // No reader, or an empty page.
             _ => LoadState::Loaded(Arc::default()),
         };
-        let post = |entry: &Entry| {
-            let cached = self.posts.get(&(entry.post, entry.shared_by));
-            let cached = cached.filter(|cached| now < cached.expires_at && cached.at == entry.at);
-            LoadState::from_cache(cached, &log, post_targets(entry))
-        };
-        let posts: Vec<_> = entries.iter().map(post).collect();
+        let posts: Vec<_> = entries.iter().map(|entry| self.cached_post(entry, now, &log)).collect();
         let expiries = posts.iter().filter_map(LoadState::expires_at).chain(reader_state.expires_at());
         PendingPage {
             reader,
@@ -300,6 +329,7 @@ impl Hydrator {
             page.drop_changed(&self.changes.log());
             return Ok(Vec::new());
         }
+        let _fetch = self.fetches.begin(&to_fetch);
         let mut pipeline = Pipeline::new();
         // Must come first, so that the later replies are at least as new as its version.
         self.changes.request_changes(&mut pipeline);
@@ -397,10 +427,10 @@ impl Hydrator {
             let (reactions, comments, shares) = (count(0), count(1), count(2));
             let hydrated = hydrated
                 .map(|item| CachedItem::with_json(Item { pictures, reactions, comments, shares, ..item }));
-            let Entry { post, shared_by, at, .. } = to_fetch[nth];
+            let entry = &to_fetch[nth];
             if let Some(version) = version.filter(|_| is_complete) {
-                let cached = CachedRead { value: hydrated.clone(), at, version, expires_at };
-                self.posts.insert((post, shared_by), cached);
+                let cached = CachedRead { value: hydrated.clone(), at: entry.at, version, expires_at };
+                self.posts.insert(key_of(entry), cached);
             }
             page.posts[index] = LoadState::Loaded(hydrated);
         }
