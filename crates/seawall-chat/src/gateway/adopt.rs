@@ -16,19 +16,19 @@
 //! 4. Send the missed dispatches.
 //!
 //! If a shard was split since, the gap of both halves starts at its D. If one has started a new history, the client
-//! may have received events that no longer exist, so it must identify again, and then [`catch_up`].
+//! may have received events that no longer exist, so it must identify again, and then [catch up](super::catch_up).
 
 use std::sync::Arc;
 
 use seawall_store::Position;
 
 use super::backlog::Missed;
-use super::catch_up;
 use super::connection::Connection;
 use super::cursor::SessionCursor;
 use super::entry::{Checkpoint, SessionId};
 use super::env::Env;
 use super::gap::{self, Present};
+use super::interrupted::interrupted;
 use super::journal::Contents;
 use super::journal_cache::{CachedJournal, JournalCache};
 use super::log::Log;
@@ -86,13 +86,13 @@ impl Adopter {
             let fenced = self.env.storage.journal_fence(&record.gateway, &record.id, record.generation).await;
             fenced.map_err(storage_unavailable)?;
         }
-        let mut interrupted = None;
+        let mut to_record = None;
         let replay = |contents: &Contents| {
-            interrupted = catch_up::interrupted(&self.env, contents, (id, seq), record);
+            to_record = interrupted(&self.env, contents, (id, seq), record);
             self.replay_journal(contents, (id, seq), record, &journal)
         };
         let replayed = journal.read(&self.env, (id, seq), replay).await;
-        if let Some(session) = interrupted {
+        if let Some(session) = to_record {
             self.env.storage.interrupted_put(&session).await.map_err(storage_unavailable)?;
         }
         let (mut replay, received) = replayed?;

@@ -13,11 +13,11 @@ use std::sync::Arc;
 use seawall_policy::Wall;
 use seawall_store::Position;
 
-use super::adopt::Adopter;
+use super::adopt::{self, Adopter};
 use super::backlog::Missed;
-use super::cursor::ClientShard;
-use super::entry::{EntryBody, SessionId};
+use super::entry::EntryBody;
 use super::env::Env;
+use super::interrupted::client_key;
 use super::journal::Contents;
 use super::log::LogState;
 use super::payload::{CloseReason, Identify};
@@ -25,27 +25,7 @@ use super::replay::{Replay, ResumeError, uncertain};
 use super::ring::Ring;
 use super::sessions::storage_unavailable;
 use crate::event::EventKind;
-use crate::storage::{ChangeStreamError, InterruptedSession, SessionRecord};
-
-/// An IDENTIFY does not name the session that it replaces, so that is the one with the same of all these.
-fn client_key(token_hash: [u8; 32], intents: u64, shard: ClientShard) -> String {
-    let (token, [id, count]) = (token_hash.map(|byte| format!("{byte:02x}")).concat(), shard.to_array());
-    format!("{token} {intents} {id} {count}")
-}
-
-/// What to record of a RESUME at `seq`, if commits may have been lost since the session's journal was written.
-pub(super) fn interrupted(
-    env: &Env,
-    journal: &Contents,
-    (id, seq): (SessionId, u64),
-    record: &SessionRecord,
-) -> Option<InterruptedSession> {
-    let cursor = &journal.sessions.get(&id)?.0.cursor;
-    env.storage.topology().carry_over(&journal.positions, &journal.histories).is_none().then(|| {
-        let client = client_key(record.token_hash, cursor.intents, cursor.client_shard);
-        InterruptedSession { client, id: record.id.clone(), gateway: record.gateway.clone(), seq }
-    })
-}
+use crate::storage::{ChangeStreamError, InterruptedSession};
 
 /// The replay of the session that an IDENTIFY replaces.
 pub(super) struct CatchUp {
@@ -107,7 +87,7 @@ async fn replay(adopter: &Adopter, session: &InterruptedSession) -> Result<Repla
             topology.carry_over_forks(positions, &contents.histories, &forks).ok_or_else(uncertain)
         };
         let (mut replay, checkpoint) = Replay::of_journal(contents, id, session.seq)?;
-        let received = super::adopt::received(contents, checkpoint, carry_over)?;
+        let received = adopt::received(contents, checkpoint, carry_over)?;
         replay.forget_lost(&received);
         Ok((replay, received))
     };

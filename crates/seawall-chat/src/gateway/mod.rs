@@ -47,6 +47,7 @@ mod housekeeping;
 mod hub;
 mod identify;
 mod index;
+mod interrupted;
 pub mod journal;
 mod journal_cache;
 mod log;
