@@ -25,6 +25,8 @@ use seawall_policy::Rng;
 use crate::client::Client;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Only guards against a hang. A thread that waits for the disk stops afterwards.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bytes of a process's standard error that an error message quotes.
 const TAIL_BYTES: u64 = 2_048;
@@ -167,9 +169,18 @@ impl Process {
         self.signal(Signal::KILL)
     }
 
-    /// Sends SIGSTOP: connections stay open but get no responses.
+    /// Sends SIGSTOP: connections stay open but get no responses. Blocks until every thread has stopped, because on a
+    /// busy machine some still respond after the signal was sent.
     pub fn pause(&mut self) -> Result<(), ProcessError> {
-        self.signal(Signal::STOP)
+        self.signal(Signal::STOP)?;
+        for _ in 0..PAUSE_TIMEOUT.as_millis() {
+            if is_stopped(self.pid()) {
+                return Ok(());
+            }
+            self.check_alive()?;
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Err(self.timeout_error("did not stop", PAUSE_TIMEOUT))
     }
 
     /// Sends SIGCONT: the process continues, unaware of the pause.
@@ -256,6 +267,14 @@ const PORT_ATTEMPTS_MAX: usize = 1_000;
 /// Port reservations that one process keeps; the oldest is released first. Each costs a file descriptor, and the
 /// usual limit is 1,024.
 const RESERVATIONS_MAX: usize = 256;
+
+/// Whether no thread of the process runs.
+pub(crate) fn is_stopped(pid: u32) -> bool {
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.all(|thread| {
+        fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
+    })
+}
 
 /// Finds one free port on 127.0.0.1. See [`free_ports`].
 pub fn free_port() -> io::Result<u16> {

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use super::namespace::{Namespace, on_thread};
 use super::network::Bridge;
 use super::{RigError, program, wait_until};
-use crate::fault::process::{Process, Spec};
+use crate::fault::process::{Process, Spec, is_stopped};
 
 /// Takes the path of `mount`, the hosts file and a command line. It runs in a mount namespace of that command's
 /// own; entering a shared one would lose the working directory.
@@ -235,14 +235,6 @@ pub(super) fn spawn(name: &str, command: &Command, dir: &Path) -> Result<Process
         env: Vec::new(),
         dir: dir.to_owned(),
     })?)
-}
-
-/// Whether no thread of the process runs.
-fn is_stopped(pid: u32) -> bool {
-    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    threads.all(|thread| {
-        fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
-    })
 }
 
 fn ip(number: u8) -> Ipv4Addr {

@@ -45,7 +45,7 @@ async fn signals_pause_resume_terminate_and_kill() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = shell(dir.path(), "exec sleep 60");
     child.pause().unwrap();
-    assert!(reaches_state(child.pid(), &['T']).await);
+    assert_eq!(state(child.pid()), Some('T'));
     child.resume().unwrap();
     assert!(reaches_state(child.pid(), &['S', 'R']).await);
     child.terminate().unwrap();
