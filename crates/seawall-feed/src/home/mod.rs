@@ -53,7 +53,8 @@ const REBUILD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Memory for the last page served to each reader, counting shared items once per reader.
 const LAST_PAGES_BYTES: u64 = 64 << 20;
 /// Banner for a feed that is really empty.
-const EMPTY_NOTICE: &str = "There is nothing here yet: follow someone or write a post.";
+const EMPTY_NOTICE: &str =
+    "There is nothing here yet. Your posts, and those of people you follow, appear here.";
 
 /// A request for one page of a home feed.
 #[derive(Debug, Clone, Default)]

@@ -52,7 +52,7 @@ fn users_sign_up_follow_post_and_read() {
 
     let empty = feed.run(as_bob, &["home"]);
     assert!(empty.status.success() && empty.stdout.is_empty(), "{empty:?}");
-    assert!(String::from_utf8_lossy(&empty.stderr).contains("follow someone"), "{empty:?}");
+    assert!(String::from_utf8_lossy(&empty.stderr).contains("people you follow"), "{empty:?}");
     assert_eq!(feed.run_ok(as_bob, &["follow", "ada"]), "");
     let first = feed.run_ok(as_ada, &["post", "one\ntwo", "--url", "https://example.org/"]);
     let second = feed.run_ok(as_ada, &["post", "three"]);
