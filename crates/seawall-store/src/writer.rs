@@ -6,16 +6,16 @@
 //!
 //! A durable commit costs an fsync, and an ordinary disk does 200 to 300 per second; 64 rows in one commit
 //! cost little more than one. While one group syncs, the next accumulates in the queue, so an idle shard
-//! commits a single batch immediately and a busy one commits many.
-//!
-//! Closed-loop callers would split into two halves, each waiting for the other's fsync. After a large group
-//! the writer therefore waits briefly for the callers it has just replied to.
+//! commits a single batch immediately and a busy one commits many. After a large group it may wait briefly
+//! for more: see [`gather`].
 //!
 //! ## When replies are sent
 //!
 //! Before the transaction begins, the only reply is busy. All others, including rejections, are sent after
 //! COMMIT, because a conflict with a batch of the same group holds only once that batch is durable. A caller
 //! whose deadline comes first does not wait: see [`JobState`].
+
+mod gather;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -32,6 +32,7 @@ use crate::queue::TakeResult;
 use crate::shard::Core;
 use crate::sql::{postgres, sqlite};
 use crate::types::{Batch, Epoch, RejectReason, WriteOutcome};
+use gather::{Gather, Group};
 
 /// How long the `ack_before_commit` failpoint pauses between reply and commit: long enough for a kill to
 /// land.
@@ -181,8 +182,7 @@ pub(crate) struct Writer {
     /// After a slow housekeeping step, the next waits for this time or for enough writes to need it.
     housekeeping_rest_until: Mono,
     batches_since_housekeeping: usize,
-    /// The size and duration of the last group.
-    last_group: (usize, Duration),
+    gather: Gather,
 }
 
 impl Writer {
@@ -194,14 +194,13 @@ impl Writer {
             has_expired_rows: false,
             housekeeping_rest_until: Mono(0),
             batches_since_housekeeping: 0,
-            last_group: (0, Duration::ZERO),
+            gather: Gather::default(),
         }
     }
 
     pub(crate) fn run(mut self) {
         let core = self.core.clone();
         loop {
-            self.gather();
             let taken =
                 core.writes.take(limits::GROUP_BATCHES_MAX, limits::GROUP_BYTES_MAX, self.idle_timeout());
             let jobs = match taken {
@@ -221,18 +220,11 @@ impl Writer {
                 tracing::error!(shard = core.name, "writer panicked; reconnecting");
                 self.engine.disconnect();
             }
-            self.last_group = (count, core.clock.now().since(started));
-        }
-    }
-
-    /// After a large group, waits briefly for its callers to write again.
-    fn gather(&self) {
-        let (group_size, took) = self.last_group;
-        // The backlog was sampled before any of them could submit again.
-        let expected = self.core.backlog.load(Ordering::Relaxed).saturating_add(group_size);
-        if group_size >= limits::GATHER_MIN && expected <= limits::GROUP_BATCHES_MAX {
-            let timeout = (took / limits::GATHER_PART).min(limits::GATHER_TIME_MAX);
-            self.core.writes.gather(expected, limits::GROUP_BYTES_MAX, timeout);
+            let (took, backlog) = (core.clock.now().since(started), core.backlog.load(Ordering::Relaxed));
+            self.gather.after(Group { batches: count, took, backlog }, |expected, timeout| {
+                core.writes.gather(expected, limits::GROUP_BYTES_MAX, timeout);
+                core.writes.len()
+            });
         }
     }
 
