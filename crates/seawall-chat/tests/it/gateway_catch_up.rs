@@ -50,7 +50,7 @@ async fn new_session_gets_the_messages_that_survived_a_promotion_once() {
     current.expect(&ids).await;
 
     let standby = site.postgres.start_standby("standby", &["fsync=off"]).await.unwrap();
-    standby.psql(b"SELECT pg_promote()").unwrap();
+    standby.promote();
     let lost = send(&a, &guild, &ann, 1).await;
     current.expect(&[ids[0].clone(), lost]).await;
     a.kill();

@@ -36,14 +36,10 @@ fn set(server: &Cluster, setting: &str) {
     server.psql(format!("ALTER SYSTEM SET {setting}; SELECT pg_reload_conf();").as_bytes()).unwrap();
 }
 
-fn promote(standby: &Cluster) {
-    standby.psql(b"SELECT pg_promote()").unwrap();
-}
-
 #[tokio::test]
 async fn former_primary_that_still_accepts_writes_is_left_for_good() {
     let (_primary, mut standby, e) = pair().await;
-    promote(&standby);
+    standby.promote();
     standby.psql(b"INSERT INTO test_0.item VALUES (0, 7, '')").unwrap();
     // A process that starts now finds the former primary first in its URL.
     assert_eq!(items(e.other_process().get(0)).await, [7]);
@@ -84,7 +80,7 @@ async fn commit_that_a_promotion_interrupts_is_applied_exactly_once() {
             if is_replicated {
                 replicated(&primary).await;
             }
-            promote(&standby);
+            standby.promote();
         };
         // Without a key, a second attempt would count twice.
         let unkeyed = seawall_store::Batch { key: None, ..increment(2) };
@@ -113,7 +109,7 @@ async fn calls_are_held_after_a_shutdown_and_not_after_a_crash() {
         primary.stop().await.unwrap();
         let mut held = pin!(set.get(0).timeout(Duration::from_millis(1500), read()));
         assert!(timeout(Duration::from_secs(2), &mut held).await.is_err(), "the read was not held");
-        promote(&standby);
+        standby.promote();
         // On a slow machine the read's own limit may come first.
         assert!(!matches!(held.await, Ok(Err(ReadError::Engine(_)))));
         assert_eq!(counter_value(set.get(0)).await, 1);

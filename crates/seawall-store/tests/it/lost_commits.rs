@@ -50,14 +50,10 @@ async fn detach(primary: &Cluster, standby: &mut Cluster) {
     standby.crash().await.unwrap();
 }
 
-fn promote(standby: &Cluster) {
-    standby.psql(b"SELECT pg_promote()").unwrap();
-}
-
 async fn fail_over_to_detached(primary: &mut Cluster, standby: &mut Cluster) {
     primary.crash().await.unwrap();
     standby.start().await.unwrap();
-    promote(standby);
+    standby.promote();
 }
 
 /// Waits until the process has noticed a loss, and opens its set again.
@@ -171,11 +167,11 @@ async fn asynchronous_promotions_that_lose_nothing_keep_the_history() {
 
     until_replicated(&first, &second).await;
     first.crash().await.unwrap();
-    promote(&second);
+    second.promote();
     assert!(try_commit(&writer, 2).await);
     until_replicated(&second, &third).await;
     second.crash().await.unwrap();
-    promote(&third);
+    third.promote();
     assert!(try_commit(&writer, 3).await && try_commit(&bystander, 4).await);
     assert_eq!((bystander.counter().await, writer.other_process().get(0).history()), (4, 0));
     assert_eq!(writer.metric("seawall_store_history_changes_total"), 0.0);
@@ -193,7 +189,7 @@ async fn survives_a_missing_process(synchronous_standby_names: &str) -> bool {
     missing.commit(increment(1)).await;
     until_replicated(&primary, &standby).await;
     primary.crash().await.unwrap();
-    promote(&standby);
+    standby.promote();
     try_commit(&survivor, 2).await
 }
 
@@ -239,7 +235,7 @@ async fn former_primary_at_the_same_address_is_never_used() {
     let e = Engine::on(Some(address.url()), 1);
     until_replicated(&primary, &standby).await;
     primary.crash().await.unwrap();
-    promote(&standby);
+    standby.promote();
     address.switch(Some(&standby));
     assert!(try_commit(&e, 1).await);
 
@@ -264,7 +260,7 @@ async fn restore_while_stopped_passes_the_shard_map_and_a_wrong_copy_needs_adopt
     assert_eq!(history_at(&address.url()), 0);
     let elsewhere = primary.start_standby("s2", &[FAST]).await.unwrap();
     detach(&primary, &mut in_place).await;
-    promote(&elsewhere);
+    elsewhere.promote();
     let clock: Arc<dyn Clock> = TestClock::new();
     let adopt = |url: &str| {
         let server = Server::parse(url, None).unwrap();
@@ -276,7 +272,7 @@ async fn restore_while_stopped_passes_the_shard_map_and_a_wrong_copy_needs_adopt
     let first = history_at(&address.url());
 
     in_place.start().await.unwrap();
-    promote(&in_place);
+    in_place.promote();
     address.switch(Some(&in_place));
     let second = history_at(&address.url());
     assert_eq!(history_at(&address.url()), second);

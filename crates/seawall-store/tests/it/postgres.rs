@@ -202,7 +202,7 @@ async fn retry_after_failover_resolves_unknown_outcome() {
     // There is no primary yet, so writes wait.
     let promote = async {
         sleep_ms(300).await;
-        Client::new(&pair.standby.url()).run("SELECT pg_promote()").unwrap();
+        pair.standby.promote();
     };
     let (outcome, ()) = tokio::join!(e.write(increment(2)), promote);
     assert!(matches!(outcome, WriteOutcome::Committed { again: false, .. }), "{outcome:?}");

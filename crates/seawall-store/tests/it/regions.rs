@@ -197,7 +197,7 @@ async fn writes_are_held_while_a_watched_region_is_silent_unless_it_has_the_prim
     until_held(false).await;
     assert_eq!(east.shard.has_failed_over(), Some(false));
     primary.stop().await.unwrap();
-    w1.psql(b"SELECT pg_promote()").unwrap();
+    w1.promote();
     eventually("the promotion is noticed", async || east.shard.has_failed_over() == Some(true)).await;
     east.clock.advance(bound.max * 2);
     assert!(!east.shard.is_home() && !east.shard.holds_writes());

@@ -308,7 +308,7 @@ async fn rolling_failures_cause_no_loss_duplicates_or_stale_reads() {
         far.start().await.unwrap();
         primary.crash().await.unwrap();
         a_while().await;
-        Client::new(&near.url()).run("SELECT pg_promote()").unwrap();
+        near.promote();
         load.wait_for_progress().await;
         eventually("enough reads are checked", async || load.reads.get() > 20).await;
         load.stop.set(true);
@@ -328,7 +328,7 @@ async fn clients_fail_over_from_frozen_primary() {
     let faults = async {
         load.wait_for_progress().await;
         primary.freeze(true).unwrap();
-        Client::new(&standby.url()).run("SELECT pg_promote()").unwrap();
+        standby.promote();
         load.wait_for_progress().await;
         load.stop.set(true);
     };

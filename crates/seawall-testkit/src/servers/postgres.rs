@@ -19,8 +19,9 @@ use tempfile::TempDir;
 
 use super::memory::in_cgroup;
 use super::program::{BASEBACKUP, INITDB, POSTGRES, PSQL, Program, SETPRIV, pinned, postgres_bin_dirs};
-use super::{CommandLine, STOP_TIMEOUT, Server, StopMode, free_address, spec, stop, temp_dir, wait_until};
+use super::{CommandLine, Server, StopMode, free_address, spec, stop, temp_dir, wait_until};
 use crate::ServerError;
+use crate::wait::{HANG, eventually_blocking};
 
 /// The cluster's only database user.
 pub const USER: &str = "bench";
@@ -103,7 +104,8 @@ impl Cluster {
     pub async fn crash(&mut self) -> Result<(), ServerError> {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         process.quit()?;
-        process.wait_exit(STOP_TIMEOUT).await?;
+        // PostgreSQL itself waits 5 s before it kills a child that has not exited.
+        process.wait_exit(HANG).await?;
         Ok(())
     }
 
@@ -111,8 +113,22 @@ impl Cluster {
     pub async fn stop(&mut self) -> Result<(), ServerError> {
         let Some(mut process) = self.process.take() else { return Ok(()) };
         process.interrupt()?;
-        process.wait_exit(crate::wait::HANG).await?;
+        process.wait_exit(HANG).await?;
         Ok(())
+    }
+
+    /// Promotes a standby as `pg_ctl promote` does, and waits until it accepts writes. `SELECT pg_promote()` would hold a
+    /// snapshot, which stalls the replay of the remaining WAL for up to 30 s and then gets the query cancelled.
+    ///
+    /// # Panics
+    /// If it is stopped, or still in recovery after [`HANG`].
+    pub fn promote(&self) {
+        let pid = self.process.as_ref().and_then(|process| Pid::from_raw(process.pid().cast_signed()));
+        fs::write(self.data.join("promote"), "").expect("the data directory is writable");
+        kill_process(pid.expect("the standby is running"), Signal::USR1).expect("the standby is our child");
+        eventually_blocking("the standby is promoted", || {
+            self.psql(b"SELECT pg_is_in_recovery()").is_ok_and(|output| output == "f\n")
+        });
     }
 
     /// Pauses or resumes all its processes. While frozen, it accepts connections but never responds.

@@ -109,7 +109,7 @@ fn chat_and_links_read_locally_hold_writes_and_follow_a_promotion() {
 
     block_on(pair.primary.crash()).unwrap().unwrap();
     block_on(pair.standby.start()).unwrap().unwrap();
-    pair.standby.psql(b"SELECT pg_promote()").unwrap();
+    pair.standby.promote();
     eventually("the lost messages are gone", || {
         history("") == Some(1) && http_get(near, "/lost").status == 404
     });
@@ -137,7 +137,7 @@ fn follower_region_fills_the_graph_locally_and_the_feed_reports_a_failover() {
     let is_level_4 = || http_get(feed, "/-/ready").text().contains("level 4");
     assert!(!is_level_4());
     block_on(pair.primary.stop()).unwrap().unwrap();
-    pair.standby.psql(b"SELECT pg_promote()").unwrap();
+    pair.standby.promote();
     eventually("the feed is at level 4", is_level_4);
     until_ranges(feed, 256, 0);
     eventually("posting works", || {

@@ -94,6 +94,6 @@ impl Databases {
 
     pub(crate) async fn promote_standby(&mut self) {
         self.primary.crash().await.unwrap();
-        self.standby.psql(b"SELECT pg_promote()").unwrap();
+        self.standby.promote();
     }
 }

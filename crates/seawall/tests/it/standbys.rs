@@ -136,7 +136,7 @@ fn lost_link_and_lost_deletion_leave_both_cache_tiers_without_a_flush() {
 
     block_on(pair.primary.crash()).unwrap().unwrap();
     block_on(pair.standby.start()).unwrap().unwrap();
-    pair.standby.psql(b"SELECT pg_promote()").unwrap();
+    pair.standby.promote();
     let is_back = || {
         // A restart may close the connection.
         let probe = seawall(&["links", "--addr", &site.links.to_string(), "ls"]);

@@ -57,7 +57,7 @@ async fn promoted_standby_is_current_and_its_new_history_is_followed() {
     primary.crash().await.unwrap();
     full.process.stop().await;
     edge.outlast_bound_until_stale("known").await;
-    sql(&standby, "SELECT pg_promote()");
+    standby.promote();
     edge.wait_for("unknown", "404").await;
     edge.wait_for("known", TO_OLD).await;
     let full = Node::full(&standby.url()).await;
@@ -94,10 +94,8 @@ async fn older_standby_is_not_used_and_its_promotion_empties_the_cache() {
     edge.wait_for("known", &format!("{TO_NEW} stale")).await;
     assert_eq!(edge.visit("unknown").await, "503");
 
-    sql(
-        &older,
-        "SELECT pg_promote(); UPDATE links_0.sw_meta SET value = '0/2/0' WHERE name = 'server_lineage'",
-    );
+    older.promote();
+    sql(&older, "UPDATE links_0.sw_meta SET value = '0/2/0' WHERE name = 'server_lineage'");
     assert_eq!(edge.reopen().await, Outdated::Promoted);
     edge.wait_for("known", TO_OLD).await;
 }

@@ -98,10 +98,6 @@ fn wait_for_replay(primary: &Cluster, standby: &Cluster) {
     });
 }
 
-fn promote(standby: &Cluster) {
-    Client::new(&standby.url()).run("SELECT pg_promote()").unwrap();
-}
-
 #[test]
 fn split_resumes_after_a_failover() {
     let (mut primary, standby) = pair();
@@ -113,7 +109,7 @@ fn split_resumes_after_a_failover() {
         block_on(primary.crash()).unwrap();
     }));
     assert!(matches!(failed, Err(MoveError::Server(_))), "{failed:?}");
-    promote(&standby);
+    standby.promote();
     site.under_load(|_| job.run(keep_going).unwrap());
     site.check(2);
 }
@@ -130,7 +126,7 @@ fn failover_that_loses_the_cutover_returns_to_the_parent_in_a_new_history() {
     site.check(2);
     block_on(primary.crash()).unwrap();
     block_on(standby.start()).unwrap();
-    promote(&standby);
+    standby.promote();
     let history = site.check(1).get(0).history();
     assert!(history > 0);
     job.run(keep_going).unwrap();
