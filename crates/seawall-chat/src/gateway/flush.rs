@@ -85,9 +85,11 @@ impl Flusher {
         self.degradation.effects().dispatch_off
     }
 
-    /// Reads the entries that most dirty sessions need, so that one read of the ring serves them all.
+    /// Reads the entries that most dirty sessions need, so that one read of the ring serves them all. A session that
+    /// is far behind, as after a RESUME, reads only its own entries.
     fn shared_batch(&self, dirty: &[Arc<Session>]) -> Option<Batch> {
-        let from = dirty.first()?.lock().cursor.lsn;
+        let oldest = self.log.ring.head().saturating_sub(READ_ENTRIES_MAX as u64);
+        let from = dirty.iter().map(|session| session.lock().cursor.lsn).find(|lsn| *lsn >= oldest)?;
         self.log.ring.after(from, READ_ENTRIES_MAX).ok()
     }
 
@@ -116,12 +118,11 @@ impl Flusher {
                 Some(slots) if !slots.is_empty() => {
                     Ok(self.encode_dispatches(&mut state, slots, &conn, scratch))
                 }
-                _ => self.log.ring.after(state.cursor.lsn, READ_ENTRIES_MAX).map(|batch| {
-                    let slots = batch.after(state.cursor.lsn).unwrap_or_default();
+                _ => self.log.ring.next_for(&mut state.cursor, READ_ENTRIES_MAX).map(|slots| {
                     if slots.is_empty() {
                         0
                     } else {
-                        self.encode_dispatches(&mut state, slots, &conn, scratch)
+                        self.encode_dispatches(&mut state, &slots, &conn, scratch)
                     }
                 }),
             };

@@ -16,6 +16,7 @@ use super::entry::{Entry, dispatch};
 use super::frame::Slot;
 use super::replay::{ResumeError, uncertain};
 use super::sessions::storage_unavailable;
+use super::topic::Topic;
 use crate::id::Id;
 use crate::metrics::ResumeOutcome;
 use crate::storage::{Change, ChangeStreamError, Storage, StorageError};
@@ -41,6 +42,7 @@ struct ShardGap {
 
 pub(super) struct GapEvent {
     at: Position,
+    topic: Topic,
     /// Its LSN is 1.
     slot: Arc<Slot>,
     /// The guild and what the event means for its members, unless it is an ordinary dispatch.
@@ -96,7 +98,7 @@ impl ShardGap {
                 self.bytes += event.d.get().len();
                 let effect = Effect::of(&event);
                 let slot = Arc::new(Slot::new(Entry { lsn: 1, body: dispatch(event, Some((shard, at))) }));
-                self.events.push(GapEvent { at, slot, effect });
+                self.events.push(GapEvent { at, topic: Topic::of(&slot.entry().body), slot, effect });
             }
         }
         Ok(())

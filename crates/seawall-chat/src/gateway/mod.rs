@@ -70,6 +70,7 @@ mod sessions;
 mod shedder;
 #[cfg(test)]
 mod tests;
+mod topic;
 mod url;
 pub mod view;
 mod view_loader;

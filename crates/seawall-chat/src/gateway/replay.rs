@@ -58,13 +58,17 @@ impl Replay {
         if seq < checkpoint.cursor.seq {
             let missed = backlog.as_ref().and_then(|backlog| backlog.after(seq)).ok_or_else(uncertain)?;
             for (lsn, with_content) in missed {
-                let slot =
+                let entry =
                     journal.after(lsn.saturating_sub(1)).and_then(<[_]>::first).ok_or_else(uncertain)?;
-                replay.push(slot, with_content)?;
+                replay.push(&entry.slot, with_content)?;
             }
         }
-        let entries = journal.after(checkpoint.cursor.lsn).ok_or_else(uncertain)?;
-        entries.iter().try_for_each(|slot| replay.step(slot))?;
+        for entry in journal.after(checkpoint.cursor.lsn).ok_or_else(uncertain)? {
+            if entry.topic.may_affect(&replay.cursor) {
+                replay.step(&entry.slot)?;
+            }
+        }
+        replay.cursor.skip_to(journal.head());
         Ok((replay, checkpoint))
     }
 
@@ -104,10 +108,15 @@ impl Replay {
         ring: &Ring,
         log_state: &LogState,
     ) -> Result<(SessionCursor, Vec<Missed>), ResumeError> {
-        let batch = ring.after(self.cursor.lsn, usize::MAX);
-        let batch = batch.map_err(|_| ResumeError::Invalid(ResumeOutcome::TooFarBehind))?;
-        let published = batch.after(self.cursor.lsn).unwrap_or_default();
-        published.iter().chain(log_state.unpublished()).try_for_each(|slot| self.step(slot))?;
+        loop {
+            let slots = ring.next_for(&mut self.cursor, usize::MAX);
+            let slots = slots.map_err(|_| ResumeError::Invalid(ResumeOutcome::TooFarBehind))?;
+            if slots.is_empty() {
+                break;
+            }
+            slots.iter().try_for_each(|slot| self.step(slot))?;
+        }
+        log_state.unpublished().try_for_each(|slot| self.step(slot))?;
         if self.cursor.seq < self.seq {
             // The client claims a number that was never assigned.
             return Err(uncertain());

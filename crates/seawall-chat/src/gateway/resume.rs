@@ -27,6 +27,7 @@ use super::payload::{self, CloseReason};
 use super::replay::{RESUME_EVENTS_MAX, Replay, ResumeError, append_failed, concurrent_resume, uncertain};
 use super::session::Session;
 use super::sessions::{HandshakeOutcome, Sessions, storage_unavailable};
+use super::topic::Topic;
 use crate::metrics::ResumeOutcome;
 use crate::storage::{self, SessionRecord};
 
@@ -268,8 +269,10 @@ fn replay_files(mut replay: Replay, dir: &std::path::Path, boot_id: &str) -> Res
         .map_err(unreadable)?;
     for entry in entries {
         let entry = entry.map_err(unreadable)?;
-        if entry.body.is_numbered() {
+        if Topic::of(&entry.body).may_affect(&replay.cursor) {
             replay.step(&Arc::new(Slot::new(entry)))?;
+        } else {
+            replay.cursor.skip_to(entry.lsn);
         }
     }
     Ok(replay)

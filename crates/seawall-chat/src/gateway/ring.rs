@@ -11,10 +11,12 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::cursor::SessionCursor;
 use super::frame::Slot;
+use super::topic::{Topic, TopicSlot};
 
-/// The newest entries, in order. One writer and any number of readers, which hold the lock only to copy
-/// pointers.
+/// The newest entries, in order. One writer and any number of readers, which hold the lock only to compare
+/// topics and copy pointers.
 #[derive(Debug)]
 pub struct Ring {
     entries_max: usize,
@@ -24,7 +26,7 @@ pub struct Ring {
 
 #[derive(Debug)]
 struct Inner {
-    slots: VecDeque<Arc<Slot>>,
+    slots: VecDeque<TopicSlot>,
     bytes: usize,
     head: u64,
 }
@@ -33,6 +35,12 @@ impl Inner {
     /// The LSN just before the oldest entry.
     fn tail(&self) -> u64 {
         self.head - self.slots.len() as u64
+    }
+
+    /// The index of the entry after `lsn`, or the length if there is none yet.
+    fn index_after(&self, lsn: u64) -> Result<usize, Lagged> {
+        let index = lsn.checked_sub(self.tail()).and_then(|n| usize::try_from(n).ok()).ok_or(Lagged)?;
+        Ok(index.min(self.slots.len()))
     }
 }
 
@@ -63,12 +71,12 @@ impl Ring {
             assert_eq!(slot.entry().lsn, inner.head + 1, "the ring takes only numbered entries, in order");
             inner.head += 1;
             inner.bytes += slot.cost();
-            inner.slots.push_back(slot);
+            inner.slots.push_back(slot.into());
             while inner.slots.len() > 1
                 && (inner.slots.len() > self.entries_max || inner.bytes > self.bytes_max)
             {
                 let oldest = inner.slots.pop_front();
-                inner.bytes -= oldest.as_ref().map_or(0, |s| s.cost());
+                inner.bytes -= oldest.as_ref().map_or(0, |oldest| oldest.slot.cost());
                 evicted.extend(oldest);
             }
         }
@@ -95,11 +103,27 @@ impl Ring {
     /// Some of the entries have been evicted.
     pub fn after(&self, lsn: u64, max: usize) -> Result<Batch, Lagged> {
         let inner = self.lock();
-        let from = lsn.checked_sub(inner.tail()).and_then(|n| usize::try_from(n).ok()).ok_or(Lagged)?;
-        let from = from.min(inner.slots.len());
+        let from = inner.index_after(lsn)?;
         let to = from.saturating_add(max).min(inner.slots.len());
         let after = inner.tail() + from as u64;
-        Ok(Batch::new(after, inner.slots.range(from..to).cloned().collect()))
+        Ok(Batch::new(after, inner.slots.range(from..to).map(|entry| entry.slot.clone()).collect()))
+    }
+
+    /// Returns up to `max` of the next entries that may affect `cursor`, which the caller steps through. They end at a
+    /// change of its view, on which the choice of later entries depends. If there are none, moves the cursor to the head.
+    pub(super) fn next_for(&self, cursor: &mut SessionCursor, max: usize) -> Result<Vec<Arc<Slot>>, Lagged> {
+        let (inner, mut found) = (self.lock(), Vec::new());
+        let entries = inner.slots.range(inner.index_after(cursor.lsn)?..);
+        for entry in entries.filter(|entry| entry.topic.may_affect(cursor)).take(max) {
+            found.push(entry.slot.clone());
+            if matches!(entry.topic, Topic::View(_)) {
+                break;
+            }
+        }
+        if found.is_empty() {
+            cursor.skip_to(inner.head);
+        }
+        Ok(found)
     }
 }
 

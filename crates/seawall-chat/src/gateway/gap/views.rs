@@ -165,7 +165,8 @@ pub(in crate::gateway) fn replay(
                 let is_last = |channel| !later.iter().any(|(_, id, e)| *id == guild && e.overlaps(channel));
                 apply(replay, event, (guild, effect), &is_last, present)?;
             }
-            _ => step(replay, &event.slot)?,
+            _ if event.topic.may_affect(&replay.cursor) => step(replay, &event.slot)?,
+            _ => {}
         }
     }
     Ok(())

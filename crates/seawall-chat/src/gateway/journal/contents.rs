@@ -1,14 +1,13 @@
 //! A journal in memory, whether it was read from files or from the database.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use seawall_store::Position;
 
 use super::LoadedJournal;
 use crate::gateway::backlog::Backlog;
 use crate::gateway::entry::{Checkpoint, SessionId};
-use crate::gateway::frame::Slot;
+use crate::gateway::topic::TopicSlot;
 
 #[derive(Default)]
 pub(in crate::gateway) struct Contents {
@@ -20,7 +19,7 @@ pub(in crate::gateway) struct Contents {
     pub(in crate::gateway) histories: Box<[u64]>,
     /// The LSN before the first slot.
     pub(super) after: u64,
-    pub(super) slots: Vec<Arc<Slot>>,
+    pub(super) slots: Vec<TopicSlot>,
 }
 
 impl Contents {
@@ -29,7 +28,7 @@ impl Contents {
     }
 
     /// The entries after `lsn`, or `None` if some are not loaded.
-    pub(in crate::gateway) fn after(&self, lsn: u64) -> Option<&[Arc<Slot>]> {
+    pub(in crate::gateway) fn after(&self, lsn: u64) -> Option<&[TopicSlot]> {
         self.slots.get(usize::try_from(lsn.checked_sub(self.after)?).ok()?..)
     }
 
@@ -45,7 +44,7 @@ impl From<LoadedJournal> for Contents {
     fn from(LoadedJournal { checkpoints, batch, positions, histories }: LoadedJournal) -> Contents {
         let after =
             checkpoints.values().map(|checkpoint| checkpoint.cursor.lsn).min().unwrap_or(batch.head());
-        let slots = batch.after(after).unwrap_or_default().to_vec();
+        let slots = batch.after(after).unwrap_or_default().iter().cloned().map(TopicSlot::from).collect();
         let sessions = checkpoints.into_iter().map(|(id, checkpoint)| (id, (checkpoint, None))).collect();
         Contents { sessions, positions, histories, after, slots }
     }

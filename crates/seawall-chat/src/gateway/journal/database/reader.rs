@@ -128,7 +128,7 @@ impl Reader {
                 EntryBody::SessionEnded { session } => drop(contents.sessions.remove(&session)),
                 EntryBody::Progress { positions } => contents.positions = positions,
                 EntryBody::Dispatch { .. } | EntryBody::View { .. } => {
-                    contents.slots.push(Arc::new(Slot::new(entry)));
+                    contents.slots.push(Arc::new(Slot::new(entry)).into());
                 }
             }
         }
@@ -153,7 +153,7 @@ impl Reader {
                     match item {
                         Item::Header(found) => header = Some(found),
                         Item::Entry(entry) if entry.body.is_numbered() => {
-                            slots.push(Arc::new(Slot::new(entry)))
+                            slots.push(Arc::new(Slot::new(entry)).into())
                         }
                         Item::Entry(_) | Item::Backlog(_) => {}
                     }

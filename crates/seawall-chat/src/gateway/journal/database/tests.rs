@@ -64,7 +64,7 @@ async fn batch_over_several_rows_and_pages_appears_only_when_complete() {
     commit(&fixture.storage, &mut writer, 1).await;
     reader.refresh(&fixture.storage).await.unwrap();
     assert_eq!(&*reader.contents.positions, [Position(7)]);
-    assert!(reader.contents.after(0).unwrap().iter().map(|slot| slot.entry()).eq(&batch[..2]));
+    assert!(reader.contents.after(0).unwrap().iter().map(|entry| entry.slot.entry()).eq(&batch[..2]));
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn older_segments_are_loaded_for_a_backlog_that_needs_them() {
     reader.extend_back(&fixture.storage, 0, 1).await.unwrap();
     assert!(reader.contents.after(3).is_none(), "the byte limit holds");
     reader.extend_back(&fixture.storage, 0, usize::MAX).await.unwrap();
-    assert!(reader.contents.after(0).unwrap().iter().map(|slot| slot.entry().lsn).eq(1..5));
+    assert!(reader.contents.after(0).unwrap().iter().map(|entry| entry.slot.entry().lsn).eq(1..5));
 }
 
 #[tokio::test]
