@@ -42,6 +42,7 @@ pub mod proxy_protocol;
 mod splice;
 mod stream;
 mod timer;
+mod turns;
 mod upstream;
 mod worker;
 

@@ -25,13 +25,12 @@ use crate::handler::{Client, Handler};
 use crate::http1::server::Server;
 use crate::l4::{self, Rejection};
 use crate::stream::Stream;
+use crate::turns::HANDSHAKES_PER_TURN;
 use crate::worker::Worker;
 use crate::{http2, proxy_protocol};
 
 /// The pause when no connection can be accepted: at the limit, or out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// TLS connections accepted before the open ones are served again, so that a burst of handshakes cannot delay those.
-const HANDSHAKES_PER_TURN: u32 = 4;
 /// How long an idle connection stays open while draining. A request that is already on its way would fail if
 /// it closed at once; within this time it is served, with `Connection: close`.
 const DRAIN_IDLE: Duration = Duration::from_secs(1);
@@ -180,7 +179,8 @@ pub(crate) async fn run<H: Handler>(
 async fn accept<H: Handler>(port: &Rc<Port<H>>, socket: &TcpListener) -> std::convert::Infallible {
     let (mut is_failing, mut in_turn) = (false, 0);
     loop {
-        in_turn += u32::from(port.frontend.borrow().tls.is_some());
+        // Connections beyond what the worker can handshake wait in the kernel's queue.
+        in_turn += usize::from(port.frontend.borrow().tls.is_some());
         if in_turn > HANDSHAKES_PER_TURN {
             in_turn = 1;
             tokio::task::yield_now().await;
@@ -260,6 +260,8 @@ async fn handshake<H: Handler>(
         let stream = crate::plain_http::refuse(stream).await?;
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let is_acme = start.client_hello().alpn().is_some_and(|offered| offered.eq([tls::ACME_ALPN]));
+        // The key exchange and the signature follow. Many hellos may arrive together, long after they were accepted.
+        port.worker.handshakes.wait().await;
         start.into_stream(frontend.acme.as_ref().filter(|_| is_acme).unwrap_or(config).clone()).await
     });
     let stream = match tokio::time::timeout(frontend.head_timeout, accepting).await.ok()? {

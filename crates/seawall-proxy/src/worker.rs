@@ -17,6 +17,7 @@ use crate::handler::Handler;
 use crate::l4::udp;
 use crate::listener::{self, Frontend};
 use crate::pipe::Pipes;
+use crate::turns::HandshakeTurns;
 use crate::upstream::Pool;
 
 /// How often idle backend connections are checked and the event loop's delay is sampled.
@@ -47,6 +48,7 @@ pub(crate) struct Worker {
     pub(crate) tasks: Tasks,
     pub(crate) pool: Pool,
     pub(crate) pipes: Pipes,
+    pub(crate) handshakes: HandshakeTurns,
     pub(crate) connections: Arc<Connections>,
     /// Cloned by each connection that keeps its request state between requests, to count them.
     pub(crate) warm: Rc<()>,
@@ -103,6 +105,7 @@ pub(crate) async fn run<H: Handler>(
         tasks,
         pool,
         pipes,
+        handshakes: HandshakeTurns::new(),
         connections,
         warm: Rc::new(()),
         buffered: Rc::default(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use seawall_net::probe;
 use seawall_policy::Mono;
@@ -34,6 +35,8 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 const HTTP2_USER_TIMEOUT: Duration = Duration::from_secs(14);
 /// How long connections are not reused after a backend sent more than its response declared.
 const DISTRUST: Duration = Duration::from_secs(60);
+/// The size of a backend's TLS session cache. rustls keeps 8 tickets per name, and none in a cache for a single name.
+const TLS_SESSIONS: usize = 32;
 
 /// A backend's address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,6 +78,15 @@ pub struct UpstreamTls {
     pub server_name: ServerName<'static>,
 }
 
+impl UpstreamTls {
+    /// rustls caches sessions by name. A pool's backends share their name, but each accepts only its own tickets.
+    fn with_own_sessions(&self) -> UpstreamTls {
+        let mut config = ClientConfig::clone(&self.config);
+        config.resumption = Resumption::in_memory_sessions(TLS_SESSIONS);
+        UpstreamTls { config: Arc::new(config), server_name: self.server_name.clone() }
+    }
+}
+
 /// A backend and its connection settings. Pooled connections belong to one instance, so keep it for as long as
 /// the settings are unchanged.
 #[derive(Debug)]
@@ -85,6 +97,8 @@ pub struct Endpoint {
     pub authority: String,
     pub protocol: Protocol,
     pub tls: Option<UpstreamTls>,
+    /// What connections use: `tls` with this backend's session cache.
+    own_tls: Option<UpstreamTls>,
     /// How long an idle HTTP/1.1 connection is reused. Zero disables reuse.
     pub keepalive_timeout: Duration,
     /// Starts each connection with a PROXY header. Such a connection names one client, so it is not reused.
@@ -111,6 +125,7 @@ impl Endpoint {
             address,
             authority,
             protocol,
+            own_tls: tls.as_ref().map(UpstreamTls::with_own_sessions),
             tls,
             keepalive_timeout,
             proxy_protocol: None,
@@ -156,7 +171,7 @@ impl Endpoint {
                 .await
                 .map_err(|error| failure("cannot send the PROXY header", &error))?;
         }
-        let Some(tls) = &self.tls else { return Ok(stream) };
+        let Some(tls) = &self.own_tls else { return Ok(stream) };
         let handshake =
             Box::pin(TlsConnector::from(tls.config.clone()).connect(tls.server_name.clone(), stream));
         let stream = timeout(limit, handshake).await.map_err(|_| timed_out("no TLS handshake"))?;
@@ -207,4 +222,49 @@ pub(crate) fn failure(context: &str, error: &io::Error) -> Failure {
         false,
         reason,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::HandshakeKind;
+    use seawall_net::tls::{self, Certificate, Certificates, ClientOptions, ServerOptions, TicketKeys};
+    use seawall_testkit::clock::TestClock;
+    use seawall_testkit::tls::Authority;
+    use seawall_testkit::wait::HANG;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn backends_with_one_name_each_resume_their_own_tls_sessions() {
+        let (ca, certificates) = (Authority::new(), Arc::new(Certificates::default()));
+        let issued = ca.issue(&["app.test"]);
+        certificates.replace(vec![Certificate::load(&issued.cert, &issued.key).unwrap()]);
+        let trust = ClientOptions { ca_file: Some(ca.ca_file().into()), ..ClientOptions::default() };
+        let (config, server_name) = (tls::client_config(&trust).unwrap(), "app.test".try_into().unwrap());
+        let (shared, mut backends) = (UpstreamTls { config, server_name }, Vec::new());
+        for _ in 0..2 {
+            let (certificates, tickets) = (certificates.clone(), TicketKeys::random(TestClock::new()));
+            let options = ServerOptions { certificates, tickets, client_auth: None, alpn: Vec::new() };
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let (address, tls) = (listener.local_addr().unwrap().into(), Some(shared.clone()));
+            let endpoint = Endpoint::new(address, String::new(), Protocol::Http1, tls, Duration::ZERO);
+            backends.push((endpoint, listener, TlsAcceptor::from(tls::server_config(&options).unwrap())));
+        }
+        for expected in [HandshakeKind::Full, HandshakeKind::Resumed, HandshakeKind::Resumed] {
+            for (endpoint, listener, acceptor) in &backends {
+                let accept = async {
+                    let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+                    stream.write_all(b"x").await.unwrap();
+                    stream
+                };
+                // The ticket arrives before the first byte.
+                let connect = async { endpoint.connect(HANG).await.unwrap().read_u8().await.unwrap() };
+                let (accepted, _) = tokio::join!(accept, connect);
+                assert_eq!(accepted.get_ref().1.handshake_kind(), Some(expected));
+            }
+        }
+    }
 }

@@ -1,0 +1,50 @@
+//! Lets expensive work run a little at a time, so that a backlog of it does not delay a worker's open connections.
+
+use tokio::sync::Semaphore;
+
+/// TLS handshakes that a worker starts before it serves its open connections again.
+pub(crate) const HANDSHAKES_PER_TURN: usize = 4;
+
+/// The queue of a worker's TLS handshakes. It holds each connection once, so the limit on connections bounds it.
+pub(crate) struct HandshakeTurns(Semaphore);
+
+impl HandshakeTurns {
+    pub(crate) fn new() -> HandshakeTurns {
+        HandshakeTurns(Semaphore::new(HANDSHAKES_PER_TURN))
+    }
+
+    /// Returns in order of arrival, for at most [`HANDSHAKES_PER_TURN`] callers in each turn of the event loop.
+    pub(crate) async fn wait(&self) {
+        let _permit = self.0.acquire().await;
+        tokio::task::yield_now().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::rc::Rc;
+
+    use tokio::task::{LocalSet, spawn_local, yield_now};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn other_tasks_run_between_the_handshakes_of_a_backlog() {
+        let (turns, started) = (Rc::new(HandshakeTurns::new()), Rc::new(Cell::new(0)));
+        let observe = async {
+            for (turns, started) in std::iter::repeat_n((turns, started.clone()), 100) {
+                spawn_local(async move {
+                    turns.wait().await;
+                    started.set(started.get() + 1);
+                });
+            }
+            while started.get() < 100 {
+                let before = started.get();
+                yield_now().await;
+                assert!(started.get() - before <= HANDSHAKES_PER_TURN, "{before} to {}", started.get());
+            }
+        };
+        LocalSet::new().run_until(observe).await;
+    }
+}
