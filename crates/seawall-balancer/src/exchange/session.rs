@@ -153,12 +153,17 @@ impl RequestSession {
             return Duration::ZERO;
         }
         let pool = self.pool();
-        let delay =
-            pool.upgrades.reserve(pool.settings.upgrade_rate.saturating_mul(pool.members.len() as u32), now);
+        let delay = pool.upgrades.reserve(pool.settings.upgrade_rate, pool.members.len() as u32, now);
         if !delay.is_zero() {
             (self.admitted.in_flight, self.admitted.adaptive, self.hedge_at) = (None, None, None);
         }
         delay
+    }
+
+    fn record_upgrade(&self, attempt: &Attempt, now: Mono) {
+        if self.start.is_upgrade {
+            self.pool().upgrades.record(now.since(attempt.in_flight.started()));
+        }
     }
 
     fn learn_owner(&self, response: &mut Response) {
@@ -284,6 +289,7 @@ impl Session for RequestSession {
     ) -> Option<Attempt> {
         let latency = now.since(attempt.in_flight.started());
         self.view.balancer.metrics.upstream_seconds.observe(latency.as_secs_f64());
+        self.record_upgrade(attempt, now);
         if let Some(span) = &attempt.span {
             span.set_http_status(Kind::Client, response.status);
         }
@@ -323,6 +329,7 @@ impl Session for RequestSession {
         now: Mono,
     ) -> Option<Attempt> {
         let (outcome, reason) = classify(failure.kind);
+        self.record_upgrade(attempt, now);
         let _entered = self.records.trace.enter();
         tracing::debug!(backend = %attempt.target.endpoint.address, error = failure.detail, "attempt failed");
         self.report(attempt, outcome, failure.kind == FailureKind::Connect, now);
