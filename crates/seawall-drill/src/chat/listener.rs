@@ -17,6 +17,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::ChatMessage;
 use crate::endpoint::{self, Endpoint};
@@ -33,6 +34,8 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
 const FAILOVER_HEARTBEAT: Duration = Duration::from_secs(1);
 /// With several servers: replaces [`TIMEOUT`], and is also the longest silence of a connection.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// tungstenite clears its buffer before each read. The default of 128 KiB would take CPU time from the servers.
+const READ_BYTES: usize = 4096;
 
 /// What one session has received. Can be read while the session runs.
 #[derive(Debug, Clone, Default)]
@@ -192,7 +195,8 @@ impl State {
         let Ok(Ok(stream)) = timeout(limit, self.endpoint.connect(self.server, limit)).await else { return };
         let addr = self.endpoint.addr(self.server).to_string();
         let url = format!("ws://{}/{}?v=10&encoding=json", self.endpoint.host().unwrap_or(&addr), self.path);
-        let handshake = tokio_tungstenite::client_async(url, stream);
+        let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
+        let handshake = tokio_tungstenite::client_async_with_config(url, stream, Some(config));
         let Ok(Ok((mut socket, _))) =
             timeout(if fails_over { limit } else { UPGRADE_TIMEOUT }, handshake).await
         else {

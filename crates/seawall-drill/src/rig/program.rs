@@ -14,6 +14,7 @@ pub(super) struct Program {
 }
 
 pub(super) const BIRD: Program = Program { name: "bird", package: "bird2" };
+pub(super) const CHRT: Program = Program { name: "chrt", package: "util-linux" };
 pub(super) const IP: Program = Program { name: "ip", package: "iproute2" };
 pub(super) const MOUNT: Program = Program { name: "mount", package: "mount" };
 pub(super) const NSENTER: Program = Program { name: "nsenter", package: "util-linux" };

@@ -11,6 +11,7 @@ use super::chat::{self, Guilds, MEMBERS, Sessions};
 use super::pacer::Pacer;
 use super::site::Site;
 use super::{lock, p99};
+use crate::rig::at_idle_priority;
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const RATIO: &str = "message p99, storm / calm";
@@ -20,7 +21,6 @@ const DURATION: &str = "until all have resumed";
 /// With one member of each staying connected, 5,004 reconnect.
 const GUILDS: usize = 556;
 const MESSAGES_PER_SECOND: f64 = 200.0;
-const LOWEST_PRIORITY: i32 = 19;
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "chat-reconnect-storm",
@@ -46,10 +46,8 @@ struct Crowd(Option<Runtime>);
 
 impl Crowd {
     fn new() -> Result<Crowd, DrillError> {
-        let yield_cpu =
-            || _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), LOWEST_PRIORITY);
         let runtime =
-            Builder::new_multi_thread().worker_threads(1).on_thread_start(yield_cpu).enable_all().build();
+            at_idle_priority(|| Builder::new_multi_thread().worker_threads(1).enable_all().build())?;
         Ok(Crowd(Some(runtime.map_err(DrillError::setup("start a runtime"))?)))
     }
 }
