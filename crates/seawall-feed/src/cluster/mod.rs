@@ -3,9 +3,9 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`route`] | sends each request to its owner |
+//! | `route` | sends each request to its owner |
 //! | [`readers`] | updates cached feeds, in whichever process they are |
-//! | [`broadcast`] | changes that every process must apply |
+//! | `broadcast` | changes that every process must apply |
 //!
 //! No write is fenced: every job is idempotent, and a process that gains a range has no feeds for it and builds them from
 //! the graph.

@@ -1,5 +1,5 @@
 //! The gateway's write-ahead journal: every entry is written here before it is sent to any client. With
-//! PostgreSQL it is in the [`database`]. The rest of this module is the journal in files, which SQLite uses.
+//! PostgreSQL it is in the `database` module. The rest of this module is the journal in files, which SQLite uses.
 //!
 //! ```text
 //! <root>/gateway-<id>/lock              held while the gateway runs

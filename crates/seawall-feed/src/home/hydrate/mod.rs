@@ -71,7 +71,7 @@ pub struct HydratedPage {
     pub unavailable: Vec<Id>,
     /// Shares that were withdrawn, or whose sharer and the reader block each other. They are not among the items.
     pub invalid_shares: Vec<Entry>,
-    /// Until when the items may be reused while they are [unchanged](Hydrator::is_unchanged); `None` if not at all.
+    /// Until when the items may be reused while they are unchanged (`is_unchanged`); `None` if not at all.
     pub expires_at: Option<Mono>,
 }
 
