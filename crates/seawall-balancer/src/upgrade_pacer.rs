@@ -83,8 +83,10 @@ mod tests {
 
     #[test]
     fn burst_beyond_the_longest_wait_is_still_spread() {
+        let waits = burst(&UpgradePacer::default(), 100_000, NOW);
+        assert!(waits.iter().all(|wait| *wait <= WAIT_MAX.as_secs_f64()));
         let mut per_second = [0; WAIT_MAX.as_secs() as usize + 1];
-        burst(&UpgradePacer::default(), 100_000, NOW).iter().for_each(|wait| per_second[*wait as usize] += 1);
+        waits.iter().for_each(|wait| per_second[*wait as usize] += 1);
         assert!(per_second.iter().all(|count| *count < 4_000), "{per_second:?}");
     }
 }

@@ -20,7 +20,7 @@ async fn clusters_share_a_template_and_no_data() {
 async fn standby_is_promoted_although_its_remaining_wal_removes_rows() {
     let primary = Cluster::start_new(&[]).await.unwrap();
     primary.psql(b"CREATE TABLE t AS SELECT 1 AS n").unwrap();
-    let standby = primary.start_standby("s1", &["max_standby_streaming_delay=0"]).await.unwrap();
+    let standby = primary.start_standby("standby", &["max_standby_streaming_delay=0"]).await.unwrap();
     let until = |condition: &str| {
         let query = format!("SELECT {condition}");
         eventually_blocking(condition, || standby.psql(query.as_bytes()).unwrap() == "t\n");
