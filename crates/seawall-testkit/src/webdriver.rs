@@ -21,6 +21,9 @@ const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 const RESOLVER_RULES: &str =
     "MAP *.example 127.0.0.1, MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.*";
 
+/// A value of Chromium's `RestoreOnStartup` setting.
+const OPEN_STARTUP_URLS: u8 = 4;
+
 /// Notes in the page that it is about to be replaced. A form's navigation starts only after the `submit` event.
 const WATCH_NAVIGATION: &str = "window.isLeaving = false;
     navigation.onnavigate = event => { window.isLeaving ||= !event.destination.sameDocument && event.downloadRequest === null };
@@ -66,8 +69,11 @@ impl Driver {
             format!("--window-size={width},{height}"),
             format!("--user-data-dir={}", profile.path().display()),
         ];
-        let wanted =
-            json!({"goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "WARNING"}});
+        // The default, the New Tab page, logs errors to the console if it is left while it loads.
+        let prefs =
+            json!({"session.restore_on_startup": OPEN_STARTUP_URLS, "session.startup_urls": ["about:blank"]});
+        let options = json!({"args": args, "prefs": prefs});
+        let wanted = json!({"goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "WARNING"}});
         let capabilities = json!({"capabilities": {"alwaysMatch": wanted}});
         let session = self.call("POST", "/session", &capabilities);
         let id = session["sessionId"].as_str().unwrap_or_else(|| panic!("no browser: {session}")).to_owned();

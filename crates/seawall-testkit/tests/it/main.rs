@@ -5,3 +5,4 @@
 mod hosts;
 mod nginx;
 mod postgres;
+mod webdriver;
