@@ -34,7 +34,7 @@ use crate::types::{
     WriteOutcome,
 };
 use crate::value::{Rows, Value};
-use crate::writer::{Job, Work};
+use crate::writer::{Job, Work, WriteKind};
 
 /// State shared by a shard's handles and threads.
 pub(crate) struct Core {
@@ -218,22 +218,28 @@ impl Shard {
     /// Like [`Shard::write_with_grace`], also while the shard [holds writes](Shard::holds_writes). For state that reads
     /// depend on and that may be lost, such as who owns a range.
     pub async fn write_despite_lag(&self, batch: Batch, deadline: Mono, grace: Duration) -> WriteOutcome {
-        if let Some(reason) = self.validate(&batch) {
-            self.core().metrics.rejected.inc();
-            return WriteOutcome::Rejected(reason);
-        }
-        self.submit(Work::Batch { batch, advances_position: true }, deadline, grace).await
+        self.write_as(WriteKind::Announced, batch, deadline, grace).await
     }
 
     /// Like [`Shard::write`], but a batch without events takes no position, so it wakes no subscriber of
     /// [`Shard::changed`]. For frequent writes that no cache depends on, such as lease renewals. They are never
     /// [held](Shard::holds_writes).
     pub async fn write_unannounced(&self, batch: Batch, deadline: Mono) -> WriteOutcome {
+        self.write_as(WriteKind::Unannounced, batch, deadline, Duration::ZERO).await
+    }
+
+    /// Like [`Shard::write_unannounced`], for a batch that is safe to repeat. On PostgreSQL it takes one round trip if
+    /// it has no key, owner, event or expectation. In return, more failures end in [`WriteOutcome::Unknown`].
+    pub async fn write_repeatable(&self, batch: Batch, deadline: Mono) -> WriteOutcome {
+        self.write_as(WriteKind::Repeatable, batch, deadline, Duration::ZERO).await
+    }
+
+    async fn write_as(&self, kind: WriteKind, batch: Batch, deadline: Mono, grace: Duration) -> WriteOutcome {
         if let Some(reason) = self.validate(&batch) {
             self.core().metrics.rejected.inc();
             return WriteOutcome::Rejected(reason);
         }
-        self.submit(Work::Batch { batch, advances_position: false }, deadline, Duration::ZERO).await
+        self.submit(Work::Batch { batch, kind }, deadline, grace).await
     }
 
     fn validate(&self, batch: &Batch) -> Option<RejectReason> {
@@ -554,8 +560,12 @@ impl Shard {
     /// to read.
     async fn write_internal(&self, op: Op) -> WriteOutcome {
         let batch = Batch { hk: self.hk_min(), key: None, owned: None, ops: vec![op], tell: Vec::new() };
-        self.submit(Work::Batch { batch, advances_position: false }, self.control_deadline(), Duration::ZERO)
-            .await
+        self.submit(
+            Work::Batch { batch, kind: WriteKind::Unannounced },
+            self.control_deadline(),
+            Duration::ZERO,
+        )
+        .await
     }
 
     fn enqueue_read(&self, kind: ReadKind) -> Result<(), ReadError> {

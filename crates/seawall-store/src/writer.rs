@@ -68,13 +68,18 @@ impl Job {
 }
 
 pub(crate) enum Work {
-    /// `advances_position`: whether the batch takes a position even without events. Writes to internal tables
-    /// do not.
-    Batch {
-        batch: Batch,
-        advances_position: bool,
-    },
+    Batch { batch: Batch, kind: WriteKind },
     FenceShard(Epoch),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    /// Takes a position even without events.
+    Announced,
+    /// Does not, like a write to the internal tables.
+    Unannounced,
+    /// Unannounced, and its caller repeats it after an unknown outcome.
+    Repeatable,
 }
 
 impl Work {
@@ -88,8 +93,8 @@ impl Work {
     /// The number of positions it takes: one per event, so that a follower can resume between any two.
     pub(crate) fn positions(&self) -> u64 {
         match self {
-            Work::Batch { batch, advances_position } => {
-                (batch.tell.len() as u64).max(u64::from(*advances_position))
+            Work::Batch { batch, kind } => {
+                (batch.tell.len() as u64).max(u64::from(*kind == WriteKind::Announced))
             }
             Work::FenceShard(_) => 0,
         }

@@ -18,6 +18,7 @@ mod lost_commits;
 mod moving;
 mod outbox;
 mod pgbouncer;
+mod pipelining;
 mod pool;
 mod postgres;
 mod processes;

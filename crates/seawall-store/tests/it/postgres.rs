@@ -41,7 +41,7 @@ pub(crate) fn database(server: &Cluster, name: &str) -> String {
 }
 
 /// Host and port.
-fn address(server: &Cluster) -> String {
+pub(crate) fn address(server: &Cluster) -> String {
     let url = server.url();
     let (_, rest) = url.split_once('@').unwrap();
     rest.split('/').next().unwrap().to_owned()

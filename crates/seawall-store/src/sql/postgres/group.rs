@@ -1,20 +1,19 @@
-//! Group commit on PostgreSQL: one transaction and a few round trips, however many batches there are.
+//! Group commit on PostgreSQL: one transaction and two round trips, however many batches there are.
 //!
 //! ```text
-//! BEGIN, allocate positions (checks the fence and locks out other writers), check the server, look up keys
-//! all statements of all batches, pipelined
-//! insert all events and idempotency results
-//! COMMIT
+//! BEGIN, allocate positions (checks the fence and locks out other writers), check the server, look up keys,
+//!     SAVEPOINT, all statements of all batches
+//! insert all events and idempotency results, COMMIT
 //! ```
-//! Each step is sent only after the previous ones succeeded: the server turns the COMMIT of a failed
-//! transaction into a ROLLBACK, which drivers report as success.
+//! Other processes wait while the lock is held, so the batches are sent before the results of the checks are known. If
+//! a check then decides a batch, such as a repeated one, the group is rolled back to the savepoint and runs without it.
 //!
-//! If one batch fails, the statements after it are wasted. The group is then rolled back to a savepoint and
+//! If one batch fails, the statements after it are wasted. The group is then rolled back to the savepoint and
 //! bisected until the failing batch is alone. `hk` is the shard-key hash.
 
 use seawall_policy::{Mono, Wall};
 
-use super::session::{Call, Session, StatementResult, call, call_no_args};
+use super::session::{Call, PipelineOutput, Session, StatementResult, call, call_no_args};
 use super::transaction::{Abort, BEGIN, ROLLBACK, Uncommitted, first_int};
 use super::{Failure, history, values};
 use crate::shard::Core;
@@ -40,7 +39,7 @@ struct PendingBatch<'a> {
     outcome: Option<WriteOutcome>,
 }
 
-/// Runs a group's transaction up to, but not including, COMMIT.
+/// Runs a group's transaction up to its last round trip.
 pub(super) fn apply(
     session: &mut Session,
     core: &Core,
@@ -61,16 +60,19 @@ pub(super) fn apply(
     let mut calls: Vec<Call<'_>> =
         vec![call_no_args(&BEGIN), call(&statements::ADVANCE, advance), call_no_args(&history::WRITE_STAMP)];
     calls.extend(keys.iter().map(|key| call(&statements::FIND_KEY, vec![key.hk.into(), key.key.into()])));
-    let results = loop {
-        let results = session.run_all(&calls, deadline)?;
+    let checks = calls.len();
+    calls.extend(batch_calls(&batches));
+    let (results, output) = loop {
+        let (results, output) = session.run_after_checks(&calls, checks, deadline)?;
         if history::may_write(session, core, &results[2].rows, deadline)? {
-            break results;
+            break (results, output);
         }
     };
     let last = first_int(&results[1].rows);
     let mut results = results.into_iter().skip(3).map(|result| result.rows);
     let Some(last) = last else {
-        return Ok((vec![fenced(session, core, deadline)?; group.len()], None));
+        let outcomes = vec![fenced(session, core, deadline)?; group.len()];
+        return Ok(Uncommitted { outcomes, last: None, inserts: Vec::new() });
     };
     let mut next = Position(last as u64 - positions);
     for (job, pending) in group.iter().zip(&mut batches) {
@@ -89,10 +91,15 @@ pub(super) fn apply(
     }
     let mut undecided: Vec<&mut PendingBatch<'_>> =
         batches.iter_mut().filter(|pending| pending.outcome.is_none()).collect();
-    attempt(session, &mut undecided, deadline)?;
-    record(session, &batches, core.clock.wall(), deadline)?;
+    if undecided.len() == group.len() {
+        decide(session, &mut undecided, output, deadline)?;
+    } else {
+        session.run_all(&[call_no_args(&ROLLBACK_TO_SAVEPOINT)], deadline)?;
+        attempt(session, &mut undecided, deadline)?;
+    }
+    let inserts = inserts(&batches, core.clock.wall());
     let outcomes = batches.into_iter().map(|pending| pending.outcome.expect("every batch was attempted"));
-    Ok((outcomes.collect(), Some(Position(last as u64))))
+    Ok(Uncommitted { outcomes: outcomes.collect(), last: Some(Position(last as u64)), inserts })
 }
 
 /// The first statement with the wrong number of arguments. It would keep the whole pipeline from being sent.
@@ -105,14 +112,27 @@ fn first_invalid(batch: &Batch) -> Option<(usize, String)> {
 
 /// Rolls back after finding another writer's epoch, and returns the rejection.
 fn fenced(session: &mut Session, core: &Core, deadline: Mono) -> Result<WriteOutcome, Abort> {
-    let calls = [call_no_args(&statements::EPOCH), call_no_args(&ROLLBACK)];
-    let current = session.run_all(&calls, deadline)?.first().and_then(|result| first_int(&result.rows));
+    let calls = [&ROLLBACK_TO_SAVEPOINT, &statements::EPOCH, &ROLLBACK].map(call_no_args);
+    let current = first_int(&session.run_all(&calls, deadline)?[1].rows);
     let current = Epoch(current.unwrap_or(0) as u64);
     core.record_fenced(current);
     Ok(WriteOutcome::Rejected(RejectReason::Fenced { current }))
 }
 
-/// Runs all batches together, and bisects if one fails.
+/// A savepoint, and the statements of these batches.
+fn batch_calls<'a: 'b, 'b>(batches: impl IntoIterator<Item = &'b PendingBatch<'a>>) -> Vec<Call<'a>> {
+    let mut calls = vec![call_no_args(&SAVEPOINT)];
+    for PendingBatch { batch, invalid, .. } in batches {
+        let ops = &batch.ops[..invalid.as_ref().map_or(batch.ops.len(), |(index, _)| *index)];
+        calls.extend(
+            batch.owned.iter().map(|o| call(&statements::OWNER_EPOCH, vec![o.scope.as_str().into()])),
+        );
+        calls.extend(ops.iter().map(|op| call(op.sql, &op.args)));
+    }
+    calls
+}
+
+/// Runs all batches together, and sets their outcomes.
 fn attempt(
     session: &mut Session,
     batches: &mut [&mut PendingBatch<'_>],
@@ -121,17 +141,17 @@ fn attempt(
     if batches.is_empty() {
         return Ok(());
     }
-    let mut calls: Vec<Call<'_>> = vec![call_no_args(&SAVEPOINT)];
-    for pending in batches.iter() {
-        let ops = &pending.batch.ops
-            [..pending.invalid.as_ref().map_or(pending.batch.ops.len(), |(index, _)| *index)];
-        let owner =
-            pending.batch.owned.iter().map(|o| call(&statements::OWNER_EPOCH, vec![o.scope.as_str().into()]));
-        calls.extend(owner);
-        calls.extend(ops.iter().map(|op| call(op.sql, &op.args)));
-    }
-    let output = session.run(&calls, deadline)?;
-    drop(calls);
+    let output = session.run(&batch_calls(batches.iter().map(|pending| &**pending)), deadline)?;
+    decide(session, batches, output, deadline)
+}
+
+/// Sets the outcomes from the output of [`batch_calls`], and bisects if a batch has failed.
+fn decide(
+    session: &mut Session,
+    batches: &mut [&mut PendingBatch<'_>],
+    output: PipelineOutput,
+    deadline: Mono,
+) -> Result<(), Abort> {
     let mut results = output.results.into_iter().skip(1);
     let mut failed = output.failed;
     let mut all_rows = Vec::with_capacity(batches.len());
@@ -195,14 +215,9 @@ fn evaluate(
     Ok(Ok(all_rows))
 }
 
-/// Inserts the batches' events, and the results of those with an idempotency key.
-fn record(
-    session: &mut Session,
-    batches: &[PendingBatch<'_>],
-    wall: Wall,
-    deadline: Mono,
-) -> Result<(), Abort> {
-    let mut calls: Vec<Call<'_>> = Vec::new();
+/// The statements that insert the batches' events, and the results of those with an idempotency key.
+fn inserts(batches: &[PendingBatch<'_>], wall: Wall) -> Vec<Call<'static>> {
+    let mut calls = Vec::new();
     for pending in batches {
         let Some(WriteOutcome::Committed { rows, again: false, .. }) = &pending.outcome else { continue };
         for (seq, event) in (pending.before.0 + 1..).zip(&pending.batch.tell) {
@@ -219,8 +234,5 @@ fn record(
             calls.push(call(&statements::INSERT_KEY, args));
         }
     }
-    if !calls.is_empty() {
-        session.run_all(&calls, deadline)?;
-    }
-    Ok(())
+    calls
 }

@@ -25,7 +25,7 @@ pub(super) fn raise_epoch(session: &mut Session, to: Epoch, deadline: Mono) -> R
             current: Epoch(first_int(&current.rows).unwrap_or(0) as u64),
         }),
     };
-    Ok((vec![outcome], Some(seq.unwrap_or_default())))
+    Ok(Uncommitted { outcomes: vec![outcome], last: Some(seq.unwrap_or_default()), inserts: Vec::new() })
 }
 
 /// Terminates backends of this application that hold the shard's write lock and have been waiting for their

@@ -131,6 +131,12 @@ fn is_server_lost(error: &tokio_postgres::Error) -> bool {
     error.is_closed() || error.code().is_some_and(is_lost)
 }
 
+/// Whether the error shows that a COMMIT sent after its statement has no effect. A pooler that has lost its server
+/// reports a connection exception, and the server may have run everything.
+fn has_aborted(error: &tokio_postgres::Error) -> bool {
+    error.code().is_some_and(|state| !state.code().starts_with("08"))
+}
+
 fn is_lock_timeout(error: &tokio_postgres::Error) -> bool {
     error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE)
 }

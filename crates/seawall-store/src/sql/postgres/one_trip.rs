@@ -1,27 +1,32 @@
-//! Commits a group in one round trip, for a process in another region than the primary.
+//! Commits a group in one round trip.
 //!
-//! An ordinary transaction holds the shard's lock while its results cross the network, twice at least. Between regions
-//! that stops all other writers for 100 ms, and journals and leases are written all the time. Such batches take no
-//! position and expect nothing of their results, so the server can make the remaining checks and commit by itself.
+//! An ordinary transaction holds the shard's lock for a round trip. Between regions that stops all other writers for
+//! 50 ms or more, and journals and leases are written all the time. Such batches take no position and expect nothing of
+//! their results, so the server can make the remaining checks and commit by itself.
+//!
+//! Without a response the outcome is unknown. In the primary's region, only repeatable batches accept that.
 
 use seawall_policy::Mono;
 
-use super::Failure;
 use super::history::{GUARD, Stamp, WRITE_STAMP, guard_args};
 use super::session::{Call, PipelineOutput, Session, call, call_no_args};
 use super::transaction::{BEGIN, COMMIT, first_int};
+use super::{Failure, has_aborted};
 use crate::shard::Core;
 use crate::sql::statements;
 use crate::types::{Expect, Position, WriteOutcome};
-use crate::writer::{Job, Work};
+use crate::writer::{Job, Work, WriteKind};
 
 /// The statements before those of the batches.
 const PREAMBLE: usize = 4;
 
 /// Whether the group needs no decision by this process before its COMMIT.
-pub(super) fn is_eligible(group: &[Job]) -> bool {
+pub(super) fn is_eligible(core: &Core, group: &[Job]) -> bool {
     group.iter().all(|job| {
-        let Work::Batch { batch, .. } = &job.work else { return false };
+        let Work::Batch { batch, kind } = &job.work else { return false };
+        if core.is_home() && *kind != WriteKind::Repeatable {
+            return false;
+        }
         let is_plain = batch.key.is_none() && batch.owned.is_none() && job.epoch == group[0].epoch;
         is_plain && job.work.positions() == 0 && batch.ops.iter().all(|op| op.expect == Expect::Any)
     })
@@ -53,7 +58,7 @@ pub(super) fn commit(session: &mut Session, core: &Core, group: &[Job], deadline
     };
     // After an error that the server has reported, it turns the COMMIT into a ROLLBACK.
     let is_reported = |failure: Failure| match failure {
-        Failure::Engine(error) => error.code().is_some(),
+        Failure::Engine(error) => has_aborted(&error),
         Failure::Conflict => true,
         // A batch's result may also be invalid for this process alone.
         Failure::Invalid(_) | Failure::TooMany => results.len() < PREAMBLE,

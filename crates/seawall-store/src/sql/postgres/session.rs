@@ -25,8 +25,8 @@ use super::driver::Driver;
 pub(super) use super::driver::TimedOut;
 use super::server::{Server, ServerError};
 use super::trace::{self, Trace};
-use super::transaction::Abort;
-use super::{Failure, direct_use_lock, is_server_lost, values};
+use super::transaction::{Abort, COMMIT};
+use super::{Failure, direct_use_lock, has_aborted, is_server_lost, values};
 use crate::limits;
 use crate::sql::{ResultBudget, invalid, with_statement_name};
 use crate::types::Sql;
@@ -75,6 +75,7 @@ pub(super) fn call_no_args(sql: &'static Sql) -> Call<'static> {
 
 /// The output of a pipeline: the results up to the first failure, and that failure. Inside a transaction
 /// later statements fail too, which adds no information. A truncated result is always the last.
+#[derive(Default)]
 pub(super) struct PipelineOutput {
     pub(super) results: Vec<StatementResult>,
     pub(super) failed: Option<Failure>,
@@ -280,6 +281,17 @@ impl Session {
     ///
     /// A new statement runs unnamed and is prepared in the same pipeline, so it costs no extra round trip.
     pub(super) fn run(&mut self, calls: &[Call<'_>], deadline: Mono) -> Result<PipelineOutput, TimedOut> {
+        let mut output = PipelineOutput::default();
+        self.run_into(calls, deadline, &mut output).map(|()| output)
+    }
+
+    /// The same. After a timeout, `output` has the results that arrived before it.
+    pub(super) fn run_into(
+        &mut self,
+        calls: &[Call<'_>],
+        deadline: Mono,
+        output: &mut PipelineOutput,
+    ) -> Result<(), TimedOut> {
         let (mut methods, mut new) = (Vec::with_capacity(calls.len()), HashSet::new());
         for (sql, args) in calls {
             methods.push(match (self.control_sql(sql), self.find_prepared(sql, args)) {
@@ -288,10 +300,8 @@ impl Session {
                 (None, None) => match values::check_arguments(sql.text, args.len()) {
                     Ok(()) => Method::Unnamed { prepare: self.prepares && new.insert(sql.text) },
                     Err(message) => {
-                        return Ok(PipelineOutput {
-                            results: Vec::new(),
-                            failed: Some(invalid(sql, &message)),
-                        });
+                        output.failed = Some(invalid(sql, &message));
+                        return Ok(());
                     }
                 },
             });
@@ -302,7 +312,7 @@ impl Session {
             let result = method.run(client, sql.text, args, keep).await;
             result.map_err(|failure| with_statement_name(sql, failure))
         });
-        let output = self.driver.drive(pin!(pipeline(queries)), deadline)?;
+        self.driver.drive(pin!(pipeline(queries, output)), deadline)?;
         for (text, statement) in prepared.take() {
             let statements = self.statements.entry(self.schema.clone()).or_default();
             if statements.len() >= limits::STATEMENTS_MAX {
@@ -311,7 +321,7 @@ impl Session {
             statements.entry(text).or_default().push(statement);
         }
         self.note(output.failed.as_ref());
-        Ok(output)
+        Ok(())
     }
 
     /// The text to send for a statement that begins or ends a transaction.
@@ -322,17 +332,31 @@ impl Session {
         (sql.text == "COMMIT" || sql.text.starts_with("ROLLBACK")).then_some(sql.text.into())
     }
 
-    /// The same, for statements that must all succeed.
+    /// Like [`Session::run`], for statements that must all succeed.
     pub(super) fn run_all(
         &mut self,
         calls: &[Call<'_>],
         deadline: Mono,
     ) -> Result<Vec<StatementResult>, Abort> {
-        let PipelineOutput { results, failed } = self.run(calls, deadline)?;
+        self.run_after_checks(calls, calls.len(), deadline).map(|(results, _)| results)
+    }
+
+    /// Like [`Session::run`]. The first `checks` statements must succeed, and their results are returned apart.
+    pub(super) fn run_after_checks(
+        &mut self,
+        calls: &[Call<'_>],
+        checks: usize,
+        deadline: Mono,
+    ) -> Result<(Vec<StatementResult>, PipelineOutput), Abort> {
+        let PipelineOutput { mut results, mut failed } = self.run(calls, deadline)?;
         // Callers write, so the server has been demoted.
         self.has_lost_server |= matches!(&failed, Some(Failure::Engine(error))
             if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION));
-        failed.map_or(Ok(results), |failure| Err(failure.into()))
+        if results.len() < checks {
+            return Err(failed.take().unwrap_or(Failure::TooMany).into());
+        }
+        let rest = results.split_off(checks);
+        Ok((results, PipelineOutput { results: rest, failed }))
     }
 
     /// Commits, waiting until `deadline` at most. Never cancels the COMMIT: a server told to stop waiting for
@@ -343,36 +367,38 @@ impl Session {
         self.outcome_of(result)
     }
 
-    /// Like [`Session::commit`]. If the server has standbys, also returns what it takes to find out the outcome from
-    /// a promoted one. That costs no further round trip.
-    pub(super) fn commit_traced(&mut self, deadline: Mono) -> (CommitOutcome, Trace) {
-        let timeline = self.driver.link.timeline;
-        if timeline == 0 {
-            return (self.commit(deadline), Trace::None);
-        }
+    /// Like [`Session::commit`], after `calls`. If the server has standbys, also returns what it takes to find out the
+    /// outcome from a promoted one. All of that takes one round trip.
+    pub(super) fn commit_traced(
+        &mut self,
+        mut calls: Vec<Call<'_>>,
+        deadline: Mono,
+    ) -> Result<(CommitOutcome, Trace), Abort> {
         if self.driver.link.is_superseded() {
-            return (CommitOutcome::Unknown(None), Trace::NotCommitted);
+            return Err(Abort::Failed("a standby has been promoted".to_owned()));
         }
+        let (timeline, identity_at) = (self.driver.link.timeline, calls.len());
+        calls.extend((timeline != 0).then(|| call_no_args(&trace::IDENTIFY)));
+        calls.push(call_no_args(&COMMIT));
         self.driver.link.has_warning = false;
-        let (client, identity) = (&self.client, RefCell::new(None));
-        // Kept outside, because the COMMIT may never get a response.
-        let identify =
-            async { *identity.borrow_mut() = Some(client.query_typed(trace::IDENTIFY, &[]).await) };
-        let result = self.driver.drive(pin!(join(identify, client.batch_execute("COMMIT"))), deadline);
-        let outcome = self.outcome_of(result.map(|((), committed)| committed));
-        match identity.take() {
-            Some(Ok(rows)) => (outcome, Trace::identified(&rows, timeline)),
-            // The server rolls back after an error, and reports that COMMIT as a success.
-            Some(Err(error)) => {
-                self.driver.link.note(&error);
-                let is_aborted = error.code().is_some() || self.driver.link.goodbye.is_some();
-                (
-                    CommitOutcome::Unknown(Some(error)),
-                    if is_aborted { Trace::NotCommitted } else { Trace::None },
-                )
+        let mut output = PipelineOutput::default();
+        let responded = self.run_into(&calls, deadline, &mut output);
+        let PipelineOutput { results, failed } = output;
+        let is_before_commit = results.len() + 1 < calls.len();
+        let goodbye = &self.driver.link.goodbye;
+        let error = match failed {
+            None => None,
+            Some(Failure::Engine(error))
+                if !is_before_commit || !goodbye.iter().chain([&error]).any(has_aborted) =>
+            {
+                Some(error)
             }
-            None => (outcome, Trace::None),
-        }
+            // The server rolls back after an error, and reports that COMMIT as a success.
+            Some(failure) if is_before_commit => return Err(failure.into()),
+            Some(_) => return Ok((CommitOutcome::Unknown(None), Trace::None)),
+        };
+        let trace = results.get(identity_at).map_or(Trace::None, |id| Trace::identified(&id.rows, timeline));
+        Ok((self.outcome_of(responded.map(|()| error.map_or(Ok(()), Err))), trace))
     }
 
     fn outcome_of(&mut self, commit: Result<Result<(), tokio_postgres::Error>, TimedOut>) -> CommitOutcome {
@@ -443,7 +469,8 @@ impl Method {
 /// failure or truncation are discarded as they arrive.
 async fn pipeline(
     queries: impl Iterator<Item = impl Future<Output = Result<StatementResult, Failure>>>,
-) -> PipelineOutput {
+    all: &mut PipelineOutput,
+) {
     let mut started: Vec<_> = queries.map(|query| (Box::pin(query), None)).collect();
     std::future::poll_fn(|cx| {
         for (query, output) in &mut started {
@@ -454,7 +481,7 @@ async fn pipeline(
         Poll::Ready(())
     })
     .await;
-    let mut all = PipelineOutput { results: Vec::with_capacity(started.len()), failed: None };
+    all.results.reserve(started.len());
     for (query, output) in started {
         let result = match output {
             Some(result) => result,
@@ -468,7 +495,6 @@ async fn pipeline(
             break;
         }
     }
-    all
 }
 
 /// Runs `statement`, or else `text` as an unnamed statement.

@@ -7,14 +7,16 @@
 use std::sync::Arc;
 
 use seawall_policy::Mono;
-use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::budget::Class;
 use super::pool::Pool;
+use crate::types::Sql;
+use crate::value::{Row, Rows};
 
 /// Runs just before the COMMIT.
-pub(super) const IDENTIFY: &str = "SELECT txid_current(), pg_current_wal_insert_lsn()::text";
+pub(super) const IDENTIFY: Sql =
+    Sql { name: "identify a transaction", text: "SELECT txid_current(), pg_current_wal_insert_lsn()::text" };
 
 /// After a promotion, `pg_last_wal_replay_lsn` stays where the timelines part. The status of an id that is not in
 /// use yet is an error, so it is asked for only where the id is known.
@@ -24,20 +26,18 @@ const STATUS: &str = "SELECT CASE WHEN pg_last_wal_replay_lsn() <= $2::pg_lsn TH
 /// What is known about a transaction whose COMMIT may have got no response.
 pub(super) enum Trace {
     None,
-    /// The server never ran the COMMIT.
-    NotCommitted,
-    Identified {
-        id: i64,
-        wal_position: String,
-        timeline: i64,
-    },
+    Identified { id: i64, wal_position: String, timeline: i64 },
 }
 
 impl Trace {
     /// From the result of [`IDENTIFY`].
-    pub(super) fn identified(rows: &[Row], timeline: i64) -> Trace {
+    pub(super) fn identified(rows: &Rows, timeline: i64) -> Trace {
         let parse = |row: &Row| {
-            Some(Trace::Identified { id: row.try_get(0).ok()?, wal_position: row.try_get(1).ok()?, timeline })
+            Some(Trace::Identified {
+                id: row.int(0).ok()?,
+                wal_position: row.text(1).ok()?.to_owned(),
+                timeline,
+            })
         };
         rows.first().and_then(parse).unwrap_or(Trace::None)
     }
@@ -47,7 +47,6 @@ impl Trace {
     pub(super) fn resolve(&self, pool: &Arc<Pool>, class: Class, deadline: Mono) -> Option<bool> {
         let (id, wal_position, timeline) = match self {
             Trace::None => return None,
-            Trace::NotCommitted => return Some(false),
             Trace::Identified { id, wal_position, timeline } => (id, wal_position, *timeline),
         };
         if pool.timeline() == timeline && pool.hold_left().is_zero() {

@@ -2,7 +2,7 @@
 
 use tokio_postgres::error::SqlState;
 
-use super::session::TimedOut;
+use super::session::{Call, TimedOut};
 use super::{Failure, is_inactive, is_lock_timeout, with_advice};
 use crate::types::{Position, Sql, WriteOutcome};
 use crate::value::Rows;
@@ -19,7 +19,7 @@ pub(super) const END_READ: Sql = Sql { name: "end a read", text: "COMMIT" };
 pub(super) const COMMIT: Sql = Sql { name: "commit", text: "COMMIT" };
 pub(super) const ROLLBACK: Sql = Sql { name: "roll back", text: "ROLLBACK" };
 
-/// Why a transaction was aborted before COMMIT was sent. It had no effect.
+/// Why a transaction was aborted. It had no effect.
 pub(super) enum Abort {
     /// The server did not respond in time.
     TimedOut,
@@ -54,9 +54,15 @@ impl From<Failure> for Abort {
     }
 }
 
-/// The outcomes to send after COMMIT, and the resulting position. `None` means that there is nothing to
-/// commit.
-pub(super) type Uncommitted = (Vec<WriteOutcome>, Option<Position>);
+/// A transaction up to its last round trip.
+pub(super) struct Uncommitted {
+    /// To send after COMMIT.
+    pub(super) outcomes: Vec<WriteOutcome>,
+    /// The resulting position. `None` means that there is nothing to commit.
+    pub(super) last: Option<Position>,
+    /// Sent together with the COMMIT. They return no rows, so only the server can fail them.
+    pub(super) inserts: Vec<Call<'static>>,
+}
 
 /// The first column of the first row, as an integer.
 pub(super) fn first_int(rows: &Rows) -> Option<i64> {

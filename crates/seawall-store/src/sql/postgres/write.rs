@@ -17,9 +17,9 @@ use super::database::Database;
 use super::maintenance::Schedule;
 use super::one_trip::{self, Attempt};
 use super::pool::{CheckoutError, Lease};
-use super::session::{CommitOutcome, Session};
+use super::session::{Call, CommitOutcome, Session};
 use super::transaction::{Abort, Uncommitted};
-use super::{SchemaLocation, chain, group, maintenance};
+use super::{SchemaLocation, chain, group, history, maintenance};
 use crate::files::ShardLocation;
 use crate::housekeeping::Cutoffs;
 use crate::limits;
@@ -82,7 +82,7 @@ impl WriteConnection {
         mut group: Vec<Job>,
         work: impl Fn(&mut Session, &Core, &[Job], Mono) -> Result<Uncommitted, Abort>,
     ) -> Result<(), Redirect> {
-        let mut tries_one_trip = !self.core.is_home() && one_trip::is_eligible(&group);
+        let mut tries_one_trip = one_trip::is_eligible(&self.core, &group);
         loop {
             group = self.core.drop_expired(group, &self.core.timeout_reason());
             let Some(earliest) = group.iter().map(|job| job.deadline).min() else { return Ok(()) };
@@ -120,10 +120,10 @@ impl WriteConnection {
                 group.iter().for_each(|job| job.state.requeue());
             }
             match result {
-                Ok((outcomes, Some(last))) => {
-                    group = self.finish(session, group, outcomes, last, now);
+                Ok(Uncommitted { outcomes, last: Some(last), inserts }) => {
+                    group = self.finish(session, group, (outcomes, last), inserts, now);
                 }
-                Ok((outcomes, None)) => {
+                Ok(Uncommitted { outcomes, last: None, .. }) => {
                     session.release();
                     for (job, outcome) in group.into_iter().zip(outcomes) {
                         self.core.send_reply((job.reply, outcome));
@@ -145,14 +145,24 @@ impl WriteConnection {
                     tracing::warn!(shard = self.core.name, error, "transaction aborted, retrying");
                     self.back_off();
                 }
-                Err(Abort::DiskFull(error)) => {
-                    self.core.record_write_failure(&error);
-                    for job in std::mem::take(&mut group) {
-                        self.core.send_reply((job.reply, WriteOutcome::Rejected(RejectReason::ReadOnly)));
-                    }
-                }
+                Err(Abort::DiskFull(error)) => self.reject_as_read_only(std::mem::take(&mut group), &error),
             }
         }
+    }
+
+    fn reject_as_read_only(&self, group: Vec<Job>, error: &str) {
+        self.core.record_write_failure(&error);
+        for job in group {
+            self.core.send_reply((job.reply, WriteOutcome::Rejected(RejectReason::ReadOnly)));
+        }
+    }
+
+    /// Returns the jobs, to run again after a pause.
+    fn retry(&mut self, group: Vec<Job>, error: Option<String>) -> Vec<Job> {
+        tracing::warn!(shard = self.core.name, error, "commit did not take effect, retrying");
+        group.iter().for_each(|job| job.state.requeue());
+        self.back_off();
+        group
     }
 
     /// Replies, or returns the jobs to run in the ordinary way.
@@ -216,8 +226,8 @@ impl WriteConnection {
         &mut self,
         mut session: Lease,
         mut group: Vec<Job>,
-        outcomes: Vec<WriteOutcome>,
-        last: Position,
+        (outcomes, last): (Vec<WriteOutcome>, Position),
+        inserts: Vec<Call<'_>>,
         started: Mono,
     ) -> Vec<Job> {
         let core = &self.core.clone();
@@ -239,7 +249,17 @@ impl WriteConnection {
                 .for_each(|(job, outcome)| core.send_reply((job.reply, outcome)));
             std::thread::sleep(FAILPOINT_PAUSE);
         }
-        let (committed, trace) = session.commit_traced(deadline);
+        let (committed, trace) = match session.commit_traced(inserts, deadline) {
+            Ok(result) => result,
+            Err(Abort::DiskFull(error)) => {
+                self.reject_as_read_only(group, &error);
+                return Vec::new();
+            }
+            Err(abort) => {
+                drop(session);
+                return self.retry(group, Some(history::describe(abort)));
+            }
+        };
         let (is_committed, error) = match committed {
             CommitOutcome::Durable => {
                 session.release();
@@ -254,10 +274,7 @@ impl WriteConnection {
             }
         };
         if is_committed == Some(false) {
-            tracing::warn!(shard = core.name, error, "commit did not take effect, retrying");
-            group.iter().for_each(|job| job.state.requeue());
-            self.back_off();
-            return group;
+            return self.retry(group, error);
         }
         let is_durable = is_committed.is_some();
         if is_durable {
