@@ -28,7 +28,8 @@ const CLEANUP_TICKS: u32 = 30;
 const SWEEP_TICKS: u32 = 60;
 /// Ticks between reports of rate-limited presence updates, which matches Discord's 5 per 20 seconds.
 const DELAYED_PRESENCE_TICKS: u32 = 4;
-/// How long a session record is kept after its gateway last refreshed it. Longer than any session can wait.
+/// How long a session record is kept after its gateway last refreshed it. It is refreshed after a quarter of
+/// that, and the rest is longer than any session can wait.
 const RECORD_RETENTION: Duration = Duration::from_secs(3600);
 
 /// The periodic task, and the parts whose state it expires.
@@ -127,14 +128,16 @@ impl Housekeeping {
 
     async fn clean_up(&self) {
         let has_sessions = !self.log.lock().index.sessions.is_empty();
-        if has_sessions && let Err(error) = self.env.storage.sessions_touch(&self.env.gateway).await {
+        let (storage, kept) = (&self.env.storage, RECORD_RETENTION.max(self.env.config.session_ttl * 4));
+        if has_sessions
+            && let Err(error) = storage.sessions_touch(&self.env.gateway, self.ago(kept / 4)).await
+        {
             tracing::debug!(%error, "cannot refresh session records");
         }
-        let wall = self.env.clock.wall();
-        let cutoff = self.ago(RECORD_RETENTION.max(self.env.config.session_ttl * 4));
-        if let Err(error) = self.env.storage.sessions_sweep(cutoff).await {
+        if let Err(error) = storage.sessions_sweep(self.ago(kept)).await {
             tracing::debug!(%error, "cannot delete old session records");
         }
+        let wall = self.env.clock.wall();
         let (root, retention) = (self.env.journal_root.clone(), self.env.journal_retention());
         let swept = self.env.tasks.blocking(move || super::journal::sweep(&root, wall, retention)).await;
         match swept {

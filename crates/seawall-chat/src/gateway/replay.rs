@@ -21,6 +21,7 @@ pub(super) const RESUME_EVENTS_MAX: u64 = 5000;
 const REPLAY_BYTES_MAX: usize = 48 << 20;
 
 /// Why a session cannot be resumed.
+#[derive(PartialEq)]
 pub(super) enum ResumeError {
     /// Send INVALID_SESSION.
     Invalid(ResumeOutcome),

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use seawall_net::host::chain;
+use seawall_policy::Wall;
 
 use super::acks::Acks;
 use super::adopt::Adopter;
@@ -59,12 +60,34 @@ impl ResumeHandler {
         }
     }
 
-    /// A takeover may start from the record in Redis. If it fails, the store says why.
+    /// The record that a session of this gateway has, unless another gateway has claimed it.
+    fn expected_record(&self, request: &payload::Resume) -> Option<SessionRecord> {
+        let session = self.log.session(request.session.parse().ok()?)?;
+        let generation = session.lock().generation;
+        Some(SessionRecord {
+            id: request.session.clone(),
+            user: session.user,
+            token_hash: session.token_hash,
+            gateway: self.env.gateway.clone(),
+            generation,
+            // A resume does not use it.
+            created: Wall::default(),
+        })
+    }
+
+    /// Avoids reading the record, which the claim checks anyway: a local session's is known, and a takeover may start
+    /// from the one in Redis. If that fails, the store says why.
     async fn try_with_hint(
         &self,
         conn: &Arc<Connection>,
         request: &payload::Resume,
     ) -> Result<(Arc<Session>, ResumeOutcome), ResumeError> {
+        if let Some(expected) = self.expected_record(request) {
+            let result = self.try_resume(conn, request, Some(expected)).await;
+            if result.as_ref().err() != Some(&concurrent_resume()) {
+                return result;
+            }
+        }
         let is_elsewhere = || request.session.parse().is_ok_and(|id| self.log.session(id).is_none());
         let mut hint = None;
         if is_elsewhere() {

@@ -206,7 +206,6 @@ impl Storage {
 
     /// Takes no change stream position, because gateways would journal that position in turn.
     async fn write_journal(&self, hk: i64, ops: Vec<Op>) -> Result<Committed, StorageError> {
-        let write = self.shards.of(hk).write_unannounced(batch(hk, None, ops), self.write_deadline().at);
-        Committed::from_written(write.await)
+        self.write_unannounced(batch(hk, None, ops)).await
     }
 }

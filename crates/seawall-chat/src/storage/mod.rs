@@ -247,6 +247,12 @@ impl Storage {
         }
     }
 
+    /// One attempt at an idempotent batch. It takes no change stream position, and so wakes no follower.
+    async fn write_unannounced(&self, batch: Batch) -> Result<Committed, StorageError> {
+        let write = self.shards.of(batch.hk).write_repeatable(batch, self.write_deadline().at);
+        Committed::from_written(write.await)
+    }
+
     /// Reads from the shard of `hk`, which is bound as the first argument.
     async fn read(
         &self,

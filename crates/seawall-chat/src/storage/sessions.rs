@@ -6,11 +6,13 @@ use seawall_store::Sql;
 
 use super::changes::{self, SessionMove};
 use super::rows::{expect_any, expect_one, id};
-use super::{Batch, Storage, StorageError, batch, hk_session};
+use super::{Storage, StorageError, batch, hk_session};
 use crate::id::Id;
 
-/// Records deleted in one step, so that no caller waits behind a long delete.
-const SWEEP_ROWS: i64 = 500;
+/// Records deleted or refreshed in one step, so that no caller waits behind a long write.
+const STEP_ROWS: i64 = 500;
+/// Steps of one refresh on one shard.
+const TOUCH_STEPS_MAX: usize = 200;
 
 const PUT: Sql = Sql {
     name: "put a session",
@@ -29,7 +31,8 @@ const TAKE_OVER: Sql = Sql {
     name: "take over a session",
     text: "UPDATE chat_sessions SET gateway = $5, generation = $6, seen_at = $7
            WHERE hk = $1 AND id = $2
-               AND (gateway = $3 AND generation = $4 OR gateway = $5 AND generation = $6)",
+               AND (gateway = $3 AND generation = $4 OR gateway = $5 AND generation = $6)
+           RETURNING hk",
 };
 const DELETE: Sql = Sql {
     name: "delete a session",
@@ -45,7 +48,10 @@ const PRESENCE: Sql = Sql {
 };
 const TOUCH: Sql = Sql {
     name: "touch the sessions of a gateway",
-    text: "UPDATE chat_sessions SET seen_at = $2 WHERE gateway = $1",
+    text: "UPDATE chat_sessions SET seen_at = $2 WHERE (hk, id) IN
+               (SELECT s.hk, s.id FROM chat_sessions AS s WHERE s.seen_at < $3 AND s.gateway = $1
+                ORDER BY s.seen_at LIMIT $4)
+           RETURNING hk",
 };
 const SWEEP: Sql = Sql {
     name: "sweep old sessions",
@@ -125,13 +131,23 @@ impl Storage {
             next.cast_signed().into(),
             self.now().0.into(),
         ];
-        let session_move =
-            SessionMove { session: session.to_owned(), gateway: to_gateway.to_owned(), generation: next };
-        let events =
-            if gateway == to_gateway { Vec::new() } else { vec![changes::session_move_event(&session_move)] };
-        let take_over =
-            Batch { hk, key: None, owned: None, ops: vec![expect_one(&TAKE_OVER, args)], tell: events };
-        match self.write_resolved(take_over).await {
+        let is_move = gateway != to_gateway;
+        // A move is announced only if it happens, so the batch must fail otherwise.
+        let mut take_over =
+            batch(hk, None, vec![if is_move { expect_one } else { expect_any }(&TAKE_OVER, args)]);
+        if is_move {
+            let session_move =
+                SessionMove { session: session.to_owned(), gateway: to_gateway.to_owned(), generation: next };
+            take_over.tell.push(changes::session_move_event(&session_move));
+        }
+        // Redis needs a position to hide the old record. Otherwise a position would only make followers read.
+        let written = if is_move || self.shared.is_some() {
+            self.write_resolved(take_over).await
+        } else {
+            self.write_unannounced(take_over).await
+        };
+        match written {
+            Ok(committed) if committed.rows.iter().all(Vec::is_empty) => Ok(false),
             Ok(committed) => {
                 self.hide_session(session, committed.at).await;
                 Ok(true)
@@ -171,22 +187,29 @@ impl Storage {
         .map(|_| ())
     }
 
-    /// Marks all sessions of a gateway as alive. Call it more often than the age at which
-    /// [`Storage::sessions_sweep`] deletes them.
-    pub async fn sessions_touch(&self, gateway: &str) -> Result<(), StorageError> {
-        let now = self.now().0;
+    /// Marks those sessions of a gateway as alive that were last seen before `before`, so that
+    /// [`Storage::sessions_sweep`] keeps them. Returns how many.
+    pub async fn sessions_touch(&self, gateway: &str, before: Wall) -> Result<usize, StorageError> {
+        let mut touched = 0;
         for shard in self.shards.iter() {
-            let touch = expect_any(&TOUCH, vec![gateway.into(), now.into()]);
-            self.write_resolved(batch(shard.hk_min(), None, vec![touch])).await?;
+            for _ in 0..TOUCH_STEPS_MAX {
+                let args = vec![gateway.into(), self.now().0.into(), before.0.into(), STEP_ROWS.into()];
+                let touch = batch(shard.hk_min(), None, vec![expect_any(&TOUCH, args)]);
+                let rows = self.write_resolved(touch).await?.rows.iter().flatten().count();
+                touched += rows;
+                if rows < STEP_ROWS as usize {
+                    break;
+                }
+            }
         }
-        Ok(())
+        Ok(touched)
     }
 
     /// Deletes records not seen since `before`, a bounded number of each shard. Returns how many.
     pub async fn sessions_sweep(&self, before: Wall) -> Result<usize, StorageError> {
         let mut swept = 0;
         for shard in self.shards.iter() {
-            let sweep = |sql| expect_any(sql, vec![before.0.into(), SWEEP_ROWS.into()]);
+            let sweep = |sql| expect_any(sql, vec![before.0.into(), STEP_ROWS.into()]);
             let sweeps = vec![sweep(&SWEEP), sweep(&super::interrupted::SWEEP)];
             let committed = self.write_resolved(batch(shard.hk_min(), None, sweeps)).await?;
             swept += committed.rows.iter().map(Vec::len).sum::<usize>();

@@ -63,6 +63,24 @@ async fn concurrent_session_takeovers_have_one_winner() {
 }
 
 #[tokio::test]
+async fn only_old_session_records_are_refreshed() {
+    let store = TestStore::new(1);
+    let storage = &store.storage;
+    for i in 0..600 {
+        storage.session_put(&record(&format!("old {i}"), "a", 0)).await.unwrap();
+    }
+    storage.session_put(&record("elsewhere", "b", 0)).await.unwrap();
+    store.clock.advance_wall(Duration::from_secs(7200));
+    storage.session_put(&record("new", "a", 0)).await.unwrap();
+
+    let hour_ago = Wall(store.clock.wall().0 - 3_600_000);
+    assert_eq!(storage.sessions_touch("a", hour_ago).await.unwrap(), 600);
+    assert_eq!(storage.sessions_touch("a", hour_ago).await.unwrap(), 0);
+    assert_eq!(storage.sessions_sweep(hour_ago).await.unwrap(), 1);
+    assert_eq!(storage.session("elsewhere").await.unwrap(), None);
+}
+
+#[tokio::test]
 async fn stale_session_records_are_swept_in_steps() {
     let store = TestStore::new(2);
     let storage = &store.storage;
@@ -71,7 +89,7 @@ async fn stale_session_records_are_swept_in_steps() {
     }
     storage.session_put(&record("alive", "b", 0)).await.unwrap();
     store.clock.advance_wall(Duration::from_secs(7200));
-    storage.sessions_touch("b").await.unwrap();
+    storage.sessions_touch("b", store.clock.wall()).await.unwrap();
     storage.session_put(&record("new", "c", 0)).await.unwrap();
 
     let hour_ago = Wall(store.clock.wall().0 - 3_600_000);

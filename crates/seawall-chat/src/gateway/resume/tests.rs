@@ -28,6 +28,26 @@ async fn local_resume_defeats_an_earlier_takeover_attempt() {
 }
 
 #[tokio::test]
+async fn local_resume_takes_no_position_and_survives_unexpected_claims() {
+    let fixture = Fixture::new().await;
+    let (hub, ann) = (fixture.hub().await, fixture.create_user(5).await);
+    let (conn, _client) = connect().await;
+    let session = identify(&hub, &conn, &ann).await;
+    let (id, gateway) = (session.id.to_string(), hub.env.gateway.as_str());
+    let before = fixture.storage.position(0).await.unwrap();
+    // Claims that committed after their RESUME had given up.
+    for generation in [0, 1] {
+        assert!(fixture.storage.session_take_over(&id, (gateway, generation), gateway).await.unwrap());
+    }
+    for generation in [3, 4] {
+        let (conn, _client) = connect().await;
+        assert!(try_resume(&hub, &conn, &ann, &session, 1).await);
+        assert_eq!(fixture.record(&session).await.generation, generation);
+    }
+    assert_eq!(fixture.storage.position(0).await.unwrap(), before);
+}
+
+#[tokio::test]
 async fn first_of_two_concurrent_resumes_wins() {
     let fixture = Fixture::new().await;
     let (old, hub, ann) = (fixture.hub().await, fixture.hub().await, fixture.create_user(5).await);
