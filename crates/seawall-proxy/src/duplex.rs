@@ -55,9 +55,31 @@ impl Duplex {
         backend: &mut Stream,
         pipes: &Pipes,
     ) -> Poll<FlowEnd> {
+        self.relay(cx, client, backend, pipes);
+        self.poll_end(cx, client, backend)
+    }
+
+    /// The first half of [`Duplex::poll`]: moves data. Returns whether a direction has stopped.
+    pub(crate) fn relay(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &mut Stream,
+        backend: &mut Stream,
+        pipes: &Pipes,
+    ) -> bool {
+        self.upload.advance(cx, client, backend, pipes);
+        self.download.advance(cx, backend, client, pipes);
+        self.upload.stop.is_some() || self.download.stop.is_some()
+    }
+
+    /// The second half: passes closes on.
+    pub(crate) fn poll_end(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &mut Stream,
+        backend: &mut Stream,
+    ) -> Poll<FlowEnd> {
         let Duplex { upload, download } = self;
-        upload.advance(cx, client, backend, pipes);
-        download.advance(cx, backend, client, pipes);
         match (upload.stop, download.stop) {
             (None, None) => Poll::Pending,
             (Some(Stop::ReadFailed), _) | (Some(_), Some(Stop::WriteFailed)) => {

@@ -4,16 +4,18 @@ use tokio::sync::Semaphore;
 
 /// TLS handshakes that a worker starts before it serves its open connections again.
 pub(crate) const HANDSHAKES_PER_TURN: usize = 4;
+/// The same for upgraded connections that it closes. Each costs two sockets and their TLS alerts.
+pub(crate) const CLOSES_PER_TURN: usize = 8;
 
-/// The queue of a worker's TLS handshakes. It holds each connection once, so the limit on connections bounds it.
-pub(crate) struct HandshakeTurns(Semaphore);
+/// A worker's queue for one kind of work. It holds each connection once, so the limit on connections bounds it.
+pub(crate) struct Turns(Semaphore);
 
-impl HandshakeTurns {
-    pub(crate) fn new() -> HandshakeTurns {
-        HandshakeTurns(Semaphore::new(HANDSHAKES_PER_TURN))
+impl Turns {
+    pub(crate) fn new(per_turn: usize) -> Turns {
+        Turns(Semaphore::new(per_turn))
     }
 
-    /// Returns in order of arrival, for at most [`HANDSHAKES_PER_TURN`] callers in each turn of the event loop.
+    /// Returns in order of arrival, for at most `per_turn` callers in each turn of the event loop.
     pub(crate) async fn wait(&self) {
         let _permit = self.0.acquire().await;
         tokio::task::yield_now().await;
@@ -31,7 +33,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_tasks_run_between_the_handshakes_of_a_backlog() {
-        let (turns, started) = (Rc::new(HandshakeTurns::new()), Rc::new(Cell::new(0)));
+        let (turns, started) = (Rc::new(Turns::new(HANDSHAKES_PER_TURN)), Rc::new(Cell::new(0)));
         let observe = async {
             for (turns, started) in std::iter::repeat_n((turns, started.clone()), 100) {
                 spawn_local(async move {

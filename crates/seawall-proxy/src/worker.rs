@@ -17,7 +17,7 @@ use crate::handler::Handler;
 use crate::l4::udp;
 use crate::listener::{self, Frontend};
 use crate::pipe::Pipes;
-use crate::turns::HandshakeTurns;
+use crate::turns::{CLOSES_PER_TURN, HANDSHAKES_PER_TURN, Turns};
 use crate::upstream::Pool;
 
 /// How often idle backend connections are checked and the event loop's delay is sampled.
@@ -48,7 +48,8 @@ pub(crate) struct Worker {
     pub(crate) tasks: Tasks,
     pub(crate) pool: Pool,
     pub(crate) pipes: Pipes,
-    pub(crate) handshakes: HandshakeTurns,
+    pub(crate) handshakes: Turns,
+    pub(crate) closes: Turns,
     pub(crate) connections: Arc<Connections>,
     /// Cloned by each connection that keeps its request state between requests, to count them.
     pub(crate) warm: Rc<()>,
@@ -105,7 +106,8 @@ pub(crate) async fn run<H: Handler>(
         tasks,
         pool,
         pipes,
-        handshakes: HandshakeTurns::new(),
+        handshakes: Turns::new(HANDSHAKES_PER_TURN),
+        closes: Turns::new(CLOSES_PER_TURN),
         connections,
         warm: Rc::new(()),
         buffered: Rc::default(),

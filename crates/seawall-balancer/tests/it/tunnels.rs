@@ -58,6 +58,17 @@ fn either_side_of_a_tunnel_can_close_its_half() {
 }
 
 #[test]
+fn burst_of_closes_is_passed_on() {
+    let script = Script::start("");
+    let (clients, backends): (Vec<Peer>, Vec<Peer>) = (0..100).map(|_| tunnel(&script)).unzip();
+    drop(clients);
+    for mut backend in backends {
+        assert_eq!(backend.rest(), "");
+    }
+    wait_until("the tunnels are released", || script.fixture.in_flight() == 0);
+}
+
+#[test]
 fn silent_tunnel_is_closed_on_both_sides() {
     let script = Script::start("idle_timeout = '1s'");
     let (mut client, mut backend) = tunnel(&script);

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::mem::take;
+use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -29,8 +30,13 @@ impl<S: Session> Exchange<'_, S> {
         client.output.tail().extend_from_slice(take(&mut backend.input).data());
         let mut duplex = Duplex::new(take(&mut client.input), take(&mut client.output));
         let (mut active_at, mut received_at) = (*now, *now);
+        // Thousands of clients may leave at once.
+        let (mut turn, mut has_turn) = (pin!(worker.closes.wait()), false);
         let end = poll_fn(|cx| {
-            let ended = duplex.poll(cx, &mut client.stream, &mut backend.stream, &worker.pipes);
+            let (client, backend) = (&mut client.stream, &mut backend.stream);
+            let has_stopped = duplex.relay(cx, client, backend, &worker.pipes);
+            has_turn = has_turn || has_stopped && turn.as_mut().poll(cx).is_ready();
+            let ended = if has_turn { duplex.poll_end(cx, client, backend) } else { Poll::Pending };
             *now = worker.clock.coarse().max(*now);
             match duplex.take_written() {
                 [0, 0] => {}
