@@ -103,7 +103,7 @@ impl Core {
     /// Records a write failure, and logs the first of a series.
     pub(crate) fn record_write_failure(&self, error: &dyn std::fmt::Display) {
         if !self.is_failing.swap(true, Ordering::AcqRel) {
-            tracing::error!(shard = self.name, %error, "writes are failing and being rejected; reads continue, and each write retries the engine");
+            tracing::error!(shard = self.name, %error, "writes are failing and being rejected; each write retries the engine");
         }
     }
 

@@ -9,8 +9,8 @@ pub enum StorageError {
     /// Overloaded or timed out. Nothing was written.
     #[error("the store is busy")]
     Busy,
-    /// The store is read-only because the disk is full.
-    #[error("the store is read-only")]
+    /// The disk is full or read-only, or the server is unreachable.
+    #[error("the store is read-only or unreachable")]
     ReadOnly,
     /// Another process has claimed ownership.
     #[error("write fenced by a newer owner")]

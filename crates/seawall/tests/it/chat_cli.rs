@@ -105,7 +105,7 @@ fn errors_have_clear_messages_and_exit_codes() {
     assert_exit(&chat.run(None, &["send", channel, "hi"]), 2, &["--token-file"]);
     assert_exit(&chat.run(Some("t"), &["send", "general", "hi"]), 2, &[]);
     assert_exit(&chat.run(None, &["kick", "x", "--tcp", "--invalid"]), 2, &[]);
-    assert_exit(&chat.run(None, &["kick", "0123456789abcdef"]), 1, &[]);
+    assert_exit(&chat.run(None, &["kick", "0123456789abcdef"]), 1, &["no such session", "--addr"]);
     assert_exit(&chat.run(Some("wrong.token.x"), &["tail"]), 1, &["4004"]);
     // The token is never an argument, so it does not appear in the process list.
     let file = chat.up.site.dir.join("token");

@@ -95,7 +95,13 @@ pub(super) async fn kick(chat: &ChatClient, args: &KickArgs) -> Result<(), Failu
     };
     let session = encode_segment(&args.session);
     let body = json!({"how": mode});
-    chat.operator(Method::POST, &format!("/sessions/{session}/kick"), Some(&body)).await?;
+    let path = format!("/sessions/{session}/kick");
+    chat.operator(Method::POST, &path, Some(&body)).await.map_err(|failure| match failure {
+        Failure::Failed(message) if message.starts_with("404") => Failure::Failed(
+            "this process has no such session or connection; select another with --addr".to_owned(),
+        ),
+        other => other,
+    })?;
     if chat.json {
         chat.print(&json!({"session": args.session, "how": mode}), String::new)?;
     }
