@@ -79,6 +79,11 @@ impl Publisher {
             | PublishEndpoint::Ring { address } => *address,
         };
         for index in 0..self.connections.len() {
+            // Connections are not polled between rounds, and the server may have closed an idle one.
+            let is_closed = |stream: &TcpStream| matches!(stream.peek(&mut [0]), Ok(0));
+            if self.is_http() && self.connections[index].stream.as_ref().is_some_and(is_closed) {
+                self.read_response(index, &mut [0])?;
+            }
             if self.connections[index].stream.is_some() {
                 continue;
             }
@@ -257,6 +262,29 @@ mod tests {
         let text = content(1_234, 56, CONTENT_LEN);
         assert_eq!((text.len(), stamp(&text)), (CONTENT_LEN, Some(Stamp { nanos: 1_234, number: 56 })));
         assert!(text.iter().all(u8::is_ascii_graphic));
+    }
+
+    #[test]
+    fn connection_closed_between_rounds_is_replaced() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut publisher = Publisher::new(PublishEndpoint::Nchan { address, connections: 1 });
+        let connect = |publisher: &mut Publisher| {
+            let mut opened = Vec::new();
+            let register = |_, stream: &TcpStream| {
+                opened.push(stream.try_clone().unwrap());
+                Ok(())
+            };
+            publisher.connect(register).unwrap();
+            opened
+        };
+        let mut first = connect(&mut publisher).remove(0);
+        assert!(connect(&mut publisher).is_empty());
+        drop(listener.accept().unwrap());
+        first.set_nonblocking(false).unwrap();
+        assert_eq!(first.read(&mut [0]).unwrap(), 0);
+        assert_eq!(connect(&mut publisher).len(), 1);
+        assert_eq!(publisher.free, [0]);
     }
 
     #[test]
