@@ -228,8 +228,9 @@ impl Shard {
         self.write_as(WriteKind::Unannounced, batch, deadline, Duration::ZERO).await
     }
 
-    /// Like [`Shard::write_unannounced`], for a batch that is safe to repeat. On PostgreSQL it takes one round trip if
-    /// it has no key, owner, event or expectation. In return, more failures end in [`WriteOutcome::Unknown`].
+    /// Like [`Shard::write_unannounced`], for a batch that is safe to repeat. On PostgreSQL, a group of such batches
+    /// takes one round trip if none has a key, owner, event or expectation. In return, more failures end in
+    /// [`WriteOutcome::Unknown`], and such a batch may still commit after the caller's later writes.
     pub async fn write_repeatable(&self, batch: Batch, deadline: Mono) -> WriteOutcome {
         self.write_as(WriteKind::Repeatable, batch, deadline, Duration::ZERO).await
     }
