@@ -1,5 +1,6 @@
 //! Reads CPU time and memory usage from `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
@@ -56,18 +57,38 @@ pub fn process_time(pid: u32) -> Result<CpuTime, LabError> {
 }
 
 /// CPU time of a process plus its running and reaped children, for databases with a process per connection. A
-/// child that exits between two samples is counted once in each.
+/// child that exits during the call may be left out: see [`wait_for_stable_children`].
 pub fn process_tree_time(pid: u32) -> Result<CpuTime, LabError> {
     let text = read(&pid.to_string(), "stat")?;
     let own =
         parse_with_children(&text).ok_or(LabError::Parse { subject: "/proc/PID/stat", actual: text })?;
+    Ok(own + children(pid)?.into_values().sum())
+}
+
+/// Waits until no child of a process has started or exited for 200 ms, or for 10 s. A database's processes exit after
+/// their client has, and a sample taken meanwhile would charge their whole CPU time to the next measurement.
+pub fn wait_for_stable_children(pid: u32) -> Result<(), LabError> {
+    let mut before = children(pid)?;
+    for _ in 0..50 {
+        std::thread::sleep(Duration::from_millis(200));
+        let after = children(pid)?;
+        if after.keys().eq(before.keys()) {
+            break;
+        }
+        before = after;
+    }
+    Ok(())
+}
+
+/// The CPU time of each running child, by process id.
+fn children(pid: u32) -> Result<BTreeMap<u32, CpuTime>, LabError> {
     let entries = fs::read_dir("/proc").map_err(LabError::io("list processes"))?.flatten();
-    let running_children = entries.filter_map(|entry| {
-        entry.file_name().to_str()?.parse::<u32>().ok()?;
+    let child = |entry: fs::DirEntry| {
+        let child = entry.file_name().to_str()?.parse::<u32>().ok()?;
         let text = fs::read_to_string(entry.path().join("stat")).ok()?;
-        (parse_parent(&text)? == pid).then(|| parse_with_children(&text))?
-    });
-    Ok(own + running_children.sum())
+        (parse_parent(&text)? == pid).then_some((child, parse_with_children(&text)?))
+    };
+    Ok(entries.filter_map(child).collect())
 }
 
 /// CPU time of this process's children that have exited and been reaped.

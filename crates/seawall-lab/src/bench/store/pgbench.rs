@@ -88,7 +88,10 @@ fn measure_cpu<T>(
     server: &Server,
     work: impl FnOnce() -> Result<T, LabError>,
 ) -> Result<(Duration, T), LabError> {
-    let cpu_time = || Ok::<_, LabError>(cpu::process_tree_time(server.pid())? + cpu::reaped_children_time()?);
+    let cpu_time = || {
+        cpu::wait_for_stable_children(server.pid())?;
+        Ok::<_, LabError>(cpu::process_tree_time(server.pid())? + cpu::reaped_children_time()?)
+    };
     let before = cpu_time()?;
     let result = work()?;
     Ok(((cpu_time()? - before).total(), result))
