@@ -38,7 +38,7 @@ pub enum FeedError {
     /// A region is beyond the lag bound.
     #[error("writes are held until another region has caught up; reads still work")]
     Held { retry_after: Duration },
-    #[error("the graph is temporarily unavailable")]
+    #[error("the graph or the store is temporarily unavailable")]
     Unavailable { retry_after: Duration },
     #[error("the server is overloaded")]
     Overloaded,

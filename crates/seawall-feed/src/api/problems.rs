@@ -28,7 +28,7 @@
 //! | 500 | `failed` | internal error; details are in the log |
 //! | 503 | `writes_held` | a region is beyond the lag bound; nothing was written |
 //! | 503 | `read_only` | writes are temporarily disabled; reads still work |
-//! | 503 | `unavailable` | the graph is temporarily unavailable |
+//! | 503 | `unavailable` | the graph or the store is temporarily unavailable |
 //! | 503 | `overloaded` | the server is overloaded |
 //! | 503 | `standby` | the user's owner could not be reached before the deadline; nothing was written |
 //! | 503 | `unknown_outcome` | the write may have been applied; retry with the same `Idempotency-Key` |

@@ -43,6 +43,8 @@ pub use schema::{OWNERSHIP, SCHEMA, SET};
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a write that has no request deadline.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Suggested retry delay after the database has failed.
+const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Suggested retry delay while the store is read-only.
 const READ_ONLY_RETRY_AFTER: Duration = Duration::from_secs(5);
 
@@ -62,7 +64,10 @@ pub enum StorageError {
     /// The write may have been applied. Retrying with the same key resolves it.
     #[error("the outcome of the write is unknown")]
     OutcomeUnknown,
-    /// An engine failure or an invalid request. The message is only for the log.
+    /// The database has failed, or the shard has a newer epoch. Nothing was written, and a retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An invalid request or corrupt data, which a retry cannot fix. The message is only for the log.
     #[error("{0}")]
     Failed(String),
 }
@@ -74,9 +79,8 @@ impl From<RejectReason> for StorageError {
             RejectReason::KeyReused => StorageError::KeyReused,
             RejectReason::ReadOnly => StorageError::ReadOnly,
             RejectReason::Busy => StorageError::Busy,
-            RejectReason::Fenced { .. } | RejectReason::TooLarge | RejectReason::Invalid(_) => {
-                StorageError::Failed(reason.to_string())
-            }
+            RejectReason::Fenced { .. } => StorageError::Unavailable(reason.to_string()),
+            RejectReason::TooLarge | RejectReason::Invalid(_) => StorageError::Failed(reason.to_string()),
         }
     }
 }
@@ -85,7 +89,8 @@ impl From<ReadError> for StorageError {
     fn from(error: ReadError) -> StorageError {
         match error {
             ReadError::Busy | ReadError::Deadline => StorageError::Busy,
-            other => StorageError::Failed(other.to_string()),
+            ReadError::Engine(_) | ReadError::Lost => StorageError::Unavailable(error.to_string()),
+            ReadError::TooMany | ReadError::Invalid(_) => StorageError::Failed(error.to_string()),
         }
     }
 }
@@ -103,6 +108,10 @@ impl From<StorageError> for FeedError {
             StorageError::ReadOnly => FeedError::ReadOnly { retry_after: READ_ONLY_RETRY_AFTER },
             StorageError::KeyReused => FeedError::KeyReused,
             StorageError::OutcomeUnknown => FeedError::OutcomeUnknown,
+            StorageError::Unavailable(reason) => {
+                tracing::debug!(reason, "the store is unavailable");
+                FeedError::Unavailable { retry_after: UNAVAILABLE_RETRY_AFTER }
+            }
             StorageError::Conflict | StorageError::Failed(_) => FeedError::Internal(error.to_string()),
         }
     }

@@ -296,7 +296,9 @@ impl Leader {
                 GraphError::Standby
             }
             // Clients wait for the next term, which begins in a moment.
-            StorageError::Busy | StorageError::ReadOnly if self.storage.set.outdated().is_some() => {
+            StorageError::Busy | StorageError::ReadOnly | StorageError::Unavailable(_)
+                if self.storage.set.outdated().is_some() =>
+            {
                 GraphError::Standby
             }
             error => write_error(shard, error),
@@ -317,6 +319,10 @@ pub(super) fn write_error(shard: u32, error: StorageError) -> GraphError {
     match error {
         StorageError::Busy => GraphError::Busy,
         StorageError::ReadOnly => GraphError::ReadOnly { shard, retry_ms: WRITE_RETRY_MS },
+        StorageError::Unavailable(reason) => {
+            tracing::debug!(shard, reason, "store read failed");
+            GraphError::Unavailable { shard, retry_ms: WRITE_RETRY_MS }
+        }
         StorageError::OutcomeUnknown => GraphError::OutcomeUnknown,
         StorageError::Timeout => GraphError::DeadlineExceeded,
         error => GraphError::Internal(error.to_string()),
@@ -347,6 +353,9 @@ fn outcome(error: &StorageError) -> Outcome {
         // A caller with a short deadline must not open the breaker for all callers.
         StorageError::Timeout => Outcome::Abandoned,
         StorageError::Busy => Outcome::Overloaded,
-        StorageError::ReadOnly | StorageError::OutcomeUnknown | StorageError::Internal(_) => Outcome::Failed,
+        StorageError::ReadOnly
+        | StorageError::OutcomeUnknown
+        | StorageError::Unavailable(_)
+        | StorageError::Internal(_) => Outcome::Failed,
     }
 }

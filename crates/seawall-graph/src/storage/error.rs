@@ -33,7 +33,10 @@ pub enum StorageError {
     /// A read timed out, or the caller's deadline passed before a write was started.
     #[error("the operation timed out")]
     Timeout,
-    /// The engine failed, or an invariant was violated. The message is for the log.
+    /// The database failed a read. If a write needed that read, the write was not applied.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An invariant was violated. The message is for the log.
     #[error("{0}")]
     Internal(String),
 }
@@ -115,9 +118,8 @@ impl From<ReadError> for StorageError {
         match error {
             ReadError::Busy => StorageError::Busy,
             ReadError::Deadline => StorageError::Timeout,
-            ReadError::TooMany | ReadError::Invalid(_) | ReadError::Engine(_) | ReadError::Lost => {
-                StorageError::Internal(error.to_string())
-            }
+            ReadError::Engine(_) | ReadError::Lost => StorageError::Unavailable(error.to_string()),
+            ReadError::TooMany | ReadError::Invalid(_) => StorageError::Internal(error.to_string()),
         }
     }
 }

@@ -32,6 +32,7 @@ mod console;
 mod consul_clients;
 mod crash;
 mod database_failover;
+mod database_outage;
 mod deployment;
 mod discord_clients;
 mod discovery;
