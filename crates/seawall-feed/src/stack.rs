@@ -126,8 +126,11 @@ struct Stack {
 
 async fn enter(State(stack): State<Arc<Stack>>, mut request: Request) -> Response {
     cluster::route::mark_routed(request.headers_mut());
+    // The refusal of a forwarded request is for the process that sent it, which needs its headers.
+    let is_page = !cluster::route::is_forwarded(request.headers())
+        && page::is_page_request(request.headers(), request.uri().path());
     let Ok(response) = stack.routes.clone().oneshot(request).await;
-    response
+    render_error(is_page, response)
 }
 
 async fn home(stack: State<Arc<Stack>>, request: Request) -> Response {
@@ -158,7 +161,10 @@ impl Drop for InFlight<'_> {
 async fn track_request(State(depth): State<Gauge>, request: Request, next: Next) -> Response {
     let _in_flight = InFlight::new(&depth);
     let is_page = page::is_page_request(request.headers(), request.uri().path());
-    let response = next.run(request).await;
+    render_error(is_page, next.run(request).await)
+}
+
+fn render_error(is_page: bool, response: Response) -> Response {
     match response.extensions().get::<Problem>() {
         Some(problem) if is_page => page::error_response(true, problem.clone()),
         _ => response,

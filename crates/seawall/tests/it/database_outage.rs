@@ -5,7 +5,7 @@ use seawall_testkit::servers::postgres::Cluster;
 use serde_json::Value;
 
 use crate::feed::FeedFixture;
-use crate::harness::{eventually, http_get};
+use crate::harness::{eventually, http_get, request};
 
 fn start() -> (Cluster, FeedFixture) {
     let database = block_on(Cluster::start_new(&["fsync=off"])).unwrap().unwrap();
@@ -37,6 +37,20 @@ fn feed_and_graph_respond_with_503_while_the_database_is_down() {
         assert_eq!(response.status, 503, "{}", response.text());
         assert!(response.header("retry-after").is_some(), "{}", response.text());
     }
+}
+
+#[test]
+fn browser_gets_an_error_page_while_its_user_has_no_owner() {
+    let (mut database, feed) = start();
+    let cookie = format!("Cookie: seawall_feed={}", feed.create_user("ada").token);
+    let deadline = format!("{}: 500", seawall_policy::deadline::HEADER);
+    block_on(database.crash()).unwrap().unwrap();
+    let headers = [&*cookie, &deadline, "Accept: text/html"];
+    eventually("the lease expires", || {
+        let page = request(feed.site.feed, "GET", "/notifications", "localhost", &headers, b"");
+        assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"), "{}", page.text());
+        page.status == 503 && page.text().contains("No owner could be reached")
+    });
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(crate) struct FeedFixture {
 #[derive(Clone)]
 pub(crate) struct User {
     pub(crate) id: String,
-    token: String,
+    pub(crate) token: String,
 }
 
 impl FeedFixture {
