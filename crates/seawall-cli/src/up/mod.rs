@@ -84,6 +84,9 @@ impl Up {
         self.source.set.extend(self.shortcut.settings());
         let config = self.load(&systems)?;
         logging::init(&config.log)?;
+        if cfg!(debug_assertions) {
+            tracing::warn!("debug build, not for production or benchmarks: build with --release for those");
+        }
         log_warnings(&config);
         if let Some(key) = config.rival_of_operator().filter(|_| self.is_operator_optional(&config)) {
             warn_without_operator(&format!(
