@@ -1,4 +1,4 @@
-//! Black-box failure drills: load generators, fault injection, consistency checkers and scenarios.
+//! Black-box failure drills: load generators, consistency checkers and scenarios.
 //!
 //! This crate imports none of the systems under test and shares no code with them, not even an HTTP client.
 //! It starts the built binary as child processes, sends them HTTP requests and signals, and so reports only
@@ -8,8 +8,7 @@
 //!
 //! * [`load`] generates open-loop load: requests follow a schedule however slow the responses are;
 //! * [`check`] records every write and verifies it afterwards;
-//! * [`fault`] injects network and process faults;
-//! * [`rig`] runs processes on several hosts of a private network;
+//! * [`seawall_rig`] injects faults, and runs processes on several hosts of a private network;
 //! * [`scenario`] runs one failure and compares the measurements with their targets.
 //!
 //! Every scenario has negative controls: the same run with one mechanism disabled or one bug injected. A
@@ -18,18 +17,11 @@
 mod balancer;
 pub mod chat;
 pub mod check;
-pub mod client;
-mod endpoint;
-pub mod fault;
 pub mod graph;
 pub mod load;
 pub mod registry;
-pub mod rig;
 pub mod scenario;
 mod table;
-
-pub use client::{CallError, Client};
-pub use endpoint::{Endpoint, Trust};
 
 /// Runtime worker threads: one for the schedule, one for responses. More would take cores from the system
 /// under test, which usually runs on the same machine.

@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitStatus;
 
-use seawall_drill::fault::process::ProcessError;
+use seawall_rig::fault::process::ProcessError;
 use seawall_testkit::ServerError;
 
 /// Why a benchmark produced no results.

@@ -4,18 +4,18 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use seawall_drill::fault::process::ProcessError;
+use seawall_rig::fault::process::ProcessError;
 
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// A third-party program is not installed.
-    #[error("{program} is not installed; on Debian: apt-get install {package}")]
+    #[error("{program} is not installed; its package is {package}")]
     NotInstalled {
         /// The program's file name.
         program: &'static str,
-        /// The Debian package that contains it.
-        package: &'static str,
+        /// The packages of Debian, or else conda-forge, that contain it.
+        package: String,
     },
     /// The `seawall` binary is missing.
     #[error("there is no seawall binary at {path}; build it first: cargo build")]

@@ -1,4 +1,4 @@
-//! Default values for what a supervisor gives to a system. Override fields with struct update syntax.
+//! What a supervisor gives to a system: a directory, and a [`Host`]. Override its fields with struct update syntax.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use seawall_net::host::{Failpoints, Host, RestartHistory};
 use seawall_net::listeners::{Exposure, Listeners};
 use seawall_net::tasks::Tasks;
 use seawall_net::telemetry::Scope;
+use tempfile::TempDir;
 use tokio::runtime::Handle;
 
 /// A [`Host`] on the current runtime: the system clock, loopback listeners, one worker and a fixed seed.
@@ -32,4 +33,15 @@ pub fn host_on(system: &str, runtime: &Handle) -> Host {
         life: RestartHistory::default(),
         plants: Failpoints::default(),
     }
+}
+
+/// A temporary directory on the disk that holds the build. Other temporary directories may be on tmpfs, where fsync
+/// returns at once, so that a kill would rarely interrupt a commit.
+///
+/// # Panics
+/// If the build directory is not writable.
+#[must_use]
+pub fn disk_dir() -> TempDir {
+    let executable = std::env::current_exe().expect("the path of the test");
+    tempfile::tempdir_in(executable.with_file_name("")).expect("the build directory is writable")
 }

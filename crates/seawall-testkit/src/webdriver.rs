@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use seawall_drill::fault::process::{Process, Spec, free_port};
+use seawall_rig::fault::process::{Process, Spec, free_port};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::http::blocking::Connection;
+use crate::servers::program::Program;
 use crate::wait::{HANG, eventually_blocking as eventually};
 
 /// WebDriver's code for the Enter key.
@@ -44,7 +45,7 @@ impl Driver {
         let port = free_port().expect("a free port");
         let spec = Spec {
             name: "chromedriver".into(),
-            binary: "chromedriver".into(),
+            binary: Program { name: "chromedriver" }.find().expect("chromedriver is installed"),
             args: vec![format!("--port={port}").into()],
             env: Vec::new(),
             dir: dir.to_owned(),

@@ -4,11 +4,33 @@
 //! Results count only with the `release` profile, which users build. `--smoke` briefly runs the same code
 //! with the dev profile to check that the benchmarks work, and gives no verdict.
 
+use seawall_needs::Need;
+
 use crate::run::{self, Failure};
-use crate::servers::{Install, Stage};
+use crate::setup;
 
 const USAGE: &str = "usage: cargo xtask bench NAME [--quick|--smoke] [--seawall PATH] [--workload NAME,...] \
                      [--rounds N] [--seconds N], or cargo xtask bench --smoke";
+
+/// The baselines and load generators of each benchmark.
+const NEEDS: &[(&str, &[&Need])] = {
+    use seawall_needs::catalog::*;
+    &[
+        ("balancer", &[NGINX, HAPROXY, WRK, NGHTTP]),
+        ("chat", &[NATS, NCHAN]),
+        ("feed", &[POSTGRES]),
+        ("geodns", &[GDNSD, DNSPERF, DIG]),
+        ("graph", &[POSTGRES, REDIS]),
+        ("links", &[NGINX, WRK]),
+        ("registry", &[CONSUL, ETCD]),
+        ("store", &[POSTGRES, STRACE]),
+    ]
+};
+
+fn needs_of(selection: &str) -> Vec<&'static Need> {
+    let selected = NEEDS.iter().filter(|(name, _)| selection == *name || selection == "--smoke");
+    selected.flat_map(|(_, needs)| needs.iter().copied()).collect()
+}
 
 /// Options after the name go to the benchmark binary. With `--seawall PATH`, `seawall` is not built.
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
@@ -24,14 +46,11 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     let has = |option: &str| args.iter().any(|arg| arg.split('=').next() == Some(option));
     let (profile, profile_dir) =
         if has("--smoke") { (None, "debug") } else { (Some("--release"), "release") };
-    let servers = Install::start();
-    // Selecting the whole workspace gives the features of the other builds, whose dependencies are then reused.
+    setup::require(&needs_of(selection))?;
+    // The whole workspace has the same features as `seawall` alone (`tidy` checks it), so the builds share their dependencies.
     run::checked(run::cargo(["build", "--workspace", "--bin", "bench"]).args(profile))?;
     let bin_dir = run::target_dir().join(profile_dir);
     let mut bench = run::command(bin_dir.join("bench"));
-    if matches!(selection.as_str(), "registry" | "--smoke") {
-        bench.envs(crate::servers::consul_cli()?.map(|binary| ("SEAWALL_CONSUL_CLI", binary)));
-    }
     bench.args(args);
     if !has("--seawall") {
         if profile.is_some() {
@@ -41,7 +60,6 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
         }
         bench.arg("--seawall").arg(bin_dir.join("seawall"));
     }
-    servers.finish(Stage::Bench)?;
 
     let status = run::status(&mut bench)?;
     match status.code() {

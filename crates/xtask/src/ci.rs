@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use crate::run::{self, Failure};
-use crate::servers::Install;
 use crate::stages::{self, Stage};
 use crate::test;
 
-/// Twice a usual run on two cores, so that it stops a hang but not a run on a busy machine.
+/// Several times a usual run on two cores, so that it stops a hang but not a run on a busy machine.
 const TIME_LIMIT: Duration = Duration::from_secs(90 * 60);
 
 /// Cheapest first, so that simple mistakes are reported in the first minute.
@@ -15,25 +14,15 @@ const STAGES: &[Stage] = &[
     Stage { name: "fmt", line: "cargo fmt --all --check" },
     Stage { name: "tidy", line: "cargo xtask tidy" },
     Stage { name: "clippy", line: "cargo clippy --workspace --all-targets -- -D warnings" },
-    Stage { name: "lint", line: LINT },
+    Stage { name: "lint", line: "cargo xtask lint" },
     Stage { name: "test", line: test::README_LINE },
 ];
 
-/// The first stage that may install packages.
-const LINT: &str = "cargo xtask lint";
-
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
     run::reject_arguments("ci", args)?;
-    let mut servers = Some(Install::start());
-    stages::run(STAGES, TIME_LIMIT, |stage, command| {
+    stages::run(STAGES, TIME_LIMIT, |_, command| {
         // A run usually starts from nothing, where saving the compiler's incremental state only costs time.
         command.env("CARGO_INCREMENTAL", "0");
-        // apt-get holds a lock that the stage's own installation would wait for.
-        if stage.line == LINT
-            && let Some(Err(reason)) = servers.take().map(Install::wait)
-        {
-            println!("servers not installed: {reason}");
-        }
     })
 }
 

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::run::{self, Failure};
-use crate::{files, servers};
+use crate::{files, setup};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -50,7 +50,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
 }
 
 pub(crate) fn build() -> Result<Packages, Failure> {
-    servers::require("dpkg-deb", "dpkg")?;
+    setup::require(&[seawall_needs::catalog::DPKG])?;
     let binary = run::build_release()?;
     let out = run::target_dir().join("packages");
     files::empty_dir(&out)?;

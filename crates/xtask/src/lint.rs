@@ -1,15 +1,18 @@
 //! Linters and type checkers for JavaScript and Python.
 //!
 //! Every file is linted, and every file outside a `tests` directory is also type-checked, unless
-//! `.config/lint-exempt.txt` lists it. The tools are installed below the target directory on first use, so a tree
+//! `.config/lint-exempt.txt` lists it. The tools are installed in the cache on first use, so a tree
 //! without such files needs neither npm nor pip.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
+
+use seawall_needs::Need;
+use seawall_needs::catalog::{JAVASCRIPT_LINTERS, PYTHON_LINTERS};
 
 use crate::run::{self, Failure};
 use crate::tidy::tree::Tree;
-use crate::{files, servers};
+use crate::{files, setup};
 
 const EXEMPT: &str = ".config/lint-exempt.txt";
 
@@ -25,9 +28,8 @@ export default [
 struct Language {
     name: &'static str,
     extensions: &'static [&'static str],
-    /// Exact versions, so that a new release of a tool cannot fail an unchanged tree.
-    packages: &'static [&'static str],
-    install: fn(tools: &Path, packages: &[&str]) -> Result<(), Failure>,
+    /// At exact versions, so that a new release of a tool cannot fail an unchanged tree.
+    tools: &'static Need,
     lint: Tool,
     type_check: Tool,
     /// For the negative control: a clean file, one that only the linter rejects, one that only the type checker does.
@@ -41,8 +43,7 @@ const LANGUAGES: &[Language] = &[
     Language {
         name: "JavaScript",
         extensions: &[".js", ".mjs", ".cjs"],
-        packages: &["eslint@9.39.1", "@eslint/js@9.39.1", "globals@17.15.1", "typescript@5.9.3"],
-        install: npm_install,
+        tools: JAVASCRIPT_LINTERS,
         lint: eslint,
         type_check: tsc,
         samples: [
@@ -54,8 +55,7 @@ const LANGUAGES: &[Language] = &[
     Language {
         name: "Python",
         extensions: &[".py"],
-        packages: &["ruff==0.17.8", "mypy==2.5.0"],
-        install: pip_install,
+        tools: PYTHON_LINTERS,
         lint: ruff,
         type_check: mypy,
         samples: ["COUNT: int = 1\n", "import os\n", "COUNT: int = \"one\"\n"],
@@ -114,37 +114,14 @@ impl Language {
     }
 
     fn check(&self, root: &Path, files: &[&str]) -> Result<bool, Failure> {
-        let tools = self.tools()?;
+        setup::require(&[self.tools])?;
+        let tools = self.tools.dir();
         let is_source = |path: &&str| !path.split('/').any(|part| part == "tests");
         let sources: Vec<&str> = files.iter().copied().filter(is_source).collect();
         let linted = (self.lint)(&tools, root, files)?;
         let typed = sources.is_empty() || (self.type_check)(&tools, root, &sources)?;
         Ok(linted && typed)
     }
-
-    /// The directory with this language's tools, installed if it has other versions or none.
-    fn tools(&self) -> Result<PathBuf, Failure> {
-        let tools = run::target_dir().join("tools").join(self.name.to_lowercase());
-        let (stamp, versions) = (tools.join("installed"), self.packages.join("\n"));
-        if files::read(&stamp).ok().as_deref() != Some(versions.as_bytes()) {
-            files::empty_dir(&tools)?;
-            (self.install)(&tools, self.packages)?;
-            files::write(&stamp, versions)?;
-        }
-        Ok(tools)
-    }
-}
-
-fn npm_install(tools: &Path, packages: &[&str]) -> Result<(), Failure> {
-    servers::require("npm", "npm")?;
-    let options = ["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix"];
-    run::checked(run::command("npm").args(options).arg(tools).args(packages))
-}
-
-fn pip_install(tools: &Path, packages: &[&str]) -> Result<(), Failure> {
-    servers::require("pip3", "python3-pip")?;
-    let options = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--target"];
-    run::checked(run::command("python3").args(options).arg(tools).args(packages))
 }
 
 fn passes(command: &mut Command, root: &Path, files: &[&str]) -> Result<bool, Failure> {
@@ -186,7 +163,7 @@ fn ruff(tools: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
 fn mypy(tools: &Path, root: &Path, files: &[&str]) -> Result<bool, Failure> {
     let mut mypy = run::command("python3");
     mypy.env("PYTHONPATH", tools).args(["-m", "mypy", "--strict", "--follow-imports=silent", "--cache-dir"]);
-    passes(mypy.arg(tools.join("cache")), root, files)
+    passes(mypy.arg(run::target_dir().join("mypy")), root, files)
 }
 
 #[cfg(test)]

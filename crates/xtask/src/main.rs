@@ -1,7 +1,7 @@
 //! Development commands: the checks to run before a commit and in CI, and the runs that produce the numbers
 //! in the docs. `cargo xtask help` lists them.
 //!
-//! It depends only on serde and its formats, so that a fresh machine starts compiling the product within
+//! It depends only on serde, its formats and seawall-needs, so that a fresh machine starts compiling the product within
 //! seconds of `git clone`. Start reading at [`ci`] (the fast checks) and [`verify`] (the slow ones).
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool prints its output")]
@@ -22,7 +22,7 @@ mod lint;
 mod mutate;
 mod run;
 mod run_log;
-mod servers;
+mod setup;
 mod soak;
 mod stages;
 mod test;
@@ -45,13 +45,13 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        usage: "[-p CRATE] [FILTER]",
-        description: "run all tests, those of one crate, or those whose name contains FILTER",
+        usage: "[--scenarios] [-p CRATE] [FILTER]",
+        description: "run all tests, those of one crate, or those whose name contains FILTER; --scenarios runs the long ones",
         run: test::run,
     },
     Command {
         name: "verify",
-        usage: "[rustdoc|loom|simulator|fuzz|linters|consul|bench|drills|install]",
+        usage: "[rustdoc|loom|simulator|fuzz|linters|consul|deploy|scenarios|bench|drills|install]",
         description: "run the slow checks, or one of them",
         run: verify::run,
     },

@@ -27,6 +27,31 @@ struct StageResult {
     verdict: Verdict,
 }
 
+/// Times the stages of a command that runs them itself.
+#[derive(Default)]
+pub(crate) struct Report(Vec<StageResult>);
+
+impl Report {
+    pub(crate) fn time(
+        &mut self,
+        name: &'static str,
+        stage: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let started = run::now();
+        let outcome = stage();
+        let verdict = match &outcome {
+            Ok(()) => Verdict::Passed,
+            Err(failure) => Verdict::Failed(failure.message.clone()),
+        };
+        self.0.push(StageResult { name, elapsed: started.elapsed(), verdict });
+        outcome
+    }
+
+    pub(crate) fn table(&self) -> String {
+        table(&self.0)
+    }
+}
+
 /// Runs `list` in order, within `limit` in total, and calls `before` with each stage's command before it starts.
 pub(crate) fn run(
     list: &[Stage],

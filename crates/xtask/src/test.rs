@@ -1,37 +1,32 @@
-//! `cargo xtask test`: installs what the tests need and runs them. The slow checks are in [`crate::verify`].
-//!
-//! A test that cannot run on this machine appends `SKIPPED <test name>: <reason>` to the file named by
-//! `SEAWALL_SKIPS` and returns. A skip that is not listed in `tests/allowed-skips.toml` is a failure;
-//! otherwise a machine with missing tools would pass more easily than one that has them.
+//! `cargo xtask test`: installs what the selected tests need, runs all that can run, and reports the others.
 
-use std::path::Path;
+pub(crate) mod declarations;
+mod scratch;
+mod skips;
+
+use std::num::NonZero;
 use std::process::Command;
 
-use serde::Deserialize;
+use seawall_needs::SKIPS_VARIABLE;
+use seawall_needs::catalog::NEXTEST;
 
-use crate::files;
 use crate::run::{self, Failure};
-use crate::servers::{Install, Stage};
+use crate::stages::Report;
+use crate::tidy::tree::Tree;
+use crate::{files, setup};
+use declarations::Declaration;
+use scratch::Scratch;
 
 /// The exact test command in the README. `tidy` and `ci` keep the two in sync.
 pub(crate) const README_LINE: &str = "cargo xtask test";
 
-const ALLOWED: &str = "tests/allowed-skips.toml";
-const SKIPS: &str = "skips";
+/// The check of `cargo xtask verify` that runs the long tests.
+const SCENARIOS: &str = "scenarios";
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct Allowed {
-    skip: Vec<Skip>,
-}
-
-/// A test that did not run, and why.
-#[derive(Debug, Deserialize, PartialEq, Eq)]
-#[serde(deny_unknown_fields)]
-struct Skip {
-    test: String,
-    reason: String,
-}
+/// Most tests wait for a timer or another process, so several share a core.
+const TESTS_PER_CORE: usize = 3;
+/// Bounds the memory, ports and namespaces in use on a large machine.
+const TESTS_AT_ONCE_MAX: usize = 24;
 
 /// Which tests to run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -39,85 +34,134 @@ struct Selection<'a> {
     package: Option<&'a str>,
     /// Part of a test's name.
     filter: Option<&'a str>,
+    /// The long tests in place of the others.
+    is_scenarios: bool,
+}
+
+pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
+    let selection = Selection::parse(args)?;
+    let tree = Tree::read()?;
+    if let Some(package) = selection.package.filter(|package| !tree.has(&format!("crates/{package}"))) {
+        return Err(Failure::usage(format!("no crate named `{package}`; see the directory crates/")));
+    }
+    let declarations = declarations::all(&tree);
+
+    let mut report = Report::default();
+    prepare(&selection, &declarations, &mut report)?;
+
+    let scratch = Scratch::create()?;
+    let skips = scratch.path().join("skips");
+    files::write(&skips, "")?;
+    let mut runner = runner(&selection, &declarations);
+    runner.env("TMPDIR", scratch.path()).env(SKIPS_VARIABLE, &skips);
+    let mut outcome = report.time("tests", || run::checked(&mut runner));
+    if selection == Selection::default() {
+        let mut doctests = run::cargo(["test", "--quiet", "--workspace", "--doc"]);
+        outcome = outcome.and(report.time("doctests", || run::checked(&mut doctests)));
+    }
+
+    println!("\n{}\n", report.table());
+    let skipped = String::from_utf8_lossy(&files::read(&skips)?).into_owned();
+    let list = run::target_dir().join("skipped-tests");
+    files::write(&list, &skipped)?;
+    let command = format!("{README_LINE} {}", args.join(" "));
+    println!("{}", skips::summary(&skipped, &list, command.trim_end(), seawall_needs::is_root())?);
+    outcome
+}
+
+/// Compiles the tests and installs their needs.
+fn prepare(selection: &Selection, declarations: &[Declaration], report: &mut Report) -> Result<(), Failure> {
+    let compile = || run::checked(run::cargo(["test", "--no-run", "--tests"]).args(selection.packages()));
+    let mut selected: Vec<&Declaration> =
+        declarations.iter().filter(|test| selection.includes(test)).collect();
+
+    let Some(filter) = selection.filter else {
+        return std::thread::scope(|scope| {
+            let installing = scope.spawn(|| install(&selected));
+            report.time("compile", compile)?;
+            report
+                .time("install", || installing.join().map_err(|_| Failure::new("the installation panicked")))
+        });
+    };
+
+    // Only the compiled tests know their full names.
+    report.time("compile", compile)?;
+    let mut list = run::cargo(["test", "--quiet", "--tests"]);
+    let list = run::capture(list.args(selection.packages()).args(["--", "--list", filter]))?;
+    let names: Vec<&str> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
+    if names.is_empty() {
+        return Err(Failure::usage(format!("no test has `{filter}` in its name")));
+    }
+    selected.retain(|test| names.iter().any(|name| name.rsplit("::").next() == Some(test.function)));
+    report.time("install", || {
+        install(&selected);
+        Ok(())
+    })
+}
+
+/// Installs nothing for a test that lacks a privilege, since it is skipped anyway.
+fn install(tests: &[&Declaration]) {
+    let all = seawall_needs::catalog::ALL.iter().copied();
+    let denied: Vec<_> = all.filter(|need| need.is_privilege() && !need.is_met()).collect();
+
+    let permitted = tests.iter().filter(|test| !test.needs.iter().any(|need| denied.contains(need)));
+    let needs: Vec<_> = [NEXTEST].into_iter().chain(permitted.flat_map(|test| test.needs.clone())).collect();
+    setup::install(&needs);
+}
+
+/// nextest runs each test in its own process, and all crates' tests at once. Cargo's own runner is the fallback.
+fn runner(selection: &Selection, declarations: &[Declaration]) -> Command {
+    let mut runner = if NEXTEST.is_met() {
+        run::cargo(["nextest", "run"])
+    } else {
+        println!("nextest is not installed: using `cargo test`, which is slower");
+        run::cargo(["test", "--tests", "--no-fail-fast"])
+    };
+    runner.env("PATH", setup::search_path()).args(selection.packages()).arg("--").args(selection.filter);
+
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let mut threads = (cores * TESTS_PER_CORE).min(TESTS_AT_ONCE_MAX);
+    if selection.is_scenarios {
+        // Each of these runs a cluster at its default timeouts.
+        threads = cores.div_ceil(2);
+        runner.arg("--ignored");
+        for test in declarations.iter().filter(|test| test.check.is_some_and(|check| check != SCENARIOS)) {
+            runner.args(["--skip", test.function]);
+        }
+    }
+    if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
+        runner.env("NEXTEST_TEST_THREADS", threads.to_string());
+    }
+    runner
 }
 
 impl<'a> Selection<'a> {
     fn parse(args: &'a [String]) -> Result<Selection<'a>, Failure> {
-        let (package, rest) = match args {
-            [flag, package, rest @ ..] if flag == "-p" || flag == "--package" => {
-                (Some(package.as_str()), rest)
+        let usage =
+            || Failure::usage("usage: cargo xtask test [--scenarios] [-p CRATE] [PART_OF_A_TEST_NAME]");
+        let mut selection = Selection::default();
+        let mut args = args.iter().map(String::as_str);
+        while let Some(arg) = args.next() {
+            match arg {
+                "--scenarios" => selection.is_scenarios = true,
+                "-p" | "--package" if selection.package.is_none() => {
+                    selection.package = Some(args.next().ok_or_else(usage)?);
+                }
+                _ if !arg.starts_with('-') && selection.filter.is_none() => selection.filter = Some(arg),
+                _ => return Err(usage()),
             }
-            _ => (None, args),
-        };
-        match rest {
-            [] => Ok(Selection { package, filter: None }),
-            [filter] if !filter.starts_with('-') => Ok(Selection { package, filter: Some(filter) }),
-            _ => Err(Failure::usage("usage: cargo xtask test [-p CRATE] [PART_OF_A_TEST_NAME]")),
         }
+        Ok(selection)
     }
 
     fn packages(&self) -> Vec<&'a str> {
         self.package.map_or_else(|| vec!["--workspace"], |package| vec!["--package", package])
     }
-}
 
-pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    let selection = Selection::parse(args)?;
-    let servers = Install::start();
-    run::checked(run::cargo(["test", "--no-run", "--tests"]).args(selection.packages()))?;
-    servers.finish(Stage::Test)?;
-
-    let skips = run::target_dir().join(SKIPS);
-    files::write(&skips, "")?;
-    let mut runner = runner();
-    runner.envs(crate::servers::seaweedfs()?.map(|binary| ("SEAWALL_WEED", binary)));
-    runner.envs(crate::servers::consul_cli()?.map(|binary| ("SEAWALL_CONSUL_CLI", binary)));
-    run::checked(runner.args(selection.packages()).args(selection.filter).env("SEAWALL_SKIPS", &skips))?;
-    if selection == Selection::default() {
-        run::checked(&mut run::cargo(["test", "--quiet", "--workspace", "--doc"]))?;
-    }
-    check_skips(&read_or_empty(&skips)?, &read_or_empty(Path::new(ALLOWED))?)
-}
-
-/// nextest where it is installed: it runs each test in its own process, and all crates' tests at once.
-fn runner() -> Command {
-    let probe = run::cargo(["nextest", "--version"]).output();
-    if probe.is_ok_and(|output| output.status.success()) {
-        run::cargo(["nextest", "run"])
-    } else {
-        run::cargo(["test", "--tests"])
-    }
-}
-
-fn check_skips(skipped: &str, allowed: &str) -> Result<(), Failure> {
-    let allowed: Allowed = toml::from_str(allowed).map_err(|e| Failure::new(format!("{ALLOWED}: {e}")))?;
-    let mut unlisted = Vec::new();
-    for line in skipped.lines() {
-        let skip = parse(line).ok_or_else(|| {
-            Failure::new(format!("{SKIPS}: `{line}` is not `SKIPPED <test name>: <reason>`"))
-        })?;
-        match allowed.skip.iter().find(|allowed| allowed.test == skip.test) {
-            Some(_) => println!("{line}"),
-            None => unlisted.push(line),
-        }
-    }
-    if unlisted.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::new(format!("skipped, and not listed in {ALLOWED}:\n  {}", unlisted.join("\n  "))))
-}
-
-fn parse(line: &str) -> Option<Skip> {
-    // The first `: ` ends the name, because the `::` in a test path is never followed by a space.
-    let (test, reason) = line.strip_prefix("SKIPPED ")?.split_once(": ")?;
-    Some(Skip { test: test.to_owned(), reason: reason.to_owned() })
-}
-
-fn read_or_empty(path: &Path) -> Result<String, Failure> {
-    match std::fs::read_to_string(path) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
-        Err(e) => Err(Failure::new(format!("cannot read {}: {e}", path.display()))),
-        Ok(text) => Ok(text),
+    /// Whether `test` is in the selected crate and tier.
+    fn includes(&self, test: &Declaration) -> bool {
+        self.package.is_none_or(|package| package == test.package)
+            && test.check == self.is_scenarios.then_some(SCENARIOS)
     }
 }
 
@@ -125,53 +169,47 @@ fn read_or_empty(path: &Path) -> Result<String, Failure> {
 mod tests {
     use super::*;
 
-    const LISTED: &str = "[[skip]]\ntest = \"it::tls::old_client\"\nreason = \"no such client here\"\n";
-
-    #[test]
-    fn unlisted_skip_fails_and_is_named() {
-        let failure = check_skips("SKIPPED it::net::cut: needs root\n", LISTED).unwrap_err();
-        assert!(failure.message.contains("it::net::cut: needs root"), "{}", failure.message);
+    fn words(line: &str) -> Vec<String> {
+        line.split_whitespace().map(str::to_owned).collect()
     }
 
     #[test]
     fn parses_optional_crate_and_filter() {
-        let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        for (line, package, filter) in [
-            ("", None, None),
-            ("crash", None, Some("crash")),
-            ("-p seawall-chat", Some("seawall-chat"), None),
-            ("--package seawall-chat rest", Some("seawall-chat"), Some("rest")),
+        for (line, package, filter, is_scenarios) in [
+            ("", None, None, false),
+            ("crash", None, Some("crash"), false),
+            ("-p seawall-chat", Some("seawall-chat"), None, false),
+            ("--package seawall-chat rest", Some("seawall-chat"), Some("rest"), false),
+            ("region --scenarios -p seawall", Some("seawall"), Some("region"), true),
         ] {
-            assert_eq!(Selection::parse(&words(line)), Ok(Selection { package, filter }), "{line}");
+            assert_eq!(
+                Selection::parse(&words(line)),
+                Ok(Selection { package, filter, is_scenarios }),
+                "{line}"
+            );
         }
-        for line in ["-p", "--all", "one two"] {
+        for line in ["-p", "--all", "one two", "-p a -p b"] {
             assert_eq!(Selection::parse(&words(line)).unwrap_err().code, 2, "{line}");
         }
     }
 
     #[test]
-    fn listed_skip_passes() {
-        assert_eq!(check_skips("SKIPPED it::tls::old_client: not found\n", LISTED), Ok(()));
-    }
-
-    #[test]
-    fn empty_skips_and_empty_list_pass() {
-        assert_eq!(check_skips("", ""), Ok(()));
-    }
-
-    #[test]
-    fn malformed_skip_line_is_an_error() {
-        assert!(check_skips("it was too hard\n", LISTED).is_err());
-    }
-
-    #[test]
-    fn listed_skip_requires_reason() {
-        assert!(check_skips("", "[[skip]]\ntest = \"x\"\n").is_err());
-    }
-
-    #[test]
-    fn test_name_may_contain_colons() {
-        let skip = parse("SKIPPED a::b::c: lacks d: e").unwrap();
-        assert_eq!(skip, Skip { test: "a::b::c".to_owned(), reason: "lacks d: e".to_owned() });
+    fn selects_tests_by_crate_and_tier() {
+        for (line, check, expected) in [
+            ("", None, true),
+            ("-p a", None, true),
+            ("-p b", None, false),
+            ("", Some(SCENARIOS), false),
+            ("--scenarios", Some(SCENARIOS), true),
+            ("--scenarios", Some("deploy"), false),
+            ("--scenarios", None, false),
+        ] {
+            let test = Declaration { package: "a", function: "f", needs: Vec::new(), check };
+            assert_eq!(
+                Selection::parse(&words(line)).unwrap().includes(&test),
+                expected,
+                "{line}, {check:?}"
+            );
+        }
     }
 }

@@ -4,13 +4,19 @@ mod deploy;
 
 use std::time::Duration;
 
+use seawall_needs::{Need, catalog};
+
 use crate::run::{self, Failure};
-use crate::servers::{self, CONSUL_PACKAGE, Install};
 use crate::stages::{self, Stage};
-use crate::{bench, docs, fuzz, install, lint};
+use crate::{bench, docs, fuzz, install, lint, setup};
 
 /// Several times the duration of a clean run of all checks on two cores.
 const TIME_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
+
+const DRILL_NEEDS: &[&Need] = {
+    use catalog::*;
+    &[HOSTS, DISK, BIRD, NFTABLES, PATRONI, PGBACKREST, REDIS, SEAWEEDFS, TCPDUMP]
+};
 
 struct Check {
     stage: Stage,
@@ -31,6 +37,7 @@ const CHECKS: &[Check] = &[
     check!("linters", lint::negative_control),
     check!("consul", consul),
     check!("deploy", deploy::verify),
+    check!("scenarios", scenarios),
     check!("bench", || bench::run(&["--smoke".to_owned()])),
     check!("drills", drills),
     check!("install", install::verify),
@@ -45,6 +52,10 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
         [name] => (find(name)?.run)(),
         _ => Err(Failure::usage("verify takes at most one argument, the name of a check")),
     }
+}
+
+pub(crate) fn is_check(name: &str) -> bool {
+    find(name).is_ok()
 }
 
 fn find(name: &str) -> Result<&'static Check, Failure> {
@@ -71,26 +82,24 @@ fn simulator() -> Result<(), Failure> {
 
 /// Runs the registry's differential test against a live Consul as well as its recorded responses.
 fn consul() -> Result<(), Failure> {
-    let binary = match std::env::var_os("SEAWALL_CONSUL") {
-        Some(binary) => binary.into(),
-        None => servers::from_conda("consul", CONSUL_PACKAGE).map_err(|failure| {
-            let advice =
-                format!("install micromamba, or set SEAWALL_CONSUL to the binary of {CONSUL_PACKAGE}");
-            Failure::new(format!("{}; {advice}", failure.message))
-        })?,
-    };
+    setup::require(&[catalog::CONSUL])?;
     let test = ["xtask", "test", "-p", "seawall-registry", "consul::"];
-    run::checked(run::cargo(test).env("SEAWALL_CONSUL", binary))
+    run::checked(run::cargo(test).env("SEAWALL_CONSUL", setup::program("consul")))
+}
+
+/// The tests that wait for real failovers. A check that could not run has not passed, so a skip fails as in CI.
+fn scenarios() -> Result<(), Failure> {
+    run::checked(run::cargo(["xtask", "test", "--scenarios"]).env("CI", "true"))
 }
 
 /// Runs every drill and negative control. They depend on timing, so they use the release build.
 fn drills() -> Result<(), Failure> {
-    let servers = Install::start();
+    setup::require(DRILL_NEEDS)?;
     let binary = run::build_release()?;
-    servers.finish(servers::Stage::Test)?;
     run::checked(
         run::cargo(["test", "--workspace", "--test", "drill_matrix", "--", "--nocapture"])
-            .env("SEAWALL_BINARY", binary),
+            .env("SEAWALL_BINARY", binary)
+            .env("PATH", setup::search_path()),
     )
 }
 

@@ -170,7 +170,7 @@ impl Rendered {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
+    use seawall_testkit::needs;
 
     use super::*;
 
@@ -196,7 +196,7 @@ mod tests {
         let rendered = render(&config(&password)).unwrap();
         assert!(rendered.write(&main).unwrap_err().contains("Seawall did not write it"));
         rendered.write(&own).and_then(|()| rendered.write(&own)).unwrap();
-        let parsed = Command::new("/usr/sbin/bird").args(["-p", "-c"]).arg(&main).output().unwrap();
+        let parsed = needs::command("bird").args(["-p", "-c"]).arg(&main).output().unwrap();
         assert!(parsed.status.success(), "{parsed:?}\n{}", rendered.text);
     }
 

@@ -1,8 +1,6 @@
 //! Tests push notifications against receivers on loopback.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use base64::Engine;
@@ -12,6 +10,7 @@ use seawall_chat::Config;
 use seawall_chat::push::WebhookConfig;
 use seawall_testkit::http::receiver::{Received, Receiver};
 use seawall_testkit::http::request;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
@@ -20,7 +19,6 @@ use tempfile::TempDir;
 use crate::gateway_support::{ALL_INTENTS, Process, TestGuild, TestUser, config};
 use crate::rest_support::text;
 
-const PACKAGE: &str = "http-ece==1.2.1";
 const SUBSCRIPTIONS: &str = "v10/users/@me/push-subscriptions";
 const SECRET: [u8; 32] = [7; 32];
 /// `push_browser.py` has the private key.
@@ -87,26 +85,18 @@ fn metric(chat: &Process, name: &str) -> u64 {
 }
 
 fn decrypt(requests: &[Received]) -> Vec<Value> {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
-    let run = |python: &mut Command| {
-        let output = python.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    };
-    if !dir.exists() {
-        // Tests run at once, so the package appears by a rename.
-        let staging = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        run(Command::new("python3")
-            .args(["-m", "pip", "install", "--quiet", PACKAGE, "--target"])
-            .arg(staging.path()));
-        drop(std::fs::rename(staging.path(), &dir));
-    }
-    let mut python = Command::new("python3");
-    python.env("PYTHONPATH", dir).args(["-c", include_str!("push_browser.py")]);
+    let mut python = needs::python(needs::HTTP_ECE);
+    python.args(["-c", include_str!("push_browser.py")]);
     for request in requests {
         python.arg(request.header("authorization")).arg(URL_SAFE_NO_PAD.encode(&request.bytes));
     }
-    run(&mut python).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let output = python.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout)
+        .unwrap()
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

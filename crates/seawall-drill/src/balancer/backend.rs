@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
+use seawall_rig::fault::process::POLL_INTERVAL;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -19,8 +20,6 @@ use tokio::time::sleep;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
-
-use crate::fault::process::POLL_INTERVAL;
 
 /// Only a killed or frozen backend fails this probe, so it does not hide the other faults.
 pub(crate) const PROBE_PATH: &str = "/healthz";
@@ -211,7 +210,7 @@ async fn echo(mut stream: BufReader<TcpStream>, key: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault::process::free_port;
+    use seawall_rig::fault::process::free_port;
 
     #[tokio::test]
     async fn each_mode_sends_what_it_describes() {

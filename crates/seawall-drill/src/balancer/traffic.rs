@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use seawall_policy::Rng;
+use seawall_rig::client::Client;
 
-use crate::client::Client;
 use crate::load::{Call, CallFuture, Failure, Operation, Workload};
 
 /// The failure of a 200 response whose body is not its request's.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::endpoint::{self, Endpoint};
 use serde_json::{Value as Json, json};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -20,7 +21,6 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::ChatMessage;
-use crate::endpoint::{self, Endpoint};
 
 /// GUILDS, GUILD_MESSAGES, MESSAGE_CONTENT.
 const INTENTS: u64 = 1 | 1 << 9 | 1 << 15;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::Full;
+use seawall_rig::{Client, Endpoint};
 use serde_json::{Value as Json, json};
 
 use super::ChatMessage;
-use crate::{Client, Endpoint};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -5,8 +5,9 @@
 use std::io;
 use std::time::Duration;
 
+use seawall_rig::Endpoint;
+
 use super::resp::{Connection, Reply};
-use crate::Endpoint;
 
 /// Timeout per request, including the time to connect.
 const TIMEOUT: Duration = Duration::from_secs(8);

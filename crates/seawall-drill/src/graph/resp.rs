@@ -2,9 +2,8 @@
 
 use std::io;
 
+use seawall_rig::endpoint::Socket;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-
-use crate::endpoint::Socket;
 
 /// Longest line, such as an integer or an error message, in bytes.
 const LINE_MAX: u64 = 4_096;

@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::Endpoint;
 
 use super::client::GraphClient;
 use super::ledger::{Edge, FRIEND, LIKES, Ledger, List, Object, REQUESTED, inverse};
 use super::resp::Reply;
-use crate::Endpoint;
 
 /// Most objects that a worker keeps.
 const OBJECTS_MAX: usize = 24;

@@ -9,9 +9,9 @@ use http::{HeaderName, HeaderValue, Method, Request, Uri, header};
 use http_body_util::Full;
 use seawall_net::transport::Connector;
 use seawall_policy::Clock;
+use seawall_rig::client::Client;
 
 use super::{Call, CallFuture, Failure, Operation, Plan, Report, Schedule, Stop, Workload};
-use crate::client::Client;
 
 #[derive(Debug, Clone)]
 pub struct RepeatedRequest {
@@ -101,7 +101,7 @@ pub fn measure(
     in_flight_max: usize,
     clock: Arc<dyn Clock>,
 ) -> std::io::Result<Report> {
-    let target = crate::Endpoint::new(request.target, request.connector.clone());
+    let target = seawall_rig::Endpoint::new(request.target, request.connector.clone());
     let plan = Plan { schedule, target, in_flight_max, connect_timeout: request.timeout };
     crate::block_on(super::run(&plan, Arc::new(request), clock, Stop::never()))
 }

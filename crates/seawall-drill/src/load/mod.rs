@@ -24,11 +24,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::Endpoint;
+use seawall_rig::client::{CallError, Client};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::Endpoint;
-use crate::client::{CallError, Client};
 use recorder::Recorder;
 pub use report::{BIN, Bin, Latency, OperationReport, Report, Second};
 pub use schedule::{Arrival, Arrivals, PER_SECOND_MAX, Schedule, ScheduleError, Spacing, Step};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
+use seawall_rig::client::Client;
 
 use super::{Recording, Shared, wire};
 use crate::check::linearizable::key::{KeyResponse, KeyValue, Operation};
 use crate::check::linearizable::{Call, Outcome};
-use crate::client::Client;
 
 /// Longest pause between calls, in milliseconds. Without it the load would depend on the machine's speed.
 const PAUSE_MS_MAX: u64 = 4;

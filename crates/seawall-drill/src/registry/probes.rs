@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use seawall_policy::{Clock, Rng};
+use seawall_rig::client::Client;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::sleep;
 
 use super::wire;
-use crate::client::Client;
 
 /// Short, because a restarted follower is without its state for only tens of milliseconds.
 const READ_INTERVAL: Duration = Duration::from_millis(3);

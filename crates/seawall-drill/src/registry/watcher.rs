@@ -7,12 +7,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use seawall_rig::client::Client;
 use tokio::task::JoinSet;
 
 use super::{Shared, wire};
 use crate::check::linearizable::key::{Key, KeyResponse, Operation};
 use crate::check::linearizable::{Call, History, Outcome};
-use crate::client::Client;
 
 /// The blocking query's `wait`; a node may add up to 1/16 as jitter.
 const WAIT: Duration = Duration::from_secs(60);

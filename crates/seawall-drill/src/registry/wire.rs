@@ -7,11 +7,11 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use seawall_rig::client::CallError;
 use serde::Deserialize;
 
 use crate::check::linearizable::Outcome;
 use crate::check::linearizable::key::{KeyResponse, KeyValue, Operation};
-use crate::client::CallError;
 use crate::load::Failure;
 
 const INDEX_HEADER: &str = "x-consul-index";

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use seawall_policy::{Clock, Mono};
+use seawall_rig::client::Client;
 use serde::Deserialize;
 use tokio::task::{JoinError, JoinSet};
 
 use super::wire;
-use crate::client::Client;
 
 /// Timeout after which the writer tries the next node. A write normally takes a few milliseconds.
 const TIMEOUT: Duration = Duration::from_millis(250);

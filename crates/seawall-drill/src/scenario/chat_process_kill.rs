@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::Endpoint;
+use seawall_rig::fault::process::{POLL_INTERVAL, free_ports};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -24,12 +26,10 @@ use super::{
     Control, DrillError, Mechanism, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target,
     Value,
 };
-use crate::Endpoint;
 use crate::chat::ChatMessage;
 use crate::chat::listener::{Listener, SessionLog};
 use crate::chat::sender::MessageSender;
 use crate::chat::tally::tally;
-use crate::fault::process::{POLL_INTERVAL, free_ports};
 
 const KILLS: &str = "kills";
 const RTO: &str = "recovery (RTO)";

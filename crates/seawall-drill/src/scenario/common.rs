@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
+use seawall_rig::Endpoint;
 use tokio::task::JoinSet;
 
 use super::recovery::Recovery;
 use super::{DrillError, Repeat, RunContext, Value};
-use crate::Endpoint;
 use crate::check::ledger::Verification;
 use crate::load::{self, Plan, Schedule, ScheduleError, Stopper, Workload};
 

@@ -25,6 +25,9 @@ use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::client::Client;
+use seawall_rig::fault::process::POLL_INTERVAL;
+use seawall_rig::fault::{Stream, Toxic};
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
@@ -35,9 +38,6 @@ use super::{
     Control, DrillError, Event, Mechanism, NegativeControl, Repeat, RepeatFuture, RunContext, Scenario,
     Target, Value,
 };
-use crate::client::Client;
-use crate::fault::process::POLL_INTERVAL;
-use crate::fault::{Stream, Toxic};
 use crate::load::{self, Call, CallFuture, Failure, Operation, Plan, Schedule, Stop, Stopper, Workload};
 
 const FAILED_READS: &str = "reads not answered";

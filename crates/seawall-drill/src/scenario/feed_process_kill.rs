@@ -15,6 +15,8 @@ use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::Full;
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::fault::process::POLL_INTERVAL;
+use seawall_rig::{Client, Endpoint};
 use serde_json::{Value as Json, json};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -25,8 +27,6 @@ use super::fleet::{FeedFleet, Victim};
 use super::{
     Control, DrillError, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target, Value,
 };
-use crate::fault::process::POLL_INTERVAL;
-use crate::{Client, Endpoint};
 
 const KILLS: &str = "kills";
 const RTO: &str = "recovery (RTO)";

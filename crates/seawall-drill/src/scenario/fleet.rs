@@ -21,13 +21,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
+use seawall_rig::client::Client;
+use seawall_rig::fault::process::{POLL_INTERVAL, Process, Spec, free_ports};
 use serde_json::Value as Json;
 use tokio::time::sleep;
 
 use super::common::ACK_BEFORE_COMMIT;
 use super::{DrillError, Mechanism, RunContext};
-use crate::client::Client;
-use crate::fault::process::{POLL_INTERVAL, Process, Spec, free_ports};
 pub(super) use balanced::{Balanced, Layout, poll};
 pub(super) use cached::{CachedLinks, STORE_PERMITS};
 pub(super) use proxied::ProxiedFeed;

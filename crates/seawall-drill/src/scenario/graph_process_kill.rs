@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::fault::process::POLL_INTERVAL;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -23,7 +24,6 @@ use super::{
     Control, DrillError, Mechanism, NegativeControl, Options, Repeat, Report, RunContext, Scenario, Target,
     Value,
 };
-use crate::fault::process::POLL_INTERVAL;
 use crate::graph::audit::{Findings, compare, pending_repairs};
 use crate::graph::client::GraphClient;
 use crate::graph::worker::{LastSuccess, Shared, Worker, WorkerReport};

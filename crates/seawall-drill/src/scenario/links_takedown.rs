@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use seawall_policy::{Mono, Rng};
+use seawall_rig::client::Client;
 use tokio::time::sleep;
 
 use super::common::{count_errors, join_load, random_duration, start_load};
 use super::fleet::{SharedCacheLinks, wire};
 use super::traffic::{CREATE, FOLLOW, TIMEOUT, Traffic};
 use super::{Control, DrillError, NegativeControl, REPEATS, Repeat, RunContext, Scenario, Target, Value};
-use crate::client::Client;
 
 const PROCESSES: &str = "slowest takedown, until every process refuses";
 const REDIS: &str = "slowest takedown, until Redis drops the link";

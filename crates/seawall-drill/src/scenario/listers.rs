@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seawall_policy::Rng;
+use seawall_rig::client::{Client, RESPONSE_BYTES_MAX};
 use tokio::task::JoinSet;
 
 use super::DrillError;
 use super::common::random_duration;
 use super::fleet::wire::{self, Rejection};
-use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::load::{Call, CallFuture, Failure, Operation, Workload};
 
 /// The operation's name in reports.
@@ -202,7 +202,8 @@ async fn run_client(balancer: SocketAddr, mut rng: Rng, is_stopped: Arc<AtomicBo
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{Server, mock_response};
+    use seawall_testkit::http::mock::{Server, mock_response};
+
     use super::*;
 
     async fn run_spike(status: &'static str, body: &'static str) -> Tally {

@@ -40,9 +40,6 @@ mod registry_process_kill;
 pub mod report;
 mod restore;
 mod shard_split;
-#[cfg(test)]
-#[path = "../../tests/it/support.rs"]
-mod support;
 mod traffic;
 pub mod verdict;
 
@@ -55,9 +52,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Clock, Rng};
+use seawall_rig::fault::process::ProcessError;
+use seawall_rig::hosts::RigError;
 
-use crate::fault::process::ProcessError;
-use crate::rig::RigError;
 pub use report::{Event, Repeat, Report};
 pub use verdict::{Measure, Target, Value, Verdict};
 

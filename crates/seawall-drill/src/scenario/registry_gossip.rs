@@ -9,14 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::Full;
+use seawall_rig::client::Client;
+use seawall_rig::fault::process::{Process, free_ports};
 use tokio::time::sleep;
 
 use super::fleet::spec;
 use super::{
     Control, DrillError, Mechanism, NegativeControl, REPEATS, Repeat, RunContext, Scenario, Target, Value,
 };
-use crate::client::Client;
-use crate::fault::process::{Process, free_ports};
 
 const ONE: &str = "one registration";
 const ALL: &str = "one at every node";

@@ -11,6 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::Full;
+use seawall_rig::client::Client;
+use seawall_rig::fault::proxy::Proxy;
+use seawall_rig::fault::{Stream, Toxic};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -18,9 +21,6 @@ use tokio::time::sleep;
 
 use super::fleet::{ClusterOptions, RegistryCluster};
 use super::{Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value};
-use crate::client::Client;
-use crate::fault::proxy::Proxy;
-use crate::fault::{Stream, Toxic};
 
 const EVICTED: &str = "live instances evicted";
 const UNMARKED: &str = "silent and not marked";

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
 use seawall_policy::{Clock, Rng};
+use seawall_rig::{Client, Endpoint};
 
 use super::DrillError;
 use super::fleet::wire;
 use crate::check::ledger::{AcknowledgedWrite, Ledger, ReadBack, Verification};
 use crate::load::{Call, CallFuture, Failure, Operation, Workload};
-use crate::{Client, Endpoint};
 
 /// The operations' names in reports.
 pub(super) const FOLLOW: &str = "GET";
@@ -218,7 +218,9 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::super::support::{MockResponse, Server, clock, mock_response};
+    use seawall_testkit::clock::TestClock;
+    use seawall_testkit::http::mock::{MockResponse, Server, mock_response};
+
     use super::*;
 
     /// A bug of the mock links server.
@@ -283,7 +285,7 @@ mod tests {
             async move { response }
         })
         .await;
-        let traffic = Traffic::new(clock(), [1, 1, 1]);
+        let traffic = Traffic::new(TestClock::new(), [1, 1, 1]);
         let mut client = Traffic::connect(server.address);
         let mut errors = Vec::new();
         for operation in [1, 2, 0] {

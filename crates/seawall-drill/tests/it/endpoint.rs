@@ -10,15 +10,14 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use seawall_drill::graph::client::GraphClient;
 use seawall_drill::graph::resp::Reply;
-use seawall_drill::rig::{Authority, Redis};
-use seawall_drill::{Client, Endpoint, Trust};
+use seawall_rig::hosts::{Authority, Redis};
+use seawall_rig::{Client, Endpoint, Trust};
 use seawall_testkit::hosts::network;
+use seawall_testkit::http::mock::{Server, mock_response};
 use seawall_testkit::wait::HANG;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
-
-use crate::support::{Server, mock_response};
 
 /// The response's body, or what the attempts met.
 async fn get(client: &mut Client) -> Result<String, String> {
@@ -106,7 +105,7 @@ async fn request_is_retried_once_on_another_server() {
 
 #[test]
 fn resp_client_authenticates_over_tls_and_moves_to_the_next_server() {
-    let Some([client, db]) = &network(["client", "db"]) else { return };
+    let [client, db] = &network(["client", "db"]);
     let redis = Redis::create(db, &[]).unwrap();
     let trust = Trust::from_file(redis.ca_file()).unwrap();
     let ping = async |token: &str| {

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::Full;
 use seawall_drill::load::{Plan, Report, Schedule, Spacing, Stop, Stopper, http::RepeatedRequest, run};
-use seawall_drill::{CallError, Client};
 use seawall_policy::Clock;
-
-use crate::support::{Server, clock, mock_response};
+use seawall_rig::{CallError, Client};
+use seawall_testkit::clock::TestClock;
+use seawall_testkit::http::mock::{Server, mock_response};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -51,7 +51,7 @@ fn get() -> Request<Full<Bytes>> {
 
 #[tokio::test]
 async fn open_loop_latency_reflects_a_stall() {
-    let clock = clock();
+    let clock = TestClock::new();
     let server = stalling(clock.clone()).await;
     let report = load(&server, even(200.0, ms(1_200)), 256, clock).await;
     assert_eq!((report.unsent, report.errors.len()), (0, 0), "{}", report.table());
@@ -61,7 +61,7 @@ async fn open_loop_latency_reflects_a_stall() {
 
 #[tokio::test]
 async fn closed_loop_client_hides_the_same_stall() {
-    let clock = clock();
+    let clock = TestClock::new();
     let server = stalling(clock.clone()).await;
     let started = clock.now();
     let mut client = Client::new(server.address, SECOND);
@@ -79,7 +79,7 @@ async fn closed_loop_client_hides_the_same_stall() {
 
 #[tokio::test]
 async fn arrivals_over_the_in_flight_limit_count_as_unsent() {
-    let clock = clock();
+    let clock = TestClock::new();
     let server = Server::start(|_| async {
         tokio::time::sleep(ms(200)).await;
         mock_response("200 OK", "")
@@ -96,7 +96,7 @@ async fn arrivals_over_the_in_flight_limit_count_as_unsent() {
 
 #[tokio::test]
 async fn failures_are_counted_by_kind() {
-    let clock = clock();
+    let clock = TestClock::new();
     let n = Arc::new(AtomicU64::new(0));
     let server = Server::start(move |_| {
         let n = n.fetch_add(1, Ordering::Relaxed);
@@ -119,7 +119,7 @@ async fn failures_are_counted_by_kind() {
 
 #[tokio::test]
 async fn stopper_ends_the_load_early() {
-    let clock = clock();
+    let clock = TestClock::new();
     let server = Server::start(|_| async { mock_response("200 OK", "") }).await;
     let url = format!("http://{}/", server.address);
     let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), SECOND).unwrap();

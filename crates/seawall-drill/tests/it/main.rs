@@ -1,11 +1,6 @@
 //! Tests the drill tooling against real sockets and processes, without Seawall itself.
 #![expect(clippy::unwrap_used, reason = "a test that cannot set itself up should panic")]
 
-mod disk;
 mod endpoint;
 mod load;
-mod process;
-mod proxy;
 mod registry;
-mod rig;
-mod support;

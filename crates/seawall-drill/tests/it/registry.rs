@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use seawall_drill::check::linearizable::CheckResult;
 use seawall_drill::registry::{Load, Plan, Recording};
-
-use crate::support::{MockResponse, Server, clock, mock_response};
+use seawall_testkit::clock::TestClock;
+use seawall_testkit::http::mock::{MockResponse, Server, mock_response};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Behavior {
@@ -103,7 +103,7 @@ async fn record_history(behavior: Behavior) -> (Recording, CheckResult) {
         timeout: Duration::from_secs(30),
         seed: 5,
     };
-    let mut load = Load::start(plan, clock());
+    let mut load = Load::start(plan, TestClock::new());
     while served.lock().unwrap().requests < REQUESTS {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

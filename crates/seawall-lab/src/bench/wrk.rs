@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use seawall_drill::fault::process::{Process, Spec};
+use seawall_rig::fault::process::{Process, Spec};
 use tempfile::TempDir;
 
 use crate::LabError;

@@ -1,5 +1,5 @@
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use seawall_net::tls::{
     client_config, server_config, subject,
 };
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -39,7 +40,7 @@ fn trusting(ca: &Authority) -> ClientOptions {
 }
 
 fn openssl(dir: &Path, arguments: &str) {
-    let output = Command::new("openssl").current_dir(dir).args(arguments.split(' ')).output().unwrap();
+    let output = needs::command("openssl").current_dir(dir).args(arguments.split(' ')).output().unwrap();
     assert!(output.status.success(), "{arguments}: {output:?}");
 }
 
@@ -65,7 +66,7 @@ async fn connect(server: &ServerOptions, client: &Arc<ClientConfig>, name: &str)
 async fn s_client(server: &ServerOptions, dir: &Path, arguments: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let arguments = format!("s_client -ign_eof -connect {} {arguments}", listener.local_addr().unwrap());
-    let mut command = tokio::process::Command::new("openssl");
+    let mut command = tokio::process::Command::from(needs::command("openssl"));
     command.current_dir(dir).args(arguments.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
     let accept = async {
         let (stream, _) = listener.accept().await.unwrap();

@@ -1,12 +1,11 @@
 //! Compares the query engine and the alert evaluator with Prometheus: `promtool test rules` gets the same series,
 //! and our results as its expectations. JSON is YAML, so the test files are written as JSON.
 
-use std::process::Command;
-
 use regex::Regex;
 use seawall_operator::alerts::{Alert, Config, Evaluator, Rules, State, dashboards};
 use seawall_operator::tsdb::{Labels, NAME, Sample, Tsdb};
 use seawall_policy::{Wall, duration};
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 const RULE_CASES: &str = include_str!("../../../../deploy/prometheus/rules_test.yml");
@@ -19,7 +18,7 @@ fn promtool(tests: &[Value], rules: &str) -> Result<(), String> {
     std::fs::write(dir.path().join("rules.yml"), rules).unwrap();
     std::fs::write(dir.path().join("test.yml"), file.to_string()).unwrap();
     let output =
-        Command::new("promtool").args(["test", "rules", "test.yml"]).current_dir(&dir).output().unwrap();
+        needs::command("promtool").args(["test", "rules", "test.yml"]).current_dir(&dir).output().unwrap();
     output
         .status
         .success()

@@ -5,12 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall_drill::fault::process::free_ports;
 use seawall_net::clock::SystemClock;
 use seawall_policy::Clock;
 use seawall_registry::Config;
 use seawall_registry::config::ClusterConfig;
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::free_ports;
 use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -25,12 +25,8 @@ impl Drop for Running {
 }
 
 impl Cli {
-    async fn start() -> Option<Cli> {
-        Some(Cli {
-            consul: ConsulCli::find()?,
-            registry: registry().await,
-            dir: tempfile::tempdir().unwrap(),
-        })
+    async fn start() -> Cli {
+        Cli { consul: ConsulCli::find(), registry: registry().await, dir: tempfile::tempdir().unwrap() }
     }
 
     /// `+` is a space within an argument.
@@ -57,7 +53,7 @@ impl Cli {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_describes_the_cluster() {
-    let Some(cli) = Cli::start().await else { return };
+    let cli = Cli::start().await;
     for (args, text) in [
         ("members", "alive server 1.15.4 2 dc1"),
         ("members -wan", "registry-1.dc1 127.0.0.1:"),
@@ -73,7 +69,7 @@ async fn cli_describes_the_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_changes_services_keys_and_maintenance() {
-    let Some(cli) = Cli::start().await else { return };
+    let cli = Cli::start().await;
     cli.run("services register -name=web -id=w1 -tag=blue -port=80 -meta=env=prod").await;
     assert_eq!(cli.run("catalog services -tags").await, "consul web blue");
     cli.registry.put_ok("/v1/catalog/register", r#"{"Node":"ext","Address":"10.1.0.1"}"#).await;
@@ -100,7 +96,7 @@ async fn cli_changes_services_keys_and_maintenance() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_watch_handles_each_event_once() {
-    let Some(cli) = Cli::start().await else { return };
+    let cli = Cli::start().await;
     let _watch = cli.spawn("watch -type=event -name=deploy cat+>>handled");
     let handled = || std::fs::read_to_string(cli.dir.path().join("handled")).unwrap_or_default();
     let mut ids = Vec::new();

@@ -199,7 +199,7 @@ async fn fail_the_disk(shard: &Shard, deadline: Mono) {
 
 #[test]
 fn failed_commit_is_unknown_and_resolved_by_retry() {
-    let data = tempfile::tempdir().unwrap();
+    let data = seawall_testkit::disk_dir();
     let mut child = child("disk", data.path(), 1);
     let acks = read_acks(&mut child).count();
     assert!(child.wait().unwrap().success());

@@ -4,6 +4,7 @@
 //! same functions without a runtime, and a keep-alive connection.
 
 pub mod blocking;
+pub mod mock;
 pub mod receiver;
 mod response;
 

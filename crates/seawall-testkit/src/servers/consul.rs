@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use seawall_drill::fault::process::free_ports;
+use seawall_rig::fault::process::free_ports;
 
 use super::program::pinned;
 use super::{Server, free_address, temp_dir};

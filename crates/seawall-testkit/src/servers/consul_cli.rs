@@ -1,28 +1,21 @@
 //! Consul's command-line client, unmodified.
-//!
-//! Debian does not have it. `cargo xtask test` installs it from conda-forge and sets `SEAWALL_CONSUL_CLI`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use super::program::Program;
-
-const CONSUL: Program = Program { name: "consul", package: "consul" };
+use super::program::CONSUL;
 
 /// The `consul` binary.
 #[derive(Debug, Clone)]
 pub struct ConsulCli(PathBuf);
 
 impl ConsulCli {
-    /// Finds it, or records that the calling test is skipped if it is not installed.
+    /// # Panics
+    /// If the test has not declared `needs!(CONSUL)`.
     #[must_use]
-    pub fn find() -> Option<ConsulCli> {
-        let binary = std::env::var_os("SEAWALL_CONSUL_CLI").map(PathBuf::from).or_else(|| CONSUL.find().ok());
-        if binary.is_none() {
-            crate::hosts::record_skip("Consul is not installed");
-        }
-        binary.map(ConsulCli)
+    pub fn find() -> ConsulCli {
+        ConsulCli(CONSUL.find().expect("Consul is installed"))
     }
 
     /// A command that talks to `address`. It inherits no `CONSUL_*` variable and does not check for updates.

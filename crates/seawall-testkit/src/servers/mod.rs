@@ -26,7 +26,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use seawall_drill::fault::process::{Process, Spec, free_port};
+use seawall_rig::fault::process::{Process, Spec, free_port};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 

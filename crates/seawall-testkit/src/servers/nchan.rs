@@ -4,19 +4,16 @@
 //! a slow subscriber misses none.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::program::{NCHAN, NGINX, pinned};
 use super::{Server, free_address, temp_dir, write};
 use crate::ServerError;
 
-/// Where Debian keeps nginx's modules.
-const MODULES: &str = "/usr/lib/nginx/modules";
-
 /// Starts it on a free port, pinned to `core` if given.
 pub async fn start(core: Option<u32>) -> Result<Server, ServerError> {
     let binary = NGINX.find()?;
-    let module = NCHAN.find_among([PathBuf::from(MODULES)])?;
+    let module = NCHAN.find()?;
     let address = free_address()?;
     let dir = temp_dir()?;
     let file = dir.path().join("nginx.conf");

@@ -5,7 +5,7 @@ use super::program::Program;
 use super::{Server, free_address, write};
 use crate::ServerError;
 
-const PGBOUNCER: Program = Program { name: "pgbouncer", package: "pgbouncer" };
+const PGBOUNCER: Program = Program { name: "pgbouncer" };
 
 /// A running PgBouncer. Dropping it stops it.
 #[derive(Debug)]

@@ -1,5 +1,4 @@
-//! Starts a new cluster of Debian's PostgreSQL, with its default durability (`fsync` and synchronous commit
-//! on).
+//! Starts PostgreSQL: [`start`] with its default durability, for benchmarks, and a [`Cluster`] for tests.
 //!
 //! PostgreSQL refuses to run as root, so under root it runs as `postgres` (or else `nobody`), which then owns
 //! the directory. Clients connect by TCP, as to the other servers, and need no password: it listens only on
@@ -14,11 +13,11 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getuid, kill_process};
-use seawall_drill::fault::process::Process;
+use seawall_rig::fault::process::Process;
 use tempfile::TempDir;
 
 use super::memory::in_cgroup;
-use super::program::{BASEBACKUP, INITDB, POSTGRES, PSQL, Program, SETPRIV, pinned, postgres_bin_dirs};
+use super::program::{BASEBACKUP, INITDB, POSTGRES, PSQL, Program, SETPRIV, pinned};
 use super::{CommandLine, Server, StopMode, free_address, spec, stop, temp_dir, wait_until};
 use crate::ServerError;
 use crate::wait::{HANG, eventually_blocking};
@@ -35,7 +34,7 @@ pub(super) type UserIds = (u32, u32);
 
 /// Starts a new cluster on a free port, pinned to `core` and inside the cgroup `group` if given.
 pub async fn start(core: Option<u32>, group: Option<&Path>) -> Result<Server, ServerError> {
-    let binary = POSTGRES.find_among(postgres_bin_dirs())?;
+    let binary = POSTGRES.find()?;
     let (dir, user) = owned_temp_dir()?;
     let data = dir.path().join("data");
     copy_template(dir.path(), &data, user).await?;
@@ -50,6 +49,8 @@ pub async fn start(core: Option<u32>, group: Option<&Path>) -> Result<Server, Se
 }
 
 /// A cluster that tests can crash, restart and replicate. Dropping it stops it and removes its directory.
+///
+/// It runs with `fsync=off`, since the crash of a process loses nothing that it has written.
 #[derive(Debug)]
 pub struct Cluster {
     /// None while it is stopped.
@@ -85,7 +86,7 @@ impl Cluster {
 
     async fn launch(dir: TempDir, user: Option<UserIds>, settings: &[&str]) -> Result<Cluster, ServerError> {
         let (data, address) = (dir.path().join("data"), free_address()?);
-        let settings = settings.iter().map(|&s| s.to_owned()).collect();
+        let settings = ["fsync=off"].iter().chain(settings).map(|&s| s.to_owned()).collect();
         let mut cluster = Cluster { process: None, data, settings, address, user, dir };
         cluster.start().await?;
         Ok(cluster)
@@ -93,7 +94,7 @@ impl Cluster {
 
     /// Restarts it with the same data and port.
     pub async fn start(&mut self) -> Result<(), ServerError> {
-        let binary = POSTGRES.find_among(postgres_bin_dirs())?;
+        let binary = POSTGRES.find()?;
         let args = arguments(self.dir.path(), &self.data, self.address, &self.settings);
         let spec = spec("postgres", as_user(self.user, (binary, args))?, self.dir.path());
         let process = self.process.insert(Process::start(&spec)?);
@@ -167,7 +168,7 @@ impl Cluster {
     pub fn psql(&self, script: &[u8]) -> Result<String, ServerError> {
         let file = self.dir.path().join("script.sql");
         fs::write(&file, script).map_err(ServerError::io("write an SQL script"))?;
-        let mut psql = Command::new(PSQL.find_among(postgres_bin_dirs())?);
+        let mut psql = Command::new(PSQL.find()?);
         psql.args(["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1"]);
         output_of(psql.arg("--file").arg(file).arg(self.url()))
     }
@@ -216,7 +217,7 @@ async fn copy_template(dir: &Path, data: &Path, user: Option<UserIds>) -> Result
 
 /// The name changes with the installed server and with the user that owns the files.
 fn template_path(user: Option<UserIds>) -> Result<PathBuf, ServerError> {
-    let server = fs::metadata(POSTGRES.find_among(postgres_bin_dirs())?);
+    let server = fs::metadata(POSTGRES.find()?);
     let installed = server.map_err(ServerError::io("read the date of the PostgreSQL binary"))?.mtime();
     let uid = user.map_or_else(|| getuid().as_raw(), |(uid, _)| uid);
     let executable = std::env::current_exe().map_err(ServerError::io("find the running executable"))?;
@@ -253,7 +254,7 @@ async fn run(
     user: Option<UserIds>,
     args: Vec<OsString>,
 ) -> Result<(), ServerError> {
-    let command = as_user(user, (program.find_among(postgres_bin_dirs())?, args))?;
+    let command = as_user(user, (program.find()?, args))?;
     let name = program.name.to_owned();
     let status = Process::start(&spec(&name, command, dir))?.wait_exit(CREATE_TIMEOUT).await?;
     if !status.success() {

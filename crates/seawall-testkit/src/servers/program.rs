@@ -6,73 +6,80 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::ServerError;
+use crate::needs::{Need, assert_declared};
 
-/// A third-party program and the Debian package that contains it.
+/// A third-party program of the base system or of a [`Need`].
 #[derive(Debug, Clone, Copy)]
 pub struct Program {
     pub name: &'static str,
-    pub package: &'static str,
 }
 
 /// The web server used as a benchmark baseline.
-pub const NGINX: Program = Program { name: "nginx", package: "nginx-light" };
+pub const NGINX: Program = Program { name: "nginx" };
 /// nginx's module for proxying TCP.
-pub const NGINX_STREAM: Program = Program { name: "ngx_stream_module.so", package: "libnginx-mod-stream" };
+pub const NGINX_STREAM: Program = Program { name: "ngx_stream_module.so" };
 /// An HTTP cache that can be purged.
-pub const VARNISH: Program = Program { name: "varnishd", package: "varnish" };
+pub const VARNISH: Program = Program { name: "varnishd" };
 /// The balancer's other baseline.
-pub const HAPROXY: Program = Program { name: "haproxy", package: "haproxy" };
+pub const HAPROXY: Program = Program { name: "haproxy" };
 /// The load generator for TLS and HTTP/2.
-pub const H2LOAD: Program = Program { name: "h2load", package: "nghttp2-client" };
+pub const H2LOAD: Program = Program { name: "h2load" };
 /// The baseline for GeoDNS.
-pub const GDNSD: Program = Program { name: "gdnsd", package: "gdnsd" };
+pub const GDNSD: Program = Program { name: "gdnsd" };
 /// The load generator for DNS.
-pub const DNSPERF: Program = Program { name: "dnsperf", package: "dnsperf" };
+pub const DNSPERF: Program = Program { name: "dnsperf" };
 /// The standard DNS client.
-pub const DIG: Program = Program { name: "dig", package: "bind9-dnsutils" };
+pub const DIG: Program = Program { name: "dig" };
 /// A publish/subscribe server with WebSocket support.
-pub const NATS: Program = Program { name: "nats-server", package: "nats-server" };
+pub const NATS: Program = Program { name: "nats-server" };
 /// A publish/subscribe module for nginx. It is a library, but is located like a program.
-pub const NCHAN: Program = Program { name: "ngx_nchan_module.so", package: "libnginx-mod-nchan" };
+pub const NCHAN: Program = Program { name: "ngx_nchan_module.so" };
 /// A cache that speaks RESP.
-pub const REDIS: Program = Program { name: "redis-server", package: "redis-server" };
+pub const REDIS: Program = Program { name: "redis-server" };
 /// The Redis command-line client.
-pub const REDIS_CLI: Program = Program { name: "redis-cli", package: "redis-tools" };
+pub const REDIS_CLI: Program = Program { name: "redis-cli" };
+/// The registry's baseline, and its command-line client.
+pub const CONSUL: Program = Program { name: "consul" };
 /// The database.
-pub const POSTGRES: Program = Program { name: "postgres", package: "postgresql" };
+pub const POSTGRES: Program = Program { name: "postgres" };
 /// The backup tool that `seawall backup` runs for PostgreSQL.
-pub const PGBACKREST: Program = Program { name: "pgbackrest", package: "pgbackrest" };
+pub const PGBACKREST: Program = Program { name: "pgbackrest" };
 /// A key-value store replicated with Raft.
-pub const ETCD: Program = Program { name: "etcd", package: "etcd-server" };
+pub const ETCD: Program = Program { name: "etcd" };
 /// Creates a PostgreSQL data directory.
-pub(crate) const INITDB: Program = Program { name: "initdb", package: "postgresql" };
+pub(crate) const INITDB: Program = Program { name: "initdb" };
 /// PostgreSQL's command-line client.
-pub(crate) const PSQL: Program = Program { name: "psql", package: "postgresql" };
+pub(crate) const PSQL: Program = Program { name: "psql" };
 /// Copies the data directory of a running PostgreSQL server.
-pub(crate) const BASEBACKUP: Program = Program { name: "pg_basebackup", package: "postgresql" };
+pub(crate) const BASEBACKUP: Program = Program { name: "pg_basebackup" };
 /// Runs a program as another user. Always installed on Debian.
-pub(crate) const SETPRIV: Program = Program { name: "setpriv", package: "util-linux" };
+pub(crate) const SETPRIV: Program = Program { name: "setpriv" };
 /// The load generator.
-pub const WRK: Program = Program { name: "wrk", package: "wrk" };
+pub const WRK: Program = Program { name: "wrk" };
 /// Decodes QR codes.
-pub const ZBARIMG: Program = Program { name: "zbarimg", package: "zbar-tools" };
+pub const ZBARIMG: Program = Program { name: "zbarimg" };
 /// Pins a process to a core. Always installed on Debian; pinning is skipped without it.
-const TASKSET: Program = Program { name: "taskset", package: "util-linux" };
+const TASKSET: Program = Program { name: "taskset" };
 
 impl Program {
-    /// Finds the program in `PATH` or the `sbin` directories.
+    /// Finds the program on the machine or in the cache.
+    ///
+    /// # Panics
+    /// If the calling test has not declared it with [`needs!`](crate::needs!).
     pub fn find(self) -> Result<PathBuf, ServerError> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        // Debian installs servers in sbin, which is not in every user's PATH.
-        let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-        self.find_among(dirs)
+        if let Some(need) = Need::providing(self.name) {
+            assert_declared(need);
+        }
+        seawall_needs::find(self.name).ok_or_else(|| self.not_installed())
     }
 
-    pub fn find_among(self, dirs: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf, ServerError> {
-        dirs.into_iter()
-            .map(|dir| dir.join(self.name))
-            .find(|path| path.is_file())
-            .ok_or(ServerError::NotInstalled { program: self.name, package: self.package })
+    fn not_installed(self) -> ServerError {
+        let package = match Need::providing(self.name) {
+            Some(need) if need.debian_packages().is_empty() => need.cached_packages().join(" "),
+            Some(need) => need.debian_packages().join(" "),
+            None => "part of the base system".to_owned(),
+        };
+        ServerError::NotInstalled { program: self.name, package }
     }
 }
 
@@ -107,15 +114,6 @@ impl Cores {
                 .to_owned(),
         }
     }
-}
-
-/// The directories of Debian's PostgreSQL binaries, newest version first.
-pub fn postgres_bin_dirs() -> Vec<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let mut dirs: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
-    dirs.sort();
-    dirs.reverse();
-    dirs
 }
 
 /// Wraps a command to run on `core`. `taskset` execs, so the process id stays the same.
@@ -160,9 +158,9 @@ mod tests {
 
     #[test]
     fn missing_program_error_names_its_package() {
-        let error = NGINX.find_among(["/no/such/folder".into()]).unwrap_err().to_string();
-        assert_eq!(error, "nginx is not installed; on Debian: apt-get install nginx-light");
-        let shell = Program { name: "sh", package: "dash" };
+        assert_eq!(DIG.not_installed().to_string(), "dig is not installed; its package is bind9-dnsutils");
+        assert!(Program { name: "no-such-program" }.find().is_err());
+        let shell = Program { name: "sh" };
         assert!(shell.find().unwrap().is_absolute());
     }
 

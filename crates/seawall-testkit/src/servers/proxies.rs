@@ -81,7 +81,7 @@ events {{ worker_connections {connections}; }}"
                 headers = "proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection upgrade;";
             }
             Protocol::Tcp => {
-                let module = NGINX_STREAM.find_among(["/usr/lib/nginx/modules".into()])?;
+                let module = NGINX_STREAM.find()?;
                 let buffer = if self.bulk { "proxy_buffer_size 256k;" } else { "" };
                 return Ok(format!(
                     "load_module {};\n{main}\nstream {{ server {{ {listen} proxy_pass {backend}; {buffer} }} }}\n",

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::Request;
 use http_body_util::Full;
-use seawall_drill::Client;
-use seawall_drill::fault::process::free_ports;
+use seawall_rig::Client;
+use seawall_rig::fault::process::free_ports;
 
 use super::memory::in_cgroup;
 use super::program::pinned;

@@ -1,20 +1,18 @@
 //! Starts SeaweedFS as an S3 service that checks signatures.
-//!
-//! Debian does not have it. `cargo xtask test` installs it from conda-forge and sets `SEAWALL_WEED`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use seawall_drill::fault::process::free_ports;
-use seawall_drill::rig::{Certificate, S3};
+use seawall_rig::fault::process::free_ports;
+use seawall_rig::hosts::{Certificate, S3};
 
 use super::program::Program;
 use super::{Server, temp_dir, wait_until, write};
 use crate::ServerError;
 use crate::tls::Authority;
 
-const WEED: Program = Program { name: "weed", package: "seaweedfs" };
+const WEED: Program = Program { name: "weed" };
 /// The bucket that exists.
 pub const BUCKET: &str = S3::BUCKET;
 /// `ACCESS_KEY_ID:SECRET_ACCESS_KEY`.
@@ -30,20 +28,14 @@ pub struct SeaweedFs {
 }
 
 impl SeaweedFs {
-    /// Starts it, or records that the calling test is skipped if it is not installed.
-    ///
     /// # Panics
     /// If it does not start.
-    pub async fn start() -> Option<SeaweedFs> {
-        let Some(binary) = std::env::var_os("SEAWALL_WEED").map(PathBuf::from).or_else(|| WEED.find().ok())
-        else {
-            crate::hosts::record_skip("SeaweedFS is not installed");
-            return None;
-        };
-        Some(SeaweedFs::start_binary(binary).await.expect("start SeaweedFS"))
+    pub async fn start() -> SeaweedFs {
+        SeaweedFs::try_start().await.expect("start SeaweedFS")
     }
 
-    async fn start_binary(binary: PathBuf) -> Result<SeaweedFs, ServerError> {
+    async fn try_start() -> Result<SeaweedFs, ServerError> {
+        let binary = WEED.find()?;
         let (dir, authority) = (temp_dir()?, Authority::new());
         let ports = free_ports(S3::PORTS).map_err(ServerError::io("find free ports"))?;
         let credentials_file = dir.path().join("credentials");

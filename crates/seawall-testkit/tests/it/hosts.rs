@@ -26,7 +26,7 @@ fn connect(from: &Host, to: &Host) -> i32 {
 
 #[test]
 fn silent_host_causes_timeouts_and_no_errors_until_restored() {
-    let Some([a, b, silent]) = &network(["a", "b", "silent"]) else { return };
+    let [a, b, silent] = &network(["a", "b", "silent"]);
     silent.silence().unwrap();
     std::thread::scope(|scope| {
         let cases =
@@ -50,7 +50,7 @@ fn children(pid: u32) -> Vec<PathBuf> {
 
 #[test]
 fn killed_test_leaves_no_process_or_namespace() {
-    let Some([host]) = network(["host"]) else { return };
+    let [host] = network(["host"]);
     if env::var_os(VICTIM).is_some() {
         let mut server = host.command("sh");
         server.args(["-c", &format!("echo started; exec sleep {}", 2 * HANG.as_secs())]).status().unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
-use seawall_drill::Client;
+use seawall_rig::Client;
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 use seawall_testkit::servers::seawall::{Seawall, Setup, System};

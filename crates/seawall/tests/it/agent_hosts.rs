@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use seawall_drill::fault::process::Process;
+use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Host, network};
 use seawall_testkit::tls::Authority;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ fn dig(host: &Host, name: &str) -> String {
 
 #[test]
 fn agents_outlast_a_silent_server_and_a_dead_agent_is_failed() {
-    let Some([server, a, b]) = &network(["server", "a", "b"]) else { return };
+    let [server, a, b] = &network(["server", "a", "b"]);
     let ca = Authority::new();
     let _server =
         up(&ca, server, "registry", "exposure.token_file = 'token'\nregistry.listen = '0.0.0.0:8500'");

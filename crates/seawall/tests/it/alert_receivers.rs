@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use seawall_drill::fault::process::{Process, Spec};
 use seawall_policy::Wall;
+use seawall_rig::fault::process::{Process, Spec};
 use seawall_store::outbox::SigningKeys;
 use seawall_testkit::free_address;
 use seawall_testkit::http::receiver::{Received, Receiver};
@@ -28,8 +28,7 @@ fn alertmanager(dir: &Path, addr: SocketAddr, receiver: &Receiver) -> Process {
         format!("--web.listen-address={addr}"),
         "--cluster.listen-address=".to_owned(),
     ];
-    let binary =
-        Program { name: "prometheus-alertmanager", package: "prometheus-alertmanager" }.find().unwrap();
+    let binary = Program { name: "prometheus-alertmanager" }.find().unwrap();
     let spec = Spec {
         name: "alertmanager".into(),
         binary,

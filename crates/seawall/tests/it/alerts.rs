@@ -1,10 +1,10 @@
 //! Checks what an operator monitors: the alert rules, the metrics that the systems export, and the log.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use regex::Regex;
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use crate::harness::{Site, eventually, http_get, json_of, request, seawall, stdout_of};
@@ -15,7 +15,7 @@ const TEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus
 #[test]
 fn alert_rules_pass_promtool_check_and_test() {
     for args in [["check", "rules", RULES], ["test", "rules", TEST]] {
-        let output = Command::new("promtool").args(args).output().unwrap();
+        let output = needs::command("promtool").args(args).output().unwrap();
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     }
 }
@@ -125,7 +125,7 @@ fn metrics_pass_promtool_and_openmetrics_is_sent_on_request() {
         let page = site.dir.join("page");
         std::fs::write(&page, http_get(addr, "/metrics").text()).unwrap();
         let input = std::fs::File::open(page).unwrap();
-        let output = Command::new("promtool").args(["check", "metrics"]).stdin(input).output().unwrap();
+        let output = needs::command("promtool").args(["check", "metrics"]).stdin(input).output().unwrap();
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
         let accept = ["Accept: application/openmetrics-text;version=1.0.0,text/plain;q=0.5"];
         assert!(request(addr, "GET", "/metrics", "localhost", &accept, b"").text().ends_with("# EOF\n"));

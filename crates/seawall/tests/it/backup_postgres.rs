@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use seawall_drill::rig::LocalPostgres;
+use seawall_rig::hosts::LocalPostgres;
 use seawall_testkit::servers::program::PGBACKREST;
 use seawall_testkit::servers::seaweedfs::{BUCKET, SeaweedFs};
 use serde_json::{Value, json};
@@ -248,7 +248,7 @@ fn damage_is_reported_by_verify_and_refused_by_restore() {
 #[test]
 fn up_backs_up_to_s3_and_verifies_on_the_primary_only() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let Some(s3) = runtime.block_on(SeaweedFs::start()) else { return };
+    let s3 = runtime.block_on(SeaweedFs::start());
     let mut fixture = Fixture::new();
     let ca_file = fixture.postgres.dir().join("ca.pem");
     fs::copy(s3.ca_file(), &ca_file).unwrap();

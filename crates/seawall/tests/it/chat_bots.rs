@@ -6,11 +6,11 @@ use std::fs;
 use seawall_chat::storage::hk_guild;
 use seawall_cluster::ownership::Range;
 use seawall_testkit::hosts::{Host, Postgres, rig};
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use crate::chat_server::string;
 use crate::harness::{CHAT_NO_SHEDDING, binary, eventually, stdout_of};
-use crate::{discord_clients, python};
 
 /// curl, for one caller of one chat process.
 #[derive(Clone)]
@@ -127,7 +127,7 @@ impl Session<'_> {
 
 #[test]
 fn discord_py_and_hikari_serve_commands_across_hosts_and_a_kill() {
-    let Some((_network, [edge, db, a, b, c])) = &rig(["edge", "db", "a", "b", "c"]) else { return };
+    let (_network, [edge, db, a, b, c]) = &rig(["edge", "db", "a", "b", "c"]);
     let (postgres, dir) = (Postgres::create(db, &[]).unwrap(), edge.dir().join("cluster"));
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();
     let cluster =
@@ -178,7 +178,7 @@ fn discord_py_and_hikari_serve_commands_across_hosts_and_a_kill() {
     let everyone = json!({ "permissions": (1_071_698_660_929_u64 | 1 << 29).to_string() });
     curl.call("PATCH", &format!("/api/v10/guilds/{guild}/roles/{guild}"), &everyone);
 
-    let names = [("discord_py", discord_clients::PACKAGE), ("hikari", "hikari==2.7.0")];
+    let names = [("discord_py", needs::DISCORD_PY), ("hikari", needs::HIKARI)];
     let bots = names.map(|(name, package)| {
         let bot = create(name, true);
         admin.call(
@@ -189,7 +189,7 @@ fn discord_py_and_hikari_serve_commands_across_hosts_and_a_kill() {
         let channel =
             curl.call("POST", &format!("/api/v10/guilds/{guild}/channels"), &json!({ "name": name }));
         let args = [
-            format!("PYTHONPATH={}", python::install(package).display()),
+            format!("PYTHONPATH={}", package.dir().display()),
             format!("SSL_CERT_FILE={}", file("ca.pem")),
             "python3".to_owned(),
             format!("{}/tests/clients/{name}_commands.py", env!("CARGO_MANIFEST_DIR")),

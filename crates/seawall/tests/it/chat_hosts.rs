@@ -3,17 +3,17 @@
 use std::fs;
 
 use seawall_testkit::hosts::{Host, Postgres, rig};
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use crate::chat_server::string;
 use crate::harness::{CHAT_NO_SHEDDING, binary, eventually, stdout_of};
-use crate::{discord_clients, python};
 
 const PUBLIC: &str = "chat.seawall.test:8443";
 
 #[test]
 fn discord_py_resumes_on_another_host_after_a_freeze_and_a_power_loss() {
-    let Some((network, [edge, db, a, b])) = &rig(["edge", "db", "a", "b"]) else { return };
+    let (network, [edge, db, a, b]) = &rig(["edge", "db", "a", "b"]);
     network.add_name("chat.seawall.test", edge).unwrap();
     let (postgres, dir) = (Postgres::create(db, &[]).unwrap(), edge.dir().join("cluster"));
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();
@@ -80,7 +80,7 @@ fn discord_py_resumes_on_another_host_after_a_freeze_and_a_power_loss() {
     let as_ada = |path: &str, body| call(&login()?, &format!("{PUBLIC}/api/v10/{path}"), body);
 
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/discord_py_listener.py");
-    let path = format!("PYTHONPATH={}", python::install(discord_clients::PACKAGE).display());
+    let path = format!("PYTHONPATH={}", needs::DISCORD_PY.dir().display());
     let environment = [&path, &format!("SSL_CERT_FILE={}", file("ca.pem")), "PYTHONDONTWRITEBYTECODE=1"];
     let _listener = edge
         .start("listener", "env", &[&environment[..], &["python3", script, PUBLIC, &token]].concat())

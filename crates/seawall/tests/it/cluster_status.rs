@@ -9,7 +9,7 @@ use crate::harness::{assert_contains, assert_exit, binary, eventually, json_of, 
 
 #[test]
 fn status_shows_every_host_including_those_that_are_down() {
-    let Some([a, b, c, operator]) = network(["a", "b", "c", "operator"]) else { return };
+    let [a, b, c, operator] = network(["a", "b", "c", "operator"]);
     let run = |program: &str, args: &str| -> Output {
         let mut command = operator.command(program);
         command.args(args.split(' ')).current_dir(operator.dir());

@@ -19,7 +19,7 @@ fn enable_register_service(config: &Path, token: &str) {
 
 #[test]
 fn patroni_on_the_registry_switches_and_fails_over_without_losing_a_link() {
-    let Some([node, databases @ ..]) = network(["sw", "pg1.test", "pg2.test", "pg3.test"]) else { return };
+    let [node, databases @ ..] = network(["sw", "pg1.test", "pg2.test", "pg3.test"]);
     let run = |program: &str, args: &str| -> Output {
         node.command(program).args(args.split(' ')).current_dir(node.dir()).output().unwrap()
     };

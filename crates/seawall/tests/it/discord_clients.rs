@@ -1,17 +1,16 @@
 //! Runs unmodified Discord clients against chat.
 
+use seawall_testkit::needs;
+
 use crate::chat_server::{ChatServer, string};
 use crate::harness::{CHAT_NO_SHEDDING, Site};
 use crate::python;
-
-/// The release from PyPI, unmodified.
-pub(crate) const PACKAGE: &str = "discord.py==2.7.1";
 
 #[test]
 fn discord_py_misses_nothing_across_four_disconnect_modes() {
     let site = Site::temporary();
     let _up = site.start(&CHAT_NO_SHEDDING);
-    let output = python::run("discord_py.py", PACKAGE, &[&site.chat.to_string()]);
+    let output = python::run("discord_py.py", needs::DISCORD_PY, &[&site.chat.to_string()]);
     assert_eq!(output, "all is as a Discord client expects");
 }
 
@@ -23,6 +22,6 @@ fn hikari_logs_in_and_parses_every_response_and_event() {
     let (guild, _) = chat.guild("the guild", "tested");
     chat.run_ok(None, &["guild", "add", &guild, &member]);
     let output =
-        python::run("hikari_bot.py", "hikari==2.7.0", &[&chat.addr.to_string(), &token, &guild, &member]);
+        python::run("hikari_bot.py", needs::HIKARI, &[&chat.addr.to_string(), &token, &guild, &member]);
     assert_eq!(output, "ok");
 }

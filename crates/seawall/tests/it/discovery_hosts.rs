@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use seawall_drill::fault::process::Process;
+use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Host, network};
 use seawall_testkit::tls::Authority;
 use serde_json::Value;
@@ -144,7 +144,7 @@ fn write_hosts_file(host: &Host, known: &[&Host]) {
 
 #[test]
 fn cluster_by_name_serves_through_silence_stop_and_shutdown() {
-    let Some([h1, h2, h3, edge]) = &network(["h1", "h2", "h3", "edge"]) else { return };
+    let [h1, h2, h3, edge] = &network(["h1", "h2", "h3", "edge"]);
     let all = [h1, h2, h3, edge];
     let store = tempfile::NamedTempFile::new_in(edge.dir()).unwrap();
     let site = Site { ca: Authority::new(), store };

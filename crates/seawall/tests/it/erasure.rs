@@ -1,8 +1,7 @@
 //! Deletes accounts through a standby, kills the process that erases them, and then searches every table for their
 //! data. Runs on both engines, with two shards.
 
-use std::process::Command;
-
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
@@ -45,7 +44,7 @@ impl Database {
     }
 
     fn sqlite(site: &Site, statement: &str) -> String {
-        let mut python = Command::new("python3");
+        let mut python = needs::command("python3");
         stdout_of(
             &python.args(["-c", SQLITE_SCRIPT]).arg(site.dir.join("data")).arg(statement).output().unwrap(),
         )

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use seawall_drill::fault::corruption::Corruption;
 use seawall_policy::placement::spread::{Shards, Spread};
+use seawall_rig::fault::corruption::Corruption;
 use seawall_testkit::http::Response;
 use seawall_testkit::http::blocking::Connection;
 use serde_json::{Value, json};

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use seawall_drill::block_on;
-use seawall_drill::fault::proxy::Proxy;
-use seawall_drill::fault::{Stream, Toxic};
 use seawall_feed::cluster::range_of;
 use seawall_net::clock::SystemClock;
+use seawall_rig::fault::proxy::Proxy;
+use seawall_rig::fault::{Stream, Toxic};
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;

@@ -3,11 +3,10 @@
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
+use seawall_testkit::needs;
+
 use crate::harness::{Site, assert_contains};
 use crate::{node, python};
-
-/// The release from PyPI, unmodified.
-const PACKAGE: &str = "redis==8.1.0";
 
 /// Arguments for a graph without load shedding, so a busy machine cannot fail the tests.
 const GRAPH_NO_SHEDDING: [&str; 3] = ["graph", "--set", "graph.shed.steps=[{}]"];
@@ -53,7 +52,7 @@ fn redis_cli_reads_writes_and_shows_help() {
     assert_eq!(cli(addr, &["obj.get", "x"]), "ERR value is not an integer or out of range");
     // `-e` turns an error reply into a failing exit code.
     let failed =
-        Command::new("redis-cli").args(["-e", "-p", &addr.port().to_string(), "obj.get", "x"]).output();
+        needs::command("redis-cli").args(["-e", "-p", &addr.port().to_string(), "obj.get", "x"]).output();
     assert!(!failed.unwrap().status.success());
     let help = cli(addr, &["help", "assoc.range"]);
     assert_contains(&help, &["ASSOC.RANGE", "id1 type pos limit [WITHDATA] [CRITICAL]"]);
@@ -68,7 +67,7 @@ fn redis_cli_reads_writes_and_shows_help() {
 fn redis_py_works_unmodified() {
     let site = Site::temporary();
     let _up = site.start(&GRAPH_NO_SHEDDING);
-    let output = python::run("redis_py.py", PACKAGE, &[&site.graph_resp.port().to_string()]);
+    let output = python::run("redis_py.py", needs::REDIS_PY, &[&site.graph_resp.port().to_string()]);
     assert_eq!(output, "all is as a Redis client expects");
 }
 
@@ -77,11 +76,13 @@ fn javascript_clients_get_exact_ids_and_transactions_write_nothing() {
     let site = Site::temporary();
     let _up = site.start(&GRAPH_NO_SHEDDING);
     let port = site.graph_resp.port().to_string();
-    // ioredis 5 speaks RESP2, and ioredis 6 RESP3.
-    for (name, version) in
-        [("ioredis", "5.11.1"), ("ioredis", "6.2.0"), ("redis", "6.4.0"), ("iovalkey", "0.4.0")]
-    {
-        assert_eq!(node::run("redis_js.cjs", &format!("{name}@{version}"), &[name, &port]), "ids are exact");
+    for (name, library) in [
+        ("ioredis", needs::IOREDIS_5),
+        ("ioredis", needs::REDIS_JS),
+        ("redis", needs::REDIS_JS),
+        ("iovalkey", needs::REDIS_JS),
+    ] {
+        assert_eq!(node::run("redis_js.cjs", library, &[name, &port]), "ids are exact");
     }
 }
 

@@ -2,16 +2,16 @@
 
 use std::io::Read;
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use seawall_cluster::lease::TTL;
-use seawall_drill::fault::proxy::Proxy;
-use seawall_drill::fault::{Stream, Toxic};
 use seawall_net::clock::SystemClock;
+use seawall_rig::fault::proxy::Proxy;
+use seawall_rig::fault::{Stream, Toxic};
 use seawall_testkit::http::Response;
 use seawall_testkit::http::blocking::Connection;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -308,7 +308,7 @@ fn single_process_serves_reads_while_its_leases_cannot_be_written() {
         for (file, table) in [("graph", "graph_leader"), ("feed", "feed_lease"), ("chat", "chat_owner")] {
             let script = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=60).execute(sys.argv[2])";
             let (file, sql) = (site.dir.join(format!("data/{file}-0.db")), statement.replace("TABLE", table));
-            stdout_of(&Command::new("python3").args(["-c", script]).arg(file).arg(sql).output().unwrap());
+            stdout_of(&needs::command("python3").args(["-c", script]).arg(file).arg(sql).output().unwrap());
         }
     };
     alter_leases("CREATE TRIGGER no_room BEFORE UPDATE ON TABLE BEGIN SELECT RAISE(ABORT, 'full'); END");

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
+use seawall_testkit::needs;
 use serde_json::{Value, json};
 
 use crate::harness::{
@@ -144,7 +145,7 @@ fn password_comes_from_standard_input_or_a_prompt() {
     // `script` gives the command a terminal.
     let line = format!("{} links --addr {} edit secret --ask-password", binary().display(), links.addr);
     let screen = links.site.dir.join("screen");
-    let mut script = Command::new("script");
+    let mut script = needs::command("script");
     script
         .args(["-qec", &line, "/dev/null"])
         .stdin(Stdio::piped())

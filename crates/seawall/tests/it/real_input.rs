@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use seawall_testkit::needs;
+
 use crate::harness::{Site, binary};
 
 /// With fewer URLs the test fails instead of passing on a small sample.
@@ -71,7 +73,7 @@ fn import_shows_progress_bar_only_on_terminal() {
     // `script` gives the command a terminal.
     let line = format!("{} {}", binary().display(), args.join(" "));
     let shown =
-        Command::new("script").args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).output().unwrap();
+        needs::command("script").args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).output().unwrap();
     let shown = String::from_utf8_lossy(&shown.stdout);
     assert!(shown.contains("/2000") && shown.contains("imported 2000"), "{shown}");
 }
@@ -87,7 +89,7 @@ fn resolve_all(site: &Site, links: &BTreeMap<String, String>) {
         .keys()
         .map(|code| format!("url = \"http://{}/{code}\"\noutput = \"/dev/null\"\n", site.balancer))
         .collect();
-    let mut curl = Command::new("curl")
+    let mut curl = needs::command("curl")
         .args(["-sS", "-H", "Host: links.localhost", "-K", "-"])
         .args(["-w", "%{http_code} %{url} %{redirect_url}\\n"])
         .stdin(Stdio::piped())

@@ -2,15 +2,15 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Command;
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::nginx::{self, ORIGIN_BODY, Role};
 
 use crate::harness::{Site, UpProcess, eventually, request, stdout_of};
 
 fn curl(args: &[&str]) -> String {
-    let output = Command::new("curl").args(["-sS", "-H", "Host: origin.test"]).args(args).output().unwrap();
+    let output = needs::command("curl").args(["-sS", "-H", "Host: origin.test"]).args(args).output().unwrap();
     stdout_of(&output)
 }
 

@@ -22,7 +22,7 @@ databases = ['eu1.test']
 
 #[test]
 fn planned_failover_and_failback_keep_every_row_and_steer_dns() {
-    let Some(hosts) = network(["us1.test", "eu1.test"]) else { return };
+    let hosts = network(["us1.test", "eu1.test"]);
     let (dir, bin_dir) = (hosts[0].dir(), Patroni::bin_dir().unwrap());
     let run = |program: &str, args: &[&str]| -> Output {
         hosts[0].command(program).args(args).current_dir(dir).output().unwrap()

@@ -14,7 +14,7 @@ fn field(output: &str, name: &str) -> String {
 
 #[test]
 fn consul_acl_commands_manage_the_shared_tokens() {
-    let Some(consul) = ConsulCli::find() else { return };
+    let consul = ConsulCli::find();
     let site = Site::temporary();
     let [tokens, admin_file] = ["tokens", "admin"].map(|name| site.dir.join(name).display().to_string());
     let admin =

@@ -85,7 +85,7 @@ fn put(site: &Site, path: &str, body: &str) {
 
 #[test]
 fn keys_and_services_are_copied_from_consul() {
-    let Some(cli) = ConsulCli::find() else { return };
+    let cli = ConsulCli::find();
     let (site, ca) = (Site::temporary(), Authority::new());
     let (_up, consul) = (site.start(&["registry"]), Consul::start(&cli, &site, &ca));
     let large: Vec<u8> = (0..=255).cycle().take(512 * 1024).collect();

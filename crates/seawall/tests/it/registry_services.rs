@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
-use seawall_drill::fault::process::{Process, Spec};
+use seawall_rig::fault::process::{Process, Spec};
 use serde_json::json;
 
 use crate::harness::{HANG, Site, assert_exit, binary, eventually, json_lines_of, seawall, trimmed_stdout};

@@ -1,8 +1,8 @@
 //! Helpers that split a system's shards, or make them lose commits, for the tests of chat and the graph.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 
 use crate::harness::{Site, eventually, http_get, stdout_of};
@@ -51,7 +51,9 @@ impl Backup {
 fn copy_database(from: &Path, to: &Path, then_run: &str) {
     let script = "import sqlite3, sys; a, b = (sqlite3.connect(path, timeout=60) for path in sys.argv[1:3]); \
                   a.backup(b); b.executescript(sys.argv[3])";
-    stdout_of(&Command::new("python3").args(["-c", script]).args([from, to]).arg(then_run).output().unwrap());
+    stdout_of(
+        &needs::command("python3").args(["-c", script]).args([from, to]).arg(then_run).output().unwrap(),
+    );
 }
 
 /// A PostgreSQL primary with an asynchronous standby.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
@@ -44,7 +44,7 @@ fn assert_ready_without_crashes(addr: SocketAddr) {
 fn with_database(file: &Path, script: &str) {
     let script =
         format!("import sqlite3, sys, time\ndb = sqlite3.connect(sys.argv[1], timeout=60)\n{script}");
-    stdout_of(&Command::new("python3").args(["-c", &script]).arg(file).output().unwrap());
+    stdout_of(&needs::command("python3").args(["-c", &script]).arg(file).output().unwrap());
 }
 
 /// A page of the list of links: the codes and URLs, and the next cursor.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use seawall_drill::block_on;
 use seawall_testkit::http::receiver::Receiver;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use serde_json::{Value, json};
 
@@ -12,7 +13,6 @@ use crate::harness::{Site, UpProcess, assert_contains, assert_exit, eventually, 
 use crate::leadership::{Data, start_systems};
 use crate::python;
 
-const PACKAGE: &str = "opentelemetry-exporter-otlp-proto-http==1.46.2";
 /// In every text that a user writes.
 const PRIVATE: &str = "private";
 
@@ -29,7 +29,8 @@ impl Collector {
     /// Sends each request in a new trace, and returns the traces' ids.
     fn call<const N: usize>(&self, requests: [(Value, u16); N]) -> [String; N] {
         let all = json!(requests.iter().map(|(request, _)| request).collect::<Vec<_>>()).to_string();
-        let results = python::run("otel_py.py", PACKAGE, &["call", &self.0.url("/v1/traces"), &all]);
+        let results =
+            python::run("otel_py.py", needs::OPENTELEMETRY_PY, &["call", &self.0.url("/v1/traces"), &all]);
         let results: Value = serde_json::from_str(&results).unwrap();
         std::array::from_fn(|index| {
             assert_eq!(results[index][1], requests[index].1, "{}", requests[index].0);
@@ -45,8 +46,12 @@ impl Collector {
         assert!(!bodies.iter().any(|request| request.body.contains(PRIVATE)), "a span holds a user's text");
         std::fs::write(&file, Vec::from_iter(bodies.into_iter().flat_map(|request| request.bytes))).unwrap();
         Spans(
-            serde_json::from_str(&python::run("otel_py.py", PACKAGE, &["decode", file.to_str().unwrap()]))
-                .unwrap(),
+            serde_json::from_str(&python::run(
+                "otel_py.py",
+                needs::OPENTELEMETRY_PY,
+                &["decode", file.to_str().unwrap()],
+            ))
+            .unwrap(),
         )
     }
 }

@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
-use seawall_drill::fault::process::{Process, Spec};
+use seawall_rig::fault::process::{Process, Spec};
 use seawall_testkit::http::blocking::Connection;
+use seawall_testkit::needs;
 
 use crate::balancer_up::backend;
 use crate::harness::{HANG, Site, UpProcess, assert_contains, binary, eventually, http_get, stdout_of};
@@ -119,7 +119,7 @@ fn geodns_keeps_its_ports_and_drained_regions_across_an_upgrade() {
         |args: &[&str]| stdout_of(&deployment.up.site.run(&[&["balancer", "geodns"], args].concat()));
     let dig = |transport| {
         let args = ["-r", "@127.0.0.1", "-p", &dns.port().to_string(), "+short", "z.test", transport];
-        stdout_of(&Command::new("dig").args(args).output().unwrap())
+        stdout_of(&needs::command("dig").args(args).output().unwrap())
     };
     assert_contains(&geodns(&["drain", "a"]), &["drained", "only to the balancer"]);
     deployment.upgrade();

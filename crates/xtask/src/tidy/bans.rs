@@ -1,8 +1,9 @@
 //! Bans constructs outside the crates that own them. Clippy bans some of these more precisely; this text
 //! search also finds uses that an `expect` attribute hides from Clippy.
 
-use super::source::{code, is_test_file, shipped};
+use super::source::{is_test_file, shipped};
 use super::tree::{Problem, Tree, check_lines, crate_of};
+use crate::test::declarations::check_of;
 
 /// Development tools, which may measure real time and start real processes.
 const TOOLS: &[&str] = &["xtask", "seawall-lab", "seawall-testkit"];
@@ -26,7 +27,7 @@ pub(crate) fn retry_loops(tree: &Tree) -> Vec<Problem> {
     // Code that consults the policy, or executes an `Exchange`'s decision, has to count attempts for it.
     const POLICY_MARKERS: &[&str] = &["retry::", "Step::Retry"];
     let mut problems = Vec::new();
-    for (path, text) in product_files(tree, &["seawall-policy", "seawall-drill"]) {
+    for (path, text) in product_files(tree, &["seawall-policy", "seawall-drill", "seawall-rig"]) {
         let text = shipped(text);
         if POLICY_MARKERS.iter().any(|marker| text.contains(marker)) {
             continue;
@@ -41,13 +42,15 @@ pub(crate) fn retry_loops(tree: &Tree) -> Vec<Problem> {
     problems
 }
 
-/// An ignored test is an unlisted skip.
+/// An ignored test must name the check that runs it; otherwise nothing would.
 pub(crate) fn ignored_tests(tree: &Tree) -> Vec<Problem> {
     let check = |line: &str| {
         let is_ignored = line.trim_start().starts_with("#[ignore");
-        is_ignored.then(|| "ignored test: make it skip itself with a reason instead".to_owned())
+        let is_run = check_of(line).is_some_and(crate::verify::is_check);
+        (is_ignored && !is_run)
+            .then(|| "ignored test: its reason must be `cargo xtask verify CHECK`".to_owned())
     };
-    tree.with_suffix(".rs").flat_map(|(path, text)| check_lines(path, &code(text), check)).collect()
+    tree.with_suffix(".rs").flat_map(|(path, text)| check_lines(path, text, check)).collect()
 }
 
 fn banned_outside_net(tree: &Tree, words: &[&str], advice: &str) -> Vec<Problem> {
@@ -137,6 +140,10 @@ mod tests {
         let problems = ignored_tests(&tree_with("crates/a/tests/it/main.rs", text));
         assert_eq!(problems.len(), 1);
         assert!(problems[0].to_string().starts_with("crates/a/tests/it/main.rs:2:"));
+        for (check, count) in [("scenarios", 0), ("nothing", 1)] {
+            let text = text.replace("slow", &format!("cargo xtask verify {check}"));
+            assert_eq!(ignored_tests(&tree_with("crates/a/tests/it/main.rs", &text)).len(), count);
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Testing one system must compile its dependencies with the same features as testing the workspace.
+//! Building `seawall`, or testing one system, must compile its dependencies with the same features as testing the workspace.
 //!
 //! Cargo unifies features only among the selected packages. One differing feature low in the graph makes
-//! `cargo test -p CRATE` compile minutes of code a second time.
+//! `cargo test -p CRATE` or `cargo xtask bench` compile minutes of code a second time.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,22 +10,30 @@ use super::conventions::SYSTEMS;
 use super::tree::Problem;
 use crate::run::{self, Failure};
 
+const WITH_TESTS: &str = "--edges=normal,build,dev";
+
 pub(super) fn unified() -> Result<Vec<Problem>, Failure> {
-    let workspace = resolved(&["--workspace"])?;
-    let mut problems = BTreeSet::new();
+    let workspace = resolved(&[WITH_TESTS, "--workspace"])?;
+    let mut problems =
+        BTreeSet::from_iter(differences(&resolved(&["--edges=normal,build"])?, &workspace, "seawall"));
     for (system, _) in SYSTEMS.iter().filter(|(system, _)| Path::new("crates").join(system).exists()) {
-        problems.extend(differences(&resolved(&["--package", system])?, &workspace));
+        problems.extend(differences(
+            &resolved(&[WITH_TESTS, "--package", system])?,
+            &workspace,
+            "seawall-testkit",
+        ));
     }
     Ok(problems.into_iter().collect())
 }
 
-/// A line `NAME VERSION|FEATURES` for each dependency of the selection and its tests.
+/// A line `NAME VERSION|FEATURES` for each dependency of the selection.
 fn resolved(selection: &[&str]) -> Result<String, Failure> {
-    let options = ["tree", "--locked", "--prefix=none", "--edges=normal,build,dev", "--format={p}|{f}"];
+    let options = ["tree", "--locked", "--prefix=none", "--format={p}|{f}"];
     Ok(run::capture(run::cargo(options).args(selection))?.replace(" (*)", ""))
 }
 
-fn differences(one: &str, workspace: &str) -> Vec<Problem> {
+/// The manifest of `krate` is where a difference is removed.
+fn differences(one: &str, workspace: &str, krate: &str) -> Vec<Problem> {
     let workspace: BTreeSet<&str> = workspace.lines().collect();
     let differing =
         one.lines().filter(|line| !workspace.contains(line)).filter_map(|line| line.split_once('|'));
@@ -34,7 +42,7 @@ fn differences(one: &str, workspace: &str) -> Vec<Problem> {
             let expected = workspace.iter().filter_map(|line| line.strip_prefix(package)?.strip_prefix('|'));
             let expected = expected.collect::<Vec<_>>().join(" or ");
             Problem::in_file(
-                "crates/seawall-testkit/Cargo.toml",
+                &format!("crates/{krate}/Cargo.toml"),
                 format!("depend on {package} with the features {expected}"),
             )
         })
@@ -48,8 +56,8 @@ mod tests {
     #[test]
     fn detects_dependency_with_fewer_features_than_workspace() {
         let workspace = "a v1.0.0|io,std\nb v2.0.0|\nc v1.0.0|std\n";
-        assert_eq!(differences("a v1.0.0|io,std\nb v2.0.0|\n", workspace), []);
-        let problems = differences("a v1.0.0|std\nb v2.0.0|\n", workspace);
+        assert_eq!(differences("a v1.0.0|io,std\nb v2.0.0|\n", workspace, "a"), []);
+        let problems = differences("a v1.0.0|std\nb v2.0.0|\n", workspace, "a");
         assert_eq!(problems.len(), 1);
         assert!(
             problems[0].to_string().ends_with("depend on a v1.0.0 with the features io,std"),

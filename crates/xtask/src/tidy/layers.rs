@@ -17,6 +17,8 @@ enum Layer {
     Dev,
     /// Builds the rest, so depends on none of it.
     Build,
+    /// Shared by the build tool and the test support, so it depends on nothing.
+    Needs,
 }
 
 const TESTKIT: &str = "seawall-testkit";
@@ -40,6 +42,7 @@ const LAYERS: &[(&str, Layer)] = &[
     ("seawall-cluster", Layer::Product(2)),
     ("seawall-consensus", Layer::Product(2)),
     ("seawall-drill", Layer::Product(2)),
+    ("seawall-rig", Layer::Product(2)),
     ("seawall-proxy", Layer::Product(2)),
     ("seawall-store", Layer::Product(1)),
     ("seawall-net", Layer::Product(1)),
@@ -48,11 +51,13 @@ const LAYERS: &[(&str, Layer)] = &[
     (TESTKIT, Layer::TestSupport),
     ("seawall-lab", Layer::Dev),
     ("seawall-sim", Layer::Dev),
+    ("seawall-needs", Layer::Needs),
     ("xtask", Layer::Build),
 ];
 
-/// Allowed dependencies within a layer. The store uses net's `Tasks` and metrics.
-const SAME_LAYER_EDGES: &[(&str, &str)] = &[("seawall-store", "seawall-net")];
+/// Allowed dependencies within a layer. The store uses net's `Tasks` and metrics, and drills run on the rig.
+const SAME_LAYER_EDGES: &[(&str, &str)] =
+    &[("seawall-store", "seawall-net"), ("seawall-drill", "seawall-rig")];
 
 /// Workspace or third-party crates that only certain crates may depend on: (name, allowed in, reason).
 const RESERVED: &[(&str, &[&str], &str)] = &[
@@ -60,6 +65,11 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
         "seawall-consensus",
         &["seawall-registry", "seawall-sim"],
         "other crates get consensus through the registry",
+    ),
+    (
+        "seawall-drill",
+        &["seawall", "seawall-cli", "seawall-lab", "seawall-sim"],
+        "its scenarios are slow to compile; tests use seawall-rig",
     ),
     ("rusqlite", &["seawall-store"], "SQL engines live in the store"),
     ("tokio-postgres", &["seawall-store"], "SQL engines live in the store"),
@@ -103,7 +113,9 @@ fn allowed(
     dependency_layer: Layer,
 ) -> Result<(), &'static str> {
     match (layer, dependency_layer) {
-        (Layer::Build, _) => Err("the build tool must not depend on the crates it builds"),
+        (Layer::Build | Layer::TestSupport, Layer::Needs) => Ok(()),
+        (_, Layer::Needs) => Err("tests declare their needs through seawall-testkit"),
+        (Layer::Build | Layer::Needs, _) => Err("the build tool must not depend on the crates it builds"),
         (_, Layer::Build) => Err("it is the build tool"),
         (Layer::Dev, _) => Ok(()),
         (_, Layer::Dev) => Err("it depends on systems; tests use seawall-testkit"),
@@ -288,7 +300,7 @@ mod tests {
     #[test]
     fn detects_dependency_behind_cfg_or_alias() {
         let hidden =
-            "[target.'cfg(unix)'.dependencies]\nx = { package = \"seawall-drill\", workspace = true }\n";
+            "[target.'cfg(unix)'.dependencies]\nx = { package = \"seawall-proxy\", workspace = true }\n";
         assert_eq!(problems_for("seawall-policy", hidden).len(), 1);
     }
 

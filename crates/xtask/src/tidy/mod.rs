@@ -39,6 +39,8 @@ const RULES: &[Rule] = &[
     conventions::ci_script,
     conventions::readme_test_command,
     crate::docs::dead_links,
+    crate::test::declarations::misplaced,
+    crate::test::declarations::unchecked_programs,
 ];
 
 /// Rules about the dependency graph, as resolved by Cargo.

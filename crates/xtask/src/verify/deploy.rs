@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use seawall_needs::catalog::{COMPOSE, KUBERNETES};
 use serde_json::{Value, json};
 
 use crate::run::{self, Failure};
-use crate::{files, servers};
+use crate::{files, setup};
 
-const PACKAGES: [&str; 3] = ["kubernetes-server", "kubernetes-client", "docker-compose"];
 const COMPOSE_FILE: &str = "deploy/docker/compose.yaml";
 const MANIFESTS: &str = "deploy/kubernetes/seawall.yaml";
 const PAGE: &str = "docs/containers.md";
@@ -36,8 +36,8 @@ const MANIFEST_FAULTS: &[Fault] = &[
 ];
 
 pub(super) fn verify() -> Result<(), Failure> {
-    servers::require("etcd", "etcd-server")?;
-    let tools = Tools { bin: install()?, scratch: run::target_dir().join("deploy-check") };
+    setup::require(&[KUBERNETES, COMPOSE])?;
+    let tools = Tools { scratch: run::target_dir().join("deploy-check") };
     files::empty_dir(&tools.scratch)?;
     check_with_controls(COMPOSE_FILE, COMPOSE_FAULTS, &tools, |file| {
         let mut compose = tools.command("docker-compose");
@@ -49,21 +49,6 @@ pub(super) fn verify() -> Result<(), Failure> {
     tools.follow_page()?;
     check_with_controls(MANIFESTS, MANIFEST_FAULTS, &tools, |file| tools.check_manifests(file))?;
     autoscaling::verify(&tools)
-}
-
-/// Returns the directory of the programs.
-fn install() -> Result<PathBuf, Failure> {
-    let prefix = run::target_dir().join("deploy-tools");
-    if !["kube-apiserver", "kubectl", "docker-compose"]
-        .iter()
-        .all(|name| prefix.join("bin").join(name).exists())
-    {
-        let mut create = run::command("micromamba");
-        create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]).args(PACKAGES);
-        run::checked(create.arg("--prefix").arg(&prefix))
-            .map_err(|failure| Failure::new(format!("{}; this check needs micromamba", failure.message)))?;
-    }
-    Ok(prefix.join("bin"))
 }
 
 fn check_with_controls(
@@ -87,7 +72,6 @@ fn check_with_controls(
 }
 
 struct Tools {
-    bin: PathBuf,
     scratch: PathBuf,
 }
 
@@ -105,7 +89,9 @@ impl Tools {
     /// The environment is replaced, so that the developer's own cluster and proxy are never used.
     fn command(&self, program: &str) -> Command {
         let mut path = std::ffi::OsString::new();
-        for dir in [&self.bin, &run::target_dir().join("debug")] {
+        for dir in
+            [&KUBERNETES.dir().join("bin"), &COMPOSE.dir().join("bin"), &run::target_dir().join("debug")]
+        {
             path.extend([dir.as_os_str(), ":".as_ref()]);
         }
         path.extend(std::env::var_os("PATH"));

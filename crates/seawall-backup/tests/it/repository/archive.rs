@@ -1,5 +1,4 @@
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use seawall_backup::Repository;
@@ -7,6 +6,7 @@ use seawall_backup::catalog::{Hold, Target};
 use seawall_policy::Wall;
 use seawall_testkit::clock::TestClock;
 use seawall_testkit::fault::disk::Disk;
+use seawall_testkit::needs;
 use seawall_testkit::wait::{HANG, eventually_blocking};
 
 use super::support::{Site, accept, noise};
@@ -130,8 +130,8 @@ fn wrong_locations_get_a_clear_error() {
 fn age_and_zstd_read_an_encrypted_snapshot() {
     let mut site = Site::new();
     let other = site.dir.path().join("other");
-    assert!(Command::new("age-keygen").arg("-o").arg(&other).output().unwrap().status.success());
-    let public = Command::new("age-keygen").arg("-y").arg(&other).output().unwrap().stdout;
+    assert!(needs::command("age-keygen").arg("-o").arg(&other).output().unwrap().status.success());
+    let public = needs::command("age-keygen").arg("-y").arg(&other).output().unwrap().stdout;
     site.config.recipients = vec![String::from_utf8(public).unwrap()];
     site.config.identity_file = site.key("own");
     site.write("a private message");
@@ -139,7 +139,7 @@ fn age_and_zstd_read_an_encrypted_snapshot() {
     let snapshot = &site.objects(".zst.age")[0];
     assert!(!String::from_utf8_lossy(&fs::read(snapshot).unwrap()).contains("private"));
     for identity in [other, site.config.identity_file.clone()] {
-        let output = Command::new("age").args(["-d", "-i"]).args([&identity, snapshot]).output().unwrap();
+        let output = needs::command("age").args(["-d", "-i"]).args([&identity, snapshot]).output().unwrap();
         let records = zstd::decode_all(&output.stdout[..]).unwrap();
         assert!(String::from_utf8_lossy(&records).contains("a private message"));
         site.config.identity_file = identity;
@@ -153,9 +153,7 @@ fn age_and_zstd_read_an_encrypted_snapshot() {
 #[test]
 fn full_backup_disk_delays_changes_and_loses_none() {
     let mut site = Site::new();
-    let Ok(disk) = Disk::mount(site.dir.path()) else {
-        return seawall_testkit::hosts::record_skip("cannot mount a disk");
-    };
+    let disk = Disk::mount(site.dir.path()).unwrap();
     site.config.url = disk.path().join("backups").display().to_string();
     let archiver = site.start();
     let first = site.archive("first");

@@ -21,7 +21,7 @@ fn site_on(s3: &SeaweedFs) -> Site {
 #[test]
 fn large_snapshots_work_over_tls_and_the_monthly_one_is_cold() {
     let runtime = Runtime::new().unwrap();
-    let Some(s3) = runtime.block_on(SeaweedFs::start()) else { return };
+    let s3 = runtime.block_on(SeaweedFs::start());
     let mut site = site_on(&s3);
     site.config.s3.cold_storage_class = "GLACIER_IR".into();
     let small = site.back_up().unwrap();
@@ -53,7 +53,7 @@ fn large_snapshots_work_over_tls_and_the_monthly_one_is_cold() {
 #[test]
 fn outage_delays_changes_and_leaves_no_gap() {
     let runtime = Runtime::new().unwrap();
-    let Some(s3) = runtime.block_on(SeaweedFs::start()) else { return };
+    let s3 = runtime.block_on(SeaweedFs::start());
     let mut site = site_on(&s3);
     let proxy = runtime.block_on(Proxy::start(s3.address(), 1, site.clock.clone())).unwrap();
     site.config.s3.endpoint = format!("http://{}", proxy.address());

@@ -9,8 +9,8 @@ use seawall_testkit::tls::Authority;
 
 use crate::tls::tools::{Daemon, curl, text};
 
-const PEBBLE: Program = Program { name: "pebble", package: "pebble" };
-const DNS: Program = Program { name: "pebble-challtestsrv", package: "pebble" };
+const PEBBLE: Program = Program { name: "pebble" };
+const DNS: Program = Program { name: "pebble-challtestsrv" };
 pub(super) const LIFETIME_DAYS: u64 = 90;
 /// A name that the CA refuses.
 pub(super) const BLOCKED: &str = "blocked.test";

@@ -1,33 +1,17 @@
 //! gRPC between the client and the server of the `grpcio` package. The checks are in `grpc_peer.py`.
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 
 use crate::fixture::Fixture;
 
-const PACKAGE: &str = "grpcio==1.86.1";
-
-/// Installs the package under the build directory, so that it is fetched only once.
-fn install() -> PathBuf {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
-    if !dir.join("complete").exists() {
-        let args =
-            ["-m", "pip", "install", "--quiet", "--only-binary=:all:", "--upgrade", PACKAGE, "--target"];
-        let output = Command::new("python3").args(args).arg(&dir).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        std::fs::write(dir.join("complete"), "").unwrap();
-    }
-    dir
-}
-
 #[test]
 fn grpcio_calls_work_through_the_balancer() {
-    let mut python = Command::new("python3")
+    let mut python = needs::python(needs::GRPCIO)
         .args(["-c", include_str!("grpc_peer.py")])
-        .env("PYTHONPATH", install())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

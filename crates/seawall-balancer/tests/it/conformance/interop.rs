@@ -10,9 +10,9 @@ use super::peers::{Peer, run};
 use super::{balancer, balancer_for};
 use crate::fixture::wait_until;
 
-const CURL: Program = Program { name: "curl", package: "curl" };
-const NGHTTP: Program = Program { name: "nghttp", package: "nghttp2-client" };
-const H2LOAD: Program = Program { name: "h2load", package: "nghttp2-client" };
+const CURL: Program = Program { name: "curl" };
+const NGHTTP: Program = Program { name: "nghttp" };
+const H2LOAD: Program = Program { name: "h2load" };
 
 fn h2c_backend(addr: SocketAddr, directives: &str) -> Peer {
     Peer::nginx(addr, "http2", &format!("{directives} return 200 $server_protocol;"))

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::fixture::wait_until;
 
-pub(super) const HAPROXY: Program = Program { name: "haproxy", package: "haproxy" };
+pub(super) const HAPROXY: Program = Program { name: "haproxy" };
 
 /// A running server. Dropping it kills the process.
 pub(super) struct Peer {

@@ -4,10 +4,10 @@ mod protocol;
 mod steering;
 
 use std::net::SocketAddr;
-use std::process::Command;
 
 use seawall_balancer::geodns::api::Status;
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, wait_until};
@@ -73,7 +73,7 @@ impl Dns {
 
 /// dig's output, with single spaces between its words.
 fn dig(server: SocketAddr, args: &str) -> String {
-    let mut command = Command::new("dig");
+    let mut command = needs::command("dig");
     command.args(["-r", &format!("@{}", server.ip()), "-p", &server.port().to_string(), "+norecurse"]);
     let output = command.args(args.split(' ')).output().unwrap();
     String::from_utf8(output.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")

@@ -181,7 +181,7 @@ fn haproxy(host: &hosts::Host, config: &str) -> Process {
 
 #[test]
 fn haproxy_moves_its_traffic_while_a_region_is_silent() {
-    let Some([near, far, client]) = hosts::network(["near", "far", "client"]) else { return };
+    let [near, far, client] = hosts::network(["near", "far", "client"]);
     let _regions = [&near, &far].map(|host| {
         let reply = format!("http-request return status 200 content-type text/plain string {}", host.name());
         haproxy(host, &format!("frontend web\n mode http\n bind :80\n timeout client 5s\n {reply}\n"))

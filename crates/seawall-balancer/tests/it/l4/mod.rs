@@ -130,12 +130,7 @@ impl Peer {
         let config = format!(
             "global\n maxconn 64\n nbthread 1\ndefaults\n timeout connect 20s\n timeout client 20s\n timeout server 20s\n{sections}\n"
         );
-        Peer::start(
-            Program { name: "haproxy", package: "haproxy" },
-            &["-db", "-f", "peer.conf"],
-            &config,
-            addr,
-        )
+        Peer::start(Program { name: "haproxy" }, &["-db", "-f", "peer.conf"], &config, addr)
     }
 }
 

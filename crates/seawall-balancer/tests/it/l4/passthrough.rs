@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 
 use super::*;
@@ -82,7 +83,7 @@ fn curl_verifies_the_certificate_of_nginx_which_learns_the_client_address() {
     let _nginx = Peer::nginx(&server, addr);
     let config = single("tls-passthrough", "", &[addr], "proxy_protocol = 'v2'");
     let fixture = Fixture::from_toml(&config.replace("pool = 'p'", "sni = { 'a.test' = 'p' }"));
-    let output = Command::new("curl")
+    let output = needs::command("curl")
         .args(["-sS", "--max-time", "20", "--noproxy", "*", "--interface", "127.0.0.9", "https://a.test/"])
         .args(["--connect-to", &format!("::{}", fixture.listener(0)), "--cacert"])
         .arg(authority.ca_file())

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
+use seawall_testkit::needs;
 use seawall_testkit::servers::program::Program;
 use seawall_testkit::tls::Issued;
 use seawall_testkit::wait::eventually_blocking;
@@ -56,7 +57,7 @@ pub(crate) fn curl(
     args: &[&str],
 ) -> Result<String, String> {
     let port = addr.port();
-    let mut command = Command::new("curl");
+    let mut command = needs::command("curl");
     command.args(["-q", "-sS", "--noproxy", "*", "--max-time", "60", "--cacert", text(ca)]);
     command.args(["--resolve", &format!("{name}:{port}:{}", addr.ip())]).args(args);
     let Output { status, stdout, stderr } =

@@ -11,7 +11,6 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method};
-use seawall_drill::client::Client;
 use seawall_drill::load::http::RepeatedRequest;
 use seawall_drill::load::{self, Call, CallFuture, Operation, Plan, Schedule, Stop, Workload};
 use seawall_feed::api::{NewPost, NewUser, ReactRequest, SignUpResponse};
@@ -19,6 +18,7 @@ use seawall_feed::model::{Item, Reaction};
 use seawall_net::clock::SystemClock;
 use seawall_net::host::chain;
 use seawall_policy::{Clock, Rng};
+use seawall_rig::client::Client;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -58,7 +58,7 @@ pub(super) async fn run(feed: &FeedClient, args: &LoadArgs) -> Result<(), Failur
     let clock = Arc::new(SystemClock::new());
     let (_, target) = feed.api.server.connect().await?;
     let workload = FeedWorkload::set_up(feed, target, args, clock.wall().0).await?;
-    let target = seawall_drill::Endpoint::new(target, feed.api.server.connector.clone());
+    let target = seawall_rig::Endpoint::new(target, feed.api.server.connector.clone());
     let plan = Plan { schedule, target, in_flight_max: IN_FLIGHT, connect_timeout: REQUEST_TIMEOUT };
     let report = load::run(&plan, Arc::new(workload), clock, Stop::never()).await;
     feed.api.print(&report, || report.table().trim_end().to_owned())

@@ -13,6 +13,7 @@ use http::{Method, StatusCode};
 use http_body_util::Full;
 use rustix::process::{Pid, Signal, kill_process};
 use seawall_policy::Rng;
+use seawall_rig::client::Client;
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -20,7 +21,6 @@ use super::{
 };
 use crate::balancer::backend::{Backend, Capacity, Mode};
 use crate::balancer::traffic::{TIMEOUT, exchange};
-use crate::client::Client;
 
 const VERSION_HEADER: &str = "x-drill-version";
 

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use seawall_rig::client::Client;
+use seawall_rig::fault::process::{Process, Spec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{
     DisableArgs, DrillError, Member, POLL_INTERVAL, READY_TIMEOUT, RunContext, free_addresses, spec, wire,
 };
-use crate::client::Client;
-use crate::fault::process::{Process, Spec};
 
 /// Concurrent store reads allowed: the capacity of the slowed store.
 pub(in crate::scenario) const STORE_PERMITS: usize = 4;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use seawall_policy::degradation::{Level, Policy};
 use seawall_policy::duration;
+use seawall_rig::fault::corruption::Corruption;
+use seawall_rig::fault::proxy::Proxy;
 
 use super::{DrillError, FEED_SET, Mechanism, Member, READY_TIMEOUT, RunContext, free_addresses, spec};
-use crate::fault::corruption::Corruption;
-use crate::fault::proxy::Proxy;
 
 /// Shorter than the preset's windows, for quick runs. The grace period outlasts the 30 s window of the cache
 /// hit rate.

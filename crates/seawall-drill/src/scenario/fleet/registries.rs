@@ -12,14 +12,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
+use seawall_rig::client::Client;
+use seawall_rig::fault::disk::Disk;
+use seawall_rig::fault::process::free_ports;
+use seawall_rig::fault::proxy::Proxy;
+use seawall_rig::fault::{Stream, Toxic};
 use tokio::time::sleep;
 
 use super::{Member, READY_TIMEOUT, REAP_TIMEOUT, spec};
-use crate::client::Client;
-use crate::fault::disk::Disk;
-use crate::fault::process::free_ports;
-use crate::fault::proxy::Proxy;
-use crate::fault::{Stream, Toxic};
 use crate::scenario::{DrillError, Mechanism, RunContext};
 
 /// How much recent data a disk without fsync loses. A kernel would write back after 5 to 30 s. This must

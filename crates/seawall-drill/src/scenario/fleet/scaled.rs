@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use seawall_rig::client::Client;
 use serde_json::Value as Json;
 
 use super::{
     DrillError, Mechanism, Member, PASSING, POLL_INTERVAL, READY_TIMEOUT, RunContext, free_addresses,
     get_json, poll, spec, wire,
 };
-use crate::client::Client;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
+use seawall_rig::fault::process::Process;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::cached::start_redis;
 use super::{DrillError, Member, READY_TIMEOUT, RunContext, free_addresses, spec};
-use crate::fault::process::Process;
 
 /// Returns 1 if the entry of the code in `ARGV[1]` is a plain redirect. An entry is a position, a space and `+VALUE`.
 const HAS_REDIRECT: &str = "for _, key in ipairs(redis.call('KEYS', '*:entry:' .. ARGV[1])) do \

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use http::Method;
 use seawall_policy::Mono;
+use seawall_rig::fault::process::Process;
+use seawall_rig::hosts::{Host, Network};
 use serde_json::{Value as Json, json};
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
 use super::setup::REGISTRY_PORT;
 use super::{POLL_INTERVAL, api, logs};
-use crate::fault::process::Process;
-use crate::rig::{Host, Network};
 use crate::scenario::traffic::Traffic;
 use crate::scenario::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use seawall_policy::Rng;
+use seawall_rig::Endpoint;
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
 use super::journal::Phase;
 use super::load::{Stopped, Store};
 use super::setup::RESP_PORT;
-use crate::Endpoint;
 use crate::chat::listener::SessionLog;
 use crate::chat::sender::MessageSender;
 use crate::chat::tally::tally;

@@ -3,15 +3,15 @@
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use seawall_rig::Endpoint;
+use seawall_rig::fault::process::Process;
+use seawall_rig::hosts::{Host, Network, Patroni, Postgres, Redis, RigError};
 use tokio::time::sleep;
 
 use super::members::Members;
 use super::regions::{Layout, Sites};
 use super::setup::{self, OPERATOR_PORT, READY_PORTS, Setup};
 use super::{NAMES, NODES, POLL_INTERVAL};
-use crate::Endpoint;
-use crate::fault::process::Process;
-use crate::rig::{Host, Network, Patroni, Postgres, Redis, RigError};
 use crate::scenario::fleet::wire;
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{DrillError, Mechanism, RunContext};

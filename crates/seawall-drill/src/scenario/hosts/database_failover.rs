@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use seawall_policy::{Mono, Rng};
+use seawall_rig::hosts::Host;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::probes::{Kind, Pace, Probes, Sample};
 use super::{FAILED_REQUESTS, POLL_INTERVAL, Run, audit};
-use crate::rig::Host;
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const AFTER_FAULT: &str = "writes back after the fault";

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use seawall_rig::hosts::{Postgres, RigError};
 use tokio::time::sleep;
 
 use super::journal::System;
 use super::{FAILED_REQUESTS, Run, audit, outage};
-use crate::rig::{Postgres, RigError};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const LAST_ERROR: &str = "last error after the server's return";

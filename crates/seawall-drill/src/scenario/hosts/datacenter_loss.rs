@@ -12,6 +12,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Method, Request, Response};
 use http_body_util::Full;
+use seawall_rig::Endpoint;
+use seawall_rig::fault::process::Process;
+use seawall_rig::fault::{Stream, Toxic};
+use seawall_rig::hosts::{Host, Network, Relay};
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
@@ -21,10 +25,6 @@ use super::api::{get, parse, request};
 use super::dns_clients::resolve_without_timeout;
 use super::setup::REGISTRY_PORT;
 use super::{POLL_INTERVAL, logs};
-use crate::Endpoint;
-use crate::fault::process::Process;
-use crate::fault::{Stream, Toxic};
-use crate::rig::{Host, Network, Relay};
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,

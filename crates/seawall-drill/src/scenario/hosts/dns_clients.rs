@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use seawall_policy::Mono;
+use seawall_rig::Endpoint;
+use seawall_rig::fault::process::Process;
+use seawall_rig::hosts::Host;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
 use super::POLL_INTERVAL;
 use super::api::get;
 use super::datacenter_loss::WEB_PORT;
-use crate::Endpoint;
-use crate::fault::process::Process;
-use crate::rig::Host;
 use crate::scenario::traffic::Traffic;
 use crate::scenario::{DrillError, RunContext};
 

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Method, Request};
 use http_body_util::Full;
+use seawall_rig::{Client, Endpoint};
 use serde_json::{Value as Json, json};
 
 use super::api::{self, number};
 use super::scale::pacer::{Caller, with_header};
 use crate::scenario::DrillError;
 use crate::scenario::traffic::Traffic;
-use crate::{Client, Endpoint};
 
 /// One of three nodes owns none of so many guilds once in 650 runs.
 const GUILDS: usize = 16;

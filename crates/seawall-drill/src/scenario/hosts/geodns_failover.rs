@@ -1,10 +1,11 @@
 //! Drill: the region that GeoDNS sends clients to goes silent, returns, and is drained.
 
+use seawall_rig::fault::process::Process;
+use seawall_rig::hosts::{Host, Network};
+
 use super::datacenter_loss::{WEB_PORT, start_web};
 use super::dns_clients::{Clients, WAIT_MAX, start_name_server};
 use super::logs;
-use crate::fault::process::Process;
-use crate::rig::{Host, Network};
 use crate::scenario::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
 };

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use http::Method;
 use seawall_policy::{Clock, Rng};
+use seawall_rig::hosts::Host;
+use seawall_rig::{Client, Endpoint};
 use serde_json::Value as Json;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -24,14 +26,12 @@ use crate::chat::sender::MessageSender;
 use crate::graph::client::GraphClient;
 use crate::graph::worker::{Shared, Worker, WorkerReport};
 use crate::load::{self, Call, CallFuture, Failure, Operation, Schedule, Stopper, Workload};
-use crate::rig::Host;
 use crate::scenario::chat_process_kill::{create_fixture, wait_all_live};
 use crate::scenario::common::{LOAD_MAX, join_load, start_schedule};
 use crate::scenario::feed_process_kill::{self, User};
 use crate::scenario::graph_process_kill::merge_report;
 use crate::scenario::traffic::{Api, CREATE, Links, RESEND, TIMEOUT, Traffic};
 use crate::scenario::{DrillError, RunContext};
-use crate::{Client, Endpoint};
 
 /// Requests per second. Outages are measured by operation, so each needs a few requests per second.
 const LINKS_RATE: f64 = 12.0;

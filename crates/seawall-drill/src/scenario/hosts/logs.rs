@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::rig::{Host, Network};
+use seawall_rig::hosts::{Host, Network};
+
 use crate::scenario::{DrillError, Repeat};
 
 /// A new directory under `parent`. With `--keep`, a drill and its negative control have the same `parent`.

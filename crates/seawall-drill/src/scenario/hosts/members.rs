@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::{Method, header};
+use seawall_rig::Endpoint;
+use seawall_rig::hosts::{Host, Patroni};
 use serde_json::Value as Json;
 use tokio::time::{sleep, timeout};
 
 use super::api;
 use super::setup::Setup;
-use crate::Endpoint;
-use crate::rig::{Host, Patroni};
 use crate::scenario::DrillError;
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 

@@ -35,6 +35,7 @@ pub(super) mod zone_loss;
 use std::time::Duration;
 
 use seawall_policy::Mono;
+use seawall_rig::hosts::Network;
 use tokio::time::sleep;
 
 use self::cluster::Cluster;
@@ -43,7 +44,6 @@ use self::load::Load;
 use super::matrix::{chain, first_and_last_line};
 use super::verdict::judge;
 use super::{DrillError, Repeat, RunContext, Scenario, Target, Value, Verdict};
-use crate::rig::Network;
 
 const NAMES: [&str; 5] = ["node1", "node2", "node3", "db", "client"];
 /// With three more hosts, on which Patroni runs PostgreSQL; `db` then has only Redis.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use seawall_policy::Mono;
+use seawall_rig::Client;
+use seawall_rig::fault::process::Process;
 use serde_json::Value as Json;
 use tokio::time::sleep;
 
 use super::setup::{OPERATOR_PORT, READY_PORTS, REGISTRY_PORT};
 use super::{NAMES, NODES, Run, api, audit};
-use crate::Client;
-use crate::fault::process::Process;
 use crate::scenario::traffic::Traffic;
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 

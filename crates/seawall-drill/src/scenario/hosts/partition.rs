@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use seawall_rig::hosts::{Host, RigError};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -12,7 +13,6 @@ use super::journal::System;
 use super::setup::CHAT_PORT;
 use super::staleness::Readers;
 use super::{FAILED_REQUESTS, NODES, Run, audit, outage};
-use crate::rig::{Host, RigError};
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const STALE: &str = "unmarked stale reads";

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::{Request, Response, header};
 use http_body_util::Full;
 use seawall_policy::{Clock, Mono, Rng};
+use seawall_rig::{Client, Endpoint};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -19,7 +20,6 @@ use super::setup::{GRAPH_PORT, LINKS_PORT};
 use crate::load::Failure;
 use crate::scenario::DrillError;
 use crate::scenario::traffic::{Api, TIMEOUT, Traffic};
-use crate::{Client, Endpoint};
 
 /// Between two requests of one kind to one system.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -4,12 +4,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::{Method, header};
+use seawall_rig::Client;
 use serde_json::{Value as Json, json};
 
 use super::api::{self, get, number, request};
 use super::journal::System;
 use super::setup::{GRAPH_PORT, LINKS_PORT, REGISTRY_PORT};
-use crate::Client;
 use crate::scenario::fleet::wire;
 
 /// Short, so that a reader or writer soon tries again.

@@ -8,11 +8,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, Response};
+use seawall_rig::hosts::{Host, Patroni, Redis, RigError};
+use seawall_rig::{Endpoint, Trust};
 
-use crate::rig::{Host, Patroni, Redis, RigError};
 use crate::scenario::fleet::CHAT_SET;
 use crate::scenario::{DrillError, RunContext};
-use crate::{Endpoint, Trust};
 
 pub(super) const DOMAIN: &str = "seawall.test";
 const HTTPS_PORT: u16 = 8443;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
+use seawall_rig::Endpoint;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -15,7 +16,6 @@ use super::cluster::Cluster;
 use super::registers::{self, Observation, Register};
 use super::setup::{GRAPH_PORT, RESP_PORT};
 use super::{NAMES, POLL_INTERVAL};
-use crate::Endpoint;
 use crate::graph::client::GraphClient;
 use crate::scenario::traffic::Traffic;
 use crate::scenario::{DrillError, Mechanism, RunContext};

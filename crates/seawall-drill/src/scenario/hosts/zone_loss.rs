@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use seawall_policy::Mono;
+use seawall_rig::fault::process::Process;
+use seawall_rig::hosts::{Host, Network, Region};
 use tokio::time::sleep;
 
 use super::datacenter_loss::{WEB_PORT, start_web};
 use super::dns_clients::{Clients, TTL, WAIT_MAX, start_balancer, start_name_server};
 use super::{POLL_INTERVAL, logs};
-use crate::fault::process::Process;
-use crate::rig::{Host, Network, Region};
 use crate::scenario::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
 };

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use seawall_policy::{Rng, Wall};
+use seawall_rig::fault::process::{Process, ProcessError, Spec};
+use seawall_rig::hosts::LocalPostgres;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::Engine;
-use crate::fault::process::{Process, ProcessError, Spec};
-use crate::rig::LocalPostgres;
 use crate::scenario::fleet::{CHAT_SET, free_addresses};
 use crate::scenario::{DrillError, Mechanism, RunContext};
 

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use http::Method;
 use seawall_policy::{Mono, Rng};
+use seawall_rig::Endpoint;
+use seawall_rig::fault::process::POLL_INTERVAL;
 use serde_json::Value as Json;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -23,9 +25,7 @@ use super::common::{LOAD_MAX, join_load, start_schedule};
 use super::hosts::api::{self, Item};
 use super::traffic::{Api, Links, TIMEOUT, Traffic, read_back};
 use super::{DrillError, RunContext, Value};
-use crate::Endpoint;
 use crate::check::ledger::Verification;
-use crate::fault::process::POLL_INTERVAL;
 use crate::load::{self, Schedule, Stopper};
 
 /// Requests per second to each system. It is also the resolution of the RPO.

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_policy::{Mono, Rng};
+use seawall_rig::fault::process::{Process, ProcessError, Spec};
+use seawall_rig::hosts::{Network, Postgres};
 use tokio::time::sleep;
 
 use self::rows::{DELETE, PLAIN_CREATE, Rows};
@@ -21,9 +23,7 @@ use super::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RepeatFuture, RunContext, Scenario, Target,
     Value,
 };
-use crate::fault::process::{Process, ProcessError, Spec};
 use crate::load;
-use crate::rig::{Network, Postgres};
 
 const PAUSE: &str = "longest write";
 const ERRORS_WRITE: &str = "client errors, writes";

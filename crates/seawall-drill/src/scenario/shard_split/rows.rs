@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use seawall_rig::Client;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::Client;
 use crate::load::{Call, CallFuture, Failure, Operation, Workload};
 use crate::scenario::fleet::wire;
 use crate::scenario::traffic::{PRIMED, TIMEOUT, Traffic};

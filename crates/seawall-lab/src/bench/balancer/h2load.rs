@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use seawall_drill::fault::process::{Process, Spec};
+use seawall_rig::fault::process::{Process, Spec};
 use seawall_testkit::servers::program::{H2LOAD, pinned};
 
 use super::{HOST, PATH};

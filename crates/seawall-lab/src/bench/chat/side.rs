@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use seawall_drill::Client;
+use seawall_rig::Client;
 use serde_json::{Value, json};
 
 use super::clients::ClientPool;

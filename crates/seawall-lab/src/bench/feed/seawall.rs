@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::{Method, Request};
 use http_body_util::Full;
-use seawall_drill::Client;
+use seawall_rig::Client;
 use serde_json::{Value, json};
 
 use super::PAGE_SIZE;

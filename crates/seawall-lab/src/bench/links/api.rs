@@ -8,9 +8,9 @@ use futures_util::future::try_join_all;
 use http::header::{self, LOCATION};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use seawall_drill::Client;
 use seawall_links::analytics::Stats;
 use seawall_links::api::import::{ImportLink, ImportRequest, LINKS_MAX};
+use seawall_rig::Client;
 use tokio::time::{sleep, timeout};
 
 use super::dataset::{HOST, Link};

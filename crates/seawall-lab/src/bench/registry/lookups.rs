@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -141,7 +140,7 @@ impl Catalog {
     }
 
     async fn consul(cores: Cores, services: usize) -> Result<Catalog, LabError> {
-        let binary = std::env::var_os("SEAWALL_CONSUL_CLI").map_or_else(|| "consul".into(), PathBuf::from);
+        let binary = servers::program::CONSUL.find()?;
         let (server, dns) = servers::consul::start(&binary, cores.server).await?;
         let mut http = Http::open(server.address()).await?;
         for _ in 0..ELECTION_POLLS {

@@ -14,9 +14,9 @@ use crate::bench::targets::Target;
 use crate::bench::{Print, runtime};
 use seawall_testkit::servers::Server;
 use seawall_testkit::servers::postgres::{self, USER};
-use seawall_testkit::servers::program::{Cores, Program, pinned, postgres_bin_dirs};
+use seawall_testkit::servers::program::{Cores, Program, pinned};
 
-const PGBENCH: Program = Program { name: "pgbench", package: "postgresql" };
+const PGBENCH: Program = Program { name: "pgbench" };
 /// Inserts the same row at a random position in the same table.
 const SCRIPT: &str = "\\set hk random(-4000000000000000000, 4000000000000000000)\n\
                       \\set id random(1, 4611686018427387903)\n\
@@ -47,7 +47,7 @@ pub(super) fn run(
             &script,
         ];
         let args = args.iter().chain(&extra_args).chain(&["postgres"]).map(Into::into).collect();
-        let (binary, args) = pinned(&PGBENCH.find_among(postgres_bin_dirs())?, args, cores.load);
+        let (binary, args) = pinned(&PGBENCH.find()?, args, cores.load);
         let output = Command::new(binary).args(args).stdin(Stdio::null()).output();
         let output = output.map_err(LabError::io("run pgbench"))?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -26,7 +26,7 @@ use seawall_testkit::servers::program::{Program, pinned};
 pub(super) const WRITERS: u64 = 64;
 /// Far longer than the pause of a migration.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-const STRACE: Program = Program { name: "strace", package: "strace" };
+const STRACE: Program = Program { name: "strace" };
 const INSERT: Sql =
     Sql { name: "insert a row", text: "INSERT INTO written (hk, id, body) VALUES ($1, $2, $3)" };
 

@@ -21,7 +21,7 @@ impl Site {
 
 #[test]
 fn silent_cuts_make_redirects_stale_until_they_heal() {
-    let Some((network, hosts)) = rig(["main", "standby", "edge"]) else { return };
+    let (network, hosts) = rig(["main", "standby", "edge"]);
     let [main, remote, front] = hosts.map(Site::new);
     let (primary, mut standby, full) = main.run(async || {
         let mut primary = primary(&["listen_addresses=*"]).await;

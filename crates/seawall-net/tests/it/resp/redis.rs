@@ -1,9 +1,10 @@
 //! Runs a real Redis server on its own port, in a temporary directory.
 
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use seawall_testkit::needs;
 use tempfile::TempDir;
 
 pub(crate) struct Redis {
@@ -17,7 +18,7 @@ impl Redis {
     pub(crate) fn start(options: &[&str]) -> Redis {
         let dir = tempfile::tempdir().unwrap();
         let addr = seawall_testkit::free_address().unwrap();
-        let process = Command::new("redis-server")
+        let process = needs::command("redis-server")
             .args(["--port", &addr.port().to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
             .args(options)

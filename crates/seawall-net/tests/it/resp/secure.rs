@@ -1,7 +1,6 @@
 //! RESP ports with TLS and tokens, and the client for them.
 
 use std::io::ErrorKind;
-use std::process::Command;
 use std::sync::Arc;
 
 use seawall_net::access::{Token, TokenFile};
@@ -13,6 +12,7 @@ use seawall_net::resp::client::{Connection, Pipeline};
 use seawall_net::resp::{Limits, Value};
 use seawall_net::tls::NodeTls;
 use seawall_net::transport::{Connector, Stream};
+use seawall_testkit::needs;
 use seawall_testkit::tls::Authority;
 use seawall_testkit::wait::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -144,7 +144,7 @@ async fn redis_cli_connects_by_tls_and_is_told_when_it_does_not() {
     let cli = |args: &[&str]| {
         let port = server.addr.port().to_string();
         let output =
-            Command::new("redis-cli").args(["--no-auth-warning", "-p", &port]).args(args).output().unwrap();
+            needs::command("redis-cli").args(["--no-auth-warning", "-p", &port]).args(args).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap().trim().to_owned()
     };
     let tls = |args: &[&str]| cli(&[&["--tls", "--cacert", ca.ca_file().to_str().unwrap()], args].concat());

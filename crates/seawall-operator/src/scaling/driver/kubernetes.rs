@@ -160,12 +160,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "cargo xtask verify deploy"]
     async fn stale_update_is_repeated_unless_the_replicas_have_changed() {
-        let Ok(group) = std::env::var("SEAWALL_TEST_GROUP") else {
-            return seawall_testkit::hosts::record_skip(
-                "only `cargo xtask verify deploy` starts a kube-apiserver",
-            );
-        };
+        let group = std::env::var("SEAWALL_TEST_GROUP").expect("the check names its kube-apiserver");
         let group = toml::from_str(&group).unwrap();
         let driver = Kubernetes::new(&group, &seawall_testkit::host("operator")).unwrap();
         let stale = driver.read().await.unwrap();

@@ -6,13 +6,14 @@ use std::process::{Child, Command, Stdio};
 use seawall_registry::Config;
 use seawall_registry::checks::ChecksConfig;
 use seawall_testkit::free_address;
+use seawall_testkit::needs;
 use serde_json::json;
 
 use super::{register, wait_for};
 use crate::harness::registry_with;
 
 fn openssl(dir: &Path, arguments: &str) -> Command {
-    let mut command = Command::new("openssl");
+    let mut command = needs::command("openssl");
     command.current_dir(dir).args(arguments.split_whitespace()).stdout(Stdio::null());
     command
 }

@@ -87,7 +87,7 @@ fn start_servers(hosts: &[Host]) -> (TestCluster, Vec<Server<'_>>) {
 
 #[test]
 fn checker_that_is_cut_off_from_the_target_changes_no_status() {
-    let Some((network, hosts)) = rig(["s1", "s2", "s3", "app"]) else { return };
+    let (network, hosts) = rig(["s1", "s2", "s3", "app"]);
     let (_fixture, servers) = start_servers(&hosts[..3]);
     let target = Target::start(&hosts[3], &format!("{}:80", hosts[3].ip()));
     for id in 0..COUNT {
@@ -113,7 +113,7 @@ fn checker_that_is_cut_off_from_the_target_changes_no_status() {
 
 #[test]
 fn silent_checker_hands_over_all_but_its_loopback_checks() {
-    let Some((_network, hosts)) = rig(["s1", "s2", "s3", "app"]) else { return };
+    let (_network, hosts) = rig(["s1", "s2", "s3", "app"]);
     let (_fixture, servers) = start_servers(&hosts[..3]);
     let target = Target::start(&hosts[3], &format!("{}:80", hosts[3].ip()));
     let loopback: Vec<_> = hosts[..3].iter().map(|host| Target::start(host, "127.0.0.1:80")).collect();

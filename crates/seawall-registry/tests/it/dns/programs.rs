@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{check, register, registry_with_dns};
 
-const DIG: Program = Program { name: "dig", package: "bind9-dnsutils" };
+const DIG: Program = Program { name: "dig" };
 
 #[tokio::test]
 async fn dig_reads_each_kind_of_record_and_retries_over_tcp() {

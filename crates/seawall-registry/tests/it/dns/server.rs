@@ -202,7 +202,7 @@ async fn query_sent_during_a_restart_is_answered() {
 
 #[test]
 fn default_port_is_optional_and_a_wildcard_responds_from_the_address_asked() {
-    let Some([machine]) = seawall_testkit::hosts::network(["dns"]) else { return };
+    let [machine] = seawall_testkit::hosts::network(["dns"]);
     let test = async {
         let host = || seawall_testkit::host("registry");
         let (first, default) = (host(), "127.0.0.1:8600".parse().ok());

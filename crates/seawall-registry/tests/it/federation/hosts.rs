@@ -51,7 +51,7 @@ fn start(host: &Host, datacenter: &str, all: &[(&str, &[&Host])], ca: &Authority
 
 #[test]
 fn requests_pass_a_silent_server_and_fail_for_a_silent_datacenter() {
-    let Some([home, a, b, c]) = &network(["home", "a", "b", "c"]) else { return };
+    let [home, a, b, c] = &network(["home", "a", "b", "c"]);
     let (ca, all) = (Authority::new(), [("dc1", &[home][..]), ("dc2", &[a, b, c])]);
     let _servers =
         [(home, "dc1"), (a, "dc2"), (b, "dc2"), (c, "dc2")].map(|(host, dc)| start(host, dc, &all, &ca));

@@ -57,7 +57,7 @@ impl Node<'_> {
 
 #[test]
 fn both_sides_of_a_partition_take_writes_and_agree_after_it_heals() {
-    let Some((network, hosts)) = rig(["a", "b", "c", "d"]) else { return };
+    let (network, hosts) = rig(["a", "b", "c", "d"]);
     let [a, b, c] = [0, 1, 2].map(|number| Node::start(&hosts[number], &hosts[0], KEY));
     let stranger = Node::start(&hosts[3], &hosts[0], "the key of another cluster");
     stranger.put("service/register", &web("intruder", 80, "1h"));
@@ -89,7 +89,7 @@ fn both_sides_of_a_partition_take_writes_and_agree_after_it_heals() {
 
 #[test]
 fn silent_node_loses_a_few_instances_but_not_a_large_share_and_gets_them_back() {
-    let Some((_network, hosts)) = rig(["a", "b"]) else { return };
+    let (_network, hosts) = rig(["a", "b"]);
     let [a, b] = [0, 1].map(|number| Node::start(&hosts[number], &hosts[0], KEY));
     let count = || a.call("GET", "/v1/catalog/service/web", "").json().as_array().unwrap().len();
     (0..9).for_each(|number| a.put("service/register", &web(&format!("here-{number}"), 80, "1h")));

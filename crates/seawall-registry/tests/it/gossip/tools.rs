@@ -38,7 +38,7 @@ async fn consul_command_works() {
         fields(server.get("/v1/agent/self").await.json())
     );
     assert_eq!(a.put("/v1/agent/force-leave/b", "").await.status, 400);
-    let Some(consul) = ConsulCli::find() else { return };
+    let consul = ConsulCli::find();
     for (args, text) in [
         ("info", "members = 2"),
         ("members", "alive"),

@@ -29,7 +29,7 @@ fn child_process_main() {
 #[test]
 fn killed_process_loses_no_synced_records() {
     let mut rng = Rng::new(3);
-    let dir = tempfile::tempdir().unwrap();
+    let dir = seawall_testkit::disk_dir();
     let mut acknowledged = 1;
     for _ in 0..10 {
         let mut child = Command::new(std::env::current_exe().unwrap())

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_drill::fault::process::{Process, Spec, free_ports};
+use seawall_rig::fault::process::{Process, Spec, free_ports};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
 
-use seawall_drill::rig::Router;
+use seawall_rig::hosts::Router;
 use seawall_testkit::hosts::{Host, network};
 
 use super::edge::{KillOnDrop, V4, V6, ask, cli, configure, connect, metrics, start};
@@ -39,7 +39,7 @@ fn wait_for_status(node: &Host, text: &str) {
 
 #[test]
 fn routes_follow_health_and_the_operator() {
-    let Some([client, gateway, a, b]) = &network(["client", "gateway", "a", "b"]) else { return };
+    let [client, gateway, a, b] = &network(["client", "gateway", "a", "b"]);
     let router = &Router::start(gateway, &[a, b]).unwrap();
     router.add_client(client).unwrap();
     let _birds = [a, b].map(|node| Router::start_peer(node).unwrap());
@@ -82,7 +82,7 @@ fn routes_follow_health_and_the_operator() {
 
 #[test]
 fn announcement_ends_with_the_process_and_returns_with_bird() {
-    let Some([gateway, node]) = &network(["gateway", "node"]) else { return };
+    let [gateway, node] = &network(["gateway", "node"]);
     let router = &Router::start(gateway, &[node]).unwrap();
     configure_node(node, router, "lease = '2s'\nwhen_unhealthy = 'withdraw'");
     let first_backend = backend(node);
@@ -113,7 +113,7 @@ fn announcement_ends_with_the_process_and_returns_with_bird() {
 
 #[test]
 fn upgrade_keeps_the_route_and_a_stop_withdraws_it_before_the_ports_close() {
-    let Some([gateway, node]) = &network(["gateway", "node"]) else { return };
+    let [gateway, node] = &network(["gateway", "node"]);
     let _successor = KillOnDrop(node);
     let router = &Router::start(gateway, &[node]).unwrap();
     configure_node(node, router, "lease = '1m'\nwithdraw_delay = '5m'");
@@ -135,7 +135,7 @@ fn upgrade_keeps_the_route_and_a_stop_withdraws_it_before_the_ports_close() {
 
 #[test]
 fn missing_capability_and_missing_include_are_explained() {
-    let Some([gateway, node]) = &network(["gateway", "node"]) else { return };
+    let [gateway, node] = &network(["gateway", "node"]);
     let router = &Router::start(gateway, &[node]).unwrap();
     configure_node(node, router, "");
     let mut unprivileged = node.command("setpriv");

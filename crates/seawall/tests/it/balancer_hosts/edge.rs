@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 
-use seawall_drill::fault::process::{Process, ProcessError};
+use seawall_rig::fault::process::{Process, ProcessError};
 use seawall_testkit::hosts::Host;
 
 use crate::harness::{HANG, binary, eventually, stdout_of};

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use seawall_drill::fault::process::Process;
+use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::Host;
 use seawall_testkit::servers::program::NGINX;
 use seawall_testkit::tls::Authority;

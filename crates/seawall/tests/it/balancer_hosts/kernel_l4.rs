@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 
-use seawall_drill::fault::process::Process;
+use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Host, rig};
 
 use super::edge::{V4, V6, ask, cli, configure, connect, metrics, start, try_start};
@@ -112,7 +112,7 @@ fn change_backends([client, node, a, b]: &[Host; 4], up: Process, mut up_b: Proc
 
 #[test]
 fn nat_follows_health_keeps_connections_and_leaves_other_rules_alone() {
-    let Some((_, hosts)) = &rig(HOSTS) else { return };
+    let (_, hosts) = &rig(HOSTS);
     let [client, node, a, b] = hosts;
     prepare(hosts, "mode = 'nat'");
     node.run("cd /proc/sys/net; for v in ipv4 ipv6; do echo 0 > $v/conf/all/forwarding; done").unwrap();
@@ -151,7 +151,7 @@ fn nat_follows_health_keeps_connections_and_leaves_other_rules_alone() {
 
 #[test]
 fn direct_server_return_bypasses_the_node_and_keeps_connections() {
-    let Some((network, hosts)) = &rig(HOSTS) else { return };
+    let (network, hosts) = &rig(HOSTS);
     let [client, node, a, b] = hosts;
     prepare(hosts, "mode = 'dsr', interface = 'eth0'");
     [a, b].into_iter().for_each(add_virtual_addresses);
@@ -194,9 +194,7 @@ fn direct_server_return_bypasses_the_node_and_keeps_connections() {
 
 #[test]
 fn path_mtu_errors_reach_the_backend_with_direct_server_return() {
-    let Some((_, [client, node, a, b, gateway])) = &rig(["client", "node", "a", "b", "gateway"]) else {
-        return;
-    };
+    let (_, [client, node, a, b, gateway]) = &rig(["client", "node", "a", "b", "gateway"]);
     prepare(&[client, node, a, b].map(Host::clone), "mode = 'dsr', interface = 'eth0'");
     // Replies pass a gateway that has a small MTU towards the client.
     gateway.add_ipv6().unwrap();
@@ -230,7 +228,7 @@ fn path_mtu_errors_reach_the_backend_with_direct_server_return() {
 #[test]
 fn udp_flows_leave_a_drained_backend_in_both_modes() {
     for keys in ["mode = 'nat'", "mode = 'dsr', interface = 'eth0'"] {
-        let Some((_, hosts)) = &rig(HOSTS) else { return };
+        let (_, hosts) = &rig(HOSTS);
         let [client, node, a, b] = hosts;
         prepare(hosts, &format!("protocol = 'udp', {keys}"));
         enable_forwarding(node);

@@ -35,7 +35,7 @@ fn silent_http2_backend_causes_no_client_errors_and_returns() {
 }
 
 fn silence_a_backend_under_traffic(protocol: &str) {
-    let Some([client, edge, steady, flaky]) = &network(["client", "edge", "steady", "flaky"]) else { return };
+    let [client, edge, steady, flaky] = &network(["client", "edge", "steady", "flaky"]);
     let deployment = Deployment::new();
     let config = format!(
         "route = [{{ pool = 'web' }}]
@@ -80,9 +80,7 @@ fn silence_a_backend_under_traffic(protocol: &str) {
 
 #[test]
 fn idle_connections_to_a_silent_backend_end_whatever_the_idle_timeout() {
-    let Some([client, edge, silent, steady]) = &network(["client", "edge", "silent", "steady"]) else {
-        return;
-    };
+    let [client, edge, silent, steady] = &network(["client", "edge", "silent", "steady"]);
     let deployment = Deployment::new();
     let (ip, tls) = (silent.ip(), format!("tls.ca_file = '{}'", deployment.ca_file()));
     let config = format!(
@@ -137,7 +135,7 @@ fn idle_connections_to_a_silent_backend_end_whatever_the_idle_timeout() {
 #[test]
 fn balancers_serve_while_the_registry_is_silent_and_catch_up() {
     let names = ["client", "edge1", "edge2", "registry", "old", "new"];
-    let Some([client, edge1, edge2, registry, old, new]) = &network(names) else { return };
+    let [client, edge1, edge2, registry, old, new] = &network(names);
     let (deployment, address) = (Deployment::new(), format!("{}:8500", registry.ip()));
     let config = format!(
         "registry.listen = '{address}'\nregistry.advertise = '{}'
@@ -194,9 +192,7 @@ fn balancers_serve_while_the_registry_is_silent_and_catch_up() {
 
 #[test]
 fn session_resumes_on_another_host_with_the_same_ticket_key() {
-    let Some([client, first, second, other]) = &network(["client", "first", "second", "other"]) else {
-        return;
-    };
+    let [client, first, second, other] = &network(["client", "first", "second", "other"]);
     let deployment = Deployment::new();
     let _balancers = [(first, "a"), (second, "a"), (other, "b")].map(|(host, digit)| {
         let key = write(host, "tickets.key", &digit.repeat(64));

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use memchr::memmem;
-use seawall_drill::fault::process::Process;
+use seawall_rig::fault::process::Process;
 use seawall_testkit::hosts::{Capture, Host, Postgres, Redis, rig};
 
 use crate::harness::{binary, stdout_of};
@@ -33,7 +33,7 @@ fn documented_commands_give_a_working_cluster_that_leaks_nothing() {
         "db.example.org",
         "laptop",
     ];
-    let Some((network, [hosts @ .., db, laptop])) = rig(names) else { return };
+    let (network, [hosts @ .., db, laptop]) = rig(names);
     for (system, host) in
         ["links", "chat", "feed", "graph", "registry", "operator"].into_iter().zip(hosts[..3].iter().cycle())
     {

@@ -242,7 +242,7 @@ fn every_kind_of_deletion_ends_a_file_and_purges_it() {
 #[test]
 fn files_go_to_a_bucket_and_a_process_with_other_storage_refuses_them() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let Some(s3) = runtime.block_on(SeaweedFs::start()) else { return };
+    let s3 = runtime.block_on(SeaweedFs::start());
     let settings = [
         format!("--set=chat.files.url=s3://{BUCKET}/files"),
         format!("--set=chat.files.s3.endpoint=http://{}", s3.address()),

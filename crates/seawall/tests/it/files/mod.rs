@@ -7,9 +7,9 @@ mod hosts;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use seawall_testkit::http::Response;
+use seawall_testkit::needs;
 use serde_json::Value;
 
 use crate::chat_server::string;
@@ -64,5 +64,5 @@ fn stored(directory: &Path) -> Vec<PathBuf> {
 fn let_an_hour_pass(database: &Path) {
     let script = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); \
                   db.execute('UPDATE media_files SET due_at = due_at - 3600000'); db.commit()";
-    stdout_of(&Command::new("python3").args(["-c", script]).arg(database).output().unwrap());
+    stdout_of(&needs::command("python3").args(["-c", script]).arg(database).output().unwrap());
 }

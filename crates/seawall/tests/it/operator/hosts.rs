@@ -10,7 +10,7 @@ use crate::harness::{assert_contains, binary, eventually, json_of, stdout_of};
 
 #[test]
 fn busy_default_port_is_a_warning_unless_the_operator_is_named_or_configured() {
-    let Some([host]) = network(["host"]) else { return };
+    let [host] = network(["host"]);
     let read = |file: &str| fs::read_to_string(host.dir().join(file)).unwrap();
     let seawall =
         |args: &str| host.command(binary()).args(args.split(' ')).current_dir(host.dir()).output().unwrap();
@@ -48,7 +48,7 @@ fn busy_default_port_is_a_warning_unless_the_operator_is_named_or_configured() {
 
 #[test]
 fn lease_moves_from_a_frozen_operator_and_a_silent_host_is_shown_as_down() {
-    let Some([hosts @ .., client]) = network(["a", "b", "c", "client"]) else { return };
+    let [hosts @ .., client] = network(["a", "b", "c", "client"]);
     let file = |name: &str| client.dir().join("out").join(name).display().to_string();
     // Neither the registry nor the balancer opens the database.
     let init =

@@ -52,7 +52,8 @@ pub(super) fn verify(tools: &Tools) -> Result<(), Failure> {
     if replicas("deployment/other")? != "1" {
         return Err(Failure::new("the operator scaled a workload that its role does not name"));
     }
-    let mut conflicts = run::cargo(["test", "--package", "seawall-operator", "--lib", "kubernetes"]);
+    let mut conflicts =
+        run::cargo(["test", "--package", "seawall-operator", "--lib", "kubernetes", "--", "--ignored"]);
     run::checked(conflicts.env("SEAWALL_TEST_GROUP", format!("{access}workload = 'deployment/links'")))?;
     if replicas("deployment/links")? != "9" {
         return Err(Failure::new("the test of conflicting updates did not run"));

@@ -7,11 +7,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use seawall_rig::client::Client;
+use seawall_rig::fault::process::{Process, Spec};
 use serde::Deserialize;
 
 use super::{Node, POLL_INTERVAL, QUERY_TIMEOUT, READY_TIMEOUT, REAP_TIMEOUT, RegistryCluster, get_json};
-use crate::client::Client;
-use crate::fault::process::{Process, Spec};
 use crate::scenario::DrillError;
 
 /// Lists the Raft voters and their ids.

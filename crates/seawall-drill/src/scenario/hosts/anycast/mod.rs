@@ -7,9 +7,10 @@ use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::Duration;
 
+use seawall_rig::hosts::Network;
+
 use self::client::{connect, is_served, under_load};
 use self::site::{HOSTS, L4, L7, Site};
-use crate::rig::Network;
 use crate::scenario::{
     Control, DrillError, Mechanism, NegativeControl, Repeat, RunContext, Scenario, Target, Value,
 };

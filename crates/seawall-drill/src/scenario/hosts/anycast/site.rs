@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use seawall_policy::Mono;
+use seawall_rig::fault::process::{POLL_INTERVAL, Process};
+use seawall_rig::hosts::{Host, Network, Router};
 
-use crate::fault::process::{POLL_INTERVAL, Process};
-use crate::rig::{Host, Network, Router};
 use crate::scenario::{DrillError, Mechanism, RunContext};
 
 /// The fifth is the client.

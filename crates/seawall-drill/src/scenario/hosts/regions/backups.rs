@@ -4,10 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use seawall_rig::hosts::{Host, Patroni, S3};
+
 use super::super::cluster::{Cluster, succeed};
 use super::super::setup::Setup;
 use super::EAST;
-use crate::rig::{Host, Patroni, S3};
 use crate::scenario::{DrillError, RunContext};
 
 /// In place of a minute, so that a short run has writes on both sides of it.

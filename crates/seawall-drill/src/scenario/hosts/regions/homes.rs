@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use seawall_policy::{Mono, Rng};
+use seawall_rig::hosts::RigError;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::journal::System;
 use super::super::{POLL_INTERVAL, Run, members};
 use super::{EAST, WEST};
-use crate::rig::RigError;
 use crate::scenario::DrillError;
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 

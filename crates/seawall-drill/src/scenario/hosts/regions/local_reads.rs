@@ -6,12 +6,12 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
 use seawall_policy::Rng;
+use seawall_rig::Client;
 
 use super::super::Run;
 use super::super::journal::System;
 use super::super::load::Store;
 use super::{DELAY, WEST};
-use crate::Client;
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{DrillError, Target, Value};
 

@@ -5,13 +5,14 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
+use seawall_rig::Endpoint;
+use seawall_rig::fault::process::Process;
+use seawall_rig::hosts::{Host, Network, Patroni, Region, S3};
+
 use super::super::members::Members;
 use super::super::setup::{DOMAIN, Setup};
 use super::resolver::Resolver;
 use super::{CLIENT, DELAY, EAST, Layout, REGIONS, SOUTH, STORAGE, ThirdSite, WITNESS, backups};
-use crate::Endpoint;
-use crate::fault::process::Process;
-use crate::rig::{Host, Network, Patroni, Region, S3};
 use crate::scenario::{DrillError, RunContext};
 
 /// Dropping it kills them.

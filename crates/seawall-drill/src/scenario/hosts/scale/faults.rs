@@ -1,7 +1,8 @@
 //! The ways in which an app host fails, and comes back.
 
+use seawall_rig::hosts::Host;
+
 use super::site::{NAMES, Site};
-use crate::rig::Host;
 use crate::scenario::DrillError;
 
 #[derive(Clone, Copy, PartialEq)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use http::Method;
 use seawall_policy::{Clock, Mono};
+use seawall_rig::Endpoint;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -18,7 +19,6 @@ use super::faults::Fault;
 use super::pacer::{Caller, Pacer, Work, for_each, with_header};
 use super::site::Site;
 use super::{lock, p99_seconds};
-use crate::Endpoint;
 use crate::scenario::traffic::Traffic;
 use crate::scenario::{Control, DrillError, NegativeControl, Scenario, Target, Value, common};
 

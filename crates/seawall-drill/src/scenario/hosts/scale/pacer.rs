@@ -10,6 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{Request, Response, header};
 use http_body_util::Full;
 use seawall_policy::{Clock, Mono};
+use seawall_rig::{Client, Endpoint};
 use serde_json::Value as Json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -20,7 +21,6 @@ use super::site::Site;
 use crate::load::{self, Call, CallFuture, Operation, Plan, Report, Schedule, Spacing, Stopper, Workload};
 use crate::scenario::DrillError;
 use crate::scenario::traffic::Traffic;
-use crate::{Client, Endpoint};
 
 /// Longer than any system's deadline.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use seawall_policy::Mono;
+use seawall_rig::Endpoint;
+use seawall_rig::fault::process::Process;
+use seawall_rig::hosts::{Host, Network, Postgres};
 use serde_json::Value as Json;
 use tokio::time::sleep;
 
 use super::super::setup::{self, Setup};
 use super::super::{POLL_INTERVAL, api};
-use crate::Endpoint;
-use crate::fault::process::Process;
-use crate::rig::{Host, Network, Postgres};
 use crate::scenario::traffic::{TIMEOUT, Traffic};
 use crate::scenario::{DrillError, Mechanism, Repeat, RunContext, Value};
 

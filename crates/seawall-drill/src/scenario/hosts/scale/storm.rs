@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use seawall_policy::Mono;
+use seawall_rig::hosts::at_idle_priority;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
@@ -11,7 +12,6 @@ use super::chat::{self, Guilds, MEMBERS, Sessions};
 use super::pacer::Pacer;
 use super::site::Site;
 use super::{lock, p99};
-use crate::rig::at_idle_priority;
 use crate::scenario::{Control, DrillError, Mechanism, NegativeControl, Scenario, Target, Value};
 
 const RATIO: &str = "message p99, storm / calm";

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::process::Command;
 
 use seawall_net::host::chain;
+use seawall_testkit::needs;
 use seawall_testkit::servers::postgres::Cluster;
 use seawall_testkit::servers::postgres_tls::serve;
-use seawall_testkit::servers::program::{Program, postgres_bin_dirs};
+use seawall_testkit::servers::program::Program;
 use seawall_testkit::tls::{Authority, Issued};
 use seawall_testkit::wait::eventually_blocking;
 use tempfile::TempDir;
@@ -102,7 +103,7 @@ impl Fixture {
     async fn compare_in(&self, url: &str, env: &[(&str, &str)], expected: Expected<'_>) {
         let url = &url.replace("PORT", &self.port);
         let ours = self.check(url, env, expected).await;
-        let psql = Program { name: "psql", package: "postgresql" }.find_among(postgres_bin_dirs()).unwrap();
+        let psql = Program { name: "psql" }.find().unwrap();
         let mut psql = Command::new(psql);
         let output =
             psql.env_clear().envs(self.env(env)).args(["-XAtw", "-c", SESSION, "-d", url]).output().unwrap();
@@ -119,7 +120,8 @@ impl Fixture {
 
     /// Runs an `openssl` command in the home directory.
     fn openssl(&self, args: &str) {
-        let output = Command::new("openssl").args(args.split(' ')).current_dir(&self.home).output().unwrap();
+        let output =
+            needs::command("openssl").args(args.split(' ')).current_dir(&self.home).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 }

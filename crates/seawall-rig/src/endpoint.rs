@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustls::ClientConfig;
 use seawall_net::tls::{ClientOptions, client_config};
 use seawall_net::transport::Connector;
-pub(crate) use seawall_net::transport::Stream as Socket;
+pub use seawall_net::transport::Stream as Socket;
 
 /// The certificate authorities that a client trusts.
 #[derive(Debug, Clone)]
@@ -110,7 +110,7 @@ impl Endpoint {
     }
 
     /// Sends each request and new connection to the server whose index `current` has then, and retries on no other.
-    pub(crate) fn following(self, current: Arc<AtomicUsize>) -> Endpoint {
+    pub fn following(self, current: Arc<AtomicUsize>) -> Endpoint {
         Endpoint { followed: Some(current), ..self.without_retry() }
     }
 
@@ -118,35 +118,35 @@ impl Endpoint {
         self.followed.as_ref().map(|current| current.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn host(&self) -> Option<&str> {
+    pub fn host(&self) -> Option<&str> {
         self.host.as_deref()
     }
 
-    pub(crate) fn token(&self) -> Option<&str> {
+    pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.servers.len()
     }
 
-    pub(crate) fn addr(&self, server: usize) -> SocketAddr {
+    pub fn addr(&self, server: usize) -> SocketAddr {
         self.servers[server].addr
     }
 
     /// The next server in turn, whether or not it responds, as with round-robin DNS.
-    pub(crate) fn next(&self) -> usize {
+    pub fn next(&self) -> usize {
         let in_turn = || self.selection.turn.fetch_add(1, Ordering::Relaxed) % self.servers.len();
         self.followed().unwrap_or_else(in_turn)
     }
 
     /// The server other than `failed` that responded last, or `failed` if it is the only one.
-    pub(crate) fn alternative_to(&self, failed: usize) -> usize {
+    pub fn alternative_to(&self, failed: usize) -> usize {
         let other = || self.preference().iter().map(|(server, _)| *server).find(|server| *server != failed);
         self.followed().or_else(other).unwrap_or(failed)
     }
 
-    pub(crate) fn report(&self, server: usize, has_responded: bool) {
+    pub fn report(&self, server: usize, has_responded: bool) {
         let mut preference = self.preference();
         // A server whose backend is slow must not fall behind one that is down.
         if !has_responded && preference.contains(&(server, true)) {
@@ -165,7 +165,7 @@ impl Endpoint {
     }
 
     /// Connects within `timeout`, including the TLS handshake.
-    pub(crate) async fn connect(&self, server: usize, timeout: Duration) -> io::Result<Socket> {
+    pub async fn connect(&self, server: usize, timeout: Duration) -> io::Result<Socket> {
         let Server { addr, connector } = &self.servers[server];
         tokio::time::timeout(timeout, connector.connect(*addr)).await?
     }

@@ -6,9 +6,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_drill::fault::process::{Process, ProcessError, Spec, free_ports};
-
-use crate::support::{Server, mock_response};
+use seawall_rig::fault::process::{Process, ProcessError, Spec, free_ports};
+use seawall_testkit::http::mock::{Server, mock_response};
 
 const LONG: Duration = Duration::from_secs(10);
 

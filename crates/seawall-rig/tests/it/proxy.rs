@@ -3,13 +3,12 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use seawall_drill::fault::proxy::Proxy;
-use seawall_drill::fault::{Stream, Toxic};
+use seawall_rig::fault::proxy::Proxy;
+use seawall_rig::fault::{Stream, Toxic};
+use seawall_testkit::clock::TestClock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
-
-use crate::support::clock;
 
 fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
@@ -27,7 +26,7 @@ struct Pair {
 impl Pair {
     async fn new() -> Pair {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = Proxy::start(listener.local_addr().unwrap(), 7, clock()).await.unwrap();
+        let proxy = Proxy::start(listener.local_addr().unwrap(), 7, TestClock::new()).await.unwrap();
         let client = TcpStream::connect(proxy.address()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
         let mut pair = Pair { proxy, client, server, _listener: listener };
@@ -221,7 +220,7 @@ async fn proxy_buffering_is_bounded() {
 #[tokio::test]
 async fn unreachable_server_resets_the_client() {
     let unused = seawall_testkit::free_address().unwrap();
-    let proxy = Proxy::start(unused, 1, clock()).await.unwrap();
+    let proxy = Proxy::start(unused, 1, TestClock::new()).await.unwrap();
     let mut client = TcpStream::connect(proxy.address()).await.unwrap();
     assert_reset(&mut client).await;
 }

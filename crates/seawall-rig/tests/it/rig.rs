@@ -6,13 +6,12 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use seawall_drill::fault::process::Process;
-use seawall_drill::fault::{Stream, Toxic};
-use seawall_drill::rig::{Capture, Host, Network, Postgres, Redis, Region, Relay};
+use seawall_rig::fault::process::Process;
+use seawall_rig::fault::{Stream, Toxic};
+use seawall_rig::hosts::{Capture, Host, Network, Postgres, Redis, Region, Relay};
+use seawall_testkit::clock::TestClock;
 use seawall_testkit::hosts::{network, rig};
 use seawall_testkit::wait::{HANG, eventually_blocking};
-
-use crate::support::clock;
 
 const PORT: u16 = 7000;
 /// How long a test listens for something that must not arrive. A slow machine cannot make it arrive.
@@ -83,8 +82,8 @@ fn run(command: &mut Command) -> Result<String, String> {
 #[test]
 fn regions_are_delayed_and_fail_silently() {
     const DELAY: Duration = Duration::from_millis(40);
-    let Some((network, hosts)) = &rig(["east1", "east2", "west", "client"]) else { return };
-    let ([east1, east2, west, client], clock) = (hosts, clock());
+    let (network, hosts) = &rig(["east1", "east2", "west", "client"]);
+    let ([east1, east2, west, client], clock) = (hosts, TestClock::new());
     let regions = [Region::new(&[east1, east2]), Region::new(&[west])];
     network.separate(&regions, DELAY, clock.clone()).unwrap();
 
@@ -118,7 +117,7 @@ fn regions_are_delayed_and_fail_silently() {
 
 #[test]
 fn kill_closes_connections_and_spares_other_hosts() {
-    let Some([client, victim]) = &network(["client", "victim"]) else { return };
+    let [client, victim] = &network(["client", "victim"]);
     let ((_spared, mut local), (mut process, _)) = (server(client), server(victim));
     let mut stream = connect(client, address(victim));
     assert_eq!(ping(&mut stream, HANG).unwrap(), "+PONG\r\n");
@@ -130,7 +129,7 @@ fn kill_closes_connections_and_spares_other_hosts() {
 
 #[test]
 fn power_loss_tells_no_peer_until_it_writes_after_the_boot() {
-    let Some([client, victim]) = &network(["client", "victim"]) else { return };
+    let [client, victim] = &network(["client", "victim"]);
     let (mut process, _) = server(victim);
     let mut stream = connect(client, address(victim));
     assert_eq!(ping(&mut stream, HANG).unwrap(), "+PONG\r\n");
@@ -147,7 +146,7 @@ fn power_loss_tells_no_peer_until_it_writes_after_the_boot() {
 
 #[test]
 fn paused_host_accepts_connections_and_responds_after_resuming() {
-    let Some([client, victim]) = &network(["client", "victim"]) else { return };
+    let [client, victim] = &network(["client", "victim"]);
     let _server = server(victim);
     victim.pause().unwrap();
     let mut stream = connect(client, address(victim));
@@ -158,7 +157,7 @@ fn paused_host_accepts_connections_and_responds_after_resuming() {
 
 #[test]
 fn partition_and_cut_drop_only_their_packets_until_healed() {
-    let Some((network, [a, b, c, _])) = &rig(["a", "b", "c", "bystander"]) else { return };
+    let (network, [a, b, c, _]) = &rig(["a", "b", "c", "bystander"]);
     network.partition(&[a], &[b, c]).unwrap();
     a.power_off().unwrap();
     a.power_on().unwrap();
@@ -173,9 +172,9 @@ fn partition_and_cut_drop_only_their_packets_until_healed() {
 
 #[test]
 fn relay_delays_traffic_between_hosts() {
-    let Some([client, host]) = &network(["client", "server"]) else { return };
+    let [client, host] = &network(["client", "server"]);
     let _server = server(host);
-    let relay = Relay::start(host, PORT + 1, address(host), 1, clock()).unwrap();
+    let relay = Relay::start(host, PORT + 1, address(host), 1, TestClock::new()).unwrap();
     let mut stream = connect(client, relay.proxy().address());
     assert_eq!(ping(&mut stream, HANG).unwrap(), "+PONG\r\n");
     relay.proxy().set(Stream::Down, Toxic::Latency { delay: 10 * HANG, jitter: Duration::ZERO });
@@ -188,7 +187,7 @@ fn relay_delays_traffic_between_hosts() {
 fn names_resolve_on_hosts_and_the_machine_is_unchanged() {
     let machine = || (fs::read("/etc/hosts").unwrap(), fs::read_link("/proc/thread-self/ns/net").unwrap());
     let before = machine();
-    let Some((network, [a, b])) = &rig(["a", "b"]) else { return };
+    let (network, [a, b]) = &rig(["a", "b"]);
     network.add_name("links.seawall.test", b).unwrap();
     for name in ["b", "links.seawall.test"] {
         let entry = run(a.command("getent").args(["hosts", name])).unwrap();
@@ -226,7 +225,7 @@ fn without_privilege_the_error_asks_for_root() {
 
 #[test]
 fn postgres_requires_tls_and_the_password_and_keeps_commits() {
-    let Some([client, db]) = &network(["client", "db"]) else { return };
+    let [client, db] = &network(["client", "db"]);
     let mut postgres = Postgres::create(db, &[]).unwrap();
     let psql = |url: &str, sql: &str| run(client.command("psql").args(["-XqAtw", "-c", sql, url]));
     let url = postgres.url();
@@ -246,7 +245,7 @@ fn postgres_requires_tls_and_the_password_and_keeps_commits() {
 
 #[test]
 fn capture_shows_plain_text_and_nothing_of_redis_over_tls() {
-    let Some((network, [client, db])) = &rig(["client", "db"]) else { return };
+    let (network, [client, db]) = &rig(["client", "db"]);
     let redis = Redis::create(db, &[]).unwrap();
     let capture = Capture::start(network).unwrap();
     let echo = |server: &[&str]| {

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 
-use seawall_drill::fault::disk::Disk;
+use seawall_rig::fault::disk::Disk;
 
 const CHUNK: &[u8] = &[7; 64 << 10];
 

@@ -1,39 +1,32 @@
-//! Test support: a clock and a minimal scriptable HTTP server.
+//! A minimal scriptable HTTP server.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use seawall_policy::Clock;
-use seawall_testkit::clock::TestClock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-pub(crate) fn clock() -> Arc<dyn Clock> {
-    TestClock::new()
-}
-
 /// The status line, optionally followed by header lines, and the body.
-pub(crate) type MockResponse = (String, String);
+pub type MockResponse = (String, String);
 
-pub(crate) fn mock_response(status: &str, body: &str) -> MockResponse {
+pub fn mock_response(status: &str, body: &str) -> MockResponse {
     (status.to_owned(), body.to_owned())
 }
 
 /// An HTTP server that passes each request, head and body as one string, to a handler.
-pub(crate) struct Server {
-    pub(crate) address: SocketAddr,
+pub struct Server {
+    pub address: SocketAddr,
     _tasks: JoinSet<()>,
 }
 
 impl Server {
-    pub(crate) async fn start<F, A>(handler: F) -> Server
+    pub async fn start<F, A>(handler: F) -> Server
     where
         F: Fn(String) -> A + Clone + Send + Sync + 'static,
         A: Future<Output = MockResponse> + Send + 'static,
     {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("a bound address");
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
@@ -56,7 +49,7 @@ where
         while let Some(end) = received.windows(4).position(|w| w == b"\r\n\r\n") {
             let head = String::from_utf8_lossy(&received[..end]).to_lowercase();
             let length = head.lines().find_map(|line| line.strip_prefix("content-length:"));
-            let request_len = end + 4 + length.map_or(0, |n| n.trim().parse().unwrap());
+            let request_len = end + 4 + length.map_or(0, |n| n.trim().parse().expect("a numeric length"));
             if received.len() < request_len {
                 break;
             }
