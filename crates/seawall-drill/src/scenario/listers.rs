@@ -202,13 +202,23 @@ async fn run_client(balancer: SocketAddr, mut rng: Rng, is_stopped: Arc<AtomicBo
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use seawall_testkit::wait::eventually;
+
     use super::super::support::{Server, mock_response};
     use super::*;
 
     async fn run_spike(status: &'static str, body: &'static str) -> Tally {
-        let server = Server::start(move |_| async move { mock_response(status, body) }).await;
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counter = requests.clone();
+        let server = Server::start(move |_| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            async move { mock_response(status, body) }
+        })
+        .await;
         let spike = Spike::start(3, server.address, 1);
-        tokio::time::sleep(Duration::from_millis(30)).await;
+        eventually("a client sends again", async || requests.load(Ordering::Relaxed) > 3).await;
         spike.join().await.unwrap()
     }
 

@@ -1,7 +1,7 @@
 //! Open-loop load against servers that stall, fail or are slow.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use http_body_util::Full;
 use seawall_drill::load::{Plan, Report, Schedule, Spacing, Stop, Stopper, http::RepeatedRequest, run};
 use seawall_drill::{CallError, Client};
 use seawall_policy::Clock;
+use seawall_testkit::wait::{HANG, eventually};
 
 use crate::support::{Server, clock, mock_response};
 
@@ -19,14 +20,16 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// A server that stalls from 300 ms to 800 ms after its start and otherwise responds at once.
+/// A server that stalls for 500 ms from its first request on. The body says whether a request met the stall.
 async fn stalling(clock: Arc<dyn Clock>) -> Server {
-    let started = clock.now();
+    let started = Arc::new(OnceLock::new());
     Server::start(move |_| {
-        let elapsed = clock.now().since(started);
+        let now = clock.now();
+        let elapsed = now.since(*started.get_or_init(|| now));
         async move {
-            if (ms(300)..ms(800)).contains(&elapsed) {
-                tokio::time::sleep(ms(800) - elapsed).await;
+            if elapsed < ms(500) {
+                tokio::time::sleep(ms(500) - elapsed).await;
+                return mock_response("200 OK", "stalled");
             }
             mock_response("200 OK", "")
         }
@@ -34,11 +37,11 @@ async fn stalling(clock: Arc<dyn Clock>) -> Server {
     .await
 }
 
-async fn load(server: &Server, schedule: Schedule, in_flight_max: usize, clock: Arc<dyn Clock>) -> Report {
+async fn load(server: &Server, schedule: Schedule, in_flight_max: usize, timeout: Duration) -> Report {
     let url = format!("http://{}/", server.address);
-    let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), SECOND).unwrap();
-    let plan = Plan { schedule, target: server.address, in_flight_max, connect_timeout: SECOND };
-    run(&plan, Arc::new(request), clock, Stop::never()).await
+    let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), timeout).unwrap();
+    let plan = Plan { schedule, target: server.address, in_flight_max, connect_timeout: HANG };
+    run(&plan, Arc::new(request), clock(), Stop::never()).await
 }
 
 fn even(per_second: f64, duration: Duration) -> Schedule {
@@ -51,9 +54,8 @@ fn get() -> Request<Full<Bytes>> {
 
 #[tokio::test]
 async fn open_loop_latency_reflects_a_stall() {
-    let clock = clock();
-    let server = stalling(clock.clone()).await;
-    let report = load(&server, even(200.0, ms(1_200)), 256, clock).await;
+    let server = stalling(clock()).await;
+    let report = load(&server, even(200.0, ms(1_200)), 256, HANG).await;
     assert_eq!((report.unsent, report.errors.len()), (0, 0), "{}", report.table());
     // A 500 ms stall at 200 per second: about 100 of 240 requests wait, 50 of them for more than 250 ms.
     assert!(report.latency.p90_ms > 300.0 && report.latency.max_ms > 400.0, "{}", report.table());
@@ -61,31 +63,23 @@ async fn open_loop_latency_reflects_a_stall() {
 
 #[tokio::test]
 async fn closed_loop_client_hides_the_same_stall() {
-    let clock = clock();
-    let server = stalling(clock.clone()).await;
-    let started = clock.now();
-    let mut client = Client::new(server.address, SECOND);
-    let mut latencies = Vec::new();
-    while clock.now().since(started) < ms(1_200) {
-        let start = clock.now();
-        client.send(get(), SECOND).await.unwrap();
-        latencies.push(clock.now().since(start));
-        tokio::time::sleep(ms(5)).await;
+    let server = stalling(clock()).await;
+    let mut client = Client::new(server.address, HANG);
+    let mut stalled = 0;
+    for _ in 0..240 {
+        stalled += usize::from(client.send(get(), HANG).await.unwrap().body() == "stalled");
     }
-    let slow = latencies.iter().filter(|l| **l > ms(250)).count();
-    // One, unless this machine stalled as well.
-    assert!((1..=3).contains(&slow), "{slow} slow samples of {}", latencies.len());
+    assert_eq!(stalled, 1);
 }
 
 #[tokio::test]
 async fn arrivals_over_the_in_flight_limit_count_as_unsent() {
-    let clock = clock();
     let server = Server::start(|_| async {
         tokio::time::sleep(ms(200)).await;
         mock_response("200 OK", "")
     })
     .await;
-    let report = load(&server, even(100.0, ms(500)), 2, clock).await;
+    let report = load(&server, even(100.0, ms(500)), 2, HANG).await;
     assert_eq!(report.planned, 50);
     assert_eq!(report.planned, report.sent + report.unsent);
     assert!(report.unsent > 30 && report.ok == report.sent, "{}", report.table());
@@ -96,61 +90,72 @@ async fn arrivals_over_the_in_flight_limit_count_as_unsent() {
 
 #[tokio::test]
 async fn failures_are_counted_by_kind() {
-    let clock = clock();
     let n = Arc::new(AtomicU64::new(0));
     let server = Server::start(move |_| {
         let n = n.fetch_add(1, Ordering::Relaxed);
         async move {
             match n % 4 {
                 0 => mock_response("503 Service Unavailable", ""),
-                1 => std::future::pending().await,
+                1 => mock_response("404 Not Found", ""),
                 _ => mock_response("200 OK", ""),
             }
         }
     })
     .await;
-    let report = load(&server, even(100.0, ms(400)), 256, clock).await;
-    assert_eq!((report.errors["status 503"], report.errors["timeout"], report.ok), (10, 10, 20));
+    let report = load(&server, even(100.0, ms(400)), 256, HANG).await;
+    assert_eq!((report.errors["status 503"], report.errors["status 404"], report.ok), (10, 10, 20));
+
+    // In a run of its own, so that no response has to beat the timeout.
+    let silent = Server::start(|_| std::future::pending()).await;
+    let report = load(&silent, even(100.0, ms(400)), 256, SECOND).await;
+    assert_eq!((report.errors["timeout"], report.ok), (40, 0));
     assert!(report.latency.max_ms >= 1_000.0, "timed-out requests count toward latency");
     let json = serde_json::to_string(&report).unwrap();
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap().errors, report.errors);
-    assert!(report.table().contains("error: timeout: 10"));
+    assert!(report.table().contains("error: timeout: 40"));
 }
 
 #[tokio::test]
 async fn stopper_ends_the_load_early() {
     let clock = clock();
-    let server = Server::start(|_| async { mock_response("200 OK", "") }).await;
+    let requests = Arc::new(AtomicU64::new(0));
+    let counter = requests.clone();
+    let server = Server::start(move |_| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        async { mock_response("200 OK", "") }
+    })
+    .await;
     let url = format!("http://{}/", server.address);
-    let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), SECOND).unwrap();
+    let request = RepeatedRequest::new(Method::GET, &url, Vec::new(), Bytes::new(), HANG).unwrap();
     let schedule = even(100.0, 3_600 * SECOND);
-    let plan = Plan { schedule, target: server.address, in_flight_max: 8, connect_timeout: SECOND };
+    let plan = Plan { schedule, target: server.address, in_flight_max: 8, connect_timeout: HANG };
     let (stopper, stop) = Stopper::new();
     let stopping = async {
-        tokio::time::sleep(ms(200)).await;
+        eventually("a request arrives", async || requests.load(Ordering::Relaxed) > 0).await;
         stopper.stop();
     };
-    let (report, ()) = tokio::join!(run(&plan, Arc::new(request), clock, stop), stopping);
-    assert!((1..200).contains(&report.ok), "{}", report.ok);
+    let running = tokio::time::timeout(HANG, run(&plan, Arc::new(request), clock, stop));
+    let (report, ()) = tokio::join!(running, stopping);
+    assert!(report.expect("the load ends").ok > 0);
 }
 
 #[tokio::test]
 async fn refused_and_broken_connections_are_distinguished() {
     let unused = seawall_testkit::free_address().unwrap();
-    let refused = Client::new(unused, SECOND).send(get(), SECOND).await;
+    let refused = Client::new(unused, HANG).send(get(), HANG).await;
     assert!(matches!(refused, Err(CallError::Connect { .. })), "{refused:?}");
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut client = Client::new(listener.local_addr().unwrap(), SECOND);
-    let (broken, _) = tokio::join!(client.send(get(), SECOND), async { drop(listener.accept().await) });
+    let mut client = Client::new(listener.local_addr().unwrap(), HANG);
+    let (broken, _) = tokio::join!(client.send(get(), HANG), async { drop(listener.accept().await) });
     assert!(matches!(broken, Err(CallError::Broken(_))), "{broken:?}");
 }
 
 #[tokio::test]
 async fn closed_idle_connection_is_replaced() {
     let server = Server::start(|_| async { mock_response("200 OK\r\nconnection: close", "x") }).await;
-    let mut client = Client::new(server.address, SECOND);
+    let mut client = Client::new(server.address, HANG);
     for _ in 0..3 {
-        assert_eq!(client.send(get(), SECOND).await.unwrap().body(), "x");
+        assert_eq!(client.send(get(), HANG).await.unwrap().body(), "x");
     }
 }

@@ -7,10 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use seawall_drill::fault::process::{Process, ProcessError, Spec, free_ports};
+use seawall_testkit::wait::{HANG, eventually};
 
 use crate::support::{Server, mock_response};
-
-const LONG: Duration = Duration::from_secs(10);
 
 fn shell(dir: &Path, script: &str) -> Process {
     let args = ["-c", script].map(Into::into).to_vec();
@@ -30,30 +29,20 @@ fn state(pid: u32) -> Option<char> {
     stat.rsplit(')').next()?.trim().chars().next()
 }
 
-async fn reaches_state(pid: u32, expected: &[char]) -> bool {
-    for _ in 0..500 {
-        if state(pid).is_some_and(|s| expected.contains(&s)) {
-            return true;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    false
-}
-
 #[tokio::test]
 async fn signals_pause_resume_terminate_and_kill() {
     let dir = tempfile::tempdir().unwrap();
-    let mut child = shell(dir.path(), "exec sleep 60");
+    let mut child = shell(dir.path(), "exec sleep 600");
     child.pause().unwrap();
     assert_eq!(state(child.pid()), Some('T'));
     child.resume().unwrap();
-    assert!(reaches_state(child.pid(), &['S', 'R']).await);
+    eventually("the child runs", async || matches!(state(child.pid()), Some('S' | 'R'))).await;
     child.terminate().unwrap();
-    assert_eq!(child.wait_exit(LONG).await.unwrap().signal(), Some(15));
+    assert_eq!(child.wait_exit(HANG).await.unwrap().signal(), Some(15));
 
-    let mut child = shell(dir.path(), "exec sleep 60");
+    let mut child = shell(dir.path(), "exec sleep 600");
     child.kill().unwrap();
-    assert_eq!(child.wait_exit(LONG).await.unwrap().signal(), Some(9));
+    assert_eq!(child.wait_exit(HANG).await.unwrap().signal(), Some(9));
     assert!(
         matches!(child.kill(), Err(ProcessError::Exited { .. })),
         "an exited process must not be signalled"
@@ -71,11 +60,11 @@ async fn wait_ready_follows_the_readiness_endpoint() {
     })
     .await;
     let dir = tempfile::tempdir().unwrap();
-    shell(dir.path(), "exec sleep 60").wait_ready(server.address, LONG).await.unwrap();
+    shell(dir.path(), "exec sleep 600").wait_ready(server.address, HANG).await.unwrap();
 
     let starting = Server::start(|_| async { mock_response("503 Service Unavailable", "") }).await;
     let result =
-        shell(dir.path(), "exec sleep 60").wait_ready(starting.address, Duration::from_millis(200)).await;
+        shell(dir.path(), "exec sleep 600").wait_ready(starting.address, Duration::from_millis(200)).await;
     assert!(matches!(result, Err(ProcessError::Timeout { .. })), "{result:?}");
 }
 
@@ -84,14 +73,14 @@ async fn early_exit_error_quotes_stderr() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = shell(dir.path(), "echo port taken: $WORD >&2; exit 3");
     let starting = Server::start(|_| async { mock_response("503 Service Unavailable", "") }).await;
-    let error = child.wait_ready(starting.address, LONG).await.unwrap_err().to_string();
+    let error = child.wait_ready(starting.address, HANG).await.unwrap_err().to_string();
     assert!(error.contains("port taken: boom") && error.contains('3'), "{error}");
 }
 
 #[test]
 fn dropped_process_is_killed_and_reaped() {
     let dir = tempfile::tempdir().unwrap();
-    let child = shell(dir.path(), "exec sleep 60");
+    let child = shell(dir.path(), "exec sleep 600");
     let pid = child.pid();
     assert!(state(pid).is_some());
     drop(child);

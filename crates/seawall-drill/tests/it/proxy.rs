@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use seawall_drill::fault::proxy::Proxy;
 use seawall_drill::fault::{Stream, Toxic};
+use seawall_testkit::wait::{HANG, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
 use crate::support::clock;
+
+/// A delay that outlasts the test.
+const HOUR: Duration = Duration::from_secs(3600);
 
 fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
@@ -56,7 +60,8 @@ impl Pair {
 async fn transfer(from: &mut TcpStream, to: &mut TcpStream, data: &[u8]) -> Duration {
     let start = Instant::now();
     let mut got = vec![0; data.len()];
-    let (sent, received) = tokio::join!(from.write_all(data), to.read_exact(&mut got));
+    let both = async { tokio::join!(from.write_all(data), to.read_exact(&mut got)) };
+    let (sent, received) = timeout(HANG, both).await.expect("the data arrives");
     sent.unwrap();
     received.unwrap();
     assert_eq!(got, data);
@@ -64,7 +69,7 @@ async fn transfer(from: &mut TcpStream, to: &mut TcpStream, data: &[u8]) -> Dura
 }
 
 async fn assert_reset(stream: &mut TcpStream) {
-    let read = timeout(ms(5_000), stream.read(&mut [0; 8])).await.unwrap();
+    let read = timeout(HANG, stream.read(&mut [0; 8])).await.unwrap();
     assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
@@ -75,19 +80,21 @@ async fn receives_nothing(stream: &mut TcpStream) -> bool {
 #[tokio::test]
 async fn latency_delays_one_direction_of_an_open_connection() {
     let mut pair = Pair::with(Stream::Up, Toxic::Latency { delay: ms(500), jitter: ms(20) }).await;
-    let (up, down) = (pair.up(b"x").await, pair.down(b"x").await);
+    let up = pair.up(b"x").await;
     assert!(up >= ms(479), "{up:?}");
-    assert!(down < ms(400), "{down:?}");
+
+    pair.proxy.set(Stream::Up, Toxic::Latency { delay: HOUR, jitter: ms(0) });
+    pair.down(b"x").await;
     pair.proxy.clear_all();
-    assert!(pair.up(b"x").await < ms(400));
+    pair.up(b"x").await;
 }
 
 #[tokio::test]
 async fn latency_does_not_limit_throughput() {
-    let mut pair = Pair::with(Stream::Up, Toxic::Latency { delay: ms(100), jitter: ms(0) }).await;
-    // 40 reads of at most 16 KiB would take 4 s if delayed in sequence.
-    let took = pair.up(&vec![7; 640 * 1024]).await;
-    assert!((ms(100)..ms(2_000)).contains(&took), "{took:?}");
+    let mut pair = Pair::with(Stream::Up, Toxic::Latency { delay: ms(2_000), jitter: ms(0) }).await;
+    // 60 reads of at most 16 KiB would take twice `HANG` if delayed in sequence.
+    let took = pair.up(&vec![7; 960 * 1024]).await;
+    assert!(took >= ms(2_000), "{took:?}");
 }
 
 #[tokio::test]
@@ -110,24 +117,42 @@ async fn jitter_spreads_arrivals() {
         took.push(pair.up(b"x").await);
     }
     took.sort();
-    // Seeded draws from 0 to 200 ms; without jitter all of them would take 100 ms or longer.
-    assert!(took[1] < ms(90), "{took:?}");
+    // Seeded draws from 0 to 200 ms; without jitter all of them would take about 100 ms.
     assert!(took[10] > ms(110), "{took:?}");
+
+    // About half of these draws cancel the whole delay.
+    eventually("a byte arrives early", async || {
+        pair.proxy.set(Stream::Up, Toxic::Latency { delay: HOUR, jitter: 100 * HOUR });
+        pair.client.write_all(b"x").await.unwrap();
+        let is_held = receives_nothing(&mut pair.server).await;
+        if is_held {
+            pair.proxy.clear_all();
+            pair.server.read_u8().await.unwrap();
+        }
+        !is_held
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn bandwidth_limits_bytes_per_second() {
     let mut pair = Pair::with(Stream::Down, Toxic::Bandwidth { bytes_per_second: 100_000 }).await;
-    let took = pair.down(&vec![1; 40_000]).await;
-    assert!((ms(290)..ms(3_000)).contains(&took), "{took:?}");
+    // A round that a stall has delayed is repeated.
+    eventually("a transfer comes near the limit", async || {
+        let took = pair.down(&vec![1; 40_000]).await;
+        assert!(took >= ms(290), "{took:?}");
+        took < ms(3_000)
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn slow_close_delays_only_the_end_of_stream() {
-    let mut pair = Pair::with(Stream::Up, Toxic::SlowClose { delay: ms(500) }).await;
-    assert!(pair.up(b"x").await < ms(400));
-    pair.client.shutdown().await.unwrap();
+    let mut pair = Pair::with(Stream::Up, Toxic::SlowClose { delay: HOUR }).await;
+    pair.up(b"x").await;
+    pair.proxy.set(Stream::Up, Toxic::SlowClose { delay: ms(500) });
     let start = Instant::now();
+    pair.client.shutdown().await.unwrap();
     assert_eq!(pair.server.read(&mut [0; 8]).await.unwrap(), 0);
     assert!(start.elapsed() >= ms(490), "{:?}", start.elapsed());
 }
@@ -147,7 +172,7 @@ async fn timeout_discards_data() {
 async fn timeout_closes_the_connection_after_its_delay() {
     let mut pair = Pair::with(Stream::Down, Toxic::Timeout { after: ms(200) }).await;
     let start = Instant::now();
-    assert_eq!(timeout(ms(5_000), pair.client.read(&mut [0; 8])).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(HANG, pair.client.read(&mut [0; 8])).await.unwrap().unwrap(), 0);
     assert!(start.elapsed() >= ms(190), "{:?}", start.elapsed());
 }
 
@@ -186,7 +211,7 @@ async fn limit_data_closes_at_the_byte_limit() {
     pair.proxy.set(Stream::Up, Toxic::LimitData { bytes: 105 });
     pair.client.write_all(&[1; 500]).await.unwrap();
     let mut got = Vec::new();
-    let _ = timeout(ms(5_000), pair.server.read_to_end(&mut got)).await.unwrap();
+    let _ = timeout(HANG, pair.server.read_to_end(&mut got)).await.unwrap();
     assert_eq!(got.len(), 100);
 }
 
@@ -198,7 +223,7 @@ async fn cut_blocks_one_direction_without_losing_data() {
     pair.down(b"answers still come").await;
     pair.proxy.clear(Stream::Up);
     let mut got = [0; 4];
-    timeout(ms(5_000), pair.server.read_exact(&mut got)).await.unwrap().unwrap();
+    timeout(HANG, pair.server.read_exact(&mut got)).await.unwrap().unwrap();
     assert_eq!(&got, b"kept");
 
     pair.proxy.set(Stream::Down, Toxic::Cut);
