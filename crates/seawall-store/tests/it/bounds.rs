@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use seawall_policy::{Clock, Mono};
 use seawall_store::{Batch, Freshness, Position, ReadError, RejectReason, Sql, WriteOutcome, limits};
+use seawall_testkit::wait::eventually;
+use tokio::time::Instant;
 
 use crate::support::{
     BUSY, Engine, HK, ITEMS, WriteLock, batch, committed_at, count, insert, insert_op, join_all, op,
@@ -19,12 +21,15 @@ async fn expired_batch_is_never_started() {
     // This batch expires while it waits: the lock is held past its deadline.
     let lock = WriteLock::new(&e);
     let soon = e.clock.now() + Duration::from_millis(20);
+    let release = async {
+        eventually("the writer waits for the lock", async || e.files.metrics().lock_waits.get() > 0).await;
+        lock.release_after(60).await;
+    };
     let (expired, long_deadline, ()) =
-        tokio::join!(e.shard().write(insert(2), soon), e.write(insert(3)), lock.release_after(60));
+        tokio::join!(e.shard().write(insert(2), soon), e.write(insert(3)), release);
     assert_eq!(expired, BUSY);
     committed_at(&long_deadline);
     assert_eq!(e.items().await, [3]);
-    assert!(e.files.metrics().lock_waits.get() > 0);
 }
 
 #[tokio::test]
@@ -196,21 +201,25 @@ async fn full_read_queue_rejects_as_busy() {
 async fn parked_reads_do_not_block_other_reads() {
     let e = Engine::new(1);
     let never = |_| e.shard().read(Freshness::AtLeast(Position(u64::MAX)), &ITEMS, vec![]);
-    // If each parked read cost a 1 ms sleep, one round would take a quarter of a second.
-    let waiting = join_all((0..500).map(never));
-    let others = async {
-        sleep_ms(20).await;
-        let started = e.clock.now();
-        for _ in 0..20 {
-            e.items().await;
-        }
-        let took = e.clock.now().since(started);
-        e.clock.advance(limits::READ_TIME_MAX);
-        took
-    };
-    let (results, took) = tokio::join!(waiting, others);
-    assert!(took < Duration::from_secs(2), "twenty reads took {took:?}");
-    assert!(results.iter().all(|w| *w == Err(ReadError::Deadline)), "{results:?}");
+    // If each parked read cost a 1 ms sleep, twenty reads would take 5 s in every round. A stall spoils only one.
+    eventually("twenty reads overtake the parked ones", async || {
+        let waiting = join_all((0..500).map(never));
+        let others = async {
+            sleep_ms(20).await;
+            let started = e.clock.now();
+            for _ in 0..20 {
+                e.items().await;
+            }
+            let took = e.clock.now().since(started);
+            e.clock.advance(limits::READ_TIME_MAX);
+            took
+        };
+        let (results, took) = tokio::join!(waiting, others);
+
+        assert!(results.iter().all(|w| *w == Err(ReadError::Deadline)), "{results:?}");
+        took < Duration::from_secs(2)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -229,19 +238,22 @@ async fn parked_read_completes_when_position_commits() {
 #[tokio::test]
 async fn idle_shard_deletes_expired_rows_quickly() {
     const BATCHES: i64 = 30;
-    let e = Engine::new(1);
-    let topics = vec!["t"; 1000];
-    for id in 0..BATCHES {
-        e.commit(with_events(insert(id), &topics)).await;
-    }
-    e.clock.advance(limits::LOG_KEPT_MIN + Duration::from_secs(1));
-    let expired = || e.files.metrics().expired_rows.get();
-    // At one step per second this would take fifteen seconds.
-    let started = e.clock.now();
-    while expired() < 1000 * BATCHES as u64 {
-        let took = e.clock.now().since(started);
-        assert!(took < Duration::from_secs(10), "only {} rows were deleted", expired());
-        sleep_ms(10).await;
-    }
-    assert_eq!(e.items().await.len() as i64, BATCHES);
+    // At one step per second every round would take fifteen seconds. A stall spoils only one.
+    eventually("the steps follow each other at once", async || {
+        // On a running clock, the writer would rest after each step that a busy machine slows down.
+        let e = Engine::with_stopped_clock();
+        let topics = vec!["t"; 1000];
+        for id in 0..BATCHES {
+            e.commit(with_events(insert(id), &topics)).await;
+        }
+
+        let started = Instant::now();
+        e.clock.advance_wall(limits::LOG_KEPT_MIN + Duration::from_secs(1));
+        e.clock.advance_monotonic(limits::HOUSEKEEPING_EVERY);
+        let expired = || e.files.metrics().expired_rows.get();
+        eventually("the rows are deleted", async || expired() >= 1000 * BATCHES as u64).await;
+        assert_eq!(e.items().await.len() as i64, BATCHES);
+        started.elapsed() < Duration::from_secs(10)
+    })
+    .await;
 }

@@ -8,6 +8,7 @@ use seawall_store::{
     ChangesError, ClaimError, Epoch, Expect, Freshness, Op, Position, ReadError, RejectReason, Scope, Shard,
     Sql, Value, WriteOutcome, limits,
 };
+use seawall_testkit::wait::{HANG, eventually};
 
 use crate::support::{
     Case, Engine, HK, INSERT, ITEMS, TABLES, batch, committed_at, conflict, count, insert, is_replay,
@@ -182,11 +183,11 @@ async fn changes_arrive_in_commit_order(e: &Engine) {
 async fn watcher_wakes_on_local_and_remote_commits(e: &Engine) {
     let mut watch = e.shard().changed();
     let mine = e.commit(insert(1)).await;
-    let woken = tokio::time::timeout(Duration::from_secs(10), watch.wait_for(|p| *p >= mine)).await;
+    let woken = tokio::time::timeout(HANG, watch.wait_for(|p| *p >= mine)).await;
     assert!(woken.unwrap().is_ok());
     let theirs = committed_at(&e.other_process().get(0).write(insert(2), e.deadline()).await);
     assert!(theirs > mine);
-    let woken = tokio::time::timeout(Duration::from_secs(10), watch.wait_for(|p| *p >= theirs)).await;
+    let woken = tokio::time::timeout(HANG, watch.wait_for(|p| *p >= theirs)).await;
     assert!(woken.unwrap().is_ok());
 }
 
@@ -291,13 +292,10 @@ async fn read_cannot_write(e: &Engine) {
 
 /// Waits until housekeeping, which runs after a write, has deleted the events after `from` up to `oldest`.
 async fn until_trimmed(e: &Engine, from: Position, oldest: Position) {
-    for _ in 0..500 {
-        if e.shard().changes(from, 10).await == Err(ChangesError::TooOld { oldest }) {
-            return;
-        }
-        sleep_ms(10).await;
-    }
-    panic!("not within 5 s");
+    eventually("the events are deleted", async || {
+        e.shard().changes(from, 10).await == Err(ChangesError::TooOld { oldest })
+    })
+    .await;
 }
 
 async fn cursor_retains_events_up_to_seven_days(e: &Engine) {
@@ -336,14 +334,12 @@ async fn idempotency_key_expires_after_a_day(e: &Engine) {
     e.clock.advance(Duration::from_secs(23 * 3600));
     assert!(is_replay(&e.write(count_once()).await));
     e.clock.advance(Duration::from_secs(2 * 3600));
-    for _ in 0..500 {
-        if matches!(e.write(count_once()).await, WriteOutcome::Committed { again: false, .. }) {
-            assert_eq!(e.items().await.len(), 0);
-            return assert_eq!(e.counter().await, 2);
-        }
-        sleep_ms(10).await;
-    }
-    panic!("the key did not expire");
+    eventually("the key expires", async || {
+        matches!(e.write(count_once()).await, WriteOutcome::Committed { again: false, .. })
+    })
+    .await;
+    assert_eq!(e.items().await.len(), 0);
+    assert_eq!(e.counter().await, 2);
 }
 
 async fn batch_rejected_at_deadline_never_commits(e: &Engine) {

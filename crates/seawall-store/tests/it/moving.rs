@@ -10,7 +10,7 @@ use seawall_store::{
     Batch, Epoch, Failpoints, Freshness, OpenError, Position, Shard, Sql, Value, WriteOutcome,
 };
 use seawall_testkit::servers::postgres::Cluster;
-use seawall_testkit::wait::eventually_blocking;
+use seawall_testkit::wait::{HANG, eventually_blocking};
 
 use crate::postgres::{database, fast_server};
 use crate::support::{
@@ -150,7 +150,7 @@ fn watcher_follows_shard_to_the_server() {
     block_on(async {
         let position = committed_at(&elsewhere.get(0).write(insert(2), e.deadline()).await);
         let notified = changed.wait_for(|newest| *newest >= position);
-        tokio::time::timeout(Duration::from_secs(10), notified).await.unwrap().unwrap();
+        tokio::time::timeout(HANG, notified).await.unwrap().unwrap();
         let read = e.shard().read(Freshness::AtLeast(position), &ITEMS, vec![]).await.unwrap();
         assert_eq!(read.rows.len(), 2);
     });

@@ -11,7 +11,7 @@ use seawall_store::{
     Epoch, Failpoints, Migration, OpenError, Position, Scope, ShardSet, WriteOutcome, limits,
 };
 use seawall_testkit::servers::postgres::Cluster;
-use seawall_testkit::wait::eventually_blocking;
+use seawall_testkit::wait::{HANG, eventually_blocking};
 use tempfile::TempDir;
 
 use crate::moving::{
@@ -242,7 +242,7 @@ fn server_is_not_needed_after_rollback() {
     block_on(async {
         let position = committed_at(&other.get(0).write(insert(3), m.e.deadline()).await);
         let notified = changed.wait_for(|newest| *newest >= position);
-        tokio::time::timeout(Duration::from_secs(10), notified).await.unwrap().unwrap();
+        tokio::time::timeout(HANG, notified).await.unwrap().unwrap();
     });
     m.insert(4);
     assert_eq!(m.items(), [1, 2, 3, 4]);

@@ -98,8 +98,16 @@ impl Engine {
 
     /// The same, with failpoints.
     pub(crate) fn with(url: Option<String>, shards: u32, failpoints: Failpoints) -> Engine {
+        Engine::with_clock(url, shards, failpoints, TestClock::new())
+    }
+
+    /// One SQLite shard whose monotonic time moves only when the test advances it.
+    pub(crate) fn with_stopped_clock() -> Engine {
+        Engine::with_clock(None, 1, Failpoints::default(), TestClock::with_speed(0))
+    }
+
+    fn with_clock(url: Option<String>, shards: u32, failpoints: Failpoints, clock: Arc<TestClock>) -> Engine {
         let data = tempfile::tempdir().unwrap();
-        let clock = TestClock::new();
         let files = files_on(url.as_deref(), data.path(), &clock, failpoints);
         let set = files.open("test", shards, TABLES).unwrap();
         Engine { set, files, clock, data, url }

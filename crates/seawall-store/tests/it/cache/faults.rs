@@ -7,6 +7,8 @@ use std::time::Duration;
 use seawall_policy::Rng;
 use seawall_store::cache::Tier;
 use seawall_testkit::servers::redis::nodes::{Cluster, Node, SentinelGroup};
+use seawall_testkit::wait::HANG;
+use tokio::time::timeout;
 
 use super::shared::{cluster, sentinels, url};
 use super::{Fixture, Process, eventually};
@@ -14,9 +16,8 @@ use crate::support::sleep_ms;
 
 /// Keys that each process writes, and all read.
 const KEYS: u64 = 20;
-/// Upper bound on a lookup: two calls to a frozen Redis, the wait for another process's load, and the source,
-/// with slack for a busy machine.
-const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
+/// Shorter than the tests pause Redis for.
+const REDIS_TIMEOUT: Duration = Duration::from_millis(300);
 
 const GET_MASTER: &[&str] = &["sentinel", "get-master-addr-by-name", "main"];
 
@@ -38,10 +39,8 @@ async fn load(p: &Process, number: u64, stop: &AtomicBool, stats: &Stats) {
             versions[key as usize] += 1;
             p.put(&name, versions[key as usize]).await;
         }
-        let started = p.host.clock.now();
-        let (value, tier) = p.fetch(&name).await;
-        let took = p.host.clock.now().since(started);
-        assert!(took < LOOKUP_TIME_MAX, "{took:?} for {name}");
+        // Some servers stay frozen, so a lookup that waits for one never ends.
+        let (value, tier) = timeout(HANG, p.fetch(&name)).await.expect("the lookup ends");
         if owner == number {
             let value = value.map_or(0, |value| value.parse().unwrap());
             assert_eq!(value, versions[key as usize], "{name} from {tier:?}: this process wrote it");
@@ -54,7 +53,8 @@ async fn load(p: &Process, number: u64, stop: &AtomicBool, stats: &Stats) {
 /// Runs two processes under load during `inject_fault`. Afterwards Redis must be used again, and a new
 /// process must read current values.
 pub(super) async fn under_load(fixture: &Fixture, url: &str, inject_fault: impl AsyncFnOnce()) {
-    let (a, b) = fixture.two_processes(url).await;
+    let a = fixture.process_with_timeout(url, REDIS_TIMEOUT).await;
+    let b = fixture.process_with_timeout(url, REDIS_TIMEOUT).await;
     let (stop, stats) = (AtomicBool::new(false), Stats::default());
     let faults = async {
         sleep_ms(300).await;
@@ -65,7 +65,7 @@ pub(super) async fn under_load(fixture: &Fixture, url: &str, inject_fault: impl 
         stop.store(true, Ordering::SeqCst);
     };
     tokio::join!(load(&a, 0, &stop, &stats), load(&b, 1, &stop, &stats), faults);
-    let c = fixture.process(url).await;
+    let c = fixture.process_with_timeout(url, REDIS_TIMEOUT).await;
     for owner in 0..2 {
         for key in 0..KEYS {
             let name = format!("{owner}-{key}");

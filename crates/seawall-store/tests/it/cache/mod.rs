@@ -17,7 +17,7 @@ use seawall_store::cache::{Cache, LoadAborted, Lookup, Redis, Settings, Tier};
 use seawall_store::{
     Batch, Event, Expect, Files, Freshness, Migration, Op, Position, Shard, ShardSet, Sql, hk,
 };
-use seawall_testkit::wait::eventually;
+use seawall_testkit::wait::{HANG, eventually};
 use tempfile::TempDir;
 
 use crate::support::{TestClock, committed_at, files_on, sleep_ms};
@@ -53,8 +53,12 @@ impl Fixture {
 
     /// Starts a process. `redis` is the Redis URL, or empty for none.
     async fn process(&self, redis: &str) -> Process {
+        self.process_with_timeout(redis, HANG).await
+    }
+
+    async fn process_with_timeout(&self, redis: &str, timeout: Duration) -> Process {
         let (url, breaker) = (redis.to_owned(), fast_breaker());
-        Process::start(self, Redis { url, timeout: REDIS_TIMEOUT, breaker, ..Redis::default() }).await
+        Process::start(self, Redis { url, timeout, breaker, ..Redis::default() }).await
     }
 
     async fn two_processes(&self, redis: &str) -> (Process, Process) {
@@ -214,9 +218,6 @@ impl Drop for Process {
         self.host.tasks.stop(Duration::ZERO);
     }
 }
-
-/// Shorter than the tests pause Redis for, and longer than a call takes on a busy machine.
-const REDIS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A breaker with a short open period, so that tests need not wait for it.
 fn fast_breaker() -> breaker::Policy {

@@ -210,7 +210,7 @@ async fn rolled_back_redis_is_distrusted_until_replayed() {
         assert_eq!(a.fetch("a").await.0.as_deref(), Some("new"));
         sleep_ms(20).await;
     }
-    assert_eq!(a.fetch("a").await.1, Tier::Redis, "and is used again");
+    eventually("Redis is used again", async || a.fetch("a").await.1 == Tier::Redis).await;
 }
 
 #[tokio::test]
