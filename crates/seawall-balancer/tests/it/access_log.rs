@@ -6,8 +6,10 @@ use std::time::Duration;
 use seawall_balancer::config::Route;
 use seawall_cluster::discovery;
 use seawall_net::host::End;
+use seawall_testkit::wait::HANG;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, route, wait_until};
@@ -40,6 +42,7 @@ fn request_is_logged_with_all_fields_except_query() {
     let (_dir, file) = log_file();
     let backend = Backend::start(Behavior::Slow(Duration::from_millis(30)));
     let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
+    let started = Instant::now();
     assert_eq!(fixture.client().call("PUT", "/a%20b?token=secret", "", b"x").unwrap().status, 200);
     let line = wait_for_lines(&file, 1).remove(0);
     let keys = ["client", "method", "host", "path", "route", "status", "outcome", "tries", "backend"];
@@ -48,7 +51,9 @@ fn request_is_logged_with_all_fields_except_query() {
         fields(&line, &keys),
         json!(["127.0.0.1", "PUT", "one.test", "/a%20b", "one.test", 200, "success", 1, addr])
     );
-    assert!((30.0..5_000.0).contains(&line["latency_ms"].as_f64().unwrap()), "{line}");
+    // The log may use the coarse clock, which lags by a tick.
+    let observed_ms = started.elapsed().as_secs_f64() * 1_000.0 + 100.0;
+    assert!((30.0..observed_ms).contains(&line["latency_ms"].as_f64().unwrap()), "{line}");
     let time = line["time"].as_str().unwrap();
     assert!(time.len() == 24 && time.starts_with("20") && time.ends_with('Z'), "{time}");
     assert_eq!(line.as_object().unwrap().len(), keys.len() + 2, "{line}");
@@ -85,7 +90,7 @@ fn line_reports_outcome_of_last_attempt() {
     let [mut good, bad] = [Behavior::Respond, Behavior::BadGateway].map(Backend::start);
     let fixture = Fixture::configured(&[&good, &bad], |c| {
         c.access_log.path.clone_from(&file);
-        c.try_timeout = Duration::from_secs(1);
+        c.try_timeout = Duration::from_secs(4);
     });
     let mut client = fixture.client();
     let mut sent = 0;
@@ -116,7 +121,7 @@ fn line_reports_outcome_of_last_attempt() {
 #[test]
 fn client_disconnect_is_logged_as_abandoned() {
     let (_dir, file) = log_file();
-    let backend = Backend::start(Behavior::Slow(Duration::from_secs(5)));
+    let backend = Backend::start(Behavior::Hang);
     let fixture = Fixture::configured(&[&backend], |c| c.access_log.path.clone_from(&file));
     let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
@@ -136,7 +141,7 @@ fn shutdown_flushes_and_restart_appends() {
         for _ in 0..50 {
             assert_eq!(client.get("/").unwrap().status, 200);
         }
-        fixture.stop(Duration::from_secs(5));
+        fixture.stop(HANG);
         assert!(matches!(fixture.wait_for_exit(), End::Stopped(_)));
         assert_eq!(lines(&file).len(), 50 * incarnation);
     }

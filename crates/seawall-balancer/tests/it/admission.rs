@@ -59,8 +59,9 @@ fn per_client_rate_limit_survives_reload() {
     assert_eq!(request_from(&fixture, "203.0.113.10").status, 200);
     assert!(fixture.metrics().contains(r#"outcome="RateLimited"} 1"#), "{}", fixture.metrics());
 
-    fixture.reconfigure(|c| c.try_timeout = Duration::from_secs(2));
-    std::thread::sleep(Duration::from_millis(300));
+    let added = Backend::start(Behavior::Respond);
+    fixture.reconfigure(|c| c.route.push(crate::fixture::route("two.test", &[&added])));
+    fixture.wait_for_pools("the reload is applied", |pools| pools.len() == 2);
     assert_eq!(request_from(&fixture, "203.0.113.9").status, 429, "the reload did not reset the limit");
 }
 

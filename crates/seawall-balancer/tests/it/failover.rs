@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use seawall_balancer::config::ProbeKind;
 use seawall_policy::breaker::Trip;
+use tokio::time::Instant;
 
 use crate::backend::{Backend, Behavior};
 use crate::fixture::{Fixture, wait_until};
@@ -160,6 +161,7 @@ fn truncated_response_is_truncated_for_the_client() {
 #[test]
 fn retries_stay_within_budget_when_all_backends_fail() {
     let backends = [Behavior::BadGateway, Behavior::BadGateway, Behavior::BadGateway].map(Backend::start);
+    let started = Instant::now();
     let fixture = Fixture::configured(&backends.each_ref(), without_breakers);
     std::thread::scope(|s| {
         for _ in 0..8 {
@@ -174,8 +176,9 @@ fn retries_stay_within_budget_when_all_backends_fail() {
     });
     let attempts: usize = backends.each_ref().map(Backend::requests).iter().sum();
     // One attempt per request, 20 % for retries, and the floor: 10 retries/s, of which a 10 s window can be
-    // spent at once. The test's timeout spans three windows.
-    assert!((2_000..=2_400 + 3 * 100).contains(&attempts), "{attempts}");
+    // spent at once.
+    let windows = started.elapsed().as_secs() as usize / 10 + 2;
+    assert!((2_000..=2_400 + windows.max(3) * 100).contains(&attempts), "{attempts}");
     assert!(fixture.metrics().contains("retry_budget_exhausted_total"));
 }
 

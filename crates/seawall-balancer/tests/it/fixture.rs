@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seawall_balancer::Config;
 use seawall_balancer::api::{Backend as BackendStatus, Backends, Pool};
@@ -13,13 +13,12 @@ use seawall_net::host::{End, Host, Running};
 use seawall_store::{Files, Options};
 use seawall_testkit::http::Response;
 use seawall_testkit::http::blocking::Connection;
+use seawall_testkit::wait::HANG;
+pub(crate) use seawall_testkit::wait::eventually_blocking as wait_until;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::backend::{Backend, Behavior};
-
-/// Timeout for conditions that should hold almost immediately.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Fixture {
     pub(crate) data: SocketAddr,
@@ -103,8 +102,9 @@ impl Fixture {
     }
 
     pub(crate) fn start(mut config: Config, discovery: discovery::Config) -> Fixture {
-        let ms = Duration::from_millis;
-        (config.probe.interval, config.probe.timeout) = (ms(100), ms(100));
+        // A file could not set a timeout above the interval, but here a stall must not mark a backend as down.
+        config.probe.interval = Duration::from_millis(100);
+        config.probe.timeout = HANG;
         Fixture::launch(for_test(config), discovery)
     }
 
@@ -188,16 +188,7 @@ impl Fixture {
 
     pub(crate) fn wait_for_exit(self) -> End {
         self.runtime.block_on(async {
-            tokio::time::timeout(TIMEOUT, self.running.ended()).await.expect("the balancer exits")
+            tokio::time::timeout(HANG, self.running.ended()).await.expect("the balancer exits")
         })
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "test timeout")]
-pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
-        std::thread::sleep(Duration::from_millis(10));
     }
 }

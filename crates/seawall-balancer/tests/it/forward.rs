@@ -168,7 +168,7 @@ fn shutdown_drains_in_flight_requests() {
     let mut client = fixture.client();
     client.send("GET", "/", "", b"").unwrap();
     wait_until("the backend receives the request", || backend.requests() == 1);
-    fixture.stop(Duration::from_secs(5));
+    fixture.stop(HANG);
     assert_eq!(client.receive().unwrap().status, 200);
     let End::Stopped(drained) = fixture.wait_for_exit() else { panic!("expected a clean stop") };
     assert_eq!(drained.left, 0);
@@ -180,18 +180,18 @@ fn request_context_headers_reach_the_backend() {
     let fixture = Fixture::configured(&[&backend], |c| c.route[0].priority = Priority::P1);
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let headers = format!(
-        "traceparent: {trace}\r\ngrpc-timeout: 2S\r\nx-seawall-attempt: 3\r\nx-seawall-priority: p0\r\n"
+        "traceparent: {trace}\r\ngrpc-timeout: 200S\r\nx-seawall-attempt: 3\r\nx-seawall-priority: p0\r\n"
     );
     assert_eq!(fixture.client().call("GET", "/", &headers, b"").unwrap().status, 200);
     let received = backend.pop_request().head.to_ascii_lowercase();
     let traceparent = format!("traceparent: {trace}\r\n");
     // The backend sees the route's priority, which a client cannot raise, and the client's attempt number.
     for line in
-        [&traceparent, "grpc-timeout: 2s\r\n", "x-seawall-attempt: 3\r\n", "x-seawall-priority: p1\r\n"]
+        [&traceparent, "grpc-timeout: 200s\r\n", "x-seawall-attempt: 3\r\n", "x-seawall-priority: p1\r\n"]
     {
         assert!(received.contains(line), "{line:?} is missing from {received}");
     }
     let remaining_ms: u32 =
         received.split("x-seawall-deadline-ms: ").nth(1).unwrap().lines().next().unwrap().parse().unwrap();
-    assert!((1_000..=2_000).contains(&remaining_ms), "{remaining_ms} ms left of the 2 s grpc-timeout");
+    assert!((100_000..=200_000).contains(&remaining_ms), "{remaining_ms} ms left of the 200 s grpc-timeout");
 }

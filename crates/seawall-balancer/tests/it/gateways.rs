@@ -4,7 +4,6 @@ use std::io::{BufReader, ErrorKind, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use seawall_cluster::discovery;
 use seawall_policy::placement::hash;
@@ -111,7 +110,10 @@ impl Gateway {
 
 /// A balancer whose registry is unreachable, so that the gateways come from the static list.
 fn balancer(gateways: &[&Gateway], probe_timeout: &str) -> Fixture {
-    let keys = format!("probe = {{ interval = '{probe_timeout}', timeout = '{probe_timeout}' }}");
+    // The idle timeout must not be what closes a connection.
+    let keys = format!(
+        "idle_timeout = '10m'\nprobe = {{ interval = '{probe_timeout}', timeout = '{probe_timeout}' }}"
+    );
     let discovery = discovery::Config {
         registry: vec![([127, 0, 0, 1], 1).into()],
         fixed: [("chat".to_owned(), gateways.iter().map(|gateway| gateway.addr).collect())].into(),
@@ -134,7 +136,7 @@ fn connect(fixture: &Fixture, target: &str, fields: &str) -> (Peer, String) {
 }
 
 fn remove_gateways(fixture: &Fixture) {
-    let keys = "probe = { interval = '200ms', timeout = '200ms' }";
+    let keys = "idle_timeout = '10m'\nprobe = { interval = '200ms', timeout = '200ms' }";
     fixture.reload_toml(&format!("route = [{{ redirect.to = '/' }}]\n{keys}"));
     fixture.wait_for_pools("the gateways have left the table", <[_]>::is_empty);
 }
@@ -177,8 +179,6 @@ fn websockets_of_a_lost_gateway_are_closed_even_after_it_has_left_the_table() {
                         remove_gateways(&fixture);
                     }
                     gateway.set(mode);
-                    // Below the idle timeout, which would close the connection too.
-                    client.0.get_ref().set_read_timeout(Some(Duration::from_secs(30))).unwrap();
                     let read = client.0.read(&mut [0]).map_err(|error| error.kind());
                     assert!(matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset)), "{read:?}");
                 });

@@ -4,6 +4,8 @@ use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
+use seawall_testkit::wait::HANG;
+
 use super::*;
 
 const SOA: &str = "z.test. 60 IN SOA ns.z.test. hostmaster.z.test. 1 7200 1800 1209600 60";
@@ -79,7 +81,7 @@ fn limited_client_is_sent_to_tcp() {
     let limit = "[geodns]\nrate_limit = { responses_per_second = 1, slip = 1, exempt = [] }";
     let dns = Dns::start(|config| config.replace("[geodns]", limit));
     let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
-    socket.connect(dns.addr).and_then(|()| socket.set_read_timeout(Some(Duration::from_secs(10)))).unwrap();
+    socket.connect(dns.addr).and_then(|()| socket.set_read_timeout(Some(HANG))).unwrap();
     // More than a batch, between packets that get no response.
     [QUERY, b"", b"junk"].repeat(20).iter().for_each(|packet| _ = socket.send(packet).unwrap());
     let is_truncated = |_: &u32| socket.recv(&mut response).map(|_| response[2] & 2 != 0).unwrap();
