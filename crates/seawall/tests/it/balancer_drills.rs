@@ -3,22 +3,15 @@
 
 use std::sync::Arc;
 
-use seawall_drill::scenario::{self, Value, Verdict};
+use seawall_drill::scenario;
 use seawall_net::clock::SystemClock;
 
-use crate::harness::{assert_exit, quick_drill, seawall};
+use crate::harness::{assert_drill_holds, assert_exit, quick_drill, seawall};
 
-/// Requires every count to meet its target, and everything that is timed to happen at all.
 fn assert_holds(drill: &str) {
     let scenario = scenario::find(drill).unwrap();
     let report = scenario.run(&quick_drill(20_260_107), Arc::new(SystemClock::new())).unwrap();
-    for measure in &report.measures {
-        let holds = match measure.unit.as_str() {
-            "s" => matches!(measure.worst, Value::Measured(_)),
-            _ => measure.verdict.is_none_or(|verdict| verdict == Verdict::Pass),
-        };
-        assert!(holds, "{}\n{}", measure.name, report.table());
-    }
+    assert_drill_holds(&report);
 }
 
 #[test]

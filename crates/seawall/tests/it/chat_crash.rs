@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use seawall_drill::scenario::{Verdict, chat_process_kill};
+use seawall_drill::scenario::chat_process_kill;
 use seawall_net::clock::SystemClock;
 
-use crate::harness::quick_drill;
+use crate::harness::{assert_drill_holds, quick_drill};
 
 /// Kills per run; `xtask soak chat-kills` runs more.
 const KILLS: u32 = 8;
@@ -14,5 +14,5 @@ const KILLS: u32 = 8;
 fn sessions_receive_exactly_the_history_after_eight_kills() {
     let report =
         chat_process_kill::run(&quick_drill(20_260_102), KILLS, Arc::new(SystemClock::new())).unwrap();
-    assert_eq!(report.verdict, Verdict::Pass, "{}", report.table());
+    assert_drill_holds(&report);
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use seawall_drill::scenario::{Verdict, graph_process_kill};
+use seawall_drill::scenario::graph_process_kill;
 use seawall_net::clock::SystemClock;
 
-use crate::harness::quick_drill;
+use crate::harness::{assert_drill_holds, quick_drill};
 
 /// Kills per run; `xtask soak graph-kills` runs more.
 const KILLS: u32 = 8;
@@ -14,5 +14,5 @@ const KILLS: u32 = 8;
 fn graph_keeps_acknowledged_writes_after_eight_kills() {
     let report =
         graph_process_kill::run(&quick_drill(20_260_103), KILLS, Arc::new(SystemClock::new())).unwrap();
-    assert_eq!(report.verdict, Verdict::Pass, "{}", report.table());
+    assert_drill_holds(&report);
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seawall_drill::fault::process::{Process, Spec};
-use seawall_drill::scenario::Options;
+use seawall_drill::scenario::{self, Options, Report, Verdict};
 use seawall_testkit::free_ports;
 use seawall_testkit::http::{Response, blocking};
 pub(crate) use seawall_testkit::wait::{HANG, eventually_blocking as eventually};
@@ -69,6 +69,20 @@ pub(crate) fn quick_drill(seed: u64) -> Options {
         kills: None,
         duration: None,
         keep: None,
+    }
+}
+
+/// Requires a drill to meet its targets, except that what has a time limit only needs to happen at all. A limit of
+/// zero seconds, such as an RPO, does not depend on the machine's speed and must be met.
+#[track_caller]
+pub(crate) fn assert_drill_holds(report: &Report) {
+    for measure in &report.measures {
+        let holds = if measure.unit == "s" && measure.at_most != Some(0.0) {
+            matches!(measure.worst, scenario::Value::Measured(_))
+        } else {
+            measure.verdict.is_none_or(|verdict| verdict == Verdict::Pass)
+        };
+        assert!(holds, "{}\n{}", measure.name, report.table());
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Site, binary, eventually, http_get, json_of, request};
+use crate::harness::{HANG, Site, binary, eventually, http_get, json_of, request};
 
 #[test]
 fn up_starts_everything_and_sigterm_stops_it_cleanly() {
@@ -114,12 +114,22 @@ fn second_signal_aborts_slow_drain() {
     let mut up = site.start(&["links", "--set", "up.drain=25s", "--set", "links.deadline=25s"]);
     // A client in the middle of its request keeps the drain waiting.
     let mut stuck = TcpStream::connect(site.links).unwrap();
-    stuck.write_all(b"POST /api/v1/links HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n{").unwrap();
-    std::thread::sleep(Duration::from_millis(200));
+    stuck.set_read_timeout(Some(HANG)).unwrap();
+    stuck
+        .write_all(
+            b"POST /api/v1/links HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n",
+        )
+        .unwrap();
+    let mut status = [0; 12];
+    stuck.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 100");
     up.process.terminate().unwrap();
     std::thread::sleep(Duration::from_millis(300));
     assert!(up.process.check_alive().is_ok(), "the drain waits for the client");
-    up.process.terminate().unwrap();
+    // Signals that arrive while the process is stalled count as one.
+    eventually("the process exits", || {
+        up.process.terminate().is_err() || up.log().contains("a second shutdown signal")
+    });
     assert_eq!(up.wait_exit(), Some(1), "{}", up.log());
     assert!(up.log().contains("a second shutdown signal"), "{}", up.log());
 }

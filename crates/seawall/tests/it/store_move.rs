@@ -1,7 +1,7 @@
 //! Tests `seawall store`: moves data to PostgreSQL and back while the systems run and processes are killed.
 
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use seawall_testkit::servers::postgres::Cluster;
@@ -53,12 +53,15 @@ fn live_move_loses_nothing_when_processes_are_killed() {
 
     let from = format!("sqlite://{}", site.dir.join("data").display());
     let stop = AtomicBool::new(false);
+    let started = AtomicUsize::new(0);
     let created = std::thread::scope(|scope| {
         let writers = [0, 1].map(|writer| {
             let (site, stop) = (&site, &stop);
+            let started = &started;
             scope.spawn(move || {
                 let aliases = (0..).map(|n| format!("made-{writer}-{n}"));
                 let aliases = aliases.take_while(|_| !stop.load(Ordering::Relaxed));
+                let aliases = aliases.inspect(|_| _ = started.fetch_add(1, Ordering::Relaxed));
                 aliases.inspect(|alias| paced(|| ensure_link(site, alias))).collect::<Vec<String>>()
             })
         });
@@ -81,13 +84,17 @@ fn live_move_loses_nothing_when_processes_are_killed() {
             assert_eq!(done[state].as_array().unwrap().len(), 3, "{done}");
         }
         stdout_of(&start_move(&from, &server.url(), &["--complete"]).wait_with_output().unwrap());
+        let wait_for_writes = || {
+            let target = started.load(Ordering::Relaxed) + 11;
+            eventually("more links are created", || started.load(Ordering::Relaxed) >= target);
+        };
         // Write through the process that followed the move, then through one that finds the new address at
         // start-up.
-        std::thread::sleep(Duration::from_millis(300));
+        wait_for_writes();
         up.process.kill().unwrap();
         up = site.up(&systems);
         up.wait_ready(&[site.links, site.graph]);
-        std::thread::sleep(Duration::from_millis(300));
+        wait_for_writes();
         drop(stop_guard);
         writers.map(|writer| writer.join().unwrap()).concat()
     });

@@ -168,22 +168,26 @@ fn upgrades_under_load_fail_no_request_and_keep_tunnels() {
 
 #[test]
 fn failed_upgrade_leaves_the_old_process_serving() {
-    let deployment = Deployment::start(&["up.upgrade_timeout = '2s'"]);
-    let (up, pid) = (&deployment.up, deployment.up.process.pid());
-    let fails_with = |parts: &[&str]| {
+    let fails_with = |deployment: &Deployment, parts: &[&str]| {
+        let up = &deployment.up;
+        let pid = up.process.pid();
         let seen = up.log().len();
         signal(pid, Signal::USR2);
         eventually("the failure is logged", || up.log()[seen..].contains("upgrade failed"));
         assert_contains(&up.log()[seen..], parts);
         assert_eq!((http_get(up.site.balancer, "/").status, deployment.pid()), (200, Some(pid)));
     };
-    fs::write(up.site.dir.join("a.toml"), "colour = 1").unwrap();
-    fails_with(&["colour", "exit status: 78"]);
+    let deployment = Deployment::start(&[]);
+    fs::write(deployment.up.site.dir.join("a.toml"), "colour = 1").unwrap();
+    fails_with(&deployment, &["colour", "exit status: 78"]);
     fs::remove_file(&deployment.link).unwrap();
-    fails_with(&["cannot start"]);
-    deployment.install_script("exec sleep 60");
-    fails_with(&["up.upgrade_timeout"]);
-    let log = up.log();
+    fails_with(&deployment, &["cannot start"]);
+
+    // Only this case has a short timeout, which the others would have to beat.
+    let deployment = Deployment::start(&["up.upgrade_timeout = '1s'"]);
+    deployment.install_script("exec sleep 120");
+    fails_with(&deployment, &["up.upgrade_timeout"]);
+    let log = deployment.up.log();
     let hung = log.rsplit("successor=").next().unwrap().lines().next().unwrap();
     eventually("the hung process is gone", || !Path::new("/proc").join(hung).exists());
 }
