@@ -99,7 +99,9 @@ mod tests {
     #[test]
     fn both_clocks_are_monotonic_and_advance() {
         let clock = SystemClock::new();
-        let (first, first_coarse) = (clock.now(), clock.coarse());
+        // In this order, a stall between the readings only adds to the coarse interval.
+        let first_coarse = clock.coarse();
+        let first = clock.now();
         let (mut now, mut coarse) = (first, first_coarse);
         while now.since(first) < 5 * TICK_MAX {
             let (next, next_coarse) = (clock.now(), clock.coarse());

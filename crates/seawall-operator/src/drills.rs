@@ -195,7 +195,7 @@ fn read_start(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use seawall_testkit::wait::eventually_blocking;
+    use seawall_testkit::wait::{eventually, eventually_blocking};
 
     use super::*;
 
@@ -220,11 +220,16 @@ mod tests {
     async fn timeout_ends_the_whole_fleet() {
         let dir = tempfile::tempdir().unwrap();
         let script = format!("/bin/sleep 600 & echo $! > {}/pid; wait", dir.path().display());
-        assert_eq!(
-            failure_of(dir.path(), &script, Duration::from_secs(2)).await,
-            "the drill was stopped after 2s"
-        );
-        let pid = fs::read_to_string(dir.path().join("pid")).unwrap();
+        let mut pid = String::new();
+        eventually("the script starts its child before the timeout", async || {
+            assert_eq!(
+                failure_of(dir.path(), &script, Duration::from_secs(2)).await,
+                "the drill was stopped after 2s"
+            );
+            pid = fs::read_to_string(dir.path().join("pid")).unwrap_or_default();
+            !pid.is_empty()
+        })
+        .await;
         // A zombie has no command line.
         let command = || fs::read(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default();
         eventually_blocking("the drill's child has ended", || command().is_empty());

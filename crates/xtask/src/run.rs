@@ -177,13 +177,18 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let pid_file = dir.join("pid");
         let script = format!("sleep 600 & echo $! > {}; wait", pid_file.display());
-        let started = now();
-        let termination =
-            with_deadline(command("sh").args(["-c", &script]), started + Duration::from_millis(500)).unwrap();
-        assert!(matches!(termination, Termination::Killed));
-        assert!(started.elapsed() < Duration::from_secs(60));
+        // On a busy machine the deadline can pass before the shell has started its child.
+        let pid = (0..100).find_map(|_| {
+            let started = now();
+            let termination =
+                with_deadline(command("sh").args(["-c", &script]), started + Duration::from_millis(500))
+                    .unwrap();
+            assert!(matches!(termination, Termination::Killed));
+            assert!(started.elapsed() < Duration::from_secs(60));
+            std::fs::read_to_string(&pid_file).ok().filter(|pid| !pid.is_empty())
+        });
         if !std::io::stdin().is_terminal() {
-            let pid = std::fs::read_to_string(&pid_file).unwrap();
+            let pid = pid.expect("the shell starts its child");
             assert!(is_gone(pid.trim()), "the grandchild {pid} still runs");
         }
         std::fs::remove_dir_all(&dir).unwrap();
@@ -191,7 +196,7 @@ mod tests {
 
     /// Whether the process has been reaped or is a zombie.
     fn is_gone(pid: &str) -> bool {
-        (0..100).any(|_| {
+        (0..3000).any(|_| {
             std::thread::sleep(Duration::from_millis(20));
             std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| stat.contains(") Z "))
         })

@@ -101,18 +101,22 @@ async fn more_than_120_events_per_minute_closes_4008() {
 
 #[tokio::test]
 async fn heartbeat_timeout_closes_4000_before_and_after_identify() {
-    let quick = Config { heartbeat_interval: Duration::from_secs(1), ..config() };
+    let quick = Config { heartbeat_interval: Duration::from_secs(4), ..config() };
     let server = Process::standalone(quick).await;
     let ann = server.create_user("ann").await;
+    // The oldest connection, so it would be closed first if heartbeats did not count.
+    let mut heartbeating = server.session(&ann, 0).await;
     let mut silent = Client::connect(server.addr, JSON).await;
     let mut session = server.session(&ann, 0).await;
-    let mut heartbeating = server.session(&ann, 0).await;
-    // Far more often than required, so that a stall does not use up the 1.5 s timeout.
-    for _ in 0..36 {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+    let mut closed = std::pin::pin!(async { (silent.wait_closed().await, session.wait_closed().await) });
+    let codes = loop {
         heartbeating.heartbeat().await;
-    }
-    assert_eq!((silent.wait_closed().await, session.wait_closed().await), (4000, 4000));
+        // Far more often than required, so that a stall does not use up the 6 s timeout.
+        if let Ok(codes) = tokio::time::timeout(Duration::from_millis(500), &mut closed).await {
+            break codes;
+        }
+    };
+    assert_eq!(codes, (4000, 4000));
     heartbeating.heartbeat().await;
 }
 

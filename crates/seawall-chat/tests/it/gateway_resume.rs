@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use seawall_chat::Config;
+use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio_tungstenite::tungstenite::Message;
@@ -112,13 +113,7 @@ async fn session_moves_between_gateways() {
     send_messages(&server, &guild, &ann, 4..6).await;
     assert_eq!(client.next_content().await, "4");
     let sessions = async || server.call_ok("GET", "admin/sessions", "", Value::Null).await;
-    for _ in 0..100 {
-        if sessions().await == json!([]) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert_eq!(sessions().await, json!([]), "the old process keeps nothing");
+    eventually("the old process keeps nothing", async || sessions().await == json!([])).await;
     // Move the session back.
     let mut client = client.resume(server.addr, &ben).await;
     expect_replay(&mut client, 5..6).await;
@@ -258,7 +253,7 @@ async fn session_expires_after_its_ttl() {
     let mut client = server.session(&ben, NO_PRESENCES).await;
     client.send_raw(Message::Close(None)).await;
     client.wait_closed().await;
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    eventually("the session expires", async || server.metric("seawall_chat_sessions") == 0).await;
     let mut client = client.resume(server.addr, &ben).await;
     expect_invalid_session(&mut client).await;
     assert_eq!(server.metric("seawall_chat_sessions"), 0);

@@ -12,6 +12,7 @@ use seawall_chat::storage::{ChannelLocation, Committed, hk_guild, hk_invite, ops
 use seawall_policy::Clock;
 use seawall_policy::deadline::Deadline;
 use seawall_store::Batch;
+use seawall_testkit::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
@@ -222,14 +223,8 @@ async fn members_join_by_invite_leave_and_get_banned() {
     p.ok(bob, accept(&other)).await;
     p.ok(bob, Command::RemoveMember { guild, user: bob }).await;
     assert_eq!(p.send(bob, channel, "hello").await, Err(ApiError::UnknownChannel));
-    // Wait for the lookup row to be deleted.
-    for _ in 0..500 {
-        if p.storage.guilds_of(bob).await.unwrap().is_empty() {
-            return;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
-    panic!("the lookup row was not deleted");
+    eventually("the lookup row is deleted", async || p.storage.guilds_of(bob).await.unwrap().is_empty())
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

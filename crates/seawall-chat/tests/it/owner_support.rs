@@ -18,13 +18,13 @@ use seawall_net::host::{Failpoints, Host};
 use seawall_policy::Clock;
 use seawall_store::{Files, Options, Position};
 use seawall_testkit::clock::TestClock;
-use seawall_testkit::wait::eventually;
+use seawall_testkit::wait::{HANG, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 /// A timeout that no passing test reaches.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = HANG;
 
 /// A simulated process with its own files, runtime and sockets. Dropping it kills it.
 pub(crate) struct Process {

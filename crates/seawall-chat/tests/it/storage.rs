@@ -17,6 +17,7 @@ use seawall_policy::deadline::Deadline;
 use seawall_policy::{Clock, Mono, Wall};
 use seawall_store::{Batch, Files, Op, Options, OwnerEpoch, Position, WriteOutcome};
 use seawall_testkit::clock::TestClock;
+use seawall_testkit::wait::{HANG, eventually};
 use tempfile::TempDir;
 
 /// The result of a batch whose first statement changed an unexpected number of rows.
@@ -253,7 +254,7 @@ async fn commit_by_another_process_wakes_followers() {
     let batch = Batch { hk: hk_guild(Id(1)), key: None, owned: None, ops, tell: Vec::new() };
     let at = Committed::from_written(other.write(batch, store.deadline()).await).unwrap().at;
     let woken = changed.wait_for(|position| *position >= at);
-    tokio::time::timeout(Duration::from_secs(10), woken).await.unwrap().unwrap();
+    tokio::time::timeout(HANG, woken).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -358,13 +359,8 @@ async fn position_before_retention_is_too_old() {
     let at = store.commit(batch).await.unwrap().at;
     // The store deletes old rows once a second while it is idle.
     store.clock.advance_wall(Duration::from_secs(8 * 24 * 3600));
-    for _ in 0..200 {
-        if let Err(error) = store.storage.changes(0, Position(0), 10).await {
-            assert_eq!(error, ChangeStreamError::TooOld { oldest: at });
-            assert!(store.storage.changes(0, at, 10).await.unwrap().is_empty());
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("old events were never deleted");
+    let error = async || store.storage.changes(0, Position(0), 10).await.err();
+    eventually("the old events are deleted", async || error().await.is_some()).await;
+    assert_eq!(error().await, Some(ChangeStreamError::TooOld { oldest: at }));
+    assert!(store.storage.changes(0, at, 10).await.unwrap().is_empty());
 }

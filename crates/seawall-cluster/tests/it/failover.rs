@@ -110,7 +110,7 @@ async fn deregisters_from_the_registry_it_registered_with() {
     discovery.register(registration("web-1"));
     alive.wait_for_request("/v1/agent/service/register").await;
     alive.wait_for_request("/v1/agent/check/pass/").await;
-    tasks.stop(Duration::from_secs(1));
+    tasks.stop(HANG);
     alive.wait_for_request("/v1/agent/service/deregister/").await;
 }
 
@@ -120,9 +120,9 @@ async fn backoff_after_error_status_is_capped_at_heartbeat_interval() {
     let registry = FakeRegistry::start();
     let (discovery, _tasks) = client(vec![registry.addr], dir.path());
     discovery.register(registration(REJECTED_ID));
-    // 30 attempts take 0.6 s when capped at 20 ms, and about 30 s otherwise.
-    let attempts = timeout(Duration::from_secs(10), async {
-        while registry.requests.lock().unwrap().len() < 30 {
+    // 120 attempts take 2.4 s when capped at 20 ms, and about twice `HANG` otherwise.
+    let attempts = timeout(HANG, async {
+        while registry.requests.lock().unwrap().len() < 120 {
             sleep(Duration::from_millis(5)).await;
         }
     });

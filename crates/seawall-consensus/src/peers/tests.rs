@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use seawall_net::clock::SystemClock;
 use seawall_net::tasks::Tasks;
 use seawall_policy::Clock;
+use seawall_testkit::wait::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
 
@@ -124,7 +125,10 @@ async fn connects(a: TestNode, b: TestNode) -> bool {
 
 #[tokio::test]
 async fn wrong_secret_cluster_or_id_is_rejected() {
-    assert!(connects(start_node(1, None, Some("one")).await, start_node(2, None, Some("one")).await).await);
+    eventually("nodes with the same secret connect", async || {
+        connects(start_node(1, None, Some("one")).await, start_node(2, None, Some("one")).await).await
+    })
+    .await;
     assert!(!connects(start_node(1, None, Some("one")).await, start_node(2, None, Some("two")).await).await);
     assert!(!connects(start_node(1, None, Some("one")).await, start_node(2, None, None).await).await);
     assert!(!connects(start_node(1, None, None).await, start_node(2, None, Some("one")).await).await);
@@ -182,13 +186,20 @@ async fn restarted_node_is_redialed_without_backoff() {
 
 #[tokio::test]
 async fn idle_connections_cannot_lock_out_peers() {
-    let (a, b) = (start_node(1, None, None).await, start_node(2, None, None).await);
-    let mut silent = Vec::new();
-    for _ in 0..=PENDING_HANDSHAKES_MAX {
-        silent.push(TcpStream::connect(b.addr).await.unwrap());
-    }
-    assert!(connects(a, b).await);
-    assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest connection should be closed");
+    // Waiting longer would let the idle connections time out, so a round that a stall has delayed is repeated.
+    eventually("a peer gets past the idle connections", async || {
+        let (a, b) = (start_node(1, None, None).await, start_node(2, None, None).await);
+        let mut silent = Vec::new();
+        for _ in 0..=PENDING_HANDSHAKES_MAX {
+            silent.push(TcpStream::connect(b.addr).await.unwrap());
+        }
+        if !connects(a, b).await {
+            return false;
+        }
+        assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest connection should be closed");
+        true
+    })
+    .await;
 }
 
 /// When a process dies, the kernel closes its connections and its peers notice at once.

@@ -2,6 +2,7 @@
 //! recovery.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -10,14 +11,16 @@ use seawall_graph::call::{GraphError, Key, Placement, Version, Write, WriteReque
 use seawall_graph::id::Id;
 use seawall_graph::leader::FillResponse;
 use seawall_graph::message::{FillRequest, PointQuery};
+use seawall_net::host::Host;
 use seawall_policy::breaker::{self, Open};
 use seawall_policy::deadline::Deadline;
 use seawall_store::{Epoch, Scope, Sql, WriteOutcome};
+use seawall_testkit::clock::TestClock;
 use tempfile::tempdir;
 
 use crate::support::{
-    BREAK_OBJECTS, FOLLOWED_BY, FOLLOWS, RESTORE_OBJECTS, TestLeader, config, eventually, key, link,
-    open_shard, sabotage, set_fields,
+    BREAK_OBJECTS, FOLLOWED_BY, FOLLOWS, RESTORE_OBJECTS, TestLeader, config, eventually, files, host, key,
+    link, open_shard, sabotage, set_fields,
 };
 
 /// Simulates a full disk for association writes.
@@ -32,6 +35,17 @@ fn fast_recovery(shards: u32) -> Config {
     let open = Open { for_: Duration::from_millis(300), growth: 1.0, max: Duration::from_millis(300) };
     let store_breaker = breaker::Policy { open, ..breaker::Policy::failure_count_slow_close() };
     Config { store_breaker, leader_ttl: Duration::from_millis(1), ..config(shards) }
+}
+
+/// How far a test advances the clock per poll. No faster than real time, so that leases are renewed.
+const STEP: Duration = Duration::from_millis(10);
+
+/// A leader of two shards whose breakers stay open until the test advances the clock.
+async fn leader_with_stopped_clock(dir: &Path) -> (TestLeader, Arc<TestClock>) {
+    let clock = TestClock::with_speed(0);
+    let host = Host { clock: clock.clone(), ..host() };
+    let upstream = seawall_graph::start_leader(&fast_recovery(2), &host, files(dir, &host)).await.unwrap();
+    (TestLeader { upstream, host }, clock)
 }
 
 fn set_about(id: Id) -> Write {
@@ -53,7 +67,7 @@ fn readiness(leader: &TestLeader) -> String {
 #[tokio::test]
 async fn unreadable_shard_serves_stale_and_others_are_unaffected() {
     let dir = tempdir().unwrap();
-    let leader = TestLeader::with(&fast_recovery(2), dir.path()).await;
+    let (leader, clock) = leader_with_stopped_clock(dir.path()).await;
     let (healthy, failing) = (leader.id(0, 1), leader.id(1, 1));
     for id in [healthy, failing] {
         leader.add_user("ann", Placement::Exactly(id)).await;
@@ -62,7 +76,7 @@ async fn unreadable_shard_serves_stale_and_others_are_unaffected() {
     let uncached = leader.add_user("ben", Placement::Exactly(leader.id(1, 2))).await;
     sabotage(&open_shard(dir.path(), 2, 1), &BREAK_OBJECTS).await;
     // The entry has expired and cannot be refilled, so it is served and marked stale.
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    clock.advance(STEP);
     let FillResponse { state, is_stale } = leader.try_fill(Key::Object(failing), false).await.unwrap();
     assert!(is_stale && state.version() == Version(1));
     assert!(!leader.try_fill(Key::Object(healthy), false).await.unwrap().is_stale);
@@ -98,7 +112,11 @@ async fn unreadable_shard_serves_stale_and_others_are_unaffected() {
 
     sabotage(&open_shard(dir.path(), 2, 1), &RESTORE_OBJECTS).await;
     // Without client traffic, the leader's probes detect the recovery.
-    eventually("the shard has recovered", async || readiness(&leader) == "ready").await;
+    eventually("the shard has recovered", async || {
+        clock.advance(STEP);
+        readiness(&leader) == "ready"
+    })
+    .await;
     assert_eq!(leader.object(uncached).await.version, Version(1));
     assert_eq!(leader.write(set_about(failing)).await, WriteResult::ObjectUpdated(Version(2)));
     leader.stop().await;
@@ -107,7 +125,7 @@ async fn unreadable_shard_serves_stale_and_others_are_unaffected() {
 #[tokio::test]
 async fn read_only_shard_serves_reads_and_others_accept_writes() {
     let dir = tempdir().unwrap();
-    let leader = TestLeader::with(&fast_recovery(2), dir.path()).await;
+    let (leader, clock) = leader_with_stopped_clock(dir.path()).await;
     let (healthy, failing) = (leader.id(0, 1), leader.id(1, 1));
     sabotage(&open_shard(dir.path(), 2, 1), &FILL_DISK).await;
     for n in 0..5 {
@@ -122,9 +140,13 @@ async fn read_only_shard_serves_reads_and_others_accept_writes() {
     assert!(leader.id2s(failing, FOLLOWS).await.is_empty());
     assert!(leader.link(healthy, FOLLOWS, leader.id(0, 5), 1).await);
     sabotage(&open_shard(dir.path(), 2, 1), &FREE_DISK).await;
-    eventually("writes again", async || leader.try_link(failing, FOLLOWS, leader.id(1, 5), 1).await.is_ok())
-        .await;
+    eventually("writes again", async || {
+        clock.advance(STEP);
+        leader.try_link(failing, FOLLOWS, leader.id(1, 5), 1).await.is_ok()
+    })
+    .await;
     eventually("closed again", async || {
+        clock.advance(STEP);
         leader.link(failing, FOLLOWS, leader.id(1, 6), 1).await;
         readiness(&leader) == "ready"
     })

@@ -9,6 +9,7 @@ use seawall_links::service::Resolved;
 use seawall_links::{Config, storage};
 use seawall_store::cache::Tier;
 use seawall_store::{Batch, Epoch, Expect, Op, Position, Scope, Shard, Sql, WriteOutcome};
+use seawall_testkit::wait::eventually;
 use tempfile::tempdir;
 
 use crate::client::{call, create_code, get, shorten};
@@ -32,13 +33,10 @@ pub(crate) async fn inject_fault(shard: &Shard, sql: &'static Sql) {
 }
 
 async fn wait_for_state(p: &crate::support::Process, expected: &str) {
-    for _ in 0..500 {
-        if p.running.state.borrow().to_string().contains(expected) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("state never contained {expected:?}: {}", *p.running.state.borrow());
+    eventually(&format!("the state contains {expected:?}"), async || {
+        p.running.state.borrow().to_string().contains(expected)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -169,11 +167,5 @@ async fn missed_change_events_clear_the_cache() {
     let link = Resolution::Link("https://example.org/".into());
     assert!(service.cache.insert(0, name.key(), link.into(), Position(1_000)));
     inject_fault(&shard(data.path()), &TRIM).await;
-    for _ in 0..500 {
-        if service.cache.is_empty() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the cache was not emptied");
+    eventually("the cache is emptied", async || service.cache.is_empty()).await;
 }

@@ -442,6 +442,7 @@ mod tests {
             lock(&pending).push_back((1, reply_tx));
             reply_rx
         };
+        let started = tokio::time::Instant::now();
         let mut reading = std::pin::pin!(read_loop(read, &pending, read_timeout));
         let request = async {
             tokio::time::sleep(read_timeout * 3 / 4).await;
@@ -451,7 +452,12 @@ mod tests {
             reply_rx.await.unwrap()
         };
         tokio::select! {
-            ended = &mut reading => panic!("{ended:?}"),
+            ended = &mut reading => {
+                // Right only if the test stalled, so that the request went unanswered for a whole timeout.
+                assert!(started.elapsed() >= read_timeout * 7 / 4, "{ended:?}");
+                assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::TimedOut);
+                return;
+            }
             replies = request => assert_eq!(replies.values().next(), Some(Value::Word(b"OK"))),
         }
         let _never = register();

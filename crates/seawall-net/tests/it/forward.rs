@@ -31,7 +31,7 @@ struct SequentialBackends {
 
 impl SequentialBackends {
     fn target(&self, index: usize) -> Target {
-        let respond = Duration::from_secs(2);
+        let respond = 2 * HANG;
         Target { addr: self.backends[index], connect: respond, respond, keep_body: self.keep_body }
     }
 }
@@ -121,8 +121,8 @@ async fn delayed_backend(delay: Duration) -> SocketAddr {
 
 #[tokio::test]
 async fn client_deadline_is_not_a_backend_failure() {
-    let slow = delayed_backend(Duration::from_millis(500)).await;
-    let proxy = Proxy::start(&[slow, slow], true, Duration::from_secs(5));
+    let slow = delayed_backend(2 * HANG).await;
+    let proxy = Proxy::start(&[slow, slow], true, 2 * HANG);
     let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nx-seawall-deadline-ms: 50\r\n\r\n";
     let response = proxy.send_raw(request.as_bytes()).await;
     assert!(response.starts_with("HTTP/1.1 504") && response.contains("deadline_exceeded"), "{response}");

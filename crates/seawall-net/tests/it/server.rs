@@ -3,6 +3,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use seawall_net::host::End;
 use seawall_net::server::Limits;
+use seawall_testkit::wait::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -90,7 +91,7 @@ async fn handler_panic_closes_only_its_connection() {
 async fn in_flight_request_completes_after_stop() {
     let server = start_server();
     let stop = async {
-        server.host.tasks.stop(Duration::from_secs(4));
+        server.host.tasks.stop(HANG);
         server.get("/-/ready").await
     };
     let ready = server.while_holding(1, stop).await;
@@ -104,7 +105,7 @@ async fn drain_reports_unfinished_connections() {
     let server = start_server();
     let mut stuck = TcpStream::connect(server.addr).await.unwrap();
     stuck.write_all(b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nhalf").await.unwrap();
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    eventually("the request is admitted", async || server.admission.in_flight() == 1).await;
     server.host.tasks.stop(Duration::from_millis(400));
     let end = timeout(HANG, server.host.tasks.ended()).await.unwrap();
     assert!(matches!(end, End::Stopped(d) if d.left == 1), "{end:?}");

@@ -61,7 +61,7 @@ async fn timed_out_query_returns_same_body_and_index() {
 #[tokio::test]
 async fn future_index_returns_immediately() {
     let r = registry().await;
-    let response = timeout(Duration::from_secs(5), r.get("/v1/kv/a?index=1000000&wait=5m")).await;
+    let response = timeout(HANG, r.get("/v1/kv/a?index=1000000&wait=5m")).await;
     assert_eq!(response.expect("an immediate response").status, 404);
     assert_eq!(r.get("/v1/catalog/services?index=0&wait=5m").await.status, 200);
 }
@@ -148,8 +148,14 @@ async fn watcher_limit_is_separate_from_in_flight_limit() {
     let r = registry_with(Config { in_flight_max: 1, watchers_max: 2, ..Config::default() }).await;
     let query = "/v1/kv/a?index=1&wait=1m";
     let (mut one, mut two) = (std::pin::pin!(r.get(query)), std::pin::pin!(r.get(query)));
-    assert!(timeout(QUIET, &mut one).await.is_err());
-    assert!(timeout(QUIET, &mut two).await.is_err());
+    tokio::select! {
+        response = &mut one => panic!("{response:?}"),
+        () = eventually("one query waits", async || r.metric("watchers") == 1) => {}
+    }
+    tokio::select! {
+        response = &mut two => panic!("{response:?}"),
+        () = eventually("both queries wait", async || r.metric("watchers") == 2) => {}
+    }
     let third = r.get(query).await;
     assert_eq!(third.status, 503);
     assert!(third.text().starts_with("Too many clients are waiting"), "{}", third.text());

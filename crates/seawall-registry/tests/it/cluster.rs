@@ -167,8 +167,8 @@ async fn restarted_node_is_ready_only_after_catching_up() {
 async fn wall_clock_jumps_affect_neither_leases_nor_leader() {
     let (fixture, clock) = (TestCluster::new(3), TestClock::new());
     let nodes = start_voters(&fixture, clock.clone()).await;
-    nodes[0].register_web("w1", "10s").await;
-    let session = nodes[0].session(r#"{"TTL":"10s"}"#).await;
+    nodes[0].register_web("w1", "1h").await;
+    let session = nodes[0].session(r#"{"TTL":"1h"}"#).await;
     nodes[0].put_ok(&format!("/v1/kv/lock?acquire={session}"), "").await;
     let leader = nodes[0].get("/v1/status/leader").await.json();
     for (jump, days) in [(TestClock::advance_wall as fn(&_, _), 1), (TestClock::rewind_wall, 2)] {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use seawall_registry::Config;
-use seawall_testkit::clock::TestClock;
+use seawall_testkit::clock::{ManualClock, TestClock};
 use tokio::time::timeout;
 
 use crate::harness::{
-    ConsulResponse, HANG, TestRegistry, registry, registry_in, registry_with, registry_with_clock,
+    ConsulResponse, HANG, TestRegistry, registry, registry_in, registry_with, registry_with_clock, run_clock,
 };
 
 async fn acquire(r: &TestRegistry, key: &str, session: &str, value: &str) -> bool {
@@ -84,15 +84,17 @@ async fn lock_delay_blocks_acquisition_after_invalidation() {
 
 #[tokio::test]
 async fn expired_check_invalidates_its_session() {
-    let r = registry().await;
-    r.register_web("web", "3s").await;
+    let dir = tempfile::tempdir().unwrap();
+    let clock = ManualClock::new();
+    let r = registry_with_clock(dir.path(), Config::default(), clock.clone()).await.unwrap();
+    r.register_web("web", "500ms").await;
     let body = r#"{"ServiceChecks":[{"ID":"service:web"}],"Behavior":"delete"}"#;
     let id = r.session(body).await;
     let info = r.get(&format!("/v1/session/info/{id}")).await.json();
     assert_eq!(info[0]["ServiceChecks"].to_string(), r#"[{"ID":"service:web","Namespace":""}]"#);
     assert!(acquire(&r, "leader", &id, "me").await);
     let index = r.get("/v1/kv/leader").await.index();
-    let deleted = r.get(&format!("/v1/kv/leader?wait=1m&index={index}")).await;
+    let deleted = run_clock(&clock, r.get(&format!("/v1/kv/leader?wait=1m&index={index}"))).await;
     assert_eq!(deleted.status, 404);
     assert_eq!(r.get("/v1/session/list").await.text(), "[]");
     let response = r.put("/v1/session/create", body).await;
@@ -169,7 +171,7 @@ async fn patroni_leader_election_works() {
     assert_eq!((&leader["Session"], &leader["Value"]), (&a.clone().into(), &"YQ==".into()));
 
     // The follower watches the leader key; the leader's periodic writes do not wake it.
-    let watch = format!("/v1/kv/service/main/leader?index={}&wait=10.0s", leader["ModifyIndex"]);
+    let watch = format!("/v1/kv/service/main/leader?index={}&wait=300.0s", leader["ModifyIndex"]);
     let mut watching = std::pin::pin!(r.get(&watch));
     assert_eq!(r.put(&format!("/v1/session/renew/{a}"), "").await.status, 200);
     assert!(put_bool(&r, "/v1/kv/service/main/status", r#"{"optime":1}"#).await);

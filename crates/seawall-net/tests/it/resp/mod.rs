@@ -17,6 +17,7 @@ use seawall_net::listeners::{Bound, WriteAccess};
 use seawall_net::resp::{Command, Commands, Limits, Next, Order, Protocol, Reply, Server, Spec};
 use seawall_policy::Mono;
 use seawall_policy::deadline::Deadline;
+use seawall_testkit::wait::eventually_blocking;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
@@ -42,7 +43,7 @@ pub(crate) enum Verb {
     Log,
     /// Returns the requested number of bytes.
     Long,
-    /// Blocks the event loop for a while, simulating load.
+    /// Blocks the event loop until a permit is available and for a while after, simulating load.
     Stall,
     Panic,
 }
@@ -107,6 +108,7 @@ impl Commands for TestCommands {
                 log.iter().for_each(|entry| reply.bulk(entry));
             }
             Verb::Stall => {
+                eventually_blocking("the stall is released", || self.release.available_permits() > 0);
                 std::thread::sleep(SHORT);
                 reply.ok();
             }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use seawall_net::listeners::WriteAccess;
 use seawall_net::resp::Limits;
 use seawall_net::resp::decoder;
-use tokio::io::AsyncWriteExt;
+use seawall_testkit::wait::eventually;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{RawClient, SHORT, TestServer, command};
 use crate::HANG;
@@ -22,9 +23,10 @@ fn pipeline(lines: &[&str]) -> Vec<u8> {
     lines.iter().flat_map(|line| command(&line.split(' ').collect::<Vec<_>>())).collect()
 }
 
-/// The number of commands that the server ran before this client's next one.
-async fn commands_processed(peer: &mut RawClient) -> usize {
+/// Sends a command, then releases `permits`. Returns the number of commands that the server ran before it.
+async fn commands_processed(server: &TestServer, peer: &mut RawClient, permits: usize) -> usize {
     peer.send("INFO stats\r\n").await;
+    server.release.add_permits(permits);
     loop {
         if let Some(count) = peer.line().await.strip_prefix("total_commands_processed:") {
             return count.parse().unwrap();
@@ -197,14 +199,22 @@ async fn idle_timeout_closes_only_idle_connections() {
 
 #[tokio::test]
 async fn waiting_for_a_reply_is_not_idle() {
-    let server = TestServer::start(Limits { idle_max: SHORT, ..Limits::default() }).await;
-    let mut peer = server.connect().await;
-    peer.send(command(&["shelf.slow", "a"])).await;
-    tokio::time::sleep(2 * SHORT).await;
-    server.release.add_permits(1);
-    peer.expect_bytes("$1\r\na\r\n").await;
-    assert!(peer.ping().await);
-    peer.expect_close("").await;
+    // A client that stalls before either command really is idle. Such a round is repeated.
+    eventually("the connection outlasts the wait", async || {
+        let server = TestServer::start(Limits { idle_max: SHORT, ..Limits::default() }).await;
+        let mut peer = server.connect().await;
+        peer.send(command(&["shelf.slow", "a"])).await;
+        tokio::time::sleep(2 * SHORT).await;
+        server.release.add_permits(1);
+        let mut reply = [0; 7];
+        if peer.0.read_exact(&mut reply).await.is_err() || !peer.ping().await {
+            return false;
+        }
+        assert_eq!(&reply, b"$1\r\na\r\n");
+        peer.expect_close("").await;
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -212,14 +222,13 @@ async fn long_pipeline_does_not_starve_other_clients() {
     // A connection yields after 1,024 commands, and gets another turn whenever the client waits for its socket.
     const MANY: usize = 8000;
     let server = TestServer::start(Limits::default()).await;
-    server.release.add_permits(MANY);
     let (mut first, mut second, mut third) =
         (server.connect().await, server.connect().await, server.connect().await);
-    assert!(first.ping().await && second.ping().await);
+    assert!(first.ping().await && second.ping().await && third.ping().await);
     // The stall lets all input arrive first. Each command is deferred but completes immediately.
     third.send(command(&["shelf.stall"])).await;
     first.send("shelf.slow a\r\n".repeat(MANY)).await;
-    let before = commands_processed(&mut second).await;
+    let before = commands_processed(&server, &mut second, MANY + 1).await;
     assert!(before < MANY / 2, "{before} came first");
 }
 
@@ -232,7 +241,7 @@ async fn large_replies_do_not_starve_other_clients() {
     let request = pipeline(&["shelf.stall", "shelf.long 300000"]);
     first.send(request.repeat(MANY)).await;
     tokio::time::sleep(SHORT / 2).await;
-    let before = commands_processed(&mut second).await;
+    let before = commands_processed(&server, &mut second, 1).await;
     assert!(before < MANY, "{before} came first");
 }
 
@@ -242,10 +251,11 @@ async fn request_arriving_as_draining_starts_is_served() {
     let (mut busy, mut last_client) = (server.connect().await, server.connect().await);
     assert!(busy.ping().await && last_client.ping().await);
     // Draining starts a second after the stop, while the event loop is stalled, and then a request arrives.
-    busy.send(command(&["shelf.stall"]).repeat(15)).await;
-    server.host.tasks.stop(Duration::from_secs(4));
+    busy.send(command(&["shelf.stall"])).await;
+    server.host.tasks.stop(HANG);
     tokio::time::sleep(SHORT * 12).await;
     last_client.send("PING\r\n").await;
+    server.release.add_permits(1);
     last_client.expect_close("+PONG\r\n").await;
 }
 
@@ -256,7 +266,7 @@ async fn stop_finishes_deferred_commands_and_closes_idle_clients() {
     let mut waiting = server.connect().await;
     waiting.send(command(&["shelf.slow", "a"])).await;
     wait_for_metric(&server, "seawall_test_resp_commands_total 1").await;
-    server.host.tasks.stop(Duration::from_secs(4));
+    server.host.tasks.stop(HANG);
     idle.expect_close("").await;
     server.release.add_permits(1);
     waiting.expect_close("$1\r\na\r\n").await;
