@@ -1,11 +1,16 @@
-//! Checks that the released command line still parses. `tests/compat/README.md` describes the snapshot used
-//! here.
+//! Checks that each release's command line still parses. `crates/seawall/tests/compat/README.md` describes
+//! the records used here.
+
+use std::collections::BTreeSet;
 
 use clap::{Arg, Command, CommandFactory};
 
 use super::Cli;
 
-const RELEASED: &str = include_str!("../../../seawall/tests/compat/36d4178/cli.txt");
+const RELEASES: [&str; 2] = [
+    include_str!("../../../seawall/tests/compat/36d4178/cli.txt"),
+    include_str!("../../../seawall/tests/compat/757ea9a8/cli.txt"),
+];
 
 /// Everything a script can rely on, one fact per line, under the name and each alias of a command or flag.
 fn facts(command: &Command, path: &str) -> Vec<String> {
@@ -50,12 +55,12 @@ fn spellings(arg: &Arg) -> Vec<String> {
 }
 
 /// Returns the breaking changes: removed facts, and new required arguments on released commands.
-fn breaking_changes(mut cli: Command) -> Vec<String> {
+fn breaking_changes(released: &str, mut cli: Command) -> Vec<String> {
     cli.build();
-    let (current, released) = (facts(&cli, "seawall"), RELEASED.lines().collect::<Vec<_>>());
+    let current = BTreeSet::from_iter(facts(&cli, "seawall"));
+    let released = BTreeSet::from_iter(released.lines());
     let is_requirement = |line: &str| line.ends_with(" is required");
-    let removed =
-        released.iter().filter(|line| !is_requirement(line) && !current.iter().any(|now| now == *line));
+    let removed = released.iter().filter(|line| !is_requirement(line) && !current.contains(**line));
     let is_released_command =
         |line: &str| line.split(':').next().is_some_and(|path| released.contains(&path));
     let newly_required = current.iter().filter(|line| {
@@ -69,20 +74,24 @@ fn breaking_changes(mut cli: Command) -> Vec<String> {
 
 #[test]
 fn released_commands_and_flags_are_still_accepted() {
-    assert_eq!(breaking_changes(Cli::command()), [""; 0]);
+    for released in RELEASES {
+        assert_eq!(breaking_changes(released, Cli::command()), [""; 0]);
+    }
 }
 
 #[test]
 fn renamed_flag_without_alias_is_breaking() {
-    let with_data = |change: fn(Arg) -> Arg| {
-        breaking_changes(Cli::command().mut_subcommand("up", |up| up.mut_arg("data", change)))
-    };
-    assert_eq!(with_data(|arg| arg.long("data-dir")), ["gone: seawall up: --data VALUE"]);
-    assert_eq!(with_data(|arg| arg.long("data-dir").alias("data")), [""; 0]);
-    assert_eq!(
-        with_data(|arg| arg.default_value(None).required(true)),
-        ["new: seawall up: --data is required"]
-    );
+    for released in RELEASES {
+        let with_data = |change: fn(Arg) -> Arg| {
+            breaking_changes(released, Cli::command().mut_subcommand("up", |up| up.mut_arg("data", change)))
+        };
+        assert_eq!(with_data(|arg| arg.long("data-dir")), ["gone: seawall up: --data VALUE"]);
+        assert_eq!(with_data(|arg| arg.long("data-dir").alias("data")), [""; 0]);
+        assert_eq!(
+            with_data(|arg| arg.default_value(None).required(true)),
+            ["new: seawall up: --data is required"]
+        );
+    }
 }
 
 #[test]
