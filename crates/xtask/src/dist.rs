@@ -1,7 +1,11 @@
-//! Packages of the release build: a tarball to unpack into `/usr/local`, and a Debian package.
+//! Packages of the release build: a tarball to unpack into `/usr/local`, a Debian package and a container image.
 //!
-//! Both hold the same tree below their prefix: the stripped binary, man pages, shell completions, a systemd unit and
-//! the manual. The binary generates its own man pages and completions, so they always match its flags.
+//! The first two hold the same tree below their prefix: the stripped binary, man pages, shell completions, a systemd
+//! unit and the manual. The binary generates its own man pages and completions, so they always match its flags.
+
+mod base;
+pub(crate) mod image;
+pub(crate) mod podman;
 
 use std::path::{Path, PathBuf};
 
@@ -40,16 +44,28 @@ const COMPLETIONS: &[(&str, &str)] = &[
 pub(crate) struct Packages {
     pub(crate) tarball: PathBuf,
     pub(crate) deb: PathBuf,
+    /// The image's archive, or why this machine cannot build it.
+    pub(crate) image: Result<PathBuf, Failure>,
+    pub(crate) checksums: PathBuf,
 }
 
 pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    run::reject_arguments("dist", args)?;
-    let Packages { tarball, deb } = build()?;
-    println!("{}\n{}", tarball.display(), deb.display());
+    let base = match args {
+        [] => None,
+        [option, image] if option == "--base" => Some(image.as_str()),
+        _ => return Err(Failure::usage(format!("dist takes only `--base IMAGE`, not `{}`", args.join(" ")))),
+    };
+    let Packages { tarball, deb, image, checksums } = build(base)?;
+    println!("{}\n{}\n{}", tarball.display(), deb.display(), checksums.display());
+    match image {
+        Ok(archive) => println!("{}", archive.display()),
+        Err(reason) => eprintln!("left out the container image: {}", reason.message),
+    }
     Ok(())
 }
 
-pub(crate) fn build() -> Result<Packages, Failure> {
+/// `base` names the image to build on, in place of a Debian from debootstrap.
+pub(crate) fn build(base: Option<&str>) -> Result<Packages, Failure> {
     servers::require("dpkg-deb", "dpkg")?;
     let binary = run::build_release()?;
     let out = run::target_dir().join("packages");
@@ -65,7 +81,26 @@ pub(crate) fn build() -> Result<Packages, Failure> {
     run::checked(tar.arg(&tarball).arg("--directory").arg(&staging).arg(&name))?;
 
     let deb = debian_package(&staging.join(&name), &staging.join("deb"), &out)?;
-    Ok(Packages { tarball, deb })
+    // Written before the image too, so that the other packages are complete if that fails.
+    let checksums = write_checksums(&out, &[&tarball, &deb])?;
+    if let Err(reason) = image::require(base) {
+        return Ok(Packages { tarball, deb, image: Err(reason), checksums });
+    }
+
+    let archive = image::build(&staging.join("deb/usr/bin"), base, &staging, &out).map_err(|failure| {
+        let written = format!("wrote the tarball and the Debian package to {}", out.display());
+        Failure::new(format!("{written}, but cannot build the container image: {}", failure.message))
+    })?;
+    write_checksums(&out, &[&tarball, &deb, &archive])?;
+    Ok(Packages { tarball, deb, image: Ok(archive), checksums })
+}
+
+/// Lists `packages` by file name, so that `sha256sum --check` works wherever they are copied.
+fn write_checksums(out: &Path, packages: &[&Path]) -> Result<PathBuf, Failure> {
+    let names = packages.iter().filter_map(|package| package.file_name());
+    let path = out.join("SHA256SUMS");
+    files::write(&path, run::capture(run::command("sha256sum").args(names).current_dir(out))?)?;
+    Ok(path)
 }
 
 /// Fills `prefix` with everything that is installed.

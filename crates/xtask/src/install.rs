@@ -1,7 +1,10 @@
-//! Checks each way of installing Seawall: the tarball, the Debian package, `cargo install --git` and `cargo package`.
+//! Checks each way of installing Seawall: the tarball, the Debian package, the container image,
+//! `cargo install --git` and `cargo package`.
 //!
-//! Everything is unpacked below the target directory; nothing is installed on the machine. Each binary then runs
+//! Everything is unpacked below the target directory; Seawall is not installed on the machine. Each binary then runs
 //! `seawall up` in an empty directory on the default ports, which must be free.
+
+mod image;
 
 use std::fs::File;
 use std::path::Path;
@@ -26,7 +29,8 @@ const EXPECTED: &[&str] = &[
 pub(crate) fn verify() -> Result<(), Failure> {
     let scratch = run::target_dir().join("install-check");
     files::empty_dir(&scratch)?;
-    let packages = dist::build()?;
+    let packages = dist::build(None)?;
+    check_checksums(&packages)?;
 
     let local = scratch.join("tarball");
     files::empty_dir(&local)?;
@@ -41,6 +45,10 @@ pub(crate) fn verify() -> Result<(), Failure> {
     let mut check = run::command(root.join("usr/bin/seawall"));
     run::checked(check.args(["config", "check", "--config"]).arg(root.join("etc/seawall/seawall.toml")))?;
 
+    if let Ok(archive) = &packages.image {
+        image::check(archive)?;
+    }
+
     // Installs the last commit, not the working tree. The dev profile saves a second release build.
     let (cargo_root, url) = (scratch.join("cargo"), format!("file://{}", run::repo_root()?.display()));
     let mut install = run::cargo(["install", "--locked", "--debug", "--git", &url, "seawall", "--root"]);
@@ -48,7 +56,25 @@ pub(crate) fn verify() -> Result<(), Failure> {
     check_up(&cargo_root.join("bin/seawall"), &scratch)?;
 
     // Builds every crate from its archive alone, which finds a file that the archive lacks.
-    run::checked(&mut run::cargo(["package", "--workspace", "--locked", "--allow-dirty"]))
+    run::checked(&mut run::cargo(["package", "--workspace", "--locked", "--allow-dirty"]))?;
+
+    // Reported last, so that a user without root still gets the other checks.
+    packages.image.map(drop).map_err(|reason| {
+        Failure::new(format!("the rest passed, but the container image was not checked: {}", reason.message))
+    })
+}
+
+fn check_checksums(packages: &dist::Packages) -> Result<(), Failure> {
+    let mut sha256sum = run::command("sha256sum");
+    sha256sum.args(["--check", "--strict"]).arg(&packages.checksums);
+    let report = run::capture(sha256sum.current_dir(packages.checksums.with_file_name("")))?;
+    for package in [&packages.tarball, &packages.deb].into_iter().chain(&packages.image) {
+        let name = package.file_name().unwrap_or_default().to_string_lossy();
+        if !report.lines().any(|line| line.starts_with(&*name)) {
+            return Err(Failure::new(format!("{} does not list {name}", packages.checksums.display())));
+        }
+    }
+    Ok(())
 }
 
 fn check_package(prefix: &Path, scratch: &Path) -> Result<(), Failure> {
